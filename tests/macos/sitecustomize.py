@@ -6,6 +6,7 @@ what Linux has. So what the package does on macOS alone can be run, but for the 
 
 from __future__ import annotations
 
+import contextlib
 import ctypes
 import errno
 import fcntl
@@ -100,6 +101,12 @@ select.poll = poll
 import socket  # noqa: E402  # it loads asyncio's selectors, which choose by what `select` has
 
 del socket.SO_PEERCRED
+
+# psutil selects its C extension by the platform, and only the one for Linux is installed.
+sys.platform = "linux"
+with contextlib.suppress(ImportError):
+    import psutil  # noqa: F401
+sys.platform = "darwin"
 
 # --- calls of the kernel
 

@@ -42,7 +42,10 @@ class OwnAddressTests(SynchronousTestCase):
         """A machine without any network."""
         self.clock, self.moves = Clock(), list[str]()
         self.here, self.links = list[str](), list[Connection]()
-        self.own = OwnAddress(self.clock, lambda: self.links, self.moved, lambda: [*self.here])
+        self.unlisted = list[str]()
+        self.own = OwnAddress(
+            self.clock, lambda: self.links, self.moved, lambda: [*self.here], lambda host: host in self.unlisted
+        )
         self.own.start()
 
     def moved(self) -> None:
@@ -77,6 +80,15 @@ class OwnAddressTests(SynchronousTestCase):
         self.links = [Connection(HOME, "192.168.7.3"), Connection("127.0.0.1", "127.0.0.1")]
         self.assertEqual(self.pass_time(CAFE), CAFE)
         self.assertEqual([link.aborted for link in self.links], [True, False])
+
+    def test_connection_from_unlisted_but_assigned_address_stays_up(self) -> None:
+        """A connection to a floating IP that the listing misses is aborted only when the machine loses the address."""
+        self.links, self.unlisted = [Connection(CAFE, "172.20.1.1")], [CAFE]
+        self.pass_time(HOME)
+        self.assertFalse(self.links[0].aborted)
+        self.unlisted = []
+        self.pass_time(HOME)
+        self.assertTrue(self.links[0].aborted)
 
     def test_stop(self) -> None:
         """No timer is left."""

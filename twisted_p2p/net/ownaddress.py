@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import contextlib
+import errno
+import functools
 import socket
-import struct
-import sys
 from collections import Counter
 from collections.abc import Callable, Iterable
 from typing import Any
@@ -13,6 +13,7 @@ from typing import Any
 from twisted.internet.interfaces import IDelayedCall
 
 from twisted_p2p.core.groups import is_this_machine
+from twisted_p2p.net.interfaces import DISCARD_PORT, interface_addresses, source_address
 
 NOWHERE = "127.0.0.1"
 """The address of a machine that has no network."""
@@ -20,18 +21,8 @@ GROUP = "239.255.50.50"
 """A multicast address for one organisation (RFC 2365). Peers that look for others near them ask there."""
 _FAR = "192.0.2.1"
 """An address that no machine has (RFC 5737), for the question which way leads out of the local network."""
-_ANY_PORT = 9
 EVERY = 5.0
 """Seconds between two looks at the addresses of this machine."""
-
-
-def _from(probe: socket.socket, towards: str) -> str:
-    """The address from which this socket would send something there; "" if there is no way."""
-    with contextlib.suppress(OSError):
-        # For datagrams, this only looks up the way. RFC 1122, 3.3.4.3 says how the address is chosen.
-        probe.connect((towards, _ANY_PORT))
-        return str(probe.getsockname()[0])
-    return ""
 
 
 def address_towards(host: str) -> str:
@@ -41,7 +32,7 @@ def address_towards(host: str) -> str:
         host: an address or a name. A name is looked up, which may take some seconds.
     """
     with contextlib.suppress(OSError, UnicodeError):
-        family, kind, _, _, place = socket.getaddrinfo(host, _ANY_PORT, type=socket.SOCK_DGRAM)[0]
+        family, kind, _, _, place = socket.getaddrinfo(host, DISCARD_PORT, type=socket.SOCK_DGRAM)[0]
         with socket.socket(family, kind) as probe:
             probe.connect(place)
             # An address that is valid on one network card only has the name of the card behind it.
@@ -50,19 +41,22 @@ def address_towards(host: str) -> str:
 
 
 def own_addresses() -> list[str]:
-    """All IPv4 addresses at which other machines may reach this one. The one for the Internet comes first."""
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
-        found = [_from(probe, _FAR)]
-    cards = list[tuple[int, str]]()
-    with contextlib.suppress(OSError):
-        cards = socket.if_nameindex()
-    for number, _ in cards:
-        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe, contextlib.suppress(OSError):
-            # Windows takes the number of a network card in the place of an address, and others in a `struct ip_mreqn`.
-            card = struct.pack("!I", number) if sys.platform == "win32" else struct.pack("=4s4si", b"", b"", number)
-            probe.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, card)
-            found.append(_from(probe, GROUP))
+    """Return all IPv4 addresses at which other machines may reach this one.
+
+    The source address of the default route comes first, then those of physical interfaces, tunnels and bridges.
+    """
+    found = [source_address(_FAR), *(each.host for each in interface_addresses())]
     return [*dict.fromkeys(host for host in found if not is_this_machine(host))]
+
+
+def is_assigned(host: str) -> bool:
+    """Return whether this machine still has an IPv4 address. If the check itself fails, assume that it has."""
+    try:
+        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
+            probe.bind((host, 0))
+    except OSError as error:
+        return error.errno != errno.EADDRNOTAVAIL
+    return True
 
 
 class OwnAddress:
@@ -79,14 +73,18 @@ class OwnAddress:
         links: Callable[[], Iterable[Any]],
         moved: Callable[[], object],
         find: Callable[[], list[str]] = own_addresses,
+        is_assigned: Callable[[str], bool] = is_assigned,
     ) -> None:
         """Find the address; `start` begins to follow it.
 
         Args:
             links: returns the transports of all connections with other peers.
             moved: called when an address of this machine has changed.
+            find: returns the addresses to announce.
+            is_assigned: returns whether the machine has an address that `find` does not list.
         """
         self._clock, self._links, self._moved, self._find = clock, links, moved, find
+        self._is_assigned = is_assigned
         self.host, self.all = NOWHERE, list[str]()
         self._timer: IDelayedCall | None = None
         self._choose()
@@ -121,11 +119,13 @@ class OwnAddress:
         """
         self.all = self._find()
         used, gone = Counter[str](), []
+        # An unlisted address may still work: its interface has lost the carrier briefly, or the listing is incomplete.
+        is_assigned = functools.cache(self._is_assigned)
         for link in self._links():
             host = link.getHost().host
             if host in self.all:
                 used[host] += link.getPeer().host != host
-            elif ":" not in host and not is_this_machine(host):
+            elif ":" not in host and not is_this_machine(host) and not is_assigned(host):
                 gone.append(link)
         used = +used  # without those that only programs on this machine have used
         if self.host not in used:
