@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import base64
 import random
+import textwrap
 
 from hypothesis import given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
+from twisted_p2p.core.hosts import read_address, read_contacts, read_host, read_port
 from twisted_p2p.core.invitation import MARK, Invitation, _hash, day_after, is_invitation, read_invitation
 from twisted_p2p.errors import BadAddress
 
@@ -70,6 +72,39 @@ class InvitationTests(SynchronousTestCase):
             self.assertTrue(is_invitation(copied))
             self.assertEqual(read_invitation(copied), USUAL)
 
+    def test_is_found_in_a_mail(self) -> None:
+        """Typographic quotes, wrapping, encodings and text before and after an invitation do not matter."""
+        line = USUAL.line()
+        for text in (
+            f"\u201c{line}\u201d",
+            f"\u00ab\u00a0{line}\u00a0\u00bb",
+            f"Hi Bob, this is for twisted_p2p: paste\n\n({line[:72]}\n{line[72:]})\n\nsee you\nAnn",
+            f"p2p run --join {line} --lan",
+            f"{line[:60]}=20\r\n{line[60:]}",
+            f"> {line[:50]}\n\nThat was cut off. Again: {line}",
+            line.encode("utf-16-le").decode(),
+            line.replace(":", "\uff1a"),
+            line.removeprefix(MARK),
+        ):
+            self.assertTrue(is_invitation(text), text)
+            self.assertEqual(read_invitation(text), USUAL)
+
+    def test_member_ids_survive_the_round_trip(self) -> None:
+        """The id prefixes are in a section that release 1.1.0 skips."""
+        invitation = Invitation([("10.0.0.1", 5050)], members=("ab" * 8, "cd" * 8))
+        self.assertEqual(invitation.line(), made(ADDRESS, (132, b"\xab" * 8 + b"\xcd" * 8)))
+        self.assertEqual(read_invitation(invitation.line()), invitation)
+
+    def test_address_errors_do_not_quote_a_key(self) -> None:
+        """An invitation, a part of one or a key that is given as an address does not appear in the error."""
+        line = USUAL.line()
+        for text in (line, f"\u201c{line[:50]}", " ".join(textwrap.wrap(line, 20)), f"{line[10:]}!", f"{KEY.hex()} "):
+            for read in (read_address, read_host, read_port, read_contacts, lambda each: read_contacts([[each]])):
+                message = str(self.assertRaises(BadAddress, read, text))
+                self.assertNotIn(line[24:36], message)
+                self.assertNotIn(KEY.hex()[:12], message)
+        self.assertIn("'p2p:505000'", str(self.assertRaises(BadAddress, read_address, "p2p:505000")))
+
     def test_damaged(self) -> None:
         """Any other change is noticed."""
         line, rng = USUAL.line(), random.Random(1)
@@ -84,7 +119,19 @@ class InvitationTests(SynchronousTestCase):
 
     def test_no_invitation(self) -> None:
         """The host p2p, with or without a port, stays a host."""
-        for text in ("p2p", "p2p:", "p2p:5050", "P2P:65535", "peer:5050", "127.0.0.1", "", None, 5, ("p2p", 5050)):
+        for text in (
+            "p2p",
+            "p2p:",
+            "p2p:5050",
+            "P2P:65535",
+            "peer:5050",
+            "my-p2p:5050",
+            "127.0.0.1",
+            "",
+            None,
+            5,
+            ("p2p", 5050),
+        ):
             self.assertFalse(is_invitation(text), text)
 
     def test_later_versions(self) -> None:

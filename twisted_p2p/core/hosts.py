@@ -10,6 +10,7 @@ import re
 from collections.abc import Iterable
 
 from twisted_p2p.core.groups import NUMBERS, is_nobodys
+from twisted_p2p.core.redaction import redact
 from twisted_p2p.errors import BadAddress
 
 PORT = 5050
@@ -38,7 +39,7 @@ def read_port(value: object, least: int = 1) -> int:
     """
     number = int(value) if isinstance(value, str) and _PORT.fullmatch(value) else value
     if not isinstance(number, int) or isinstance(number, bool) or not least <= number <= PORT_MAX:
-        raise BadAddress(f"{value!r} is no port: a port is a number from {least} to {PORT_MAX}.")
+        raise BadAddress(f"{redact(value)} is no port: a port is a number from {least} to {PORT_MAX}.")
     return number
 
 
@@ -53,11 +54,11 @@ def read_host(value: object) -> str:
     if isinstance(value, ipaddress.IPv4Address | ipaddress.IPv6Address):
         value = str(value)
     if not isinstance(value, str):
-        raise BadAddress(f"{value!r} is no host: a host is a text, like '192.0.2.7' or 'peer.example'.")
+        raise BadAddress(f"{redact(value)} is no host: a host is a text, like '192.0.2.7' or 'peer.example'.")
     try:
         return _plain(value)
     except ValueError as error:
-        raise BadAddress(f"{value!r} is no host: {error}.") from None
+        raise BadAddress(f"{redact(value)} is no host: {error}.") from None
 
 
 def read_address(text: str, port_needed: bool = True) -> tuple[str, int | None]:
@@ -70,13 +71,13 @@ def read_address(text: str, port_needed: bool = True) -> tuple[str, int | None]:
     if not port_needed and (not colon or text.endswith("]")):
         host, port = text, ""
     elif not _PORT.fullmatch(port) or not 1 <= int(port) <= PORT_MAX:
-        raise BadAddress(f"{text!r} is no address: {BadAddress()}")
+        raise BadAddress(f"{redact(text)} is no address: {BadAddress()}")
     if not host or (":" in host) != (host.startswith("[") and host.endswith("]")):
-        raise BadAddress(f"{text!r} is no address: {BadAddress()}")
+        raise BadAddress(f"{redact(text)} is no address: {BadAddress()}")
     try:
         return _plain(host), int(port) if port else None
     except ValueError as error:
-        raise BadAddress(f"{text!r} is no address: {error}.") from None
+        raise BadAddress(f"{redact(text)} is no address: {error}.") from None
 
 
 def as_address(value: object) -> tuple[str, int | None]:
@@ -90,7 +91,7 @@ def as_address(value: object) -> tuple[str, int | None]:
     if isinstance(value, tuple | list) and len(value) == 2:
         host, port = value
         return read_host(host), None if port is None else read_port(port)
-    raise BadAddress(f"{value!r} is no address: give (host, port), or 'HOST:PORT'.")
+    raise BadAddress(f"{redact(value)} is no address: give (host, port), or 'HOST:PORT'.")
 
 
 def read_contact(host: object, port: object = None, advice: str = "") -> tuple[str, int]:
@@ -105,7 +106,9 @@ def read_contact(host: object, port: object = None, advice: str = "") -> tuple[s
     """
     if port is not None:
         if _has_port(host):
-            raise BadAddress(f"{host!r} has a port already, and {port!r} is a second one: give only one.{advice}")
+            raise BadAddress(
+                f"{redact(host)} has a port already, and {redact(port)} is a second one: give only one.{advice}"
+            )
         return read_host(host), read_port(port)
     if (isinstance(host, str) and host.count(":") < 2) or str(host).startswith("["):
         name, named = as_address(host)
@@ -130,7 +133,7 @@ def read_contacts(addresses: object) -> list[tuple[str, int]]:
     for address in addresses:
         host, port = as_address(address)
         if port is None:
-            raise BadAddress(f"{address!r} is no address: {BadAddress()}")
+            raise BadAddress(f"{redact(address)} is no address: {BadAddress()}")
         contacts.append((host, port))
     return contacts
 

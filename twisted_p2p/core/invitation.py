@@ -1,7 +1,7 @@
 """An invitation: one line with all that somebody needs to join a network. docs/protocol.md describes its format.
 
-Whoever copies it may lose or add capitals, blanks, line breaks and the marks of a quoted mail. Any other change is
-noticed.
+The parser finds an invitation in surrounding text, and ignores letter case, line breaks and punctuation, which mail
+programs add. A checksum detects every other change. No error quotes the input, because it may contain the network key.
 """
 
 from __future__ import annotations
@@ -10,7 +10,9 @@ import base64
 import hashlib
 import ipaddress
 import re
+import unicodedata
 from collections.abc import Iterator, Sequence
+from itertools import accumulate, islice
 
 import attrs
 
@@ -21,17 +23,27 @@ MARK = "p2p:"
 _VERSION = 1
 _KEY, _ADDRESS = 1, 2
 """Kinds of sections that a reader has to know. 3 is kept free for a ticket in place of the key."""
-_NAMED, _FOUNDER, _LAST_DAY = 129, 130, 131
+_NAMED, _FOUNDER, _LAST_DAY, _MEMBERS = 129, 130, 131, 132
 """Kinds of sections that a reader may skip, as all from 128 on."""
 _NAME = 0
 """Stands before the name of a host. Before an IP address stands 4 or 6."""
 NETWORK = "p2p"
 """The name of a network that is not written down."""
-_HASH_BYTES, _KEY_BYTES, FOUNDER_BYTES = 4, 32, 16
+_HASH_BYTES, _KEY_BYTES, FOUNDER_BYTES, MEMBER_BYTES = 4, 32, 16, 8
 _DAY = 86_400
-_LONGEST = 4_000
-"""Characters that are read at most."""
-_NOISE = re.compile(r"[\s>|\-=.,;\"'`<*_\u00ad\u200b-\u200d\u2060\ufeff]+")
+_LONGEST = 16_384
+"""Maximum number of characters to search."""
+_LONGEST_CODE = 4_000
+"""Maximum number of Base32 characters in an invitation."""
+_MAX_MARKERS = 4
+"""How many occurrences of the marker are tried, for example in a mail thread with a damaged copy."""
+_MARKER = re.compile(r"p[^0-9a-z]*2[^0-9a-z]*p[^0-9a-z:]*:(?=[^0-9a-z]*a[^0-9a-z]*[a-z])")
+"""The marker, followed by a version below 8 in Base32. That excludes prose like "twisted_p2p: join us" and ports."""
+_WORD = re.compile("[0-9a-z]+")
+_BASE32 = re.compile("[a-z2-7]*")
+_QUOTED_PRINTABLE = re.compile(r"=(?:20|0d|0a|09)(?=[=\r\n]|\Z)")
+"""White space at the end of a line in the source of a mail (RFC 2045, section 6.7)."""
+_MIN_CODE = 16
 _PORT = re.compile("[0-9]{0,5}")
 _DAMAGED = "This invitation is damaged: copy the whole of it once more, from p2p: to its end."
 
@@ -45,6 +57,8 @@ class Invitation:
         key: the key of the network, from `derive_key`; b"" if the network is open.
         founder: names whoever has begun the network, by the first bytes of a public key; b"" if that is not known.
         last_day: the last day on which the invitation should be used, in days since 1970; 0: there is none.
+        members: the id prefixes (`member_prefix`) of the inviter and some other members. Invitations of release 1.1.0
+            and earlier have none.
     """
 
     addresses: Sequence[tuple[str, int]]
@@ -52,6 +66,7 @@ class Invitation:
     key: bytes = attrs.field(default=b"", repr=False)
     founder: bytes = b""
     last_day: int = 0
+    members: tuple[str, ...] = ()
 
     def line(self) -> str:
         """The invitation as people send it."""
@@ -60,6 +75,7 @@ class Invitation:
         sections += [(_NAMED, self.network.encode("ascii"))] if self.network != NETWORK else []
         sections += [(_FOUNDER, self.founder)] if self.founder else []
         sections += [(_LAST_DAY, self.last_day.to_bytes(2, "big"))] if self.last_day else []
+        sections += [(_MEMBERS, bytes.fromhex("".join(self.members)))] if self.members else []
         data = bytes([_VERSION]) + b"".join(bytes([kind, len(content)]) + content for kind, content in sections)
         return MARK + base64.b32encode(data + _hash(data)).decode("ascii").rstrip("=").lower()
 
@@ -74,31 +90,68 @@ def day_after(now: float, days: int) -> int:
     return int(now // _DAY) + days if days else 0
 
 
+def member_prefix(peer: str) -> str:
+    """Return the part of a peer id that an invitation contains."""
+    return peer[: 2 * MEMBER_BYTES]
+
+
 def is_invitation(text: object) -> bool:
-    """Whether this is meant as an invitation, and not as the address of a host that is called p2p."""
+    """Return whether the text is meant as an invitation, intact or damaged, rather than as an address."""
     if not isinstance(text, str):
         return False
-    plain = _NOISE.sub("", text[:_LONGEST]).lower()
-    return plain.startswith(MARK) and not _PORT.fullmatch(plain.removeprefix(MARK))
+    plain = _normalize(text)
+    compact = re.sub("[^0-9a-z:]", "", plain)
+    if compact.startswith(MARK):
+        # The host p2p, with or without a port, is an address.
+        return not _PORT.fullmatch(compact.removeprefix(MARK))
+    marker = _MARKER.search(plain)
+    if marker is not None:
+        return len("".join(_WORD.findall(plain, marker.end()))) >= _MIN_CODE
+    return _verified(plain) is not None
 
 
 def read_invitation(text: str) -> Invitation:
-    """Read a line. Raises BadAddress, which says what to do."""
-    plain = _NOISE.sub("", text).lower().removeprefix(MARK).upper()
-    try:
-        if len(text) > _LONGEST:
-            raise ValueError("It is too long.")
-        data = base64.b32decode(plain + "=" * (-len(plain) % 8))
-    except ValueError:
-        raise BadAddress(_DAMAGED) from None
-    data, mark = data[:-_HASH_BYTES], data[-_HASH_BYTES:]
-    if not data or _hash(data) != mark:
-        raise BadAddress(_DAMAGED)
-    try:
-        return _read(data)
-    except (ValueError, IndexError):
-        # The hash is right, so somebody has made it so.
-        raise BadAddress("This invitation needs a newer version: update this one.") from None
+    """Parse the first intact invitation in a text.
+
+    Raises:
+        BadAddress: The text has none, or the invitation needs a newer version.
+    """
+    plain = _normalize(text)
+    starts = [marker.end() for marker in islice(_MARKER.finditer(plain), _MAX_MARKERS)]
+    # A double click selects the code without its marker.
+    for start in starts or [plain.find(":") + 1]:
+        data = _verified(plain[start:])
+        if data is not None:
+            try:
+                return _read(data)
+            except (ValueError, IndexError):
+                # The checksum is right, so the sender wrote it this way.
+                raise BadAddress("This invitation needs a newer version: update this one.") from None
+    raise BadAddress(_DAMAGED)
+
+
+def _normalize(text: str) -> str:
+    return _QUOTED_PRINTABLE.sub("", unicodedata.normalize("NFKC", text[:_LONGEST]).lower())
+
+
+def _verified(text: str) -> bytes | None:
+    """Decode the leading words of a text, up to the first word after which the checksum matches.
+
+    Returns:
+        The data without the checksum, or None if it matches nowhere.
+    """
+    words = _WORD.findall(text)
+    match = _BASE32.match("".join(words)[:_LONGEST_CODE])
+    code = match[0] if match else ""
+    decoded = base64.b32decode(code + "a" * (-len(code) % 8), casefold=True)
+    for end in accumulate(map(len, words)):
+        if end > len(code):
+            break
+        size = end * 5 // 8
+        is_whole = end * 5 % 8 < 5 and size > _HASH_BYTES
+        if is_whole and _hash(decoded[: size - _HASH_BYTES]) == decoded[size - _HASH_BYTES : size]:
+            return decoded[: size - _HASH_BYTES]
+    return None
 
 
 def _read(data: bytes) -> Invitation:
@@ -119,7 +172,9 @@ def _read(data: bytes) -> Invitation:
     network = found.get(_NAMED, NETWORK.encode()).decode("ascii")
     if not re.fullmatch("[!-~]{1,64}", network):
         raise ValueError("No network has such a name.")
-    return Invitation(addresses, network, key, founder, int.from_bytes(found.get(_LAST_DAY, b"")[:2], "big"))
+    last_day, ids = int.from_bytes(found.get(_LAST_DAY, b"")[:2], "big"), found.get(_MEMBERS, b"")
+    members = tuple(ids[end - MEMBER_BYTES : end].hex() for end in range(MEMBER_BYTES, len(ids) + 1, MEMBER_BYTES))
+    return Invitation(addresses, network, key, founder, last_day, members)
 
 
 def _sections(data: bytes) -> Iterator[tuple[int, bytes]]:

@@ -1,0 +1,18 @@
+"""Removes invitations and keys from user input before an error message quotes it."""
+
+from __future__ import annotations
+
+import re
+
+_INVITATION = re.compile(r"p2p:(?![0-9]{0,8}(?![0-9a-z]))(?=.{8}).*", re.IGNORECASE | re.DOTALL)
+"""Everything after the marker, unless a port number follows it: a wrapped invitation has several words."""
+_KEY = re.compile(r"[0-9a-z]{32,}", re.IGNORECASE)
+"""With both letters and digits, this is a network key or a line of a wrapped invitation."""
+
+
+def redact(value: object) -> str:
+    """Return `repr(value)` without the parts that could be an invitation or a network key."""
+    text = repr(value).replace("\\x00", "")  # UTF-16 that was read as UTF-8
+    if _INVITATION.search(text):
+        return "<invitation>"
+    return _KEY.sub(lambda run: run[0] if run[0].isalpha() or run[0].isdigit() else "<redacted>", text)
