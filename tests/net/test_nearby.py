@@ -13,7 +13,7 @@ from twisted.internet.testing import MemoryReactorClock
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.core.hosts import PORT
-from twisted_p2p.net.nearby import LONGEST, PAUSE, TIMES, Nearby, proof
+from twisted_p2p.net.nearby import LONGEST, PAUSE, RECONCILE_INTERVAL, TIMES, Nearby, proof
 from twisted_p2p.net.ownaddress import GROUP
 from twisted_p2p.net.service import PeerService
 from twisted_p2p.net.surroundings import Surroundings
@@ -31,6 +31,8 @@ class Air:
         self.sockets: list[Socket] = []
         self.lost = 0
         """How many datagrams to the group are still to be lost."""
+        self.firewalled = False
+        """Whether each machine drops datagrams from other machines unless they are for the discovery port."""
 
 
 class Socket:
@@ -45,6 +47,10 @@ class Socket:
         self.groups.add(group)
         return succeed(None)
 
+    def leaveGroup(self, group: str, host: str) -> Deferred[None]:
+        self.groups.discard(group)
+        return succeed(None)
+
     def setTTL(self, hops: int) -> None:
         self.hops = hops
 
@@ -55,9 +61,12 @@ class Socket:
         if address[0] == GROUP and self.air.lost:
             self.air.lost -= 1
             return
-        for socket in [*self.air.sockets]:
-            if socket.address == address or (address[0] in socket.groups and socket.address[1] == address[1]):
-                socket.protocol.datagramReceived(data, self.address)
+        if self.air.firewalled and address[1] != PORT and address[0] != self.address[0]:
+            return
+        members = [each for each in self.air.sockets if address[0] in each.groups and each.address[1] == address[1]]
+        # Of the sockets that share a port, only one receives a unicast datagram.
+        for socket in members or [each for each in self.air.sockets if each.address == address][:1]:
+            socket.protocol.datagramReceived(data, self.address)
 
     def stopListening(self) -> None:
         self.air.sockets.remove(self)
@@ -130,7 +139,7 @@ class NearbyTests(SynchronousTestCase):
         self.air.clock.pump([PAUSE] * TIMES)
         self.assertEqual(self.successResultOf(found), [])
         self.peer(3)
-        self.air.lost = 1
+        self.air.lost = 2
         found = one.find()
         self.air.clock.pump([PAUSE] * TIMES)
         self.assertEqual(self.successResultOf(found), [("192.168.7.3", 7)])
@@ -158,12 +167,14 @@ class NearbyTests(SynchronousTestCase):
             stranger.write(data, ("192.168.7.3", PORT))
         self.assertEqual(heard, [])
         stranger.write(right, ("192.168.7.3", PORT))
-        self.assertEqual(len(heard), 1)
+        # The query came from the discovery port, so the reply is sent by multicast and by unicast.
+        self.assertEqual([json.loads(data) for data in heard], [[7, proof(KEY, "here", nonce, "7")]] * 2)
 
         found = self.peer(2).find()
         asked = self.air.sockets[-1]
         for data in (right, wrong, b'["7","x"]', b"[7,7]", b'[70000000,"x"]', *others):
             stranger.write(data, asked.address)
+            stranger.write(data, ("192.168.7.2", PORT))
         self.air.clock.pump([PAUSE] * TIMES)
         self.assertEqual(self.successResultOf(found), [("192.168.7.3", 7)])
 
@@ -221,3 +232,58 @@ class NearbyTests(SynchronousTestCase):
         self.air.clock.pump([PAUSE, PAUSE])
         self.assertEqual(self.successResultOf(found), [("192.168.7.3", 7)])
         one.stop()
+
+    def test_firewalls_that_open_only_the_discovery_port_allow_discovery(self) -> None:
+        """Replies pass the firewall, also to a peer that shares the port with a peer of another network."""
+        self.air.firewalled = True
+        self.peer(2, OTHER, port=8)
+        self.peer(3)
+        found = self.peer(2).find()
+        self.air.clock.pump([PAUSE, PAUSE])
+        self.assertEqual(self.successResultOf(found), [("192.168.7.3", 7)])
+
+    def test_peer_that_replies_only_by_unicast_is_found_from_a_shared_machine(self) -> None:
+        """Version 1.1.0 replies to the query's source port, which another local peer may share."""
+
+        class Released:
+            transport: Any
+
+            def datagramReceived(self, data: bytes, address: tuple[str, int]) -> None:
+                nonce = json.loads(data)[0]
+                if isinstance(nonce, str):
+                    self.transport.write(json.dumps([7, proof(KEY, "here", nonce, "7")]).encode(), address)
+
+        Machine(self.air, "192.168.7.3").listenMulticast(PORT, Released()).joinGroup(GROUP, "")
+        self.peer(2, OTHER, port=8)
+        found = self.peer(2).find()
+        self.air.clock.pump([PAUSE, PAUSE])
+        self.assertEqual(self.successResultOf(found), [("192.168.7.3", 7)])
+
+    def test_lost_membership_is_renewed_without_an_address_change(self) -> None:
+        """A peer is found again after its interface was recreated with the same address."""
+        self.peer(3)
+        self.air.sockets[0].groups.clear()
+        self.air.clock.advance(RECONCILE_INTERVAL)
+        found = self.peer(2).find()
+        self.air.clock.pump([PAUSE] * TIMES)
+        self.assertEqual(self.successResultOf(found), [("192.168.7.3", 7)])
+
+    def test_discovery_port_is_opened_once_it_is_free(self) -> None:
+        """A peer becomes discoverable when the program that held the port has ended."""
+        machine = Machine(self.air, "192.168.7.3")
+
+        def refuse(port: int, protocol: Any, listenMultiple: bool = False) -> Socket:
+            raise CannotListenError("", port, OSError("taken"))
+
+        machine.listenMulticast = refuse  # type: ignore[method-assign]
+        Nearby(machine, lambda: (KEY,), 7).be_at([machine.host])
+        del machine.listenMulticast
+        self.air.clock.advance(RECONCILE_INTERVAL)
+        found = self.peer(2).find()
+        self.air.clock.pump([PAUSE] * TIMES)
+        self.assertEqual(self.successResultOf(found), [("192.168.7.3", 7)])
+
+    def test_stop_leaves_no_timer_or_socket(self) -> None:
+        """A stopped peer does not keep the reactor busy."""
+        self.peer(2).stop()
+        self.assertEqual((self.air.clock.getDelayedCalls(), self.air.sockets), ([], []))

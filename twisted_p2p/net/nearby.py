@@ -11,16 +11,19 @@ import hmac
 import json
 import secrets
 from collections.abc import Callable, Sequence
+from ipaddress import IPv4Address
 from typing import Any
 
 from twisted.internet.defer import Deferred
 from twisted.internet.error import CannotListenError
+from twisted.internet.interfaces import IDelayedCall
 from twisted.internet.protocol import DatagramProtocol
 from twisted.logger import Logger
 
 from twisted_p2p.core.buckets import TokenBuckets
 from twisted_p2p.core.groups import is_public
 from twisted_p2p.core.hosts import PORT
+from twisted_p2p.net.multicast import GroupMemberships
 from twisted_p2p.net.ownaddress import GROUP
 
 PAUSE, TIMES = 0.1, 10
@@ -32,9 +35,11 @@ MOST = 16
 """How many answers are taken."""
 LONGEST = 512
 """Bytes of the longest question or answer that is read."""
+RECONCILE_INTERVAL = 5.0
+"""Seconds between two checks of the multicast memberships."""
 _NONCE = 32
-_ANSWERS, _INTERVAL = 50, 0.1
-"""How many questions are answered at once, and then one each so many seconds."""
+_ANSWERS, _INTERVAL = 80, 0.05
+"""The rate limit for replies: the burst size, and the seconds per further reply. Each search sends two queries."""
 _log = Logger()
 
 
@@ -51,40 +56,68 @@ def read(data: bytes) -> tuple[Any, str]:
     return said[0], said[1]
 
 
+def _multicast(transport: Any, data: bytes, hosts: Sequence[str]) -> None:
+    """Send a datagram to the discovery group from each of these local addresses."""
+    for host in hosts:
+        # The address may have gone since it was listed.
+        with contextlib.suppress(OSError):
+            transport.setTTL(1)
+            transport.setOutgoingInterface(host).addErrback(lambda _: None)
+            transport.write(data, (GROUP, PORT))
+
+
 class _Listener(DatagramProtocol):
-    """Answers questions."""
+    """Receives on the discovery port: replies to queries, and passes replies to `on_reply`.
+
+    Attributes:
+        hosts: The addresses of this machine.
+    """
 
     noisy = False
     transport: Any
 
-    def __init__(self, keys: Callable[[], Sequence[bytes]], port: int, seconds: Callable[[], float]) -> None:
-        self._keys, self._port, self._seconds = keys, port, seconds
+    def __init__(
+        self,
+        keys: Callable[[], Sequence[bytes]],
+        port: int,
+        seconds: Callable[[], float],
+        on_reply: Callable[[bytes, tuple[str, int]], object],
+    ) -> None:
+        self._keys, self._port, self._seconds, self._on_reply = keys, port, seconds, on_reply
         self._answers = TokenBuckets(_ANSWERS, _INTERVAL)
-        self._joined: dict[str, None] = {}
+        self.hosts: Sequence[str] = ()
 
-    def listen_at(self, hosts: Sequence[str]) -> None:
-        """Hear what is asked in the networks in which this machine has these addresses."""
-        for host in hosts:
-            if host not in self._joined:
-                # The network may be gone again. The next look finds that out.
-                self.transport.joinGroup(GROUP, host).addErrback(lambda _: None)
-        self._joined = dict.fromkeys(hosts)
+    def logPrefix(self) -> str:
+        """Name this socket in Twisted's "starting on" log line."""
+        return "LAN discovery (UDP)"
 
     def datagramReceived(self, data: bytes, addr: tuple[str, int]) -> None:
+        if is_public(addr[0]):
+            return
         with contextlib.suppress(ValueError, RecursionError, OSError):
             nonce, proven = read(data)
-            if is_public(addr[0]) or not isinstance(nonce, str) or len(nonce) != _NONCE:
-                return
-            for key in self._keys():
-                if hmac.compare_digest(proof(key, "who", nonce), proven):
-                    if self._answers.try_take("", self._seconds()):
-                        said = [self._port, proof(key, "here", nonce, str(self._port))]
-                        self.transport.write(json.dumps(said).encode(), addr)
-                    return
+            if not isinstance(nonce, str):
+                self._on_reply(data, addr)
+            elif len(nonce) == _NONCE:
+                for key in self._keys():
+                    if hmac.compare_digest(proof(key, "who", nonce), proven):
+                        self._reply(key, nonce, addr)
+                        return
+
+    def _reply(self, key: bytes, nonce: str, addr: tuple[str, int]) -> None:
+        if not self._answers.try_take("", self._seconds()):
+            return
+        reply = json.dumps([self._port, proof(key, "here", nonce, str(self._port))]).encode()
+        if addr[1] == PORT and self.hosts and addr[0] not in self.hosts:
+            # All peers on the sender's machine share that port, and a unicast datagram reaches only one of them.
+            # The local address with the longest common prefix is the one in the sender's subnet.
+            nearest = min(self.hosts, key=lambda host: int(IPv4Address(host)) ^ int(IPv4Address(addr[0])))
+            _multicast(self.transport, reply, [nearest])
+        self.transport.write(reply, addr)
 
 
 class _Asker(DatagramProtocol):
-    """Asks who is there, and collects the answers. One socket serves all questions, since Twisted logs each new one.
+    """Collects the replies to queries. One socket serves all queries, since Twisted logs each new one.
 
     Attributes:
         open: for each question that is not over, by its nonce, the addresses of those who have answered.
@@ -97,14 +130,9 @@ class _Asker(DatagramProtocol):
         self._keys = keys
         self.open: dict[str, dict[tuple[str, int], None]] = {}
 
-    def ask(self, nonce: str, hosts: Sequence[str]) -> None:
-        """Ask in each network in which this machine has one of these addresses."""
-        question = json.dumps([nonce, proof(self._keys()[0], "who", nonce)]).encode()
-        self.transport.setTTL(1)
-        for host in hosts:
-            with contextlib.suppress(OSError):
-                self.transport.setOutgoingInterface(host).addErrback(lambda _: None)
-                self.transport.write(question, (GROUP, PORT))
+    def logPrefix(self) -> str:
+        """Name this socket in Twisted's "starting on" log line."""
+        return "LAN discovery client (UDP)"
 
     def datagramReceived(self, data: bytes, addr: tuple[str, int]) -> None:
         with contextlib.suppress(ValueError, RecursionError):
@@ -131,18 +159,52 @@ class Nearby:
         self._hosts: Sequence[str] = ()
         self._asker = _Asker(keys)
         self._asking: Any = None
-        self._listener = _Listener(keys, port, reactor.seconds)
+        self._listener = _Listener(keys, port, reactor.seconds, self._asker.datagramReceived)
         self._listening: Any = None
-        try:
-            self._listening = reactor.listenMulticast(PORT, self._listener, listenMultiple=True)
-        except CannotListenError as error:
-            _log.info("Others near this peer can't find it by themselves: {why}", why=error)
+        self._memberships: GroupMemberships | None = None
+        self._has_warned = False
+        self._timer: IDelayedCall | None = None
+        self._reconcile()
 
     def be_at(self, hosts: Sequence[str]) -> None:
         """These are the addresses of this machine now."""
-        self._hosts = [*hosts]
-        if self._listening is not None:
-            self._listener.listen_at(hosts)
+        self._hosts = self._listener.hosts = [*hosts]
+        if self._memberships is not None:
+            self._memberships.reconcile(self._hosts)
+
+    def _reconcile(self) -> None:
+        """Open the discovery port if that has failed so far, and renew the multicast memberships."""
+        self._timer = self._reactor.callLater(RECONCILE_INTERVAL, self._reconcile)
+        if self._listening is None:
+            self._listen()
+        self.be_at(self._hosts)
+
+    def _listen(self) -> None:
+        try:
+            self._listening = self._reactor.listenMulticast(PORT, self._listener, listenMultiple=True)
+        except CannotListenError as error:
+            if not self._has_warned:
+                self._has_warned = True
+                _log.warn(
+                    "Cannot open UDP port {port} for LAN discovery: {error}. Until a retry succeeds, other machines"
+                    " cannot discover this peer; give them its address or an invitation.",
+                    port=PORT,
+                    error=error.socketError,
+                )
+        else:
+            self._memberships = GroupMemberships(self._listening, GROUP)
+
+    def _query(self, nonce: str) -> None:
+        """Send a query on each interface, from both sockets.
+
+        Replies go to the query's source port. The discovery port is the one that users open in a firewall. The
+        client's own port is the only one at which replies of version 1.1.0 surely reach this peer, if several peers
+        share the machine.
+        """
+        query = json.dumps([nonce, proof(self._keys()[0], "who", nonce)]).encode()
+        for socket in (self._asking, self._listening):
+            if socket is not None:
+                _multicast(socket, query, self._hosts)
 
     def find(self) -> Deferred[list[tuple[str, int]]]:
         """Ask who is there. The Deferred fires with the addresses of all others that have answered.
@@ -164,15 +226,20 @@ class Nearby:
                 done.callback(others)
                 return
             if times == AGAIN:
-                self._asker.ask(nonce, self._hosts)
+                self._query(nonce)
             self._reactor.callLater(PAUSE, look, times + 1, bool(others))
 
-        self._asker.ask(nonce, self._hosts)
+        self._query(nonce)
         self._reactor.callLater(PAUSE, look, 1, False)
         return done
 
     def stop(self) -> None:
         """Answer nobody any more."""
+        if self._timer is not None:
+            self._timer.cancel()
+        if self._memberships is not None:
+            self._memberships.close()
+        self._timer = self._memberships = None
         for socket in (self._listening, self._asking):
             if socket is not None:
                 socket.stopListening()

@@ -52,7 +52,7 @@ def own_addresses() -> list[str]:
 def is_assigned(host: str) -> bool:
     """Return whether this machine still has an IPv4 address. If the check itself fails, assume that it has."""
     try:
-        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
+        with socket.socket(socket.AF_INET, socket.SOCK_STREAM) as probe:
             probe.bind((host, 0))
     except OSError as error:
         return error.errno != errno.EADDRNOTAVAIL
