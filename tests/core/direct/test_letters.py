@@ -100,7 +100,7 @@ class DoorTests(Case):
         self.assertEqual({*returned}, {Returned(self.alice.peer)})
         self.assertGreater(len(returned), 10)
         self.home.drain()
-        self.stage.pass_time(1)
+        self.stage.pass_time(1.5)  # the relay rate applies
         self.assertEqual(len(self.home.take()) + len(returned), 30)
 
     def test_many_short(self) -> None:

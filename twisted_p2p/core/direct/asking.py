@@ -222,7 +222,7 @@ class Asking:
             self._fail(talk, Fault.REFUSED, _OLD)
         elif not (self.links.may_connect(entry.record) and self._may_write(entry.record)):
             self._fail(talk, Fault.AWAY, _LEFT_OUT)
-        elif not self.membership.where.can_dial(entry.record):
+        elif not self.membership.where.can_dial(entry.record) or self._is_in_other_lan(entry.record):
             self._dial_door(talk, entry.record)
         elif self.links.may_dial(entry.record):
             self.links.dial(Purpose.TALK, (entry.record.ip_addr, entry.record.port), talk.peer)
@@ -231,6 +231,11 @@ class Asking:
 
     def _may_write(self, record: Record) -> bool:
         return self.membership.where.can_dial(record) or self.links.access.admits_letters(record.peer)
+
+    def _is_in_other_lan(self, record: Record) -> bool:
+        """Whether a dial to a hidden peer has failed. Peers behind a carrier-grade NAT share only a public address."""
+        is_unreachable = standing_of(record.more).is_hidden and self.links.dials.was_in_vain(record)
+        return is_unreachable and self.links.access.admits_letters(record.peer)
 
     def _dial_door(self, talk: Talk, record: Record) -> None:
         """Dial one of the doors of a hidden peer."""
@@ -294,11 +299,13 @@ class Asking:
         if not peer or is_dialled or self.link_with(peer) is not None:
             return
         for talk in [each for each in self.talks.values() if each.link is None and peer in (each.peer, each.door)]:
-            if talk.peer == peer:
-                self._fail(talk, Fault.AWAY, why)
-            else:
+            if talk.peer != peer:
                 talk.vain.add(peer)
                 self._go_on(talk)
+            elif entry is not None and self._is_in_other_lan(entry.record):
+                self._go_on(talk)
+            else:
+                self._fail(talk, Fault.AWAY, why)
 
     def returned(self, way: Link, door: str) -> None:
         """A door could not pass on what we have said; there may be another door."""

@@ -15,6 +15,7 @@ import attrs
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Reason
 from twisted_p2p.core.direct.outlets import KEPT, KINDLY, Outlets
+from twisted_p2p.core.direct.throttle import LetterThrottle
 from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.directory.standing import level_of, standing_of
 from twisted_p2p.core.interfaces import ISigner
@@ -61,6 +62,7 @@ class Letters:
     """What we have asked by this way may not have arrived."""
     on_no_way: Callable[[Link, str], None]
     """Called with a way and its door, if that door can't pass letters on to the peer."""
+    throttle: LetterThrottle = attrs.field(init=False)
     _ways: dict[int, _Way] = attrs.field(factory=dict)
     _by_end: dict[tuple[str, int], int] = attrs.field(factory=dict)
     """The number of the way to a peer by a door's link."""
@@ -72,6 +74,9 @@ class Letters:
     _pairs: dict[int, dict[int, Link]] = attrs.field(factory=dict)
     """For each link, by number, the other links between which and this one we have passed letters on; the last used one
     is at the end."""
+
+    def __attrs_post_init__(self) -> None:
+        self.throttle = LetterThrottle(self.turn, self._forward)
 
     def start(self) -> None:
         """Accept letters from now on, but only those that are for this life."""
@@ -126,6 +131,7 @@ class Letters:
 
     def lost(self, link: Link, reason: Reason) -> None:
         """A link has ended: with a door, and the peers behind it are still there; or with one to whom we are a door."""
+        self.throttle.discard(link)
         for way in [way for way in self._ways.values() if way.door is link]:
             self._end(way, Reason.DONE)
         for other in self._pairs.pop(link.id, {}).values():
@@ -193,7 +199,12 @@ class Letters:
         for end, far in ((link, other), (other, link)):
             end.keep(self.turn.now + KEPT)
             self._pair(end, far)
-        self.outlets.pass_on(other, wire.encode(letter))
+        if not self.throttle.forward(other, link, wire.encode(letter)):
+            self.links.send(link, Returned(letter.to))
+
+    def _forward(self, link: Link, line: bytes) -> None:
+        link.keep(self.turn.now + KEPT)
+        self.outlets.pass_on(link, line)
 
     def _way_back(self, link: Link, peer: str) -> Link | None:
         """The link by which a peer has last exchanged letters with the one at the end of `link`.

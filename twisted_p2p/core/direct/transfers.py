@@ -12,7 +12,7 @@ import attrs
 
 from twisted_p2p.core.actions import HandOver, Reason
 from twisted_p2p.core.directory.membership import Membership
-from twisted_p2p.core.directory.standing import TALKS, level_of
+from twisted_p2p.core.directory.standing import TALKS, level_of, standing_of
 from twisted_p2p.core.files.frames import Pieces
 from twisted_p2p.core.links.arrivals import of_largest
 from twisted_p2p.core.links.link import FOR_PIECES, Link, Purpose
@@ -47,6 +47,9 @@ class Transfers:
     """Links on which others take no pieces, the one first that has been so for longest."""
     _later: dict[tuple[str, bool], None] = attrs.field(factory=dict)
     """Peers to dial when another dial to them has ended, and whether we are to give pieces or ask for them."""
+    _lan_dials: dict[tuple[str, bool], None] = attrs.field(factory=dict)
+    """Dials in progress to the private addresses of peers that share our public address. Behind a carrier-grade NAT
+    such peers are in different LANs, so a failed dial falls back to a relay."""
 
     def can_dial(self, peer: str) -> bool:
         """Whether we can make a link for pieces with a peer: its version knows them, and it can be dialled, or reached
@@ -64,6 +67,7 @@ class Transfers:
         """
         record = self.membership.entries[peer].record if self.is_able and self.can_dial(peer) else None
         purpose = Purpose.GIVE if give else Purpose.PIECES
+        is_hidden = record is not None and standing_of(record.more).is_hidden
         if record is not None and not self.membership.where.can_dial(record):
             self.punching.meet(peer, purpose)
         elif record is not None and self.links.dials.is_dialling(record):
@@ -71,10 +75,14 @@ class Transfers:
             if (peer, give) not in self._later:
                 self._later[peer, give] = None
                 self.turn.timers.after(_AGAIN, lambda: self._dial_again(peer, give))
-        elif record is None or not self.links.may_dial(record):
-            self.failed(peer, give)
-        else:
+        elif record is not None and self.links.may_dial(record):
+            if is_hidden:
+                self._lan_dials[peer, give] = None
             self.links.dial(purpose, (record.ip_addr, record.port), peer)
+        elif is_hidden:
+            self.punching.meet(peer, purpose)
+        else:
+            self.failed(peer, give)
 
     def _dial_again(self, peer: str, give: bool) -> None:
         del self._later[peer, give]
@@ -85,6 +93,7 @@ class Transfers:
         if link.end is not None:
             return
         if link.peer == link.attempt.peer:
+            self._lan_dials.pop((link.peer, link.purpose is Purpose.GIVE), None)
             self.links.send(link, Pieces(give=link.purpose is Purpose.GIVE))
         else:
             self.links.hang_up(link, Reason.DONE)
@@ -145,5 +154,9 @@ class Transfers:
             self.failed(link.attempt.peer, link.purpose is Purpose.GIVE)
 
     def failed(self, peer: str, give: bool) -> None:
-        """Report that no link for pieces could be made with a peer."""
-        self.turn.connect(HandOver(0, peer, give, is_ours=True))
+        """Report that no link for pieces could be made with a peer, unless a relay remains to be tried."""
+        if (peer, give) in self._lan_dials:
+            del self._lan_dials[peer, give]
+            self.punching.meet(peer, Purpose.GIVE if give else Purpose.PIECES)
+        else:
+            self.turn.connect(HandOver(0, peer, give, is_ours=True))

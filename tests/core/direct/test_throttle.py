@@ -1,0 +1,88 @@
+"""The relay rate applies to file data in forwarded letters."""
+
+from __future__ import annotations
+
+import attrs
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.core.homes import Home, befriend
+from tests.core.puppet import OWN, Line, Stage
+from twisted_p2p.core.config import LAN
+from twisted_p2p.core.wire import Letter, Returned
+
+RATE, LARGE = 500_000, 250_000
+
+
+class ThrottleTests(SynchronousTestCase):
+    """A relay with three neighbours behind NATs."""
+
+    def start(self, rate: int = RATE) -> None:
+        """Start the relay."""
+        self.stage = Stage(attrs.evolve(LAN, relay_rate=rate))
+        homes = [Home(number, OWN) for number in (0x10, 0x20, 0x30)]
+        self.ann, self.bob, self.eve = (befriend(self.stage, home, home.router) for home in homes)
+
+    def send(self, sender: Line, recipient: Line, *sizes: int) -> None:
+        """Send letters of these sizes."""
+        for size in sizes:
+            sender.send(Letter(recipient.puppet.peer, sender.puppet.peer, "x" * size))
+
+    def received(self, line: Line) -> list[int]:
+        """Return the sizes of the letters that have arrived since the last call."""
+        return [len(letter.box) for letter in line.take_kind(Letter)]
+
+    def test_large_letters_share_the_relay_rate(self) -> None:
+        """Two transfers together get the rate, plus one letter each, and lose nothing."""
+        self.start()
+        self.send(self.ann, self.bob, *[LARGE] * 8)
+        self.send(self.bob, self.eve, *[LARGE] * 8)
+        self.stage.pass_time(4)
+        early = sum(self.received(self.bob) + self.received(self.eve))
+        self.assertTrue(4 * RATE <= early <= 4 * RATE + 3 * LARGE, early)
+        self.stage.pass_time(4)
+        self.assertEqual(early + sum(self.received(self.bob) + self.received(self.eve)), 16 * LARGE)
+
+    def test_rate_zero_forwards_at_once(self) -> None:
+        """`--relay-rate 0` sets no limit."""
+        self.start(0)
+        self.send(self.ann, self.bob, *[LARGE] * 4)
+        self.assertEqual(self.received(self.bob), [LARGE] * 4)
+
+    def test_short_letter_waits_only_for_letters_of_its_own_sender(self) -> None:
+        """Messages of one sender keep their order, and another peer's file does not delay a message."""
+        self.start()
+        self.send(self.ann, self.bob, LARGE, LARGE, 1)
+        self.send(self.eve, self.bob, 2)
+        self.assertEqual(self.received(self.bob), [LARGE, 2])
+        self.stage.pass_time(1)
+        self.assertEqual(self.received(self.bob), [LARGE, 1])
+
+    def test_sender_that_obeys_backpressure_loses_nothing(self) -> None:
+        """A burst of long messages that exceeds the queue is slowed down, not returned."""
+        self.start()
+        for _ in range(40):
+            self.send(self.ann, self.bob, LARGE)
+            while self.stage.pauses:
+                self.stage.pass_time(self.stage.pauses.pop().seconds)
+        self.stage.pass_time(6)
+        self.assertEqual((self.ann.take_kind(Returned), self.received(self.bob)), ([], [LARGE] * 40))
+
+    def test_full_queue_returns_letters(self) -> None:
+        """The relay holds a few megabytes for one recipient, and still forwards another peer's message."""
+        self.start()
+        self.send(self.ann, self.bob, *[LARGE] * 30)
+        returned = len(self.ann.take_kind(Returned))
+        self.assertGreater(returned, 10)
+        self.send(self.eve, self.bob, 2)
+        self.assertEqual(self.received(self.bob), [LARGE, 2])
+        self.stage.pass_time(10)
+        self.assertEqual(1 + len(self.received(self.bob)) + returned, 30)
+
+    def test_queue_of_a_closed_link_uses_no_rate(self) -> None:
+        """Letters for a peer that has gone do not slow down other transfers."""
+        self.start()
+        self.send(self.ann, self.bob, *[LARGE] * 10)
+        self.bob.close()
+        self.send(self.ann, self.eve, *[LARGE] * 5)
+        self.stage.pass_time(2.5)
+        self.assertEqual(self.received(self.eve), [LARGE] * 5)

@@ -1,0 +1,104 @@
+"""Applies `relay_rate` to the letters that a relay forwards, because long letters carry file data."""
+
+from __future__ import annotations
+
+from collections import Counter, deque
+from collections.abc import Callable
+
+import attrs
+
+from twisted_p2p.core.actions import Pause
+from twisted_p2p.core.buckets import Bucket
+from twisted_p2p.core.links.link import Link
+from twisted_p2p.core.timers import Timer
+from twisted_p2p.core.turn import Turn
+
+SHORT_LETTER = 4_096
+"""Bytes up to which a letter counts as a message, which the relay rate neither counts nor delays."""
+MAX_QUEUED, MAX_QUEUED_BYTES = 250, 4 * 2**20
+"""Limits of the queue for one link."""
+HIGH_WATER = MAX_QUEUED_BYTES // 2
+"""Queued bytes above which the relay pauses the senders, so that a burst of long messages is not returned."""
+_BURST_SECONDS = 0.25
+
+
+@attrs.define(eq=False, repr=False)
+class _Queue:
+    """The letters that wait for one link, each with its sender, and the timer that ends the wait."""
+
+    letters: deque[tuple[str, bytes]] = attrs.field(factory=deque)
+    senders: Counter[str] = attrs.field(factory=Counter)
+    size: int = 0
+    timer: Timer | None = None
+
+
+@attrs.define(eq=False, repr=False)
+class LetterThrottle:
+    """Delays long letters. After each one its link waits until the rate has paid for it, as a relayed connection does.
+
+    Pausing a sender's link also delays its pings and broadcasts, so that is done only when the queue fills up.
+
+    Attributes:
+        write: Writes a letter to a link.
+        charge: Counts forwarded bytes, and returns the seconds to wait. A shell that also relays connections replaces
+            it, so that both share one rate limit.
+    """
+
+    turn: Turn
+    write: Callable[[Link, bytes], None]
+    charge: Callable[[int], float] = attrs.field(init=False)
+    _queues: dict[int, _Queue] = attrs.field(factory=dict)
+
+    def __attrs_post_init__(self) -> None:
+        rate = self.turn.config.relay_rate
+        bucket = Bucket(_BURST_SECONDS * rate, rate)
+        self.charge = lambda size: bucket.spend(size, self.turn.now) if rate else 0.0
+
+    def forward(self, link: Link, source: Link, line: bytes) -> bool:
+        """Write a letter now or later, after the sender's earlier ones. Return False if the link's queue is full."""
+        queue, sender = self._queues.get(link.id), source.peer
+        if len(line) <= SHORT_LETTER and (queue is None or sender not in queue.senders):
+            self.write(link, line)
+            return True
+        queue = self._queues.setdefault(link.id, _Queue())
+        if len(queue.letters) >= MAX_QUEUED or queue.size >= MAX_QUEUED_BYTES:
+            return False
+        queue.letters.append((sender, line))
+        queue.senders[sender] += 1
+        queue.size += len(line)
+        if queue.timer is None:
+            self._release(link, queue)
+        if queue.size > HIGH_WATER:
+            self._pause(source, queue.size - HIGH_WATER)
+        return True
+
+    def _pause(self, source: Link, excess: int) -> None:
+        """Stop reading from a sender until the excess should have gone, but briefly enough for its pings."""
+        config = self.turn.config
+        seconds = min(excess / config.relay_rate, config.ping_interval)
+        if self.turn.now + seconds > source.rests_until:
+            source.rests_until = self.turn.now + seconds
+            self.turn.connect(Pause(source.id, seconds))
+
+    def _release(self, link: Link, queue: _Queue) -> None:
+        """Write letters until the rate limit requires a wait. Short letters directly behind a long one go with it."""
+        wait = 0.0
+        while queue.letters and link.end is None and (not wait or len(queue.letters[0][1]) <= SHORT_LETTER):
+            sender, line = queue.letters.popleft()
+            queue.size -= len(line)
+            queue.senders[sender] -= 1
+            if not queue.senders[sender]:
+                del queue.senders[sender]
+            if len(line) > SHORT_LETTER:
+                wait = self.charge(len(line))
+            self.write(link, line)
+        if wait and link.end is None:
+            queue.timer = self.turn.timers.after(wait, lambda: self._release(link, queue))
+        else:
+            self._queues.pop(link.id, None)
+
+    def discard(self, link: Link) -> None:
+        """Drop the letters for a link that has ended."""
+        queue = self._queues.pop(link.id, None)
+        if queue is not None and queue.timer is not None:
+            queue.timer.cancel()
