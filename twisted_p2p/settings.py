@@ -105,6 +105,8 @@ class PeerSettings(TypedDict, total=False):
         lan: others on the local network can reach this peer: it listens on all addresses of this machine, and not only
             for programs on it. It tells others the address by which it reaches them, also after that has changed. The
             host "0.0.0.0" means the same.
+        trust_lan: with `lan` and without a network key, also accept unknown peers on the LANs to which this machine is
+            attached at the start, now and in later runs. By default only the LAN of the first meeting is trusted.
         genesis: this peer may start a new network.
         join: the addresses through which to join after the start, each (host, port) or HOST:PORT. Until the peer has
             joined it refuses newcomers, unless it is a genesis. Without addresses, it is alone until `join_network`.
@@ -128,6 +130,7 @@ class PeerSettings(TypedDict, total=False):
 
     advertise: tuple[str, int | None] | str | None
     lan: bool
+    trust_lan: bool
     genesis: bool
     join: Sequence[tuple[str, int] | str]
     network: str
@@ -161,6 +164,10 @@ def _read_genesis(value: object) -> bool:
 
 def _read_lan(value: object) -> bool:
     return read_flag("lan", value)
+
+
+def _read_trust_lan(value: object) -> bool:
+    return read_flag("trust_lan", value)
 
 
 def _read_plaintext(value: object) -> bool:
@@ -199,6 +206,7 @@ class Settings:
     interface: str = attrs.field(default="127.0.0.1", converter=_read_interface)
     advertise: tuple[str, int | None] | None = attrs.field(default=None, converter=_read_advertise)
     lan: bool = attrs.field(default=False, converter=_read_lan)
+    trust_lan: bool = attrs.field(default=False, converter=_read_trust_lan)
     genesis: bool = attrs.field(default=False, converter=_read_genesis)
     join: Sequence[tuple[str, int]] = attrs.field(default=(), converter=read_contacts)
     network: str = "p2p"
@@ -239,6 +247,11 @@ class Settings:
     def finds_address(self) -> bool:
         """Whether the peer finds out by itself at which address others reach it."""
         return self.advertise is None and self.interface in ("", ALL)
+
+    @property
+    def discovers(self) -> bool:
+        """Whether the peer takes part in LAN discovery."""
+        return self.lan or self.finds_address
 
 
 def takes_settings(init: F) -> F:

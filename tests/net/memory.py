@@ -89,12 +89,12 @@ class Alone(Surroundings):
     """Nobody is near, and nobody is asked. `hosts`: the addresses of this machine."""
 
     def __init__(self, hosts: Sequence[str] = ()) -> None:
-        super().__init__(find_own=lambda: [*hosts])
+        super().__init__(find_own=lambda: [*hosts], find_lans=list)
 
     def enter(self, network: str, keys: object, address: tuple[str, int]) -> None:
         """Nobody could find it."""
 
-    def open(self, reactor: object, port: int) -> None:
+    def open(self, reactor: object, port: int | None) -> None:
         """Nobody could ask."""
 
     def look_around(self) -> Deferred[list[tuple[str, int]]]:

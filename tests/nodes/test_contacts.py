@@ -3,8 +3,46 @@
 from __future__ import annotations
 
 from twisted.internet.defer import CancelledError
+from twisted.logger import formatEvent, globalLogPublisher
 
 from tests.nodes.test_node import NodeCase
+from twisted_p2p.core.links.access import Access
+
+
+class RetryLogTests(NodeCase):
+    """A node logs why it cannot join."""
+
+    def setUp(self):
+        super().setUp()
+        self.lines = []
+        globalLogPublisher.addObserver(self.observe)
+        self.addCleanup(globalLogPublisher.removeObserver, self.observe)
+
+    def observe(self, event):
+        if "why" in event:
+            self.lines.append(formatEvent(event))
+
+    def test_each_failed_attempt_is_logged_with_reason_and_delay(self):
+        self.node(join=["[::1]:5", "[::1]:6"]).startService()
+        self.world.run_until(lambda: len(self.lines) == 2, 20)
+        start = r"^Nobody answers at \[::1\]:[56]; is the genesis running\? Trying again "
+        self.assertRegex(self.lines[0], start + r"with the next address\.$")
+        self.assertRegex(self.lines[1], start + r"in \d\.\d s\.$")
+
+    def test_search_without_an_address_logs_only_a_refusal(self):
+        alone, refused, genesis = self.node(), self.node(), self.node(genesis=True)
+        alone.startService()
+        alone.join_network()
+        self.world.run(10)
+        alone.stopService()
+        self.assertEqual(self.lines, [])
+        self.peers[genesis].address = "127.0.0.1", 5050
+        self.peers[genesis].admit(Access(keys=(b"k" * 32,)))
+        genesis.startService()
+        refused.startService()
+        refused.join_network()
+        self.world.run(10)
+        self.assertIn("127.0.0.1:5050 does not admit this one", self.lines[0])
 
 
 class GivenUpTests(NodeCase):

@@ -185,29 +185,6 @@ class PeerProcessTests(SynchronousTestCase):
         self.node.joined.callback(None)
         self.assertEqual(self.texts(), ["Joined the network p2p: 2 peers, this one included."])
 
-    def test_retry(self) -> None:
-        """Each attempt to join that failed is told, with the reason and when it is tried again."""
-        self.started("--join", "[::1]:5")
-        del self.log[:]
-        for after in (1.26, 0.0):
-            self.node.change[0](Changed(Kind.RETRY, "", "::1", 5, "unreachable", after))
-        self.assertEqual(
-            self.texts(),
-            [
-                "Nobody answers at [::1]:5; is the genesis running? Trying again in 1.3 s.",
-                "Nobody answers at [::1]:5; is the genesis running? Trying again with the next address.",
-            ],
-        )
-
-    def test_looks_around(self) -> None:
-        """Who has not said where the others are is told only of somebody who does not let this peer in."""
-        self.started()
-        del self.log[:]
-        for self.node.is_refused in (False, True):
-            self.node.change[0](Changed(Kind.RETRY, "", "127.0.0.1", 5050, "wrong-network", 1.0))
-        self.assertEqual(len(self.texts()), 1)
-        self.assertIn("not in the network p2p", self.texts()[0])
-
     def test_reload(self) -> None:
         """On SIGHUP the node reads its files again, in a turn of its own; what is wrong with one is logged."""
         service = self.service("--deny", "x")

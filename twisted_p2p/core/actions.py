@@ -52,6 +52,9 @@ class Reason(str, enum.Enum):
     LOG_FAILED = "log-failed"  # we can't keep what comes, so we take nothing
     FLOODING = "flooding"  # more frames of its own than any peer needs to send
     BANNED = "banned"  # it has broken the rules again and again, and is not let in for a while
+    FOREIGN_LAN = "foreign-lan"  # an unknown peer of an open network, on a LAN that one of the two does not trust
+    NOT_INVITER = "not-inviter"  # an unknown peer answers at a private address from an open network's invitation
+    UNVERIFIED_KEY = "unverified-key"  # an unknown peer uses a key that no known member has proven yet
 
     @classmethod
     def of(cls, word: str) -> Reason:
@@ -78,6 +81,20 @@ class Objection(str, enum.Enum):
     DENIED = "it is on the deny list"
     NOT_ALLOWED = "it is not on the allow list"
     REFUSES_US = "it does not admit this peer; check the network key of both, and its allow and deny lists"
+    FOREIGN_LAN = (
+        "it is unknown, and this is not the LAN on which this peer first met its network. To merge with that peer's "
+        "network, use --join HOST:PORT; if this is your own LAN, for example with a new router, start once with "
+        "--trust-lan (in Python: trust_lan=True)"
+    )
+    FOREIGN_TO_IT = (
+        "it accepts no unknown peers on this LAN, because it first met its network on another LAN. To join that "
+        "network anyway, use an invitation or --join HOST:PORT"
+    )
+    UNVERIFIED_KEY = (
+        "it is unknown, and no known member has proven this peer's new network key yet. For another network, use "
+        "another --data-dir; if the key of the same network was replaced, start a known member with it, or remove "
+        "network.json from the data directory"
+    )
 
 
 @attrs.frozen

@@ -41,11 +41,14 @@ class Belonging:
         elif self.member_since is None:
             core.join_steps.start([*addresses])
         else:
-            core.meeting.start([address for address in addresses if not core.membership.where.at(*address)])
+            # A new key has to be proven by a known member, so its address is dialled, too.
+            dials_all = bool(core.screening.unverified_keys)
+            core.meeting.start([each for each in addresses if dials_all or not core.membership.where.at(*each)])
 
     def withdraw(self, address: Address) -> None:
         """Join through this address no more. A newcomer is to begin anew."""
         core = self._core
+        core.screening.withdraw(address)
         if core.join_steps.joining and not core.baseline.is_member:
             self._forget_others()
             core.turn.tell(Renew())

@@ -92,7 +92,7 @@ class Lives:
             ) from error
 
     def _resume(self, saved: Saved, address: Address, boot: int) -> bool:
-        self._claim_log(saved.values)
+        self._claim_log(saved)
         self.had_key = bool(saved.values.get(_HAD_KEY))
         self._kept = (saved.values.get("epoch", 0), saved.values.get("unproven", 0), saved.values.get("member", 0))
         places = {name: place for name, place in saved.values.items() if name.startswith(_ANCHOR)}
@@ -194,21 +194,22 @@ class Lives:
             for stream in outdated:
                 self._forget(stream)
 
-    def _claim_log(self, values: Mapping[str, int]) -> None:
-        """A log belongs to one network: in another one all signatures in it would be bad."""
+    def _claim_log(self, saved: Saved) -> None:
+        """Bind the log to the network's name, which all signatures in it cover.
+
+        A log without messages and members can still move to another network, as after a failed invitation.
+        """
         name = f"{_NETWORK}{self.network}"
-        others = [kept.removeprefix(_NETWORK) for kept in values if kept.startswith(_NETWORK) and kept != name]
-        if others:
+        others = [kept for kept in saved.values if kept.startswith(_NETWORK) and kept != name]
+        if others and (self.log.last or len(saved.peers) > 1 or saved.values.get("member")):
             raise LogError(
-                f"The log is of the network {others[0]}, not of {self.network}: "
+                f"The log is of the network {others[0].removeprefix(_NETWORK)}, not of {self.network}: "
                 "give that name, or another data directory."
             )
-        if name not in values:
+        for other in others:
+            self.log.keep(other, None)
+        if name not in saved.values:
             self.log.keep(name, 1)
-
-    def release(self) -> None:
-        """Nothing was said or heard in this network, so another one may have the log."""
-        self.log.keep(f"{_NETWORK}{self.network}", None)
 
     def note_key(self) -> None:
         """The network has a key. Note that, so that a later start without a key can warn that it opens the network."""

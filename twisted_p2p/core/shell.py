@@ -97,7 +97,14 @@ class IPeerShell(Interface):
         """
 
     def adopt(invitation: Invitation) -> None:
-        """Belong to the network of an invitation; raises JoinError if this peer is in another one, DataDirError."""
+        """Use the name and key of an invitation. Raises JoinError if this peer belongs to another network.
+
+        The shell stores them once the join has succeeded, and restores the previous ones if all addresses of the
+        invitation are withdrawn before that.
+        """
+
+    def has_joined(invitation: Invitation) -> bool:
+        """Whether this peer has already had the name and key of an invitation, so that its expiry does not matter."""
 
     def mapped(address: tuple[str, int] | None) -> None:
         """A router lets others in at this address, and hands them on to our port; None: no more."""

@@ -1,81 +1,249 @@
-"""To which network a peer belongs, and who may join: as its user has said, or as an invitation says."""
+"""Determines a peer's network and access rules from its settings, its data directory and invitations.
+
+A data directory belongs to one network once it has messages or members. Accepting an invitation is a transaction: the
+peer uses the invitation's name and key provisionally, and stores them only when the join has succeeded.
+"""
 
 from __future__ import annotations
 
+import os
 from collections.abc import Sequence
 from pathlib import Path
 
 import attrs
 
-from twisted_p2p.core.invitation import NETWORK, Invitation
+from twisted_p2p.core.invitation import NETWORK, Invitation, member_prefix
 from twisted_p2p.core.links.access import Access
+from twisted_p2p.core.links.screening import Screening
+from twisted_p2p.core.peer import PeerCore
 from twisted_p2p.errors import JoinError
 from twisted_p2p.settings import Settings
 from twisted_p2p.store.accessfiles import AccessFiles
 from twisted_p2p.store.invited import Invited
+from twisted_p2p.store.networkstate import NetworkStateFile, fingerprint
+
+MAX_FINGERPRINTS = 32
+_OTHER_NETWORK = (
+    "This peer belongs to another network already: start a new one for this invitation, with another --data-dir."
+)
+_ROTATED = " If its own network has a new key, ask for an invitation from a member that this peer has met."
+_MERGE = " To merge the two open networks instead, join by address, with --join HOST:PORT."
+
+
+@attrs.define
+class _Pending:
+    """An invitation that is accepted but not yet stored.
+
+    Attributes:
+        network, keys, unverified_keys: The values to restore on rollback.
+        was_unused: The peer had no messages and no members when it accepted the invitation.
+    """
+
+    invitation: Invitation
+    network: str
+    keys: tuple[bytes, ...] = attrs.field(repr=False)
+    unverified_keys: tuple[bytes, ...] = attrs.field(repr=False)
+    was_unused: bool = True
 
 
 class Admission:
-    """The network of one peer, and the rules of who may join it.
+    """The network of one peer, and the rules for joining it.
 
     Attributes:
-        network: the name of the network.
-        access: the rules.
+        network: The name of the network.
+        access: The keys and the allow and deny lists.
+        screening: The rules for unknown peers.
+        state: The file `network.json`.
+        is_unsettled: Whether `settle` has an invitation or a key to store.
     """
 
     def __init__(self, settings: Settings) -> None:
         """Read the files that the user has named. Raises AccessError."""
         self._files = AccessFiles(settings.network_key_file, settings.allow_file, settings.deny_file)
+        key_file = settings.network_key_file
+        self._key_file = "" if key_file is None else fingerprint(os.fsencode(key_file))
         self.network = settings.network
         self.access = self._files.read(self.network)
+        self.screening = Screening()
+        self.state = NetworkStateFile(None)
+        self.is_unsettled = False
         self._invited = Invited(None)
+        self._pending: _Pending | None = None
 
     def open(self, folder: Path) -> None:
-        """Continue in the network of the invitation that is kept in a data directory, if there is one.
+        """Load the state of a data directory, and continue in the network of its stored invitation.
 
         Raises:
             AccessError, DataDirError
         """
-        self._invited = Invited(folder)
-        invitation = self._invited.invitation
-        if invitation is not None and self.network in (NETWORK, invitation.network):
-            self.network = invitation.network
+        self._invited, self.state = Invited(folder), NetworkStateFile(folder)
+        stored = self._invited.invitation
+        if stored is not None and self.network in (NETWORK, stored.network):
+            self.network, self.screening.inviters = stored.network, stored.members
             self.access = self.read()
 
     def read(self) -> Access:
-        """Read again who may join. A key file of the user's counts more than an invitation. Raises AccessError."""
-        access, invitation = self._files.read(self.network, known=self.access.keys), self._invited.invitation
-        if access.keys or invitation is None or not invitation.key:
+        """Read the access rules again. A key file takes precedence over an invitation. Raises AccessError."""
+        access, stored = self._files.read(self.network, known=self.access.keys), self._invited.invitation
+        if access.keys:
             return access
-        return attrs.evolve(access, keys=(invitation.key,))
+        if self._pending is not None:
+            return attrs.evolve(access, keys=self.access.keys)
+        if stored is not None and stored.key and stored.network == self.network:
+            return attrs.evolve(access, keys=(stored.key,))
+        return access
 
-    def accept(self, invitation: Invitation, is_new: bool) -> bool:
-        """Belong to the network of an invitation from now on. Returns whether that is another one than before.
+    def use(self, access: Access) -> None:
+        """Apply rules that `read` has returned. A key that changes in the key file of a running peer is a rotation."""
+        self.access = access
+        if self._pending is None and self.screening.unverified_keys:
+            self.screening.unverified_keys = () if self._has_used(access.keys) else access.keys
+        elif self._pending is None:
+            self._record_keys()
+
+    def check_start(self, core: PeerCore) -> None:
+        """Compare the configuration with the log that the core has just loaded, before the core makes a connection.
+
+        Raises:
+            JoinError: An invitation that was accepted before the start is for another network.
+        """
+        early = self._pending
+        self.roll_back()
+        if not core.is_unused:
+            self.network = core.network  # the log has confirmed the name
+        state, keys = self.state.state, self.access.keys
+        is_other_key = keys and state.keys and not self._has_used(keys) and self._key_file != state.key_file
+        if is_other_key and not core.is_unused:
+            self.screening.unverified_keys, self.is_unsettled = keys, True
+        elif keys:
+            self._record_keys(is_new_network=core.is_unused)
+        if early is not None:
+            self.accept(early.invitation, core)
+
+    # --- invitations
+
+    @property
+    def pending(self) -> Invitation | None:
+        """The invitation that is accepted but not yet stored."""
+        return None if self._pending is None else self._pending.invitation
+
+    def has_joined(self, invitation: Invitation) -> bool:
+        """Return whether this peer has already had the name and key of the invitation, now or before a key rotation."""
+        stored = self._invited.invitation
+        if stored is not None and (stored.network, stored.key) == (invitation.network, invitation.key):
+            return True
+        return self._has_used([invitation.key])
+
+    def accept(self, invitation: Invitation, core: PeerCore | None) -> None:
+        """Use the name and key of an invitation until `settle` stores them or `roll_back` restores the previous ones.
 
         Args:
-            is_new: the peer has neither said nor heard anything yet.
+            core: The running core. None before the start: `check_start` then repeats the checks that need the log.
         Raises:
-            JoinError: the peer is in another network already.
-            DataDirError: the invitation can't be kept.
+            JoinError: The invitation is for another network. Nothing has changed.
         """
-        keys = self.access.keys
-        has_key = invitation.key in keys if keys else not invitation.key
-        is_same = invitation.network == self.network and has_key
-        if not is_same and (self._files.network_key is not None or not is_new):
-            raise JoinError("This peer is in another network already: start a new one for this invitation.")
-        self._invited.keep(invitation)
-        if not is_same:
-            self.network = invitation.network
-            self.access = self.read()
-        return not is_same
+        before = self._pending or _Pending(invitation, self.network, self.access.keys, self.screening.unverified_keys)
+        has_key = invitation.key in before.keys if before.keys else not invitation.key
+        is_unused = core is None or core.is_unused
+        is_retired = not (has_key or is_unused) and bool(before.keys) and self._has_used([invitation.key])
+        keys, unverified = before.keys, before.unverified_keys
+        if invitation.network == before.network and (has_key or is_retired):
+            if core is not None and not (is_unused or invitation.key):
+                self._check_open_network(invitation, core)
+        elif self._files.network_key is not None:
+            if core is not None or not self._has_used([invitation.key]):
+                raise JoinError(_OTHER_NETWORK)
+        elif core is None or is_unused:
+            keys = (invitation.key,) if invitation.key else ()
+        elif invitation.network != before.network or not self._may_be_ours(invitation, core):
+            raise JoinError(_OTHER_NETWORK + _ROTATED * (invitation.network == before.network))
+        else:
+            # The previous keys stay valid, so that a wrong invitation does not end existing links.
+            keys = (invitation.key, *before.keys) if invitation.key else ()
+            unverified = () if self._has_used([invitation.key]) else (invitation.key,)
+        self.network, self.access = invitation.network, attrs.evolve(self.access, keys=keys)
+        self.screening.unverified_keys = unverified
+        self.screening.add_invitation(invitation)
+        self._set_pending(None if is_retired else attrs.evolve(before, invitation=invitation, was_unused=is_unused))
 
-    def invitation(self, addresses: Sequence[tuple[str, int]], last_day: int, is_founder: bool) -> Invitation:
+    def _check_open_network(self, invitation: Invitation, core: PeerCore) -> None:
+        """Raise JoinError if the ids in an open network's invitation show that the network is not ours."""
+        if self._known_prefixes(core) and not self._may_be_ours(invitation, core):
+            raise JoinError(_OTHER_NETWORK + _MERGE)
+
+    def _may_be_ours(self, invitation: Invitation, core: PeerCore) -> bool:
+        """Return whether an invitation is worth trying. Its content is unsigned, so only a handshake can prove it."""
+        known = self._known_prefixes(core)
+        if self.has_joined(invitation) and (invitation.key or invitation == self._invited.invitation):
+            return True
+        is_same_founder = bool(invitation.founder) and invitation.founder == self._invited.founder(has_begun=False)
+        return bool(known) and (is_same_founder or not invitation.members or not known.isdisjoint(invitation.members))
+
+    def _known_prefixes(self, core: PeerCore) -> set[str]:
+        stored = self._invited.invitation
+        peers = {*core.membership.entries, *core.overlay.anchors} - {core.peer}
+        return {*map(member_prefix, peers), *(stored.members if stored is not None else ())}
+
+    def settle(self, core: PeerCore) -> bool:
+        """Store the pending invitation or the unverified key, if the join has succeeded. Returns whether it has.
+
+        A broadcast also commits a new peer to the invitation's network: the message is signed and meant for it.
+
+        Raises:
+            DataDirError: The invitation can't be stored. The peer stays in its network until it stops.
+        """
+        pending = self._pending
+        if self.screening.unverified_keys:
+            return False
+        if pending is not None and not (core.baseline.is_member or (pending.was_unused and core.log.last)):
+            return False
+        self._set_pending(None)
+        if pending is None:
+            self._record_keys()
+            return True
+        invitation = pending.invitation
+        if invitation.key and self._files.network_key is None:
+            self.access = attrs.evolve(self.access, keys=(invitation.key,))
+        self.screening.inviters = invitation.members
+        self._record_keys(is_new_network=pending.was_unused)
+        self._invited.keep(invitation)
+        return True
+
+    def roll_back(self) -> None:
+        """Discard the pending invitation, if there is one."""
+        pending = self._pending
+        if pending is not None:
+            self.network, self.access = pending.network, attrs.evolve(self.access, keys=pending.keys)
+            self.screening.unverified_keys = pending.unverified_keys
+            self._set_pending(None)
+
+    def _set_pending(self, pending: _Pending | None) -> None:
+        self._pending = pending
+        self.screening.is_provisional = pending is not None
+        self.is_unsettled = pending is not None or bool(self.screening.unverified_keys)
+
+    def invitation(
+        self, addresses: Sequence[tuple[str, int]], last_day: int, is_founder: bool, members: Sequence[str] = ()
+    ) -> Invitation:
         """Make an invitation. Raises DataDirError.
 
         Args:
-            addresses: where others can join.
-            last_day: as `Invitation` has it.
-            is_founder: this peer has begun the network.
+            addresses: Where newcomers can join.
+            last_day: As in `Invitation`.
+            is_founder: This peer has created the network.
+            members: The ids of this peer and some other members.
         """
-        key = next(iter(self.access.keys), b"")
-        return Invitation(addresses, self.network, key, self._invited.founder(is_founder), last_day)
+        pending = self._pending
+        keys = self.access.keys if pending is None or pending.was_unused else pending.keys
+        founder, prefixes = self._invited.founder(is_founder), tuple(map(member_prefix, members))
+        return Invitation(addresses, self.network, next(iter(keys), b""), founder, last_day, prefixes)
+
+    # --- key history
+
+    def _has_used(self, keys: Sequence[bytes]) -> bool:
+        return any(fingerprint(key) in self.state.state.keys for key in keys)
+
+    def _record_keys(self, is_new_network: bool = False) -> None:
+        history = () if is_new_network else self.state.state.keys
+        merged = tuple(dict.fromkeys((*history, *map(fingerprint, self.access.keys))))
+        self.state.update(keys=merged[-MAX_FINGERPRINTS:], key_file=self._key_file)

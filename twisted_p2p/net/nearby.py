@@ -151,20 +151,21 @@ class Nearby:
     Args:
         reactor: for timers and datagrams.
         keys: returns the keys of the network, of which this peer proves the first.
-        port: where the peer listens for connections.
+        port: where the peer listens for connections; None if it only sends queries, and answers none.
     """
 
-    def __init__(self, reactor: Any, keys: Callable[[], Sequence[bytes]], port: int) -> None:
+    def __init__(self, reactor: Any, keys: Callable[[], Sequence[bytes]], port: int | None) -> None:
         self._reactor, self._keys, self._port = reactor, keys, port
         self._hosts: Sequence[str] = ()
         self._asker = _Asker(keys)
         self._asking: Any = None
-        self._listener = _Listener(keys, port, reactor.seconds, self._asker.datagramReceived)
+        self._listener = _Listener(keys, port or 0, reactor.seconds, self._asker.datagramReceived)
         self._listening: Any = None
         self._memberships: GroupMemberships | None = None
         self._has_warned = False
         self._timer: IDelayedCall | None = None
-        self._reconcile()
+        if port is not None:
+            self._reconcile()
 
     def be_at(self, hosts: Sequence[str]) -> None:
         """These are the addresses of this machine now."""

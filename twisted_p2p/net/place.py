@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
@@ -9,10 +10,17 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IListeningPort
 from twisted.logger import Logger
 
+from twisted_p2p.core.groups import address_in, is_this_machine
+from twisted_p2p.errors import CannotListen
 from twisted_p2p.net.listening import listen
 from twisted_p2p.net.ownaddress import NOWHERE, OwnAddress
 from twisted_p2p.net.surroundings import Address, Surroundings
-from twisted_p2p.settings import Settings
+from twisted_p2p.net.trustedlans import TrustedLans
+from twisted_p2p.settings import ALL, Settings
+from twisted_p2p.store.networkstate import NetworkStateFile
+
+MAX_LAN_ADDRESSES = 3
+"""How many of the machine's addresses an invitation has. A newcomer may wait a dial timeout for each."""
 
 
 class Place:
@@ -24,10 +32,12 @@ class Place:
         surroundings: finds other peers near this one, and lets them find it.
         links: returns the transports of all connections with other peers.
         moved: called when others reach the peer at another address than before.
+        state: remembers a randomly chosen port and the trusted LANs.
 
     Attributes:
         address: (host, port) at which others reach the peer.
         port: the port on which it listens.
+        lans: the LANs on which unknown peers of an open network are accepted.
     """
 
     log = Logger()
@@ -40,14 +50,18 @@ class Place:
         surroundings: Surroundings,
         links: Callable[[], Iterable[Any]],
         moved: Callable[[], object],
+        state: NetworkStateFile | None = None,
     ) -> None:
+        self._state = state or NetworkStateFile(None)
+        self.lans = TrustedLans(self._state, surroundings.find_lans, lambda: clock.seconds())
         self._reactor, self._clock, self._settings, self._surroundings = reactor, clock, settings, surroundings
         self._links, self._tell_moved = links, moved
         self.address = (settings.interface, settings.port)
         self.port = settings.port
+        self._bound_host = ""
         self._listening: IListeningPort | None = None
         self._own: OwnAddress | None = None
-        """Follows the address of this machine, if our user has not said which one others are to use."""
+        """Follows the addresses of this machine, if the peer listens on all of them and uses LAN discovery."""
 
     @property
     def is_open(self) -> bool:
@@ -61,21 +75,57 @@ class Place:
             factory: for the connections that others make.
         """
         settings = self._settings
-        self._listening = listen(self._clock, settings.port, settings.interface, factory)
-        self.port = self._listening.getHost().port  # type: ignore[attr-defined]  # of listenTCP it is an IPv4Address or IPv6Address
+        self._listening = self._listen(factory)
+        bound: Any = self._listening.getHost()
+        self.port, self._bound_host = bound.port, bound.host
+        if not settings.port:
+            self._state.update(port=self.port)
         host, advertised = settings.advertise or (settings.interface, None)
-        if settings.finds_address:
+        if settings.discovers and settings.interface in ("", ALL):
             self._own = OwnAddress(self._clock, self._links, self._moved, self._surroundings.find_own)
             self._own.start()
-            host = self._own.host
+            host = self._own.host if settings.finds_address else host
+        elif settings.discovers and not self._lan_hosts():
+            self.log.warn("LAN discovery is off: --lan needs an IPv4 --interface, not {host}.", host=settings.interface)
         self.address = (host, advertised or self.port)
+        if settings.trust_lan:
+            self.lans.trust_attached()
+
+    def _listen(self, factory: Any) -> IListeningPort:
+        """For port 0, prefer the port of the previous start, which invitations and other peers still have."""
+        port, interface, previous = self._settings.port, self._settings.interface, self._state.state.port
+        if previous and not port:
+            with contextlib.suppress(CannotListen):
+                return listen(self._clock, previous, interface, factory)
+        return listen(self._clock, port, interface, factory)
+
+    def _lan_hosts(self) -> list[str]:
+        """Return the addresses at which the peer takes part in LAN discovery."""
+        if self._own is not None:
+            return self._own.all
+        address = address_in(self._bound_host)
+        is_usable = address is not None and address.version == 4 and not is_this_machine(self._bound_host)
+        return [self._bound_host] if self._settings.discovers and is_usable else []
+
+    def lan_addresses(self) -> list[Address]:
+        """Return the addresses at which machines on the attached LANs reach the peer, for an invitation."""
+        return [(host, self.port) for host in self._lan_hosts()[:MAX_LAN_ADDRESSES]]
+
+    def is_on_link(self, host: str) -> bool:
+        """Return whether the host is another machine on an attached LAN."""
+        return host not in (self._bound_host, *self._lan_hosts()) and bool(self.lans.containing(host))
+
+    def is_foreign(self, host: str) -> bool:
+        """Return whether the host is another machine on an attached LAN that is not trusted."""
+        return host not in self._lan_hosts() and self.lans.is_foreign(host)
 
     def _moved(self) -> None:
         """This machine has other addresses."""
         if self._own is None:
             return
+        self.lans.invalidate()
         self._surroundings.be_at(self._own.all)
-        if self.address != (self._own.host, self.port):
+        if self._settings.finds_address and self.address != (self._own.host, self.port):
             self.address = self._own.host, self.port
             self.log.info("Others reach this peer at {host} from now on.", host=self._own.host)
             self._tell_moved()
@@ -86,19 +136,31 @@ class Place:
             self._own.look()
 
     def appear(self, network: str, keys: Callable[[], Sequence[bytes]]) -> None:
-        """Let others near this peer find it: on this machine, and on the local network if our user wants that.
+        """Make the peer discoverable on this machine, and with `lan` on the LAN. Call again if the name or key changes.
 
         Args:
             keys: returns the keys of the network; none if it is open.
         """
         host = NOWHERE if self._own is not None else self._settings.interface or NOWHERE
         self._surroundings.enter(network, keys, (host, self.port))
-        if self._own is not None:
+        if self._is_on_lan:
             self._surroundings.open(self._reactor, self.port)
-            self._surroundings.be_at(self._own.all)
+            self._surroundings.be_at(self._lan_hosts())
 
-    def look_around(self) -> Deferred[list[Address]]:
-        """Find out where others of the network may listen near this peer, on its machine or on the local network."""
+    @property
+    def _is_on_lan(self) -> bool:
+        return self._own is not None or bool(self._lan_hosts())
+
+    def look_around(self, queries_lan: bool = False) -> Deferred[list[Address]]:
+        """Discover addresses at which peers of the network may listen, on this machine and with `lan` on the LAN.
+
+        Args:
+            queries_lan: query the LAN this time even without `lan`. The peer still answers no queries.
+        """
+        if not self._is_on_lan:
+            if queries_lan:
+                self._surroundings.open(self._reactor, None)
+            self._surroundings.be_at(self._surroundings.find_own() if queries_lan else ())
         return self._surroundings.look_around()
 
     def disappear(self) -> None:

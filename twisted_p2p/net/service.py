@@ -31,9 +31,10 @@ from twisted_p2p.core.actions import (
     Write,
 )
 from twisted_p2p.core.invitation import Invitation
+from twisted_p2p.core.links.screening import is_on_lan
 from twisted_p2p.core.peer import PeerCore
 from twisted_p2p.core.shell import IPeerShell, Tally, Told
-from twisted_p2p.errors import LogError, P2PError
+from twisted_p2p.errors import DataDirError, LogError, P2PError
 from twisted_p2p.net.admission import Admission
 from twisted_p2p.net.banlist import BanList
 from twisted_p2p.net.children import in_children, is_left_behind, keep_for_ever
@@ -53,6 +54,8 @@ from twisted_p2p.store.identity import Ed25519Verifier
 
 OTHERS_NAMED = 2
 """How many other peers an invitation names, in case this one is away."""
+OTHER_IDS = 3
+"""How many ids of other members an invitation has. A returning member needs to know one to accept a new key."""
 
 
 @implementer(IPeerShell)
@@ -113,6 +116,8 @@ class PeerService(MultiService):
         self._joins: dict[tuple[str, int], bool] = {}
         """Addresses through which to join, and of each whether we are a genesis beside whoever is there."""
         self._genesis = False
+        self._joins_before: tuple[dict[tuple[str, int], bool], bool] | None = None
+        """The previous values of `_joins` and `_genesis`, while a new peer tries an invitation to another network."""
         self._recovery = Recovery(self.clock, self._recover)
         self.listeners: list[Callable[[Told], object]] = []
         self.pieces = PieceLinks(self.run, self.clock, self.config.pieces_rate)
@@ -128,7 +133,13 @@ class PeerService(MultiService):
             made=lambda: self._place.look(),
         )
         around = surroundings or Surroundings()
-        self._place = Place(reactor, self.clock, settings, around, self.connections.transports, self._moved)
+        self._place = Place(
+            reactor, self.clock, settings, around, self.connections.transports, self._moved, self._admission.state
+        )
+        self._admission.screening.is_on_link = self._place.is_on_link
+        if settings.discovers:
+            self._admission.screening.is_foreign_lan = self._place.is_foreign
+            self._admission.screening.on_link_open = self._place.lans.trust_first
         self._performers: dict[type[Action], Callable[[Any], object]] = {
             Write: self.connections.write,
             Dial: self.connections.dial,
@@ -176,12 +187,13 @@ class PeerService(MultiService):
             CannotListen: the port is taken, or the interface is not ours.
             LogError: the log can't be opened.
             DataDirError: it can't be noted in the data directory who has it.
+            JoinError: an invitation that was accepted before the start is for another network than the log.
         """
         try:
             self._place.open(self.connections.listener)
             self._time.begin()
             self._kept.say_pid()
-            self._start_core()
+            self._start_core(is_first=True)
         except P2PError:
             self._let_go()
             raise
@@ -211,13 +223,17 @@ class PeerService(MultiService):
             about=self._about,
             has_piece_links=True,
             shares_ports=can_share(self._reactor),
+            screening=self._admission.screening,
         )
 
-    def _start_core(self) -> None:
+    def _start_core(self, is_first: bool = False) -> None:
         """Continue where the log ends; raises LogError."""
         self.core.clock_set(self._time.ahead)
         actions = self.core.start(self.address, self._time.seconds(), self._time.boot)
         self.message_log.commit()
+        if is_first:
+            self._admission.check_start(self.core)
+            self.core.links.access = self._admission.access
         self._turns.run(lambda core, now: actions)
         self._tell_bans()
 
@@ -226,32 +242,60 @@ class PeerService(MultiService):
 
     def invitation(self, last_day: int, is_founder: bool) -> Invitation:
         """What others need to join the network of this peer. Raises DataDirError."""
-        return self._admission.invitation(self.core.reachable(OTHERS_NAMED), last_day, is_founder)
+        own, *others = self.core.reachable(OTHERS_NAMED)
+        addresses = [*dict.fromkeys([own, *self._place.lan_addresses(), *others])]
+        return self._admission.invitation(addresses, last_day, is_founder, self.core.some_members(OTHER_IDS))
+
+    def has_joined(self, invitation: Invitation) -> bool:
+        """Return whether this peer has already had the name and key of an invitation."""
+        return self._admission.has_joined(invitation)
 
     def adopt(self, invitation: Invitation) -> None:
-        """Belong to the network of an invitation from now on.
+        """Use the name and key of an invitation provisionally: see `IPeerShell.adopt`.
 
         Raises:
-            JoinError: this peer is in another network already.
-            DataDirError: the invitation can't be kept.
+            JoinError: this peer belongs to another network.
         """
-        is_running = self._place.is_open
-        if not self._admission.accept(invitation, is_new=not is_running or self.core.is_unused):
-            return
-        self._joins, self._genesis = {}, False
-        if is_running:
-            self.core.lives.release()
-            self.message_log.commit()
-            self._drop_core(Reason.CLOSED)
-            self._place.disappear()
-            self._make_running()
-            self._appear()
-        else:
+        admission, is_running = self._admission, self._place.is_open
+        before = admission.network, admission.access.keys
+        admission.accept(invitation, self.core if is_running else None)
+        if not is_running:
             self._turns.core = self._make_core()
+        elif (admission.network, admission.access.keys) != before:
+            if self.core.is_unused:
+                self._joins_before = self._joins_before or (self._joins, self._genesis)
+                self._joins, self._genesis = {}, False
+            self._apply_admission(renews=self.core.is_unused)
+
+    def _roll_back(self) -> None:
+        """Return to the state before the pending invitation, because its join was given up."""
+        self._admission.roll_back()
+        before, self._joins_before = self._joins_before, None
+        if before is not None:
+            self._joins, self._genesis = before[0] | self._joins, before[1]
+        self._apply_admission(renews=before is not None or self.core.network != self._admission.network)
+
+    def _settle(self) -> None:
+        """Store the pending invitation once its join has succeeded. This precedes the commit of the log."""
+        try:
+            if not self._admission.settle(self.core):
+                return
+        except DataDirError as error:
+            self.log.error("Cannot store the invitation, so the next start needs it again. {error}", error=error)
+        self._joins_before = None
+        self._apply_admission()
+
+    def _apply_admission(self, renews: bool = False) -> None:
+        """Pass a changed name, key or list on to the core and to discovery. `renews`: continue with a new core."""
+        self._turns.run(lambda core, now: [Renew()] if renews else core.admit(self._admission.access, now))
+        if self._place.is_open:
+            self._appear()
 
     def look_around(self) -> Deferred[list[tuple[str, int]]]:
         """Find out where others of the network may listen near this peer, on its machine or on the local network."""
-        return self._place.look_around()
+        # The inviter may have a new address, so a peer that is not on the LAN itself still queries it for that.
+        pending = self._admission.pending
+        return self._place.look_around(queries_lan=pending is not None and is_on_lan(pending))
 
     def join(self, addresses: Sequence[tuple[str, int]], genesis: bool = False) -> None:
         """Join through any of `addresses`, retrying until it works."""
@@ -263,6 +307,9 @@ class PeerService(MultiService):
         """Join through this address no more. A newcomer is what it was before."""
         self._joins.pop(address, None)
         self._turns.run(lambda core, now: core.withdraw(address, now))
+        pending = self._admission.pending
+        if pending is not None and address in pending.addresses and self._joins.keys().isdisjoint(pending.addresses):
+            self._roll_back()
 
     def broadcast(self, encoded: Sequence[bytes]) -> None:
         """Broadcast encoded groups of messages, in this order.
@@ -309,9 +356,9 @@ class PeerService(MultiService):
         """
         access = self._admission.read()
         bans = self._bans.read()
-        self._admission.access = access
+        self._admission.use(access)
         self._bans.use(bans)
-        self._turns.run(lambda core, now: core.admit(access, now))
+        self._apply_admission()
         self._tell_bans()
 
     def leave(self) -> Deferred[None]:
@@ -344,6 +391,8 @@ class PeerService(MultiService):
     # --- what the core asks for
 
     def _perform(self, actions: Actions) -> None:
+        if self._admission.is_unsettled:
+            self._settle()
         for action in actions:
             self._performers.get(type(action), self._tell)(action)
 

@@ -10,6 +10,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twisted_p2p.core.links.access import derive_key
+from twisted_p2p.net.lans import Lan, attached_lans
 from twisted_p2p.net.nearby import Nearby, proof
 from twisted_p2p.net.ownaddress import own_addresses
 from twisted_p2p.store.here import Here
@@ -24,10 +25,16 @@ class Surroundings:
     Args:
         here: the list of the peers on this machine.
         find_own: returns the addresses of this machine, that by which it reaches the Internet first.
+        find_lans: returns the LANs to which this machine is attached.
     """
 
-    def __init__(self, here: Here | None = None, find_own: Callable[[], list[str]] = own_addresses) -> None:
-        self._here, self.find_own = here or Here(), find_own
+    def __init__(
+        self,
+        here: Here | None = None,
+        find_own: Callable[[], list[str]] = own_addresses,
+        find_lans: Callable[[], Sequence[Lan]] = attached_lans,
+    ) -> None:
+        self._here, self.find_own, self.find_lans = here or Here(), find_own, find_lans
         self._nearby: Nearby | None = None
         self._has_failed = False
         self._network = ""
@@ -43,11 +50,13 @@ class Surroundings:
         self._network = network
         # In an open network everybody has the key that is made of its name.
         self._keys = lambda: keys() or (derive_key(b"", network),)
+        self._here.leave()
         self._here.enter(network, self._marks()[0], address)
 
-    def open(self, reactor: Any, port: int) -> None:
-        """Let others on the local network find the peer, too."""
-        self._nearby = Nearby(reactor, self._keys, port)
+    def open(self, reactor: Any, port: int | None) -> None:
+        """Start LAN discovery, unless it runs already. Without a port, the peer sends queries but answers none."""
+        if self._nearby is None:
+            self._nearby = Nearby(reactor, lambda: self._keys(), port)
 
     def be_at(self, hosts: Sequence[str]) -> None:
         """These are the addresses of this machine now."""

@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 
 from twisted.internet.defer import Deferred, succeed
 
 from twisted_p2p.core.actions import Changed, Kind
+from twisted_p2p.core.hosts import address_text
 from twisted_p2p.core.shell import IPeerShell
+from twisted_p2p.net.retries import RetryLog
 from twisted_p2p.nodes.search import USUAL, Search
+from twisted_p2p.nodes.wording import why_not_joined
 
 Address = tuple[str, int]
+DISCOVERY_DELAY = 1.0
+"""Seconds for which given addresses are tried alone, before discovery starts in addition."""
 
 
 class Contacts:
@@ -18,10 +23,14 @@ class Contacts:
 
     Args:
         addresses: those from the settings.
+        discovers: whether LAN discovery is on.
     """
 
-    def __init__(self, shell: IPeerShell, addresses: Iterable[Address]) -> None:
-        self._shell = shell
+    def __init__(self, shell: IPeerShell, addresses: Iterable[Address], discovers: bool = False) -> None:
+        self._shell, self._discovers = shell, discovers
+        self._invited = set[Address]()
+        """Addresses of an accepted invitation that are not yet in use. Any other address counts as the user's own."""
+        self._retries = RetryLog()
         self._kept = dict.fromkeys(addresses)
         """The addresses through which the node may join for as long as it runs."""
         self._joining: dict[Deferred[None], Address | None] = {}
@@ -40,7 +49,22 @@ class Contacts:
     def begin(self, genesis: bool) -> None:
         """Begin to join, since the node has started."""
         if genesis or self._kept:
+            self._classify(self._kept)
             self._shell.join([*self._kept], genesis=genesis)
+            self._discover_members()
+
+    def accepted(self, addresses: Iterable[Address]) -> None:
+        """Note that the next join through each of these addresses is by invitation."""
+        self.search.stop()
+        self._invited = set(addresses)
+
+    def _classify(self, addresses: Collection[Address]) -> None:
+        self._shell.core.screening.add_explicit(each for each in addresses if each not in self._invited)
+        self._invited.difference_update(addresses)
+
+    def _discover_members(self) -> None:
+        if self._discovers or self._shell.core.screening.is_provisional:
+            self.search.discover_members(DISCOVERY_DELAY)
 
     def end(self) -> None:
         """The node stops."""
@@ -53,6 +77,10 @@ class Contacts:
         Returns:
             A Deferred that fires once the node is in a network. If it is cancelled, the node forgets the address.
         """
+        self._classify([address])
+        return self._join_and_wait(address)
+
+    def _join_and_wait(self, address: Address) -> Deferred[None]:
         if self.search.is_on:
             self.search.end()
         self.search.stop()
@@ -61,6 +89,7 @@ class Contacts:
         for other in (*self._joining, joined):
             self._joining[other] = self._joining.get(other) or address
         self._join(self._usual)
+        self._discover_members()
         return joined
 
     def join_any(self, addresses: Sequence[Address]) -> Deferred[None]:
@@ -89,7 +118,7 @@ class Contacts:
         """
         if self._given():
             # Our user has said where the others are.
-            return self.join(USUAL)
+            return self._join_and_wait(USUAL)
         if self.search.has_begun:
             self.search.begin()
             return succeed(None)
@@ -118,9 +147,22 @@ class Contacts:
     def told(self, changed: Changed) -> None:
         """Something has changed. If the node is in a network now, tell all calls that wait."""
         self.search.told(changed)
-        if changed.kind is Kind.READY:
+        if changed.kind is Kind.RETRY and (why := self.explain(changed)):
+            self._retries.failed(why, changed.after, self._shell.clock.seconds())
+        elif changed.kind is Kind.READY:
+            self._retries.joined()
+            if not self._discovers and self._given():
+                self.search.stop()
             self._kept.update(dict.fromkeys(self._given()))
             self._tell([joined for joined, address in self._joining.items() if address is not None])
+
+    def explain(self, retry: Changed) -> str:
+        """Return why a join attempt has failed; "" for the expected failures of a search without an address."""
+        core, address = self._shell.core, (retry.ip_addr, retry.port)
+        if address not in self._given() and not self.search.is_refused:
+            return ""
+        is_invited = core.screening.is_invited(address)
+        return why_not_joined(address_text(*address), retry.reason, core.network, retry.met, is_invited)
 
     def _found(self) -> None:
         """The search has found a network, or begun one."""

@@ -47,7 +47,7 @@ class Parts:
         self._reactor, self.shell = reactor, shell
         self.date = date_of(reactor)
         self.directory = PeerDirectory()
-        self.contacts = Contacts(shell, settings.join)
+        self.contacts = Contacts(shell, settings.join, settings.discovers)
         self.callbacks = Callbacks()
         self._listeners = Listeners(shell.peer, self.callbacks)
         self.encoder = Encoder(shell.core.config.message_max, shell.core.config.bundle_bytes)

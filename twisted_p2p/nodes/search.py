@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any
 
@@ -11,6 +12,7 @@ from twisted_p2p.core.actions import Changed, Kind, Reason
 from twisted_p2p.core.directory.entry import FAILED, LEFT, PeerEntry
 from twisted_p2p.core.hosts import PORT, address_text
 from twisted_p2p.core.shell import IPeerShell
+from twisted_p2p.errors import LogError
 from twisted_p2p.nodes.wording import nobody_here
 
 Address = tuple[str, int]
@@ -79,6 +81,8 @@ class Search:
         self._late = 0.0
         """When nobody is waited for any more."""
         self._timer: Any = None
+        self._is_known_only = False
+        """Whether discovery runs in addition to given addresses, and must not merge open networks."""
 
     @property
     def is_surely_alone(self) -> bool:
@@ -109,15 +113,23 @@ class Search:
         if self.has_begun:
             self._set_timer(0.0, self._look)
         elif not self.is_on:
-            self._set_timer(None)
+            self.stop()
             self.is_on, self.is_refused, self._reason = True, False, None
             # If nobody is there, the system says so at once. Somebody who is there may be busy, and is waited for.
             self._join([USUAL], False)
 
+    def discover_members(self, delay: float) -> None:
+        """Run discovery in addition to given addresses, from `delay` seconds on.
+
+        The user has said which network is meant, so in an open network only known peers are accepted.
+        """
+        self._is_known_only = True
+        self._look_for_strangers(delay)
+
     def stop(self) -> None:
         """Look no more, since the peer stops."""
         self._set_timer(None)
-        self.is_on = self.has_begun = False
+        self.is_on = self.has_begun = self._is_known_only = False
 
     def end(self) -> None:
         """Look no more, but at the usual address."""
@@ -166,6 +178,9 @@ class Search:
         def meet(others: Sequence[Address]) -> None:
             if self.is_on or self._timer is None:
                 return
+            if self._is_known_only:
+                self._probe(others)
+                return
             self._forget(self._others)
             self._others = [address for address in others if not self._shell.core.membership.where.at(*address)]
             if self._others:
@@ -180,6 +195,14 @@ class Search:
             self._shell.look_around().addCallback(meet)
 
         self._set_timer(pause, look)
+
+    def _probe(self, addresses: Sequence[Address]) -> None:
+        """Dial discovered addresses once. A connected peer skips those that its directory has."""
+        known = self._shell.core
+        fresh = [each for each in addresses if not (known.has_company and known.membership.where.at(*each))]
+        if fresh:
+            with contextlib.suppress(LogError):  # reported by the shell; the next round tries again
+                self._shell.run(lambda core, now: core.meet_discovered(fresh, now))
 
     def _forget(self, addresses: Iterable[Address]) -> None:
         """Others may listen there by now."""

@@ -83,7 +83,19 @@ _WHY = {
     "no-tls": "The peer at {address} and this one do not agree on encryption; use --plaintext for both, or for none.",
     "not-joined-yet": "The peer at {address} has not joined the network {network} itself yet.",
     "too-many-links": "The peer at {address} has no room for another connection.",
+    "foreign-lan": "The peer at {address} is unknown, and one of the two is not on its trusted LAN; to merge their "
+    "networks, use --join {address}.",
+    "not-inviter": "The peer at {address} is not a member that the invitation names: it belongs to an unrelated "
+    "network, or the inviter has restarted as a new peer. Ask for a new invitation, or use --join {address} to join "
+    "that peer anyway.",
+    "unverified-key": "The peer at {address} and this peer do not know each other, and one of them has a network key "
+    "that is new to its data directory. A known member has to be reachable with that key first; for another network, "
+    "use another --data-dir.",
 }
+_OUTDATED_INVITATION = (
+    "The peer at {address} does not accept the invitation: the network key may have changed, so ask for a new "
+    "invitation. Otherwise check the --allow and --deny lists of both peers."
+)
 
 
 _LET_IN = (
@@ -109,13 +121,14 @@ _MET_OUTSIDE = {
 """The same for a public address, where these sentences differ."""
 
 
-def why_not_joined(address: str, reason: str, network: str, met: str = "") -> str:
+def why_not_joined(address: str, reason: str, network: str, met: str = "", is_invited: bool = False) -> str:
     """The sentence that tells a user why the network could not be joined.
 
     Args:
         address: whom we asked, as HOST:PORT.
         reason: from Changed of the kind RETRY.
         met: from the same change.
+        is_invited: whether the address comes from an invitation.
     """
     from twisted_p2p.core.groups import is_public  # the command `p2p` imports this module, and has to start fast
 
@@ -124,6 +137,8 @@ def why_not_joined(address: str, reason: str, network: str, met: str = "") -> st
     text = _WHY.get(reason, "The network could not be joined through {address}: {reason}.")
     if reason == "unreachable" and met in _MET and not is_local(address):
         text = (_MET | _MET_OUTSIDE if is_public(host) else _MET)[met]
+    elif reason == "not-admitted" and is_invited:
+        text = _OUTDATED_INVITATION
     return text.format(
         address=readable(address), reason=readable(reason), network=network, host=readable(host), port=port
     )
@@ -131,12 +146,13 @@ def why_not_joined(address: str, reason: str, network: str, met: str = "") -> st
 
 def who_can_use(addresses: Sequence[str]) -> str:
     """What to know about an invitation with these addresses, each as HOST:PORT."""
-    from twisted_p2p.core.groups import is_public  # the command `p2p` imports this module, and has to start fast
+    from twisted_p2p.core.groups import is_address, is_public  # `p2p` imports this module, and has to start fast
 
     where = ""
-    if all(map(is_local, addresses)):
+    hosts = [address.rpartition(":")[0].strip("[]") for address in addresses if not is_local(address)]
+    if not hosts:
         where = " Only programs on this machine can use it: for others, start this peer with --lan."
-    elif not any(is_public(address.rpartition(":")[0].strip("[]")) for address in addresses):
+    elif all(not is_public(host) if is_address(host) else host.endswith(".local") for host in hosts):
         where = " It is for your local network: no member of the network can be reached from the Internet."
     return f"Whoever sees this line can join, read all messages that are kept, and invite others.{where}"
 

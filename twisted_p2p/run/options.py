@@ -62,6 +62,7 @@ class Options(usage.Options):
     optFlags = [
         ["genesis", "g", "Be a peer through which others join; needs nobody else to start."],
         ["lan", None, "Let others on the local network reach this peer, and not only programs on this machine."],
+        ["trust-lan", None, "With --lan and no network key: also accept unknown peers on the current LAN from now on."],
         ["plaintext", None, "Do not encrypt: everybody on the way reads all. All peers need this option, or none."],
         ["map-port", None, "At home, ask the router to let others connect to this peer."],
         ["ephemeral", None, "Keep nothing on disk: a new peer at each start."],

@@ -30,7 +30,6 @@ from twisted_p2p.errors import (
     P2PError,
 )
 from twisted_p2p.net.clocks import date_of, make_steady
-from twisted_p2p.net.retries import RetryLog
 from twisted_p2p.nodes.names import short_name
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.wording import why_not_joined
@@ -109,7 +108,6 @@ class PeerProcess(Service):
         self._console = console
         self._events = events
         self.reactor: Any = clock
-        self._retries = RetryLog()
         self._has_files = any(options[name] is not None for name in ("data-dir", *ACCESS))
         has_events = options["events"] not in (None, STDOUT)
         self._signals = Signals(self._reload_soon if self._has_files or has_events else None)
@@ -199,10 +197,7 @@ class PeerProcess(Service):
         if changed.kind is Kind.RETRY and (self._is_told or self.node.is_refused):
             address = address_text(changed.ip_addr, changed.port)
             why = why_not_joined(address, changed.reason, self._options["network"], changed.met)
-            self._retries.failed(why, changed.after, self.reactor.seconds())
             tell_supervisor(f"STATUS={why}")
-        elif changed.kind is Kind.READY:
-            self._retries.joined()
 
     def _reload_soon(self) -> None:
         # A signal may interrupt the core at any point, so this waits for the next turn of the reactor.
@@ -236,7 +231,7 @@ class PeerProcess(Service):
     def _or_exit(self) -> Iterator[None]:
         try:
             yield
-        except (CannotListen, LogError) as error:
+        except (CannotListen, JoinError, LogError) as error:
             self._exit(str(error))
         except OSError as error:
             self._exit(f"Can't write events to {error.filename or 'standard output'}: {error.strerror}.")
@@ -284,6 +279,8 @@ def makeService(options: Options) -> PeerProcess:
         port=options["port"],
         interface=options["interface"],
         advertise=options["advertise"],
+        lan=bool(options["lan"]),
+        trust_lan=bool(options["trust-lan"]),
         genesis=bool(options["genesis"]),
         join=options["join"],
         network=options["network"],

@@ -252,6 +252,10 @@ class SimPeer:
         """Take the key of an invitation. All peers of a world are in one network, so only the key may be different."""
         self.admit(Access(keys=(invitation.key,) if invitation.key else ()))
 
+    def has_joined(self, invitation: Invitation) -> bool:
+        """Return whether this peer has the key of an invitation."""
+        return invitation.key in self._access.keys
+
     def withdraw(self, address: Address) -> None:
         """Do not join through this address any more."""
         self._joins.pop(address, None)

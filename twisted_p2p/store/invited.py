@@ -45,11 +45,11 @@ class Invited:
         return bytes.fromhex(signer.peer)[:FOUNDER_BYTES]
 
     def keep(self, invitation: Invitation) -> None:
-        """This peer joins by an invitation. Raises DataDirError."""
-        if self._folder is not None:
+        """Store the invitation by which this peer has joined. After a DataDirError it is kept in memory only."""
+        is_new, self.invitation = invitation != self.invitation, invitation
+        if is_new and self._folder is not None:
             with ours(self._folder):
                 write_file(self._folder / _INVITATION, f"{invitation.line()}\n", 0o600)
-        self.invitation = invitation
 
     def founder(self, has_begun: bool) -> bytes:
         """Who has founded the network; b"" if that is not known.

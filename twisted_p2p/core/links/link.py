@@ -29,6 +29,7 @@ class Purpose(enum.Enum):
     DOOR = enum.auto()  # to have a door bring us together with a peer that can't be dialled
 
 
+_REFUSALS = (Reason.NOT_ADMITTED, Reason.FOREIGN_LAN, Reason.UNVERIFIED_KEY)
 FOR_PIECES = (Purpose.PIECES, Purpose.GIVE)
 APART = (*FOR_PIECES, Purpose.DOOR)
 """Links that we make for one of these purposes are used for nothing else."""
@@ -47,6 +48,7 @@ class Attempt:
         call: by which name a door knows the attempt to reach a peer behind it, if the dial is for that.
         source: the local port from which we dial, and which other dials may share; 0: any such port; None: any port.
         is_arranged: a door brings us together with the peer, which expects us. If that fails, it speaks against nobody.
+        is_known_only: in an open network, the link is closed unless a known peer answers.
     """
 
     purpose: Purpose
@@ -59,6 +61,7 @@ class Attempt:
     call: str = ""
     source: int | None = None
     is_arranged: bool = False
+    is_known_only: bool = False
 
 
 @attrs.define(eq=False, repr=False)
@@ -190,4 +193,4 @@ class Link:
 
         A connection that proves another peer is no sign of that.
         """
-        return reason is Reason.NOT_ADMITTED and self.proven in ("", self.attempt.peer)
+        return reason in _REFUSALS and self.proven in ("", self.attempt.peer)

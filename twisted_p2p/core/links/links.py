@@ -6,11 +6,12 @@ from collections.abc import Callable, Sequence
 from itertools import count
 
 import attrs
+import msgspec
 
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Dial, Hangup, Objection, Pause, Reason, Refused, Within
 from twisted_p2p.core.directory.membership import Membership
-from twisted_p2p.core.groups import in_zone, zone_of
+from twisted_p2p.core.groups import in_zone, is_this_machine, zone_of
 from twisted_p2p.core.interfaces import ISigner, IVerifier
 from twisted_p2p.core.links.access import Access, Role, admission
 from twisted_p2p.core.links.arrivals import Arrivals
@@ -20,6 +21,7 @@ from twisted_p2p.core.links.hints import Hints
 from twisted_p2p.core.links.link import Address, Attempt, Link, Purpose
 from twisted_p2p.core.links.pace import Pace
 from twisted_p2p.core.links.pings import Pings
+from twisted_p2p.core.links.screening import Screening
 from twisted_p2p.core.turn import Turn
 from twisted_p2p.core.wire import Bye, Frame, Hello, Proof, Record
 
@@ -27,6 +29,10 @@ IS_THERE = (Reason.TOO_MANY, Reason.LEAVING, Reason.BANNED, Reason.WRONG_CLOCK)
 """If the other end gives one of these reasons before a link is open, a peer is there, though not for us."""
 NOT_TRIED = (Reason.NO_RESOURCES, Reason.NO_NAME_SERVER)
 """A dial that fails for one of these reasons says nothing about the peer that was to be reached."""
+_SCREENED = {Reason.FOREIGN_LAN: Objection.FOREIGN_LAN, Reason.UNVERIFIED_KEY: Objection.UNVERIFIED_KEY}
+"""The refusals by our `Screening` that are reported to the user."""
+_REFUSED_US = {Reason.NOT_ADMITTED: Objection.REFUSES_US, Reason.FOREIGN_LAN: Objection.FOREIGN_TO_IT}
+"""The refusals by the other end that are reported to the user."""
 
 
 @attrs.define(eq=False, repr=False)
@@ -46,6 +52,8 @@ class Links:
     on_dial_failed: Callable[[Attempt, Reason], None]
     on_late: Callable[[Link], None]
     access: Access
+    screening: Screening = attrs.field(factory=Screening)
+    is_known: Callable[[str], bool] = lambda peer: False
     by_id: dict[int, Link] = attrs.field(factory=dict)
     hints: Hints = attrs.field(factory=Hints)
     dials: Dials = attrs.field(init=False)
@@ -94,6 +102,11 @@ class Links:
             self._connect(attempt)
         else:
             self.turn.timers.after(0.0, lambda: self._not_reached(attempt, Reason.UNREACHABLE))
+
+    def dial_discovered(self, address: Address) -> None:
+        """Probe an address from LAN discovery. In an open network, only a known peer is accepted there."""
+        if self.access.may_connect("", address[0]):
+            self._connect(Attempt(Purpose.PROBE, address, began=self.turn.now, is_known_only=True))
 
     def dial_at_once(self, purpose: Purpose, address: Address, peer: str, source: int, call: str = "") -> None:
         """Dial a peer that dials us at this moment, so that the two connections become one.
@@ -207,7 +220,8 @@ class Links:
         why = self.access.listed_against(peer, link.host) if peer != self.signer.peer else None
         if why is not None:
             self._refuse(link, why)
-        else:
+        elif self._passes_screening(link, peer):
+            # Screening comes first, because the other end adds us to its directory as soon as it has our HELLO.
             self._send_hello(link)
 
     def down(self, number: int, reason: Reason) -> None:
@@ -261,8 +275,8 @@ class Links:
 
     def closed_by_peer(self, link: Link, reason: Reason) -> None:
         """The other end has said that it ends the link."""
-        if reason is Reason.NOT_ADMITTED:
-            self.turn.tell(Refused(link.proven or link.peer or link.attempt.peer, link.host, Objection.REFUSES_US))
+        if reason in _REFUSED_US:
+            self.turn.tell(Refused(link.proven or link.peer or link.attempt.peer, link.host, _REFUSED_US[reason]))
         self.turn.connect(Hangup(link.id, reason))
         self._forget(link, reason)
 
@@ -293,7 +307,10 @@ class Links:
         # A peer that we only dial back may have given up its join: then this link must not make it a member.
         baseline = self.has_baseline() and link.purpose is not Purpose.BACK
         nonce = link.handshake.nonce
-        self.send(link, Hello(wire.VERSION, self.network, record, nonce, baseline, is_sample, proof, link.host))
+        hello = Hello(wire.VERSION, self.network, record, nonce, baseline, is_sample, proof, link.host)
+        if not (self.access.keys or is_this_machine(link.host)) and self.screening.is_intended(link):
+            hello = msgspec.structs.replace(hello, intended=True)
+        self.send(link, hello)
 
     def on_hello(self, link: Link, frame: Hello) -> None:
         """The other end has introduced itself."""
@@ -304,13 +321,17 @@ class Links:
         if why is not None:
             self.hang_up(link, why)
             return
+        # Without TLS, the dialler shows only in its PROOF which key it uses.
+        awaits_key = link.purpose is Purpose.INBOUND and bool(self.access.keys) and not link.proven
+        if not (awaits_key or self._passes_screening(link, frame.record.peer, frame.intended is True)):
+            return
         link.peer, link.record, link.handshake.their_nonce = frame.record.peer, frame.record, frame.nonce
         link.baseline, link.seen = frame.baseline, frame.seen
         if link.purpose is Purpose.INBOUND:
             self._send_hello(link)
         if link.proven:
             self._open(link)
-        elif link.purpose is not Purpose.INBOUND or not self.access.keys:
+        elif not awaits_key:
             self._send_proof(link)
 
     def _send_proof(self, link: Link) -> None:
@@ -357,15 +378,32 @@ class Links:
         if why is not None:
             self._refuse(link, why)
             return
+        if self.access.keys and not self._passes_screening(link, link.peer):
+            return
         if link.purpose is Purpose.INBOUND and self.access.keys:
             self._send_proof(link)
         self._open(link)
 
     # --- who is admitted
 
+    def _passes_screening(self, link: Link, peer: str, is_wanted: bool = False) -> bool:
+        """Return whether the peer is known or `Screening` accepts it. Otherwise end the link."""
+        if peer == self.signer.peer or self.is_known(peer):
+            return True
+        reason = self.screening.refusal(link, peer, self._key_for(link), is_wanted)
+        if reason is not None:
+            if reason in _SCREENED:
+                self.turn.tell(Refused(peer, link.host, _SCREENED[reason]))
+            self.hang_up(link, reason)
+        return reason is None
+
+    def _key_for(self, link: Link) -> bytes:
+        """Return the key that the other end has proven, or else our first key; b"" in an open network."""
+        return link.key or next(iter(self.access.keys), b"")
+
     def _admission(self, link: Link) -> str:
-        """Our proof for this link: by the key that the other end has proven, or by our first where we come first."""
-        key = link.key or next(iter(self.access.keys), b"")
+        """Return our proof of the network key for this link."""
+        key = self._key_for(link)
         role = Role.DIALLED if link.purpose is Purpose.INBOUND else Role.DIALLER
         return admission(key, role, self.signer.peer, link.proven or link.peer, link.binding) if key else ""
 
@@ -408,6 +446,7 @@ class Links:
     def _open(self, link: Link) -> None:
         link.is_open = True
         self.arrivals.opened(link)
+        self.screening.opened(link)
         if link.attempt.peer:
             self.dials.end(link.attempt, found=link.attempt.peer == link.peer)
         if link.handshake.deadline is not None:

@@ -55,7 +55,7 @@ class Meeting:
 
     def joined(self) -> None:
         """We have a neighbour, whichever way it came."""
-        if self._addresses:
+        if self._addresses and not self.links.screening.unverified_keys:
             self.done()
 
     def opened(self, link: Link) -> None:
@@ -68,10 +68,15 @@ class Meeting:
         if attempt.purpose is not Purpose.PROBE or attempt.address not in self._pending or attempt.leads_on:
             return
         del self._pending[attempt.address]
-        if not self.overlay.active:
+        if not self._is_connected:
             self.turn.tell(Changed(Kind.RETRY, "", *attempt.address, reason, self._pause()))
         if not self._pending:
             self._none_met()
+
+    @property
+    def _is_connected(self) -> bool:
+        """Whether we have neighbours. Links that use the previous key do not count while a new key is unverified."""
+        return bool(self.overlay.active) and not self.links.screening.unverified_keys
 
     def _dial(self) -> None:
         self._rounds += 1
@@ -83,7 +88,7 @@ class Meeting:
         """Nobody was there. With neighbours we are in a network, and that is enough; without any we try again."""
         if not self._addresses:
             self._stop()
-        elif self.overlay.active:
+        elif self._is_connected:
             self.done()
         else:
             self._timer = self.turn.timers.after(self.turn.jitter(self._pause()), self._dial)

@@ -42,6 +42,7 @@ class Hello(Struct, frozen=True, tag_field="title", tag="#HELLO"):
     sample: bool = False
     admission: Admission = ""
     seen: Seen = ""
+    intended: bool | msgspec.UnsetType = msgspec.UNSET
 
 
 class Proof(Struct, frozen=True, tag_field="title", tag="#PROOF"):
