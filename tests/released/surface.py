@@ -10,10 +10,8 @@ import enum
 import importlib
 import inspect
 import json
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any
-
-from twisted.logger import Logger
 
 MODULES = ("twisted_p2p", "twisted_p2p.testing", "twisted_p2p.core.config")
 PLAIN = (type(None), bool, int, float, str, bytes)
@@ -27,12 +25,17 @@ REQUIRED = "required"
 
 def describe() -> Surface:
     """All of it: names with their parameters, the events' fields, the command's options."""
+    return {"names": describe_names(MODULES), "events": _events(), "options": _options()}
+
+
+def describe_names(modules: Iterable[str]) -> Surface:
+    """Describe each public name of these modules."""
     names: Surface = {}
-    for name in MODULES:
+    for name in modules:
         module = importlib.import_module(name)
         for public in getattr(module, "__all__", None) or _own(module):
             names[f"{name}.{public}"] = _describe(getattr(module, public))
-    return {"names": names, "events": _events(), "options": _options()}
+    return names
 
 
 def _own(module: Any) -> list[str]:
@@ -53,13 +56,8 @@ def _describe(thing: Any) -> Surface:
         "bases": [base.__name__ for base in thing.__mro__[1:-1] if not base.__name__.startswith("_")],
         "parameters": _parameters(thing) if thing.__name__ not in MADE_BY_US else [],
         "methods": {name: _parameters(member) for name, member in ours.items() if callable(member)},
-        "attributes": sorted({name for name, member in ours.items() if _is_value(member)} | _set_by(thing)),
+        "attributes": sorted({name for name, member in ours.items() if not callable(member)} | _set_by(thing)),
     }
-
-
-def _is_value(member: object) -> bool:
-    """Whether a member is something that programs read: no method, and not what the class itself logs with."""
-    return not (callable(member) or isinstance(member, Logger))
 
 
 def _set_by(thing: type) -> set[str]:

@@ -23,6 +23,10 @@ class SurfaceTests(SynchronousTestCase):
             was = json.loads((release / "surface.json").read_text())
             self.assertEqual((release.name, [*missing(was, now)]), (release.name, []))
 
+    def test_loggers_count_as_attributes(self) -> None:
+        """A public `log` attribute is part of the surface, because subclasses use it."""
+        self.assertIn("log", describe()["names"][NODE]["attributes"])
+
 
 NODE = "twisted_p2p.Node"
 

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NoReturn
 
 import attrs
+from twisted.logger import Logger
 
 from twisted_p2p.core.actions import Changed, Fork, Gap
 from twisted_p2p.net.children import notice
@@ -51,6 +52,8 @@ class Network:
     """
 
     # Python puts the name of the class before attributes that begin with "__", so subclasses may use every name.
+
+    log = Logger()  # public API, for subclasses
 
     @takes_settings
     def __init__(self, host: str = "localhost", **settings: Unpack[PeerSettings]) -> None:
