@@ -14,17 +14,21 @@ from configparser import ConfigParser
 from typing import Any, TypedDict, TypeVar, get_type_hints
 
 import attrs
+from twisted.logger import Logger
 
 from twisted_p2p.core.config import LAN, Config
 from twisted_p2p.core.directory.facts import write_about
 from twisted_p2p.core.groups import is_this_machine
 from twisted_p2p.core.hosts import as_address, check_reachable, read_contacts, read_host, read_port
 from twisted_p2p.core.wire import History
-from twisted_p2p.errors import BadAddress, BadNetworkName
+from twisted_p2p.errors import AccessError, BadAddress, BadNetworkName, DataDirError
+from twisted_p2p.store.paths import BadPath, find_data_dir, find_path, unexpanded_path
 
 ALL = "0.0.0.0"  # noqa: S104  # where users ask for it
 """The host that stands for all IPv4 addresses of this machine, where a peer listens."""
 _WORDS = ConfigParser.BOOLEAN_STATES
+
+_log = Logger(namespace="p2p")
 
 
 def read_flag(name: str, value: object) -> bool:
@@ -59,19 +63,36 @@ def check_network(name: object) -> None:
 
 
 def read_path(name: str, value: object) -> str | None:
-    """The path of a file or folder, from / on: a program may change its folder between two starts of a peer.
+    """Return the absolute path, with `~` expanded: a program may change its folder between two starts of a peer.
 
     Args:
         name: of the argument.
         value: the path as the program gives it; None: there is none.
     Raises:
         TypeError: this is no path.
+        DataDirError, AccessError: the path of the data directory, or of another file, is invalid or ambiguous.
     """
     if value is None:
         return None
     if not isinstance(value, str | bytes | os.PathLike):
         raise TypeError(f"{name} is a path, as a text or a Path, and not {value!r}.")
-    return os.path.abspath(os.fsdecode(value))
+    text = os.fsdecode(value)
+    find, error_type = (find_data_dir, DataDirError) if name == "data_dir" else (find_path, AccessError)
+    if not text:
+        raise error_type(f"{name} is an empty string. Give a path ('.' is the working directory), or None.")
+    try:
+        path = find(text)
+    except BadPath as error:
+        raise error_type(f"{name}: {error}") from None
+    if path == unexpanded_path(text):
+        _log.warn(
+            "{name}={text!r} resolves to {path}, where release 1.1.0 kept it, and not to the home folder. This works "
+            "only from the current working directory. Give that full path, or stop the peer and move the data.",
+            name=name,
+            text=text,
+            path=path,
+        )
+    return path
 
 
 def read_synchronous(value: object) -> str:
@@ -112,7 +133,7 @@ class PeerSettings(TypedDict, total=False):
         config: a profile of settings.
         data_dir: the folder in which the peer keeps its key, its log and its list of peers, so that it continues after
             a restart. Without one, it is a new peer at each start, with its log in memory, and the command `p2p` does
-            not find it.
+            not find it. In this and the other paths, a leading `~` is the home folder.
         synchronous: when to wait for the disk. "FULL": each commit waits, and a power failure loses nothing. "NORMAL":
             a power failure may lose the newest messages, a crash of the process loses nothing. "OFF": a power failure
             may damage the log.
@@ -192,6 +213,7 @@ class Settings:
         interface: the address to listen on.
     Raises:
         BadNetworkName, BadAddress: with these nobody could join this peer.
+        DataDirError, AccessError: a path is empty, invalid or ambiguous.
         TypeError, ValueError: another one is not what it has to be.
     """
 
