@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import secrets
 from pathlib import Path
 from typing import Any
@@ -14,6 +15,7 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
 from twisted_p2p.net.listening import bounded
+from twisted_p2p.store.privacy import is_public
 from twisted_p2p.system import disk
 from twisted_p2p.web.api import make_root
 from twisted_p2p.web.guard import Guard, Guarded
@@ -24,6 +26,7 @@ from twisted_p2p.web.running import (
     folder_of,
     is_answered,
     make_entry,
+    private_port_folder,
     remove_entry,
     running_folder,
     said_port,
@@ -38,7 +41,8 @@ _TRIES = 100
 class ControlSocket:
     """Serves the API on a socket, and puts a link to it where the command `p2p` looks for running peers.
 
-    If the socket can't be made, for example because the disk is full, the peer logs that, and runs without it.
+    Where the system or the file system has no Unix sockets, it listens on a loopback port that requires a token. If
+    that fails too, for example because the disk is full, the peer logs the error and runs without a control socket.
 
     Args:
         reactor: to listen on.
@@ -67,7 +71,7 @@ class ControlSocket:
             # A peer that was killed has left its socket. No other process uses this folder.
             (folder / SOCKET).unlink(missing_ok=True)
             self._port = self._listen(folder)
-        except (OSError, CannotListenError) as error:
+        except (OSError, RuntimeError, CannotListenError) as error:
             self._leave()
             why = getattr(error, "socketError", error)
             self.log.warn("The command p2p can't reach this peer: no control socket ({error}).", error=why)
@@ -75,12 +79,25 @@ class ControlSocket:
     def _listen(self, folder: Path) -> Any:
         if takes_socket(folder):
             address = self._open.enter_context(socket_address(folder))
-            return self._reactor.listenUNIX(address, QuietSite(self._root, self._reactor), mode=0o600)
+            try:
+                return self._reactor.listenUNIX(address, QuietSite(self._root, self._reactor), mode=0o600)
+            except CannotListenError:
+                # The file system has no sockets. FUSE exFAT leaves a regular file behind.
+                (folder / SOCKET).unlink(missing_ok=True)
+        if not _keeps_secrets(folder):
+            # The token gives access to all files of this user, through `p2p share`.
+            folder = private_port_folder(folder)
+            disk.make_folder(folder)
+            self._open.callback(remove_entry, folder)
         # Anybody on this machine can connect to a port, so a token is needed. It is in a file of the folder.
         token = secrets.token_urlsafe(24)
         site = QuietSite(Guarded(self._root, Guard(token)), self._reactor)
         port = self._reactor.listenTCP(0, bounded(site, self._reactor), interface=HOST)
-        self._open.enter_context(said_port(folder, port.getHost().port, token))
+        try:
+            self._open.enter_context(said_port(folder, port.getHost().port, token))
+        except OSError:
+            port.stopListening()
+            raise
         return port
 
     def _enter(self, name: str) -> Path | None:
@@ -133,3 +150,14 @@ class ControlSocket:
         if entry is not None:
             remove_entry(entry)
         self._open.close()
+
+
+def _keeps_secrets(folder: Path) -> bool:
+    """Return whether a port file in this folder would be private. Raises OSError."""
+    file = folder / SOCKET
+    opened = disk.open_file(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+    try:
+        return not is_public(opened)
+    finally:
+        os.close(opened)
+        file.unlink()

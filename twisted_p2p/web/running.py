@@ -6,6 +6,7 @@ The peer and the command `p2p` both use this module. It imports nothing that tak
 from __future__ import annotations
 
 import contextlib
+import hashlib
 import os
 import socket
 import sys
@@ -74,6 +75,26 @@ def takes_socket(folder: Path) -> bool:
     return len(os.fsencode(folder / SOCKET)) <= _PATH_MAX or os.path.exists(_NUMBERS)
 
 
+def private_port_folder(folder: Path) -> Path:
+    """Return the folder for the port file of a data directory that cannot hold private files, as on FAT and exFAT.
+
+    Raises:
+        RuntimeError: the user has no home.
+    """
+    return running_folder().with_name("ports") / hashlib.sha256(os.fsencode(folder_of(folder))).hexdigest()[:32]
+
+
+def _control_file(folder: Path) -> Path:
+    """Return the path of a peer's socket or port file, which may not exist."""
+    file = folder_of(folder) / SOCKET
+    if not os.path.lexists(file):
+        with contextlib.suppress(RuntimeError):
+            private = private_port_folder(folder) / SOCKET
+            if os.path.exists(private):
+                return private
+    return file
+
+
 @contextlib.contextmanager
 def said_port(folder: Path, port: int, token: str) -> Iterator[None]:
     """Keep a file with the port and the token of a peer, in place of a socket, while the context lasts."""
@@ -82,6 +103,7 @@ def said_port(folder: Path, port: int, token: str) -> Iterator[None]:
     try:
         # The lock ends with the process. So a file that a killed peer has left is not taken for a running peer.
         disk.lock(opened)
+        os.ftruncate(opened, 0)
         disk.write_at(opened, f"{port} {token}".encode(), 0)
         yield
     finally:
@@ -91,7 +113,7 @@ def said_port(folder: Path, port: int, token: str) -> Iterator[None]:
 
 def port_in(folder: Path) -> tuple[int, str] | None:
     """The port and the token in the file of `said_port`; None if there is a socket. Raises OSError if no peer runs."""
-    file = folder_of(folder) / SOCKET
+    file = _control_file(folder)
     if sys.platform != "win32" and not file.is_file():
         return None
     if not is_answered(folder):
@@ -102,7 +124,7 @@ def port_in(folder: Path) -> tuple[int, str] | None:
 
 def is_answered(folder: Path) -> bool:
     """Whether a peer seems to run in this folder: something listens on its socket, or the socket is of another user."""
-    said = folder_of(folder) / SOCKET
+    said = _control_file(folder)
     if sys.platform == "win32" or said.is_file():
         try:
             with open(said, "rb") as file:
