@@ -100,8 +100,9 @@ class Parts:
         if self._is_elsewhere:
             # Anything else would affect the connections of the parent.
             return succeed(None)
-        self.outbox.close()
+        # Closing the outbox resumes senders, and their next broadcast must fail: nothing would publish it.
         self._is_stopping = True
+        self.outbox.close()
         self.contacts.end()
         self.files.end()
         self.inquiries.stop()
@@ -115,6 +116,8 @@ class Parts:
         self.readers.end()
         self.catching_up.end()
         self.directs.end()
+        self.listening.close()
+        self.ready.close()
         return result
 
     def _forsake(self) -> None:

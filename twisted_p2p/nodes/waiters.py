@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import attrs
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, fail
+
+from twisted_p2p.errors import NotRunning
 
 
 @attrs.define(eq=False, repr=False)
@@ -11,9 +13,12 @@ class Waiters:
     """Calls that wait for one event. Each can be cancelled at any time, even while the others are being told."""
 
     _waiting: list[Deferred[None]] = attrs.field(factory=list, init=False)
+    _is_closed: bool = attrs.field(default=False, init=False)
 
     def wait(self) -> Deferred[None]:
-        """Return a Deferred that fires when the event happens."""
+        """Return a Deferred that fires when the event happens, or fails with NotRunning after `close`."""
+        if self._is_closed:
+            return fail(NotRunning())
         waiter: Deferred[None] = Deferred(self._waiting.remove)
         self._waiting.append(waiter)
         return waiter
@@ -23,3 +28,9 @@ class Waiters:
         waiting, self._waiting = self._waiting, []
         while waiting:
             waiting.pop(0).callback(None)
+
+    def close(self) -> None:
+        """Fail all current and future waits with NotRunning, because the node has stopped."""
+        self._is_closed = True
+        while self._waiting:
+            self._waiting.pop(0).errback(NotRunning())
