@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import functools
 import logging
+import sys
 from collections.abc import Sequence
 from typing import Any
 
 from twisted.logger import ILogObserver, LogLevel, formatEvent, globalLogBeginner, globalLogPublisher
 from zope.interface import implementer
+
+from twisted_p2p.net.logqueue import LogQueue, Write
+from twisted_p2p.networks.reactorthread import is_reactor_thread
 
 NAME = "twisted_p2p"
 """The logger."""
@@ -20,9 +25,11 @@ _LEVELS = {
     LogLevel.error: logging.ERROR,
     LogLevel.critical: logging.CRITICAL,
 }
-_FRAMES = 6
-"""How many functions are between the line that logs something and `logging`: two of Twisted's logger, its two
-publishers, and `_Bridge`."""
+_FRAMES = 5
+"""Stack depth of the logging call, seen from `_Bridge`. Two logger methods and two publishers lie between them."""
+
+_queue = LogQueue(lambda notice: logging.getLogger(NAME).warning(notice))
+"""Takes the records of reactor threads: a handler may block, for example on a terminal after Ctrl-S."""
 
 
 @implementer(ILogObserver)
@@ -42,13 +49,34 @@ class _Bridge:
         is_ours = str(event.get("log_namespace", "")).partition(".")[0] in _OURS
         if not is_ours or len(_observers_of(globalLogPublisher)) > 1:
             for other in self._others:
-                other(event)
+                if event.get("log_level") is LogLevel.critical:
+                    _emit(functools.partial(other, event), 0)
+                else:
+                    other(event)
             return
         level = _LEVELS.get(event.get("log_level", LogLevel.info), logging.INFO)
         if self._logger.isEnabledFor(level):
             failure = event.get("log_failure")
             cause = failure and (failure.type, failure.value, failure.getTracebackObject())
-            self._logger.log(level, formatEvent(event), exc_info=cause, stacklevel=_FRAMES)
+            # The record is made here, so that it has the time, thread and source line of the event.
+            caller, text = sys._getframe(_FRAMES), formatEvent(event)
+            code = caller.f_code
+            record = self._logger.makeRecord(
+                NAME, level, code.co_filename, caller.f_lineno, text, (), cause, code.co_name
+            )
+            _emit(functools.partial(self._logger.handle, record), len(text))
+
+
+def _emit(write: Write, characters: int) -> None:
+    if is_reactor_thread():
+        _queue.put(write, characters)
+    else:
+        write()
+
+
+def flush_log() -> None:
+    """Wait briefly until the handlers have received the records of the reactor threads."""
+    _queue.flush()
 
 
 def _observers_of(publisher: object) -> Sequence[ILogObserver]:

@@ -26,6 +26,7 @@ from twisted_p2p.nodes.wording import readable
 from twisted_p2p.run.exitcodes import DONE, WRONG_USE
 from twisted_p2p.run.greetings import greeting, has_console
 from twisted_p2p.run.interrupts import hold_signals
+from twisted_p2p.run.logstream import non_blocking
 from twisted_p2p.run.process import Options, PeerProcess, makeService
 from twisted_p2p.system import machine
 
@@ -49,7 +50,8 @@ class PlainLog:
         if failure is not None:
             text += f"\n{failure.getTraceback()}"
         at = f"{time.strftime('%H:%M:%S', time.localtime(event['log_time']))} !! " if is_bad else ""
-        print(f"{at}{text}", file=self._out, flush=True)
+        self._out.write(f"{at}{text}\n")
+        self._out.flush()
 
 
 def run(words: Sequence[str]) -> int:
@@ -80,7 +82,8 @@ def run_peer(options: Options, is_plain: bool, attach: Callable[[PeerProcess], o
         is_plain: show the log as `PlainLog` does.
         attach: called with the peer once it has started.
     """
-    observer = PlainLog(sys.stderr) if is_plain else textFileLogObserver(sys.stderr)
+    stream = non_blocking(sys.stderr)
+    observer = PlainLog(stream) if is_plain else textFileLogObserver(stream)
     globalLogBeginner.beginLoggingTo([observer], redirectStandardIO=False)
     machine.allow_files()
     install_reactor()
