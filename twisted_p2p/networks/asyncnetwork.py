@@ -123,7 +123,9 @@ class AsyncNetwork:
         Arguments and exceptions are those of `Network.join_network`.
         """
         contacts, patience = self.__peer.contacts_of(ip, port), read_seconds("timeout", timeout)
-        joins = self.__life().joins
+        life = self.__life()
+        life.end_setup()
+        joins = life.joins
         joining = joins.begin(contacts)
         try:
             await asyncio.wait_for(asyncio.wrap_future(joining.future), patience)
@@ -237,6 +239,7 @@ class AsyncNetwork:
         """
         check_callback("on_direct", callback, may_wait=True)
         self.__peer.callbacks.answer_by(callback, read_wanted_topic(topic))
+        self.__move()
 
     async def who_has(
         self,
@@ -336,29 +339,29 @@ class AsyncNetwork:
         """Call `callback` with every message that another peer broadcasts, or only with those of one topic.
 
         It may be a coroutine function. You can add callbacks at any time. If a callback raises an exception, it is
-        logged, and everything continues.
+        logged, and everything continues. Early messages are held as described in `Network.on_message`.
         """
         check_callback("on_message", callback, may_wait=True)
-        self.__peer.callbacks.add(Message, callback, read_wanted_topic(topic))
+        self.__peer.add_callback(Message, callback, read_wanted_topic(topic))
         self.__move()
 
     def on_change(self, callback: Callable[[Changed], object]) -> None:
         """Call `callback`, perhaps a coroutine function, when peers or neighbours change; see `Network.on_change`."""
         check_callback("on_change", callback, may_wait=True)
-        self.__peer.callbacks.add(Changed, callback)
+        self.__peer.add_callback(Changed, callback)
         self.__move()
 
     def on_gap(self, callback: Callable[[Gap], object]) -> None:
         """Call `callback`, which may be a coroutine function, when messages are lost: see `Network.on_gap`."""
         check_callback("on_gap", callback, may_wait=True)
-        self.__peer.callbacks.add(Gap, callback)
+        self.__peer.add_callback(Gap, callback)
         self.__move()
 
     def on_fork(self, callback: Callable[[Fork], object]) -> None:
         """Call `callback`, which may be a coroutine function, when a peer has signed two different bundles: see
         `Network.on_fork`."""
         check_callback("on_fork", callback, may_wait=True)
-        self.__peer.callbacks.add(Fork, callback)
+        self.__peer.add_callback(Fork, callback)
         self.__move()
 
     def remove_callback(self, callback: Callable[[Any], Any]) -> bool:

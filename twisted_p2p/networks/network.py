@@ -64,6 +64,7 @@ class Network:
             settings: those of `PeerSettings`, by name.
         Raises:
             BadAddress: a host or an address is not valid, or other peers can't reach this one there.
+            DataDirError, AccessError: a path is empty, invalid or ambiguous.
             TypeError, ValueError: another argument is not valid.
         """
         self.__peer = ThreadedPeer(host, settings, ThreadCaller)
@@ -156,7 +157,9 @@ class Network:
                 can join.
         """
         contacts, patience = self.__peer.contacts_of(ip, port), read_seconds("timeout", timeout)
-        wait_to_join(self.__peer.current().joins, contacts, patience)
+        life = self.__peer.current()
+        life.end_setup()
+        wait_to_join(life.joins, contacts, patience)
 
     def invite(self, days: int = 7) -> str:
         """Return an invitation: one line with which others can join, by `join_network(line)` or `p2p run --join -`.
@@ -569,14 +572,18 @@ class Network:
         """Call `callback` with every message that another peer broadcasts, or only with those of one topic.
 
         You can add callbacks at any time. If a callback raises an exception, it is logged, and everything continues.
+
+        A peer with `data_dir` or `join` receives messages as soon as it starts. Until you call `join_network` or
+        `when_caught_up`, it holds up to 10,000 messages (8 MiB) that no callback wants, and delivers them when you add
+        one. If more arrive, a warning is logged at that time.
         """
         check_callback("on_message", callback)
-        self.__peer.callbacks.add(Message, callback, read_wanted_topic(topic))
+        self.__peer.add_callback(Message, callback, read_wanted_topic(topic))
 
     def on_change(self, callback: Callable[[Changed], object]) -> None:
         """Call `callback` when a peer joins, leaves or fails, when neighbours change, and when this peer has joined."""
         check_callback("on_change", callback)
-        self.__peer.callbacks.add(Changed, callback)
+        self.__peer.add_callback(Changed, callback)
 
     def on_gap(self, callback: Callable[[Gap], object]) -> None:
         """Call `callback` with a Gap when messages are lost, because no peer has them any more.
@@ -585,7 +592,7 @@ class Network:
         dropped until the waiting ones have been processed, and the Gap follows.
         """
         check_callback("on_gap", callback)
-        self.__peer.callbacks.add(Gap, callback)
+        self.__peer.add_callback(Gap, callback)
 
     def on_fork(self, callback: Callable[[Fork], object]) -> None:
         """Call `callback` when a peer has signed two bundles with the same number. This happens once for each stream.
@@ -594,7 +601,7 @@ class Network:
         Each peer keeps the bundle that arrived first, so other peers may have delivered the other one.
         """
         check_callback("on_fork", callback)
-        self.__peer.callbacks.add(Fork, callback)
+        self.__peer.add_callback(Fork, callback)
 
     def remove_callback(self, callback: Callable[[Any], Any]) -> bool:
         """Never call `callback` again, whichever methods it was given to. Returns whether it was there.

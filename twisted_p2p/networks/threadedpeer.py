@@ -54,6 +54,7 @@ class ThreadedPeer:
             make_caller: makes what calls the callbacks, for the reactor of a life. Its second argument tells whether
                 that life is over.
         """
+        use_standard_log()  # reading the settings may log a warning
         interface = read_host(host)
         self.settings = Settings.read(settings, interface="127.0.0.1" if interface == "localhost" else interface)
         self.callbacks = Callbacks()
@@ -73,14 +74,15 @@ class ThreadedPeer:
         """Start the peer. `Network.start` describes the arguments and exceptions."""
         port = read_port(port, least=0)
         notice()
-        use_standard_log()
         self._check_thread()
         with self._lock:
             if self.life is not None:
                 raise P2PError("This peer is running already; call stop() first.")
             settings = attrs.asdict(attrs.evolve(self.settings, port=port), recurse=False)
             make_node = functools.partial(self.make_node, **settings)
-            life = NodeThread(make_node, self.callbacks, self._make_caller, self.settings.data_dir)
+            data_dir = self.settings.data_dir
+            joins_at_start = data_dir is not None or bool(self.settings.join)
+            life = NodeThread(make_node, self.callbacks, self._make_caller, data_dir, joins_at_start)
             life.start()
             # From here on a signal handler may stop the peer at any point.
             life.forget_exit = at_end(lambda: self._end(life))
@@ -151,6 +153,14 @@ class ThreadedPeer:
             raise NotRunning(self._why_not)
         life.check_thread()
         return life
+
+    def add_callback(self, kind: type, function: Callable[[Any], object], topic: str | None = None) -> None:
+        """Add a callback as `Callbacks.add` does, and deliver the messages that are held for it."""
+        notice()
+        self.callbacks.add(kind, function, topic)
+        life = self.life
+        if life is not None:
+            life.on_callback_added()
 
     def entries(self, function: Callable[[Node], list[dict[str, str | int]]]) -> list[dict[str, str | int]]:
         """What the directory of the node says. Before the start and after the stop it is empty."""

@@ -1,0 +1,62 @@
+"""Callbacks that are added after the peer has started."""
+
+import asyncio
+import threading
+from typing import Any
+
+from tests.fakenode import PATIENCE, A, FakeNode, NetworkCase, message, threaded
+from twisted_p2p import AsyncNetwork
+from twisted_p2p.nodes.direct import Direct
+
+
+class LateCallbackTests(NetworkCase):
+    """A peer with `join` addresses receives messages without a call of `join_network`."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.peer = self.make(join=["127.0.0.1:5050"])
+        self.peer.start()
+
+    def receive(self, value: Any) -> None:
+        """Let a message arrive, and wait until the callback thread has handled it."""
+        handled = threading.Event()
+        self.in_reactor(lambda: self.node.heard([message(value)]))
+        self.life.call_back(handled.set)
+        self.assertTrue(handled.wait(PATIENCE))
+
+    def test_callback_gets_earlier_message(self) -> None:
+        """No further message or call is needed to trigger the delivery."""
+        self.receive("missed")
+        self.assertEqual(self.heard().get(timeout=PATIENCE), "missed")
+
+    def test_callback_after_join_gets_only_new_messages(self) -> None:
+        """`join_network` ends the holding of messages."""
+        joining = self.in_thread(self.peer.join_network)
+        self.node.joins.get(timeout=PATIENCE)
+        self.in_reactor(lambda: self.node.joined.callback(None))
+        self.assertIsNone(joining.get(timeout=PATIENCE))
+        self.receive("old")
+        values = self.heard()
+        self.receive("new")
+        self.assertEqual(values.get(timeout=PATIENCE), "new")
+
+
+class OtherLoopTests(NetworkCase):
+    """An `AsyncNetwork` that was started in a loop that is open but not running, as by a session fixture."""
+
+    def test_on_direct_answers_in_the_current_loop(self) -> None:
+        """Adding the callback moves the peer's callbacks to this loop."""
+        peer = AsyncNetwork()
+        threaded(peer).make_node = FakeNode  # type: ignore[assignment]  # it has what the test needs
+        session = asyncio.new_event_loop()
+        self.addCleanup(session.close)
+        session.run_until_complete(peer.start())
+        self.addCleanup(lambda: session.run_until_complete(peer.stop()))
+        life = threaded(peer).current()
+
+        async def test() -> Any:
+            peer.on_direct(lambda request: request.message + 1)
+            answer = life.thread.call(lambda: life._answer(Direct(1, A, "", 0.0)))
+            return await asyncio.wait_for(asyncio.wrap_future(answer), PATIENCE)
+
+        self.assertEqual(asyncio.run(test()), 2)
