@@ -74,9 +74,9 @@ def test_command_serves_and_logs_later(peers: Peers, pipe: FullPipe, name: str) 
     port = free_port()
     process = peers.process(*pipe.redirect, *COMMANDS[name], "--genesis", "--port", str(port))
     with Network() as peer:
-        join(peer, port)
-        assert peer.who_has(peer.broadcast("hello"), timeout=60).has
-    pipe.read_until("It keeps its key and its log in")
+        other = join(peer, port)
+        assert peer.who_has(peer.broadcast("hello"), timeout=60).has == (other,)
+    pipe.read_until(other[:8])  # in the first lines of the log
     assert process.stop() in (0, -signal.SIGTERM)
 
 
