@@ -42,3 +42,12 @@ class StoppingTests(SynchronousTestCase):
         self.network.result(node.stopService())
         self.failureResultOf(ready, NotRunning)
         self.failureResultOf(node.when_ready(), NotRunning)
+
+    def test_join_network_fails_with_not_running(self) -> None:
+        """A join that is still retrying ends at the stop."""
+        node = self.network.node()
+        joined = node.join_network("192.0.2.1", 5050)
+        self.network.advance(1)
+        self.assertNoResult(joined)
+        self.network.result(node.stopService())
+        self.failureResultOf(joined, NotRunning)

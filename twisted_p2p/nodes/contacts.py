@@ -5,10 +5,12 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Sequence
 
 from twisted.internet.defer import Deferred, succeed
+from twisted.python.failure import Failure
 
 from twisted_p2p.core.actions import Changed, Kind
 from twisted_p2p.core.hosts import address_text
 from twisted_p2p.core.shell import IPeerShell
+from twisted_p2p.errors import NotRunning
 from twisted_p2p.net.retries import RetryLog
 from twisted_p2p.nodes.search import USUAL, Search
 from twisted_p2p.nodes.wording import why_not_joined
@@ -70,6 +72,8 @@ class Contacts:
         """The node stops."""
         self._is_over = True
         self.search.stop()
+        while self._joining:
+            self._joining.popitem()[0].errback(NotRunning())
 
     def join(self, address: Address) -> Deferred[None]:
         """Join through one more address.
@@ -104,9 +108,13 @@ class Contacts:
             if not joined.called:
                 joined.callback(None)
 
+        def on_failure(failure: Failure) -> None:
+            if failure.check(NotRunning) and not joined.called:
+                joined.errback(failure)
+
         joined: Deferred[None] = Deferred(give_up)
         for attempt in attempts:
-            attempt.addCallbacks(tell, lambda _: None)
+            attempt.addCallbacks(tell, on_failure)
         return joined
 
     def find(self) -> Deferred[None]:

@@ -14,7 +14,7 @@ import attrs
 from twisted.application.service import Service
 from twisted.internet import defer
 from twisted.internet.interfaces import IReactorTime
-from twisted.logger import ILogObserver, Logger, textFileLogObserver
+from twisted.logger import Logger
 
 from twisted_p2p.core.actions import Changed, Kind
 from twisted_p2p.core.config import LAN
@@ -39,6 +39,7 @@ from twisted_p2p.run.eventsfile import BOOKMARK
 from twisted_p2p.run.eventswriter import STDOUT, EventsWriter, Output
 from twisted_p2p.run.greetings import banner, join_options
 from twisted_p2p.run.interrupts import wait_for_reactor
+from twisted_p2p.run.logstream import log_to_stderr as log_to_stderr  # released name, for twistd --logger
 from twisted_p2p.run.options import ACCESS, Options
 from twisted_p2p.run.signals import Signals
 from twisted_p2p.run.stdin import Stdin
@@ -55,11 +56,6 @@ from twisted_p2p.web.page import WebPage, read_token
 __all__ = ["Options", "makeService"]  # what twistd looks for here
 
 _log = Logger(namespace="p2p")
-
-
-def log_to_stderr() -> ILogObserver:
-    """A log observer for twistd that writes to standard error, because `--events -` uses standard output."""
-    return textFileLogObserver(sys.stderr)
 
 
 class CannotStart(SystemExit, Exception):
