@@ -29,6 +29,11 @@ FILE = "archive.sqlite"
 """The database where none is given, in the data directory."""
 _USAGE = "archive [sqlite:///FILE | postgresql://USER@HOST/NAME] [options]"
 _ADDRESS = re.compile("[a-z][a-z0-9+.-]*://", re.IGNORECASE).match
+_CONNECTION_STRING = re.compile(r"password\s*=|postgres(ql)?:/", re.IGNORECASE)
+_HIDDEN_ARGUMENT = (
+    "Unexpected argument (not shown, because it may contain a password). Give one database, as a single quoted "
+    "argument: sqlite:///FILE or postgresql://USER@HOST/NAME."
+)
 
 _log = Logger(namespace="p2p")
 
@@ -39,6 +44,7 @@ def archive(words: Sequence[str]) -> int:
     options = ArchiveOptions()
     options.longdesc = "Runs a peer that writes each message of its network once into a database, and keeps it there."
     addresses = [word for word in words if _ADDRESS(word)]
+    options.has_database = bool(addresses)
     if not read_options(options, [word for word in words if word not in addresses[:1]], _USAGE):
         return WRONG_USE
     try:
@@ -89,9 +95,22 @@ class ArchiveOptions(Options):
     """The options of any peer. But the usual data directory of an archive does not depend on its port."""
 
     role = ARCHIVE
+    has_database = False
+    """Whether a database URL was taken from the command line. Other arguments may be pieces of its password."""
+
+    def parseOptions(self, options: list[str] | None = None) -> None:
+        """Parse the options. Errors never quote a misplaced connection string."""
+        try:
+            super().parseOptions(options)
+        except usage.UsageError:
+            if any(_CONNECTION_STRING.search(word) for word in options or ()):
+                raise usage.UsageError(_HIDDEN_ARGUMENT) from None
+            raise
 
     def parseArgs(self, *arguments: str) -> None:
         """Explain a word that is no option: most likely it was meant as the database."""
+        if arguments and (self.has_database or any("@" in word or "=" in word for word in arguments)):
+            raise usage.UsageError(_HIDDEN_ARGUMENT)
         if arguments and self._known.meant_by(arguments[0]):
             super().parseArgs(*arguments)
         elif arguments:

@@ -286,7 +286,7 @@ class DatabaseTests(SynchronousTestCase):
             "postgresql://ann:secret@db:port/shop",
         ):
             error = self.assertRaises(WrongDatabase, open_database, address, "p2p")
-            self.assertRegex(str(error), "^postgresql://db(:port)?/shop is written wrongly: ")
+            self.assertRegex(str(error), "^The PostgreSQL URL is invalid: ")
             self.assertNotIn("cret", str(error))
         for address in ("postgres://ann:x@db:5433/shop", "PostgreSQL://db:5433/shop"):
             self.assertEqual(open_database(address, "p2p").name, "postgresql://db:5433/shop")

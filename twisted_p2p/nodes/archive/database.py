@@ -263,10 +263,11 @@ class Database:
                 raise WrongDatabase(
                     f"{self.name} was moved away or replaced while it was open. Start the archive again."
                 )
-            if self._connection is None:
-                self._connection = self._driver.connect()
-                self._migrate()
-            with self._whole(begin):
+            with contextlib.ExitStack() as transaction:
+                if not self._reuse_connection(transaction, begin):
+                    self._connection = self._driver.connect()
+                    self._migrate()
+                    transaction.enter_context(self._whole(begin))
                 yield
         except (DatabaseAway, WrongDatabase):
             self.close()
@@ -274,6 +275,22 @@ class Database:
         except self._driver.errors as error:
             self.close()
             raise self._driver.explain(error) from error
+
+    def _reuse_connection(self, transaction: contextlib.ExitStack, begin: Sequence[str]) -> bool:
+        """Begin a transaction on the open connection. Return False if there is none, or the server has closed it.
+
+        Servers and firewalls close idle connections. That is no outage, and nothing has been written yet.
+        """
+        if self._connection is None:
+            return False
+        try:
+            transaction.enter_context(self._whole(begin))
+        except self._driver.errors:
+            if not self._driver.is_closed(self._connection):
+                raise
+            self.close()
+            return False
+        return True
 
     @contextlib.contextmanager
     def _whole(self, begin: Sequence[str]) -> Iterator[None]:

@@ -6,7 +6,7 @@ import os
 import sqlite3
 from collections.abc import Callable
 from typing import Any
-from urllib.parse import unquote, urlsplit
+from urllib.parse import unquote
 
 import attrs
 
@@ -32,6 +32,7 @@ class Driver:
         connect: makes a connection. Raises one of `errors`, DatabaseAway, WrongDatabase.
         errors: what a connection raises.
         is_there: whether what is written by an open connection still goes where others find it.
+        is_closed: whether the server has closed a connection on which a statement has just failed.
     """
 
     name: str
@@ -39,6 +40,7 @@ class Driver:
     connect: Callable[[], Any]
     errors: tuple[type[Exception], ...]
     is_there: Callable[[], bool] = lambda: True
+    is_closed: Callable[[Any], bool] = lambda connection: False
 
     def explain(self, error: Exception) -> P2PError:
         """An error of a connection as DatabaseAway, or as WrongDatabase where to wait is of no use."""
@@ -85,36 +87,24 @@ def postgresql_driver(address: str) -> Driver:
     """For a database of PostgreSQL. Raises WrongDatabase where psycopg is missing or the address is written wrongly."""
     try:
         import psycopg
-        from psycopg.conninfo import conninfo_to_dict
+
+        from twisted_p2p.nodes.archive import postgresql
     except ImportError as error:
         raise WrongDatabase(f"PostgreSQL needs its driver: pip install 'twisted_p2p[postgresql]'. ({error})") from None
+    try:
+        name, parameters = postgresql.parse_url(address)
+    except ValueError as error:
+        raise WrongDatabase(f"The PostgreSQL URL is invalid: {error}") from None
 
     def connect() -> Any:
-        # A server that is gone without a word is noticed within a minute.
-        alive = {"keepalives_idle": 20, "keepalives_interval": 10, "keepalives_count": 3, "tcp_user_timeout": 50_000}
-        settings: dict[str, Any] = {"application_name": "p2p archive", "connect_timeout": PATIENCE, **alive}
-        # Behind a pooler such as PgBouncer the next transaction may go by another connection to the server, which does
-        # not know the statements that were prepared by this one.
-        settings["prepare_threshold"] = None
-        connection = psycopg.connect(address, autocommit=True, client_encoding="UTF8", **settings)
+        connection = postgresql.connect(parameters)
         found = connection.execute("SHOW server_encoding").fetchone()
         if found != ("UTF8",):
             connection.close()
             raise WrongDatabase(f"{name} can't hold all characters: make it with createdb --encoding=UTF8.")
         return connection
 
-    parts = urlsplit(address)
-    user, _, place = parts.netloc.rpartition("@")
-    name = f"postgresql://{place}{parts.path}"
-    try:
-        ports = str(conninfo_to_dict(address).get("port") or "")
-    except psycopg.Error as error:
-        # It may quote the password.
-        why = _reason(error).replace(user.partition(":")[2] or "\0", "***")
-        raise WrongDatabase(f"{name} is written wrongly: {why}.") from None
-    if "@" in user or ports.replace(",", "").strip("0123456789"):
-        raise WrongDatabase(f"{name} is written wrongly: in a password @ is %40, / is %2F and : is %3A.")
-    return Driver(name, POSTGRESQL, connect, (psycopg.Error,))
+    return Driver(name, POSTGRESQL, connect, (psycopg.Error,), is_closed=lambda connection: connection.closed)
 
 
 def driver_of(address: str) -> Driver:
