@@ -53,14 +53,28 @@ groups:
 
       - alert: P2PMessagesLost
         # A peer that was away for long may have lost messages before it is asked for the first time.
-        expr: increase(p2p_gaps_total[10m]) > 0 or (p2p_gaps_total > 0 unless p2p_gaps_total offset 10m)
+        # So a count is new unless the same process reported it earlier; a restart resets the CPU time. A plain
+        # `offset` would find no earlier sample after a single failed scrape.
+        expr: |
+          increase(p2p_gaps_total[10m]) > 0
+            or (p2p_gaps_total > 0 unless (
+              p2p_gaps_total == last_over_time(p2p_gaps_total[1w] offset 10m)
+                unless on (job, instance)
+                  process_cpu_seconds_total < last_over_time(process_cpu_seconds_total[1w] offset 10m)
+            ))
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has lost messages"
           description: "It was away for longer than others keep them."
 
       - alert: P2PTwoProcessesOneKey
-        expr: increase(p2p_forks_total[10m]) > 0 or (p2p_forks_total > 0 unless p2p_forks_total offset 10m)
+        expr: |
+          increase(p2p_forks_total[10m]) > 0
+            or (p2p_forks_total > 0 unless (
+              p2p_forks_total == last_over_time(p2p_forks_total[1w] offset 10m)
+                unless on (job, instance)
+                  process_cpu_seconds_total < last_over_time(process_cpu_seconds_total[1w] offset 10m)
+            ))
         labels: {severity: critical}
         annotations:
           summary: "A data directory, or a copy of it, runs in two processes"

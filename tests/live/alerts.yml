@@ -80,3 +80,28 @@ tests:
           - exp_labels: {severity: warning, job: shop, instance: a1}
             exp_annotations:
               summary: "a1 has almost as many connections as it may have: see LimitNOFILE"
+
+  - name: failed scrapes do not revive an old gap or fork
+    interval: 1m
+    input_series:
+      - {series: 'p2p_gaps_total{job="p", instance="once"}', values: "2x29 stale 2x60"}
+      - {series: 'p2p_forks_total{job="p", instance="once"}', values: "2x29 stale 2x60"}
+      - {series: 'p2p_gaps_total{job="p", instance="long"}', values: "2x14 stale _x20 2x60"}
+    alert_rule_test:
+      - {alertname: P2PMessagesLost, eval_time: 40m, exp_alerts: []}
+      - {alertname: P2PTwoProcessesOneKey, eval_time: 40m, exp_alerts: []}
+
+  - name: a peer restarts after a long outage, and counts as many new gaps as it had before
+    interval: 1m
+    input_series:
+      - {series: 'p2p_gaps_total{job="p", instance="back"}', values: "1x14 stale _x20 1x60"}
+      - {series: 'process_cpu_seconds_total{job="p", instance="back"}', values: "100+1x14 stale _x20 1+1x60"}
+    alert_rule_test:
+      - alertname: P2PMessagesLost
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: p, instance: back}
+            exp_annotations:
+              summary: "back has lost messages"
+              description: "It was away for longer than others keep them."
+      - {alertname: P2PMessagesLost, eval_time: 60m, exp_alerts: []}
