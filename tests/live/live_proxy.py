@@ -189,3 +189,29 @@ def test_page(front: Front, peers: Peers, tmp_path: Path) -> None:
         held = browser.open(f"https://{login}:{front.buffering}/#{TOKEN}")
         held.wait("document.getElementById('needs').textContent.includes('New messages do not get here')")
         assert not held.run("document.title").startswith("All is well")
+
+
+@pytest.mark.skipif(PROGRAM is None, reason="there is no Chromium here")
+def test_pages_survive_a_peer_restart(front: Front, peers: Peers, tmp_path: Path) -> None:
+    """While nginx answers 502, the peer's page reports the outage. The example page resumes without duplicates."""
+    port = page_of(front.peer).rstrip("/").rpartition(":")[2]
+    options = "--web", port, "--web-token-file", str(tmp_path / "token"), "--data-dir", str(tmp_path / "restarting")
+    options += "--web-folder", str(DOCS / "examples" / "own-page")
+    front.peer.stop()
+    peer = peers.genesis(*options, name="before")
+    with Browser(tmp_path, "--ignore-certificate-errors") as browser:
+        login = f"https://ann:{PASSWORD}@127.0.0.1:{front.port}"
+        browser.open(f"{login}/own/").wait("document.forms.length")
+        example = browser.open(f"https://127.0.0.1:{front.port}/own/")
+        assert front.request("POST", "/api/messages", {"value": "tea", "topic": "orders"}).status == 200
+        example.wait("document.querySelector('ul')?.textContent.includes('tea')")
+        builtin = browser.open(f"{login}/")
+        builtin.wait("document.title.startsWith('All is well')")
+        peer.stop()
+        builtin.wait("document.title.startsWith('This peer does not answer')")
+        wait_until(lambda: "topic=orders" in (tmp_path / "nginx.log").read_text(), "a 502 for the example page")
+        peers.genesis(*options, name="after")
+        builtin.wait("!document.title.startsWith('This peer does not answer')")
+        assert front.request("POST", "/api/messages", {"value": "milk", "topic": "orders"}).status == 200
+        example.wait("document.querySelector('ul').textContent.includes('milk')")
+        assert example.run("document.querySelectorAll('li').length") == 2

@@ -82,3 +82,23 @@ class DictionaryTests(ApiCase):
                 {"key": "ann", "peer": writers[0]},
             ],
         )
+
+    def test_resumed_watch_reports_deleted_keys(self) -> None:
+        """A browser that reconnects with the stream's event id learns of a deletion that it missed."""
+        self.theirs.update(milk=1, tea=1)
+        self.network.settle()
+
+        def watch(**headers: str) -> tuple[list[str], list[tuple[str, Any]]]:
+            connection = self.connect()
+            connection.send("GET", SCORES + "?watch=1", **headers)
+            self.network.advance(2)
+            lines = unchunked(connection.answer.body).decode().splitlines()
+            events = [json.loads(line[6:]) for line in lines if line.startswith("data: ")]
+            ids = [line[4:] for line in lines if line.startswith("id: ")]
+            return ids, [(event["key"], event.get("value")) for event in events]
+
+        [event_id], _ = watch()
+        del self.theirs["milk"]
+        self.network.settle()
+        self.assertEqual(watch(last_event_id=event_id)[1], [("milk", None), ("tea", 1)])
+        self.assertEqual(watch()[1], [("tea", 1)])

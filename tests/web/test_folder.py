@@ -44,11 +44,11 @@ class FolderTests(SynchronousTestCase):
     def test_served(self) -> None:
         """Its files are there, with their types, and may run the scripts that they name or contain."""
         for path, kind, text in (
-            ("", "text/html", b"index.html"),
-            ("index.html", "text/html", b"index.html"),
-            ("dash.js", "text/javascript", b"dash.js"),
+            ("", "text/html; charset=utf-8", b"index.html"),
+            ("index.html", "text/html; charset=utf-8", b"index.html"),
+            ("dash.js", "text/javascript; charset=utf-8", b"dash.js"),
             ("data", "application/octet-stream", b"data"),
-            ("sub%20dir/", "text/html", b"below"),
+            ("sub%20dir/", "text/html; charset=utf-8", b"below"),
         ):
             answer = self.ask(f"/own/{path}")
             self.assertEqual((answer.status, answer.headers["content-type"]), (200, kind))

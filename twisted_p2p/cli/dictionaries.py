@@ -7,8 +7,8 @@ from argparse import Namespace
 from typing import Any, NoReturn
 from urllib.parse import quote
 
-from twisted_p2p.cli import sending
-from twisted_p2p.cli.client import Peer, Refused
+from twisted_p2p.cli import sending, streams
+from twisted_p2p.cli.client import AGAIN, NoPeer, Peer
 from twisted_p2p.cli.screen import Screen, WrongUse
 from twisted_p2p.nodes.eventlines import text_of
 from twisted_p2p.nodes.wording import readable, shortened
@@ -70,14 +70,40 @@ def unset(peer: Peer, screen: Screen, options: Namespace) -> int:
 
 
 def watch(peer: Peer, screen: Screen, options: Namespace) -> NoReturn:
-    """Run `p2p watch`: print all keys, and then each change, until it is interrupted, or the peer ends."""
+    """Run `p2p watch`: print all keys, and then each change, until interrupted. Resume if the peer restarts."""
     peer.output = screen.out
-    for line in peer.events(f"{_path_of(options)}?watch=1"):
-        event = json.loads(line)
-        if options.json:
-            screen.print_json([event])
-        elif "value" in event:
-            screen.print([f"{readable(event['key'])}: {_text_of(event['value'], screen)}"])
-        else:
-            screen.print([screen.paint(f"{readable(event['key'])} is deleted", 2)])
-    raise Refused("The peer has ended.")
+    path = f"{_path_of(options)}?watch=1"
+    printed: dict[str, int] = {}  # by key, the hash of the event that set it
+    is_resumed = is_reported = False
+    while True:
+        # A resumed stream repeats every key, including keys that were deleted long ago.
+        repeated = printed.copy()
+        try:
+            for line in peer.events(f"{path}&deleted=1" if is_resumed else path):
+                event = json.loads(line)
+                key = event["key"]
+                if "value" in event:
+                    printed[key] = hash(line)
+                    is_new = repeated.pop(key, None) != printed[key]
+                else:
+                    repeated.pop(key, None)
+                    is_new = printed.pop(key, None) is not None or not is_resumed
+                if is_new:
+                    _print_change(event, screen, options)
+            is_reported = False
+        except NoPeer:
+            if not is_resumed:
+                raise
+        if not is_reported:
+            screen.complain("The peer has ended. Waiting until it is back.")
+        is_resumed = is_reported = True
+        streams.wait(AGAIN, screen.out)
+
+
+def _print_change(event: dict[str, Any], screen: Screen, options: Namespace) -> None:
+    if options.json:
+        screen.print_json([event])
+    elif "value" in event:
+        screen.print([f"{readable(event['key'])}: {_text_of(event['value'], screen)}"])
+    else:
+        screen.print([screen.paint(f"{readable(event['key'])} is deleted", 2)])

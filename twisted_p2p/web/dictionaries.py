@@ -154,7 +154,11 @@ async def _write_all(node: Node, there: NodeDictionary, request: Request) -> byt
 
 
 async def _watch(node: Node, name: str, request: Request) -> bytes:
-    """Send all keys as server-sent events, and then each change, until the client goes away."""
+    """Send all keys as server-sent events, and then each change, until the client goes away.
+
+    A client that reconnects also gets the deleted keys, because it may have missed their deletion.
+    """
+    is_resumed = request.getHeader("last-event-id") is not None or argument(request, "deleted") == "1"
     begin_events(request)
     replica, clock, flow = node.dictionaries.open(name).replica, node.shell.clock, _Flow(request)
 
@@ -166,9 +170,10 @@ async def _watch(node: Node, name: str, request: Request) -> bytes:
     def later(function: Callable[[], Awaitable[None] | None]) -> None:
         clock.callLater(0, flow.when_ready, function)
 
-    request.write(b":\n\n")
+    # The id makes a browser send Last-Event-ID when it reconnects. Without data, it is not an event.
+    request.write(b"id: 0\n\n")
     changes = replica.listen(tell, later, own=True)
-    for key in replica.entries.keys():  # noqa: SIM118  # this is no dict
+    for key in replica.entries.all_keys() if is_resumed else replica.entries.keys():
         changes.add(key)
     try:
         while not replica.is_ended():

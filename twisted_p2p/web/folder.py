@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import codecs
+import contextlib
+import hashlib
 import os
+import re
 import warnings
 from typing import Any
 from urllib.parse import quote
 
 from twisted.internet.interfaces import IPushProducer
+from twisted.web.http import NOT_MODIFIED
 from twisted.web.pages import notFound
 from twisted.web.resource import IResource
 from twisted.web.server import Request
@@ -19,12 +24,15 @@ from twisted_p2p.store.paths import AnyPath, full_path
 with warnings.catch_warnings():
     # This module of Twisted uses names that Twisted has deprecated. With -W error, it could not be imported.
     warnings.simplefilter("ignore", DeprecationWarning)
-    from twisted.web.static import File
+    from twisted.web.static import File, getTypeAndEncoding
 
 OWN = "own"
 """The folder is served at /own/."""
 _TYPES = {".js": "text/javascript", ".mjs": "text/javascript", ".json": "application/json", ".wasm": "application/wasm"}
 """Browsers refuse scripts and modules with other types, and the types that some systems know are wrong."""
+_DECLARED_CHARSET = re.compile(rb"<meta[^>]*charset|^@charset", re.IGNORECASE)
+_SNIFF_BYTES = 65_536
+"""How much of a text file is read to decide whether it is UTF-8."""
 
 
 def read_folder(path: AnyPath) -> str:
@@ -33,6 +41,24 @@ def read_folder(path: AnyPath) -> str:
     if not os.path.isdir(folder):
         raise ValueError(f"There is no folder {folder}.")
     return folder
+
+
+def _entity_tag(status: os.stat_result) -> str:
+    """Return an ETag that differs for another file, and after a change that preserves the modification time."""
+    identity = status.st_dev, status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns
+    return f'"{hashlib.blake2b(repr(identity).encode(), digest_size=12).hexdigest()}"'
+
+
+def _is_undeclared_utf8(path: str) -> bool:
+    """Whether a file begins as UTF-8 and declares no charset. A charset in the header would override its own."""
+    try:
+        with open(path, "rb") as file:
+            start = file.read(_SNIFF_BYTES)
+        codecs.getincrementaldecoder("utf-8")().decode(start)
+    except (OSError, UnicodeDecodeError):
+        return False
+    # Browsers search the first 1,024 bytes for a declaration.
+    return _DECLARED_CHARSET.search(start[:1024]) is None
 
 
 @implementer(IPushProducer)
@@ -111,6 +137,26 @@ class OwnFolder(File):
         """Send the file. Its author decides which scripts it runs. Browsers ask each time whether it has changed."""
         request.setHeader("Content-Security-Policy", "frame-ancestors 'none'")
         request.setHeader("Cache-Control", "no-cache")
+        if self.isfile():
+            # No content encodings: a browser would decompress a .tar.gz, and save it under the same name.
+            kind, _ = getTypeAndEncoding(self.basename(), self.contentTypes, {}, self.defaultType)
+            is_utf8 = kind.startswith("text/") and _is_undeclared_utf8(self.path)
+            self.type, self.encoding = f"{kind}; charset=utf-8" if is_utf8 else kind, None
+            with contextlib.suppress(OSError):  # Twisted reports a file that has just been removed
+                if self._revalidate(request):
+                    request.setResponseCode(NOT_MODIFIED)
+                    return b""
         return super().render_GET(request)
+
+    def _revalidate(self, request: Request) -> bool:
+        """Set the ETag, and return whether the client's cached copy has the same one. Raises OSError."""
+        tag = _entity_tag(os.stat(self.path))
+        request.setHeader("ETag", tag)
+        # Twisted would answer 304 for any older file, such as that of another folder that is now served at this port.
+        request.requestHeaders.removeHeader("If-Modified-Since")
+        if request.getHeader("If-Range") not in (None, tag):
+            request.requestHeaders.removeHeader("Range")
+        cached = (request.getHeader("If-None-Match") or "").split(",")
+        return tag in [each.strip().removeprefix("W/") for each in cached]
 
     render_HEAD = render_GET

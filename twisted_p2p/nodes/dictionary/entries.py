@@ -129,6 +129,11 @@ class Entries:
                 del self._gone[next(iter(self._gone))]
             return self._order
 
+    def all_keys(self) -> list[str]:
+        """Return all keys in sorted order, including deleted ones."""
+        with self.lock:
+            return sorted(key for part in self.parts for key in part)
+
     def take(self, key: str, entry: Entry, room: int = ROOM) -> bool:
         """Take an entry, if it is higher than the one that is there. Returns whether it was.
 

@@ -44,6 +44,8 @@ async function request(path, options = {}) {
   if (Math.abs(date + 0.5 - now()) > 1.5) ahead = date + 0.5 - Date.now() / 1000;
   if (answer.ok) return answer;
   const said = await answer.json().catch(() => ({}));
+  // A proxy answers like this while the peer is down. The peer's own errors have a text.
+  if (!said.error && [502, 503, 504].includes(answer.status)) throw new Error("The proxy can't reach the peer.");
   throw new Refused(answer.status, said.error ?? `The peer answers with ${answer.status}.`);
 }
 
