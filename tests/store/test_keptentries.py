@@ -47,20 +47,17 @@ class KeptEntriesTests(SynchronousTestCase):
         self.assertEqual(([*self.kept.read("d")], self.kept.cursor("d")), ([], 1))
 
     def test_damaged(self) -> None:
-        """A damaged file is begun anew, and says so once."""
+        """A file that is no database, or has a damaged cursor, is replaced by one that works."""
         self.path.write_bytes(b"no database" * 1_000)
-        with self.assertRaisesRegex(DataDirError, "was damaged, and is begun anew"):
-            self.kept.cursor("d")
-        self.assertEqual(self.kept.cursor("d"), 0)
+        self.assertEqual((self.kept.cursor("d"), self.kept.losses), (0, 1))
         self.kept.store("d", [], 1)
         self.kept.close()
         with sqlite3.connect(self.path) as database:
             database.execute("UPDATE cursors SET cursor = 'much'")
         database.close()
         kept = self.again()
-        with self.assertRaisesRegex(DataDirError, "was damaged, and is begun anew"):
-            kept.cursor("d")
-        self.assertEqual(kept.cursor("d"), 0)
+        self.addCleanup(kept.close)
+        self.assertEqual((kept.cursor("d"), kept.losses), (0, 1))
 
     def test_newer(self) -> None:
         """The file of a newer version is left as it is."""

@@ -76,16 +76,16 @@ class KeptOffersTests(SynchronousTestCase):
             self.assertEqual(self.names(), ["1", "2"])
 
     def test_damaged(self) -> None:
-        """A damaged table is said, once, and begun anew."""
+        """A file that is no database is replaced, and a damaged row is dropped."""
         self.path.write_bytes(b"no table" * 1_000)
-        self.assertRaisesRegex(DataDirError, "was damaged", self.kept.read)
+        self.assertEqual(self.kept.read(), [])
         self.kept.add(self.files[0])
+        self.kept.add(self.files[1])
         self.kept.close()
         with sqlite3.connect(self.path) as database:
-            database.execute("UPDATE files SET size = 'much'")
+            database.execute("UPDATE files SET size = 'much' WHERE name = '0'")
         database.close()
-        self.assertRaisesRegex(DataDirError, "was damaged", self.kept.read)
-        self.assertEqual(self.kept.read(), [])
+        self.assertEqual(self.names(), ["1"])
 
     def test_far_future(self) -> None:
         """A date that the table can't hold does no harm to the others."""

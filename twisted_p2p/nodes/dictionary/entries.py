@@ -165,6 +165,23 @@ class Entries:
             self._is_torn = False
             return True
 
+    def restore(self, key: str, entry: Entry | None) -> None:
+        """Roll a key back to an earlier entry, or with None remove it without a tombstone."""
+        with self.lock:
+            self._mend()
+            number = part_of(key)
+            self._is_torn = True
+            current = self.parts[number].pop(key) if entry is None else self.parts[number][key]
+            if entry is not None:
+                self.parts[number][key] = entry
+            for each, sign in ((current, -1), (entry, 1)):
+                if each is not None:
+                    self._sums[number] ^= _sum(key, each)
+                    self._live += sign * bool(each.value)
+                    self._size += sign * _size(key, each)
+            self._changed[key] = None
+            self._is_torn = False
+
     def _mend(self) -> None:
         """Count everything anew, if a change was ended in the middle."""
         if self._is_torn:

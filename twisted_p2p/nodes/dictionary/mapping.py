@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Callable, Iterator, MutableMapping
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
 
 from twisted_p2p.core.actions import Receipt
+from twisted_p2p.errors import LogError, NotRunning
 from twisted_p2p.nodes.arguments import check_callback, read_seconds
 from twisted_p2p.nodes.dictionary.changes import Change
 from twisted_p2p.nodes.dictionary.replica import Replica
@@ -18,6 +21,8 @@ if TYPE_CHECKING:
     from twisted_p2p.nodes.dictionary.opening import Opened
 
 _MISSING = object()
+_REFUSALS = LogError, NotRunning
+"""Errors after which a message is certain not to be broadcast."""
 
 
 class SharedMapping(MutableMapping[str, Any]):
@@ -105,7 +110,17 @@ class SharedMapping(MutableMapping[str, Any]):
 
     def _send(self, message: Prepared | None) -> None:
         if message is not None:
-            self._publish(message)
+            with self._rolling_back(message):
+                self._publish(message)
+
+    @contextlib.contextmanager
+    def _rolling_back(self, message: Prepared) -> Iterator[None]:
+        """Undo the write of `message` if the enclosed broadcast is refused: a call that raises has no effect."""
+        try:
+            yield
+        except _REFUSALS:
+            self._replica.roll_back(message)
+            raise
 
 
 class NodeDictionary(SharedMapping):
@@ -132,7 +147,15 @@ class NodeDictionary(SharedMapping):
         """
         message, _ = self._write(key, value)
         assert message is not None  # nothing was asked of the key
-        return self._replica.node.broadcast_prepared([message]).addCallback(lambda _: message.id)
+
+        def refused(failure: Failure) -> Failure:
+            if failure.check(*_REFUSALS):
+                self._replica.roll_back(message)
+            return failure
+
+        with self._rolling_back(message):
+            accepted = self._replica.node.broadcast_prepared([message])
+        return accepted.addCallbacks(lambda _: message.id, refused)
 
     def when_complete(self, timeout: float | None = 30.0) -> Deferred[None]:
         """Wait until this peer has all that the others had when you call this: see `Dictionary.when_complete`."""

@@ -132,9 +132,9 @@ class Dictionaries:
         return {name: count for name, count in counts.items() if count}
 
     def end(self) -> None:
-        """The node stops: nothing is written, stored or compared any more. The log has the rest for the next start."""
+        """The node stops: store all changes. Nothing is written, stored or compared afterwards."""
         for opened in self._opened.values():
-            opened.replica.is_over = True
+            opened.replica.close()
 
     def _find(self, name: object) -> Opened:
         known = read_name(name)

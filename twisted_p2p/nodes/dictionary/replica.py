@@ -6,7 +6,7 @@ import random
 import sys
 import threading
 from collections import OrderedDict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import Deferred
@@ -14,19 +14,34 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twisted_p2p.core.actions import Gap
-from twisted_p2p.errors import DataDirError, DictionaryFull, KeyLocked, LogDamaged, MessageTooBig, NotRunning
+from twisted_p2p.errors import DictionaryFull, KeyLocked, LogDamaged, MessageTooBig, NotRunning
 from twisted_p2p.nodes.dictionary.changes import Change, Changes, change_of
-from twisted_p2p.nodes.dictionary.entries import LAST, ROOM, Entries, Entry, part_of
+from twisted_p2p.nodes.dictionary.entries import LAST, ROOM, Entries, Entry
 from twisted_p2p.nodes.dictionary.pages import KEY_MAX, VALUE_MAX, Rows, canonical, check
+from twisted_p2p.nodes.dictionary.persistence import Persistence
 from twisted_p2p.nodes.messages import DICTIONARY, Message, Prepared
 
 if TYPE_CHECKING:
     from twisted_p2p.nodes.node import Node
-    from twisted_p2p.nodes.reader import Item
+    from twisted_p2p.nodes.reader import Item, MessageReader
     from twisted_p2p.store.keptentries import KeptEntries
 
 SENT_MAX = 10_000
 """Keys of which we know the message that has set them. Receipts are kept for so many messages."""
+
+
+class Write(Prepared):
+    """The message for a local write that has been applied, with what is needed to roll it back.
+
+    Attributes:
+        previous: the entry that it replaced.
+        previous_id: the id of this peer's previous message for the key.
+    """
+
+    key: str
+    entry: Entry
+    previous: Entry | None
+    previous_id: str | None
 
 
 class Replica:
@@ -62,14 +77,13 @@ class Replica:
         self.on_gap: Callable[[], object] = bool
         """Called when the log lacks messages, so that entries may be missing."""
         self.is_over = self.is_full = False
-        self.loading = self._load()
+        self._persistence = Persistence(name, self.entries, node.shell, kept, self._tell)
+        self.loading = self._persistence.load()
         """Reads what is stored, a step at a time."""
         self._encode, self._kept = encode, kept
-        self._cursor = 0
-        self._unsaved: dict[str, None] = {}
-        self._can_save = True
-        self._losses = 0
-        """The `losses` of the file after which all entries were stored again."""
+        self._reader: MessageReader | None = None
+        self._refused: OrderedDict[tuple[str, Entry | None], Write] = OrderedDict()
+        """Refused writes that a later write had already replaced. That one may be refused, too."""
         self._sent: OrderedDict[str, str] = OrderedDict()
         self._listeners: list[Changes] = []
         self._listening = threading.Lock()
@@ -77,7 +91,7 @@ class Replica:
     # --- writing, in any thread
 
     def write(self, key: object, value: Any, is_deleted: bool = False, only: bool | None = None) -> _Written:
-        """Set or delete a key here. The caller then has to broadcast the message that this returns.
+        """Set or delete a key here. The caller then has to broadcast the result, or to call `roll_back`.
 
         Args:
             only: write only if the key is there (True), or is not there (False).
@@ -94,9 +108,9 @@ class Replica:
         encoded = b"" if is_deleted else self._encode(value)
         if len(encoded) > VALUE_MAX:
             raise MessageTooBig(len(encoded), VALUE_MAX)
-        if self.is_over:
-            raise NotRunning("This peer was stopped. After its next start, ask it for the dictionary again.")
         with self.entries.lock:
+            if self.is_over:
+                raise NotRunning("This peer was stopped. After its next start, ask it for the dictionary again.")
             old = self.entries.get(key)
             before = b"" if old is None else old.value
             if only is not None and bool(before) is not only:
@@ -105,14 +119,36 @@ class Replica:
             stamp = max(int(self.date() * 1000), 0 if old is None else old.stamp + 1)
             if stamp > LAST:
                 raise KeyLocked()
-            self.entries.take(str(key), Entry(stamp, self.node.peer, encoded), self.room)
             said = b"[%b,%d,%b]" % (name, stamp, encoded) if encoded else b"[%b,%d]" % (name, stamp)
-            prepared = self.node.prepare(None, self.topic)._replace(value=said)
-            self._sent[key] = prepared.id
+            write = Write(*self.node.prepare(None, self.topic)._replace(value=said))
+            write.key, write.entry = str(key), Entry(stamp, self.node.peer, encoded)
+            write.previous, write.previous_id = old, self._sent.get(key)
+            self._persistence.mark(write.key)
+            self.entries.take(write.key, write.entry, self.room)
+            self._sent[key] = write.id
             self._sent.move_to_end(key)
             if len(self._sent) > SENT_MAX:
                 self._sent.popitem(last=False)
-        return prepared, before
+        return write, before
+
+    def roll_back(self, message: Prepared) -> None:
+        """Undo a write whose broadcast was refused, unless a newer entry has replaced it."""
+        assert isinstance(message, Write)  # it came from `write`
+        write, key = message, message.key
+        with self.entries.lock:
+            if self.entries.get(key) != write.entry:
+                self._refused[key, write.entry] = write
+                if len(self._refused) > SENT_MAX:
+                    self._refused.popitem(last=False)
+                return
+            while (key, write.previous) in self._refused:
+                write = self._refused.pop((key, write.previous))
+            self._persistence.mark(key)
+            self.entries.restore(key, write.previous)
+            if write.previous_id is None:
+                self._sent.pop(key, None)
+            else:
+                self._sent[key] = write.previous_id
 
     def sent(self, key: str) -> str:
         """The id of the message by which this peer has last set or deleted a key. Raises KeyError."""
@@ -157,19 +193,18 @@ class Replica:
 
     def learn(self, rows: Rows) -> None:
         """Take the entries that are higher than ours, and store them."""
-        taken, seen = [], []
+        seen = []
         for key, entry in rows:
             old = self.entries.get(key)
             try:
                 if self.entries.take(key, entry, 2 * self.room):
-                    taken.append(key)
+                    self._persistence.mark(key)
                     if entry.value or (old is not None and old.value):  # else it was deleted before we knew it
                         seen.append(key)
             except DictionaryFull as error:
                 if not self.is_full:
                     self.log.error("{name}: {error} Others have written more.", name=self.name, error=error)
                 self.is_full = True
-        self._unsaved.update(dict.fromkeys(taken))
         self.save()
         self._tell(seen)
 
@@ -181,10 +216,8 @@ class Replica:
                 was_gap = True
             elif (row := row_of(item)) is not None:
                 rows.append(row)
-                # Our own entry is there already, and is to be stored now.
-                self._unsaved[row[0]] = None
         if items:
-            self._cursor = max(self._cursor, items[-1].cursor)
+            self._persistence.cursor = max(self._persistence.cursor, items[-1].cursor)
             self.learn(rows)
             # Callbacks hear of our own writes only now, since this is the reactor's thread.
             self._tell([key for key, entry in rows if entry.writer == self.node.peer])
@@ -193,10 +226,10 @@ class Replica:
 
     async def follow(self) -> None:
         """Read the log until the node stops."""
-        self._reader = self.node.messages(after=self._cursor, own=True, topic=self.topic)
+        reader = self._reader = self.node.messages(after=self._persistence.cursor, own=True, topic=self.topic)
         while not self.is_ended():
             try:
-                items = await self._reader.next_batch()
+                items = await reader.next_batch()
             except LogDamaged:  # the next batch begins with a gap
                 continue
             if not items:
@@ -207,7 +240,7 @@ class Replica:
 
     async def read_rest(self) -> None:
         """Read what the log has by now."""
-        if self.is_ended():
+        if self.is_ended() or self._reader is None:
             return
         reader = self.node.messages(after=self._reader.cursor, own=True, topic=self.topic)
         while not self.is_ended() and (items := await reader.next_batch(0)):
@@ -220,46 +253,26 @@ class Replica:
 
     # --- on disk
 
-    def _load(self) -> Iterator[None]:
-        if self._kept is None:
-            return
-        try:
-            self._cursor = self._kept.cursor(self.name)
-            for rows in self._kept.read(self.name):
-                for _, key, stamp, writer, value in rows:
-                    self.entries.take(key, Entry(stamp, sys.intern(writer), value), 2 * self.room)
-                yield
-        except (DataDirError, DictionaryFull) as error:
-            # Other peers have the entries, and so has the log.
-            self._cursor = 0
-            self.log.error("The dictionary {name} is read anew: {error}", name=self.name, error=error)
-
     def save(self) -> None:
-        """Store what is new, and how far the log was read. While the disk is full this waits for the next call."""
-        if self._kept is None or self.is_ended():
-            self._unsaved.clear()
-            return
-        if self._kept.losses > self._losses:
-            self._losses = self._kept.losses
-            self._unsaved = dict.fromkeys(key for part in self.entries.parts for key in part.copy())
-        found = {key: self.entries.get(key) for key in self._unsaved}
-        rows = [(part_of(key), key, *entry) for key, entry in found.items() if entry is not None]
-        try:
-            self._kept.store(self.name, rows, self._cursor)
-        except DataDirError as error:
-            if self._can_save:
-                self.log.error("The dictionary {name} can't be stored: {error}", name=self.name, error=error)
-            self._can_save = False
-            self._unsaved = dict.fromkeys(key for _, key, *_ in rows)
-        else:
-            self._can_save = True
-            self._unsaved.clear()
+        """Store the changed entries, and how far the log was read. After an error, a timer retries."""
+        self._persistence.save()
 
     def save_place(self) -> None:
-        """Store how far the log was read, so that the next start does not read it again."""
-        if self._reader.cursor > self._cursor:
-            self._cursor = self._reader.cursor
-            self.save()
+        """Like `save`, but also skip log entries of other topics, so that the next start does not read them again."""
+        self._advance_cursor()
+        self.save()
+
+    def _advance_cursor(self) -> None:
+        if self._reader is not None:
+            self._persistence.cursor = max(self._persistence.cursor, self._reader.cursor)
+
+    def close(self) -> None:
+        """Refuse further writes, and store all earlier ones: the log may have expired by the next start."""
+        with self.entries.lock:
+            if not self.is_ended():
+                self._advance_cursor()
+            self.is_over = True
+        self._persistence.close()
 
     def failed(self, failure: Failure) -> None:
         """Log the failure of something that runs for as long as the node."""
@@ -271,7 +284,7 @@ class Replica:
         Deferred.fromCoroutine(work).addErrback(self.failed)
 
 
-_Written = tuple[Prepared | None, bytes]
+_Written = tuple[Write | None, bytes]
 
 
 def row_of(message: Message) -> tuple[str, Entry] | None:

@@ -1,0 +1,160 @@
+"""A write that returned survives stops and disk errors; a write that raised has no effect."""
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from twisted_p2p.errors import DataDirError, LogError, NotRunning
+from twisted_p2p.nodes.dictionary.mapping import SharedMapping
+from twisted_p2p.store.keptentries import KeptEntries
+from twisted_p2p.testing import MemoryNetwork
+
+
+def failing(error):
+    """Return a function that raises `error`."""
+
+    def fail(*_):
+        raise error
+
+    return fail
+
+
+class DurabilityCase(SynchronousTestCase):
+    """A single peer, so that no other peer can repair a loss."""
+
+    def setUp(self):
+        self.network = MemoryNetwork()
+        self.node = self.network.node()
+        self.shared = self.node.dictionary("d")
+
+    def restart(self, is_killed=False):
+        """Restart the peer. Return what the dictionary contains as soon as it is opened, before it reads the log."""
+        if is_killed:
+            self.network.kill(self.node)
+        else:
+            self.network.result(self.node.stopService())
+        self.node = self.network.restart(self.node)
+        self.shared = self.node.dictionary("d")
+        return dict(self.shared)
+
+
+class StopTests(DurabilityCase):
+    """Storing does not depend on the log, which may have expired by the next start."""
+
+    def test_write_just_before_a_stop_is_stored(self):
+        """A counter that is raised once per run loses no count."""
+        for count in range(1, 4):
+            self.shared["runs"] = self.shared.get("runs", 0) + 1
+            self.assertEqual(self.restart(), {"runs": count})
+
+    def test_failed_save_is_retried_without_another_write(self):
+        """Entries are stored soon after the disk has space again."""
+        full = self.patch(KeptEntries, "store", failing(DataDirError("The disk is full.")))
+        self.shared["ann"] = 1
+        self.network.advance(1)
+        full.restore()
+        self.network.advance(10)
+        self.assertEqual(self.restart(is_killed=True), {"ann": 1})
+
+    def test_failed_save_is_retried_at_the_stop(self):
+        """A stop does not wait for the retry timer."""
+        full = self.patch(KeptEntries, "store", failing(DataDirError("The disk is full.")))
+        self.shared["ann"] = 1
+        self.network.advance(1)
+        full.restore()
+        self.assertEqual(self.restart(), {"ann": 1})
+
+    def test_failed_load_is_retried(self):
+        """Stored entries appear once the file can be read."""
+        self.shared["ann"] = 1
+        self.network.advance(1)
+        self.node.dictionaries.open("d").replica.learn([("bob", self.entry("ann"))])
+        unreadable = self.patch(KeptEntries, "read", failing(DataDirError("I/O error.")))
+        self.assertEqual(self.restart(), {})
+        unreadable.restore()
+        self.network.advance(10)
+        self.assertEqual(dict(self.shared), {"ann": 1, "bob": 1})
+
+    def entry(self, key):
+        return self.node.dictionaries.open("d").replica.entries.get(key)
+
+
+class CursorTests(DurabilityCase):
+    """The stored cursor is used only with the log from which it came."""
+
+    def test_cursor_of_another_log_is_ignored(self):
+        """Writes in a new log are replayed, whether that log is shorter or longer than the old one."""
+        for number in range(20):
+            self.shared["old"] = number
+            self.network.advance(0.01)
+        self.network.kill(self.node)
+        kept = self.node.shell.dictionaries
+        for count in (5, 40):
+            network = MemoryNetwork(seed=count)
+            writer, node = network.node(), network.node()
+            network.settle()
+            for number in range(count):
+                writer.dictionary("d")[f"{count}/{number}"] = 1
+                network.advance(0.01)
+            network.kill(writer)
+            node.shell.dictionaries = kept = kept.handed_over()
+            shared = node.dictionary("d")
+            network.advance(1)
+            self.assertEqual(sum(key.startswith(f"{count}/") for key in shared), count)
+
+    def test_cursor_of_the_same_log_is_used(self):
+        """A restart does not replay the log from its beginning."""
+        self.shared["ann"] = 1
+        self.network.advance(1)
+        self.restart()
+        self.assertGreater(self.node.dictionaries.open("d").replica._reader.cursor, 0)
+
+
+class RefusedWriteTests(DurabilityCase):
+    """The caller gets an error, and may repeat the write."""
+
+    def setUp(self):
+        super().setUp()
+        self.shared["ann"] = 1
+        self.network.advance(1)
+        self.replica = self.node.dictionaries.open("d").replica
+        self.root = self.replica.entries.root()
+
+    def assert_unchanged(self):
+        self.assertEqual((dict(self.shared), len(self.shared)), ({"ann": 1}, 1))
+        self.assertEqual(self.replica.entries.root(), self.root)
+        self.assertEqual(self.restart(), {"ann": 1})
+
+    def test_write_that_raises_is_rolled_back(self):
+        """This covers every method that writes, also if the entry was stored in the meantime."""
+        for error in (LogError("The disk is full."), NotRunning()):
+
+            def publish(message, error=error):
+                self.replica.save()
+                raise error
+
+            refusing = SharedMapping(self.replica, publish)
+            self.assertRaises(type(error), refusing.__setitem__, "ann", 2)
+            self.assertRaises(type(error), refusing.__setitem__, "bob", 2)
+            self.assertRaises(type(error), refusing.setdefault, "cid", 2)
+            self.assertRaises(type(error), refusing.pop, "ann")
+        self.assertRaises(KeyError, self.replica.sent, "bob")
+        self.assert_unchanged()
+
+    def test_sets_that_the_log_refuses_are_rolled_back(self):
+        """Several refused writes to one key restore the value from before the first."""
+        full = self.patch(self.node.shell, "broadcast", failing(LogError("The disk is full.")))
+        results = [self.shared.set(key, value) for key in ("ann", "bob") for value in (2, 3, 4)]
+        self.network.advance(1)
+        full.restore()
+        for result in results:
+            self.failureResultOf(result, LogError)
+        self.assert_unchanged()
+
+    def test_rollback_keeps_a_later_write(self):
+        """Another thread may write the key while the refused call is still running."""
+
+        def publish(message):
+            self.shared["ann"] = 3
+            raise LogError("The disk is full.")
+
+        self.assertRaises(LogError, SharedMapping(self.replica, publish).__setitem__, "ann", 2)
+        self.assertEqual(self.restart(), {"ann": 3})

@@ -1,0 +1,193 @@
+"""Keeps one dictionary's entries in memory and on disk in step: loading, saving, and retrying after errors."""
+
+from __future__ import annotations
+
+import sys
+import zlib
+from collections.abc import Callable, Iterator, Sequence
+from typing import TYPE_CHECKING
+
+from twisted.internet.interfaces import IDelayedCall
+from twisted.logger import Logger
+
+from twisted_p2p.core.actions import CURSOR_BITS
+from twisted_p2p.errors import DataDirError, DictionaryFull, LogError
+from twisted_p2p.nodes.dictionary.entries import ROOM, Entries, Entry, part_of
+
+if TYPE_CHECKING:
+    from twisted_p2p.core.shell import IPeerShell
+    from twisted_p2p.store.keptentries import KeptEntries
+
+RETRY_INTERVAL = 5.0
+"""Seconds between attempts to load or save after an error, such as a full disk."""
+
+
+class Persistence:
+    """Stores the entries of one dictionary, with the position up to which it has read the log.
+
+    Only `mark` may be called outside the reactor's thread.
+
+    Args:
+        kept: the store; None: nothing is stored.
+        on_loaded: called with the keys that a retried load has added.
+
+    Attributes:
+        cursor: the position in the log up to which the entries in memory include all writes.
+    """
+
+    log = Logger()
+
+    def __init__(
+        self,
+        name: str,
+        entries: Entries,
+        shell: IPeerShell,
+        kept: KeptEntries | None,
+        on_loaded: Callable[[Sequence[str]], object],
+    ) -> None:
+        self.cursor = self._saved_cursor = 0
+        self._name, self._entries, self._shell, self._kept, self._on_loaded = name, entries, shell, kept, on_loaded
+        self._dirty: dict[str, None] = {}
+        """Keys whose stored entry is out of date. Guarded by the lock of the entries."""
+        self._is_loaded = self._is_failing = self._is_closed = False
+        self._losses = 0
+        """The store's `losses` when it last had all entries that are not dirty."""
+        self._retry: IDelayedCall | None = None
+
+    def mark(self, key: str) -> None:
+        """Include `key` in the next save."""
+        if self._kept is not None:
+            with self._entries.lock:
+                self._dirty[key] = None
+
+    def load(self) -> Iterator[None]:
+        """Read the stored entries, and yield after each batch. After an error, `save` tries again."""
+        if self._kept is None:
+            return
+        try:
+            for _ in self._read(self._kept):
+                yield
+            cursor, fingerprint = self._kept.log_position(self._name)
+        except DataDirError as error:
+            self._report(error)
+            return
+        # The log may have been replaced, restored from a backup, or cut short by a power failure. A replay is safe.
+        if fingerprint and fingerprint == self._fingerprint(cursor):
+            self.cursor = self._saved_cursor = cursor
+
+    def _read(self, kept: KeptEntries) -> Iterator[list[str]]:
+        """Merge the stored entries into memory, and yield the keys that each batch changed. Raises DataDirError."""
+        self._losses = kept.losses
+        try:
+            try:
+                yield from self._merge(kept)
+            except DataDirError:
+                if kept.losses == self._losses:
+                    raise
+                # The file was damaged: read what has been salvaged.
+                yield from self._merge(kept)
+        except DictionaryFull as error:
+            self.log.error("The dictionary {name} was loaded only in part: {error}", name=self._name, error=error)
+        self._is_loaded = True
+
+    def _merge(self, kept: KeptEntries) -> Iterator[list[str]]:
+        for rows in kept.read(self._name):
+            yield [
+                key
+                for _, key, stamp, writer, value in rows
+                if self._entries.take(key, Entry(stamp, sys.intern(writer), value), 2 * ROOM)
+            ]
+
+    def _fingerprint(self, cursor: int) -> int:
+        """Return a checksum of the log entry at `cursor`, or 0 if the log does not have that entry."""
+        number = cursor >> CURSOR_BITS
+        try:
+            found = self._shell.core.log.entries(number - 1, 1) if number else ()
+        except LogError:
+            return 0
+        if not found or found[0].number != number:
+            return 0
+        return zlib.crc32(found[0].line or b"", zlib.crc32(repr((*found[0].stream, found[0].seq)).encode()))
+
+    def save(self) -> None:
+        """Store the dirty entries and the cursor. After an error, this is left to the retry timer."""
+        if self._retry is None and not self._is_closed:
+            self._save()
+
+    def close(self) -> None:
+        """Make a last attempt to save, because the node stops."""
+        if self._is_closed:
+            return
+        self._is_closed, self._is_failing = True, False
+        if self._retry is not None:
+            self._retry.cancel()
+            self._retry = None
+        # Entries whose loading was cancelled, and that have not changed, need not be read now.
+        if self._is_loaded or self._dirty:
+            self._save()
+
+    def _save(self) -> None:
+        self._retry = None
+        kept = self._kept
+        if kept is None or kept.is_over:
+            return
+        try:
+            losses = kept.losses
+            try:
+                self._store(kept)
+            except DataDirError:
+                if kept.losses == losses:
+                    raise
+                self._store(kept)  # into the file that replaces the damaged one
+        except DataDirError as error:
+            self._report(error)
+        else:
+            if self._is_failing:
+                self.log.info("The dictionary {name} is stored again.", name=self._name)
+            self._is_failing = False
+
+    def _store(self, kept: KeptEntries) -> None:
+        """Write one transaction. Raises DataDirError, and then the keys stay dirty."""
+        entries = self._entries
+        if not self._is_loaded:
+            # Without this, a save could replace a stored entry with an older one.
+            for keys in self._read(kept):
+                self._on_loaded(keys)
+        with entries.lock:
+            if kept.losses > self._losses:
+                self._losses = kept.losses
+                self._dirty.update(dict.fromkeys(entries.all_keys()))
+            changed = {key: entries.get(key) for key in self._dirty}
+            self._dirty = {}
+        if not changed and self.cursor == self._saved_cursor:
+            return
+        rows = [(part_of(key), key, *entry) for key, entry in changed.items() if entry is not None]
+        removed = [(part_of(key), key) for key, entry in changed.items() if entry is None]
+        try:
+            kept.store(self._name, rows, self.cursor, self._fingerprint(self.cursor), removed)
+        except DataDirError:
+            with entries.lock:
+                self._dirty.update(dict.fromkeys(changed))
+            raise
+        self._saved_cursor = self.cursor
+
+    def _report(self, error: DataDirError) -> None:
+        """Log the first of a series of errors, and schedule a retry."""
+        if self._is_closed:
+            self.log.error(
+                "The dictionary {name} could not be stored at shutdown, and {count} changed keys may be lost: {error}",
+                name=self._name,
+                count=len(self._dirty),
+                error=error,
+            )
+            return
+        if not self._is_failing:
+            self.log.error(
+                "The dictionary {name} can't be loaded or stored: {error} Retrying every {seconds:g} s.",
+                name=self._name,
+                error=error,
+                seconds=RETRY_INTERVAL,
+            )
+        self._is_failing = True
+        if self._retry is None:
+            self._retry = self._shell.clock.callLater(RETRY_INTERVAL, self._save)
