@@ -129,6 +129,11 @@ class Entries:
                 del self._gone[next(iter(self._gone))]
             return self._order
 
+    def all_keys(self) -> list[str]:
+        """Return all keys in sorted order, including deleted ones."""
+        with self.lock:
+            return sorted(key for part in self.parts for key in part)
+
     def take(self, key: str, entry: Entry, room: int = ROOM) -> bool:
         """Take an entry, if it is higher than the one that is there. Returns whether it was.
 
@@ -159,6 +164,23 @@ class Entries:
             self._size += growth
             self._is_torn = False
             return True
+
+    def restore(self, key: str, entry: Entry | None) -> None:
+        """Roll a key back to an earlier entry, or with None remove it without a tombstone."""
+        with self.lock:
+            self._mend()
+            number = part_of(key)
+            self._is_torn = True
+            current = self.parts[number].pop(key) if entry is None else self.parts[number][key]
+            if entry is not None:
+                self.parts[number][key] = entry
+            for each, sign in ((current, -1), (entry, 1)):
+                if each is not None:
+                    self._sums[number] ^= _sum(key, each)
+                    self._live += sign * bool(each.value)
+                    self._size += sign * _size(key, each)
+            self._changed[key] = None
+            self._is_torn = False
 
     def _mend(self) -> None:
         """Count everything anew, if a change was ended in the middle."""
