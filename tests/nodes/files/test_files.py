@@ -268,6 +268,15 @@ class FetchTests(Case):
         away.rename(self.film)
         self.assertEqual(self.alice.shared, [])
 
+    def test_listing_an_absent_file_does_not_delay_the_next_fetch(self) -> None:
+        """A file that was listed while its disk was unplugged is served at once when the disk is back."""
+        said = self.share()
+        away = self.film.with_suffix(".away")
+        self.film.rename(away)
+        self.assertEqual(self.alice.shared, [])
+        away.rename(self.film)
+        self.assertEqual(self.network.result(self.others[0].fetch(said, timeout=1)), self.data)
+
     def test_own_copy_is_gone(self) -> None:
         """Who has removed what it had fetched fetches it again from others."""
         said = self.share()

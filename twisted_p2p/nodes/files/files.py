@@ -89,7 +89,7 @@ class Files:
 
     def __attrs_post_init__(self) -> None:
         self._ask = Asking(self.directs).ask
-        self._seeking = Seeking(self._ask, self.inquiries)
+        self._seeking = Seeking(self._ask, self.inquiries, self._rng)
         self._receipts = FileReceipts(self.shell, self._seeking)
         self.serving.tell_of_whole(self._receipts.has_all)
         self._clock, self._disks = self.shell.clock, self.serving.disks

@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import random
 from collections.abc import Callable, Iterable
+from math import inf
 from typing import Any
 
 import attrs
@@ -72,7 +73,7 @@ class Serving:
     """By id and path: all files on the disk with these contents, the newest last. If the one that is offered changes or
     disappears, another one takes its place."""
     _absent: dict[str, float] = attrs.field(factory=dict)
-    """By the id of each absent file: when it was looked for last."""
+    """By the id of each absent file: when a request for it last caused a disk access; -inf if none has."""
     _kept: KeptOffers | None = None
     """Stores the offers for the next start of this peer; None: it has no data directory."""
     _has_complained: bool = False
@@ -210,7 +211,8 @@ class Serving:
                 if offer.path not in places:
                     self.offer([*places.values()][-1])
                 absent += [] if file in self._absent else [offer.path]
-                self._absent[file] = self.disks.clock.seconds()
+                # Only requests count towards the rate limit. Listing the files must not delay the next request.
+                self._absent.setdefault(file, -inf)
             else:
                 self.withdraw(file)
                 changed.append(offer.path)
@@ -343,6 +345,8 @@ class Serving:
             if self.offers.get(file) is offer and file not in self._absent:
                 # The file looks the same, but its disk can't read it.
                 self._judge({file: {offer.path: None}})
+            if file in self._absent:
+                self._absent[file] = self.disks.clock.seconds()
         return None
 
     @property
