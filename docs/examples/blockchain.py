@@ -8,7 +8,7 @@ FOLDER has the peer's key and its log, so that it can continue after a crash. Th
 Transactions and blocks are broadcast with different topics. If a peer lacks blocks, because it is new, or because two
 blocks were found at the same time, it asks one other peer for them. A block contains the hash of the block before, and
 a number that makes its own hash a low one. It takes much work to find such a number, so it is expensive to change the
-past. If the network has an archive (p2p archive), a new peer gets all blocks even if no other peer is left.
+past. With an archive (p2p archive --network blockchain), a new peer gets all blocks even if no other peer is left.
 """
 
 import json
@@ -121,7 +121,7 @@ def others_of(peer):
 
 
 def main(folder, port, *address):
-    peer = Network(lan=port == "--lan", data_dir=folder)
+    peer = Network(network="blockchain", lan=port == "--lan", data_dir=folder)
     peer.on_direct(lambda question: chain[question.value :][:PAGE], topic="chain")
     peer.start(0 if port == "--lan" else port)
     with peer:

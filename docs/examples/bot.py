@@ -2,7 +2,8 @@
 
     python docs/examples/bot.py [HOST:PORT]
 
-It joins the network of the peer at HOST:PORT, or of whoever is on this machine. Ctrl-C leaves the network.
+It joins the network "bot" through HOST:PORT, or through any peer on this machine. To talk to it, type into
+`p2p run --network bot`. Ctrl-C leaves the network.
 """
 
 import sys
@@ -24,7 +25,7 @@ def answer_to(text):
 def main(address=None):
     from twisted.internet import reactor
 
-    node = Node(reactor)
+    node = Node(reactor, network="bot")
 
     def heard(message):
         answer = answer_to(message.value) if isinstance(message.value, str) else None

@@ -6,7 +6,7 @@
     NICK=ann python docs/examples/chat.py --lan     the same with a name, which everybody sees
     DATA=ann python docs/examples/chat.py --lan     the same, and a crash loses nothing: the folder "ann" keeps all
 
-The end of the input (Ctrl-D) leaves the network.
+The network is named "chat", so `p2p run --network chat` joins it. The end of the input (Ctrl-D) leaves the network.
 """
 
 import os
@@ -22,7 +22,9 @@ def readable(value):
 
 def main():
     nick, is_lan = os.environ.get("NICK"), sys.argv[1] == "--lan"
-    peer = Network(lan=is_lan, about={"nick": nick} if nick else {}, data_dir=os.environ.get("DATA"))
+    peer = Network(
+        network="chat", lan=is_lan, about={"nick": nick} if nick else {}, data_dir=os.environ.get("DATA") or None
+    )
 
     def show(message):
         name = peer.about(message.origin).get("nick", message.origin[:8])

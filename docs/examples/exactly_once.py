@@ -3,8 +3,8 @@
     python docs/examples/exactly_once.py FILE [HOST:PORT]
 
 FILE is an SQLite database with the total. FILE.peer, beside it, is the data directory of the peer. Both are created if
-necessary. HOST:PORT is a peer of the network; without it, the program joins whoever is on this machine. Ctrl-C leaves
-the network.
+necessary. HOST:PORT is a peer of the network "ledger"; without it, the program looks for one on this machine. To send
+numbers, type them into `p2p run --network ledger`. Ctrl-C leaves the network.
 
 The total is exact because it changes in the same transaction as the cursor of the last message. So the cursor always
 says which messages are in the total. `messages(after=cursor)` returns all others from the log in the data directory,
@@ -47,7 +47,7 @@ def main(path, *address):
     ledger = open_ledger(path)
     total, cursor = read(ledger)
     print(f"The total is {total}.", flush=True)
-    with Network("localhost", data_dir=path + ".peer") as peer:
+    with Network("localhost", network="ledger", data_dir=path + ".peer") as peer:
         peer.join_network(*address, timeout=10)
         print("Joined.", flush=True)
         for item in peer.messages(after=cursor):

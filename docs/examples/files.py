@@ -34,7 +34,7 @@ async def take(peer, file, root):
 
 async def main(root, address=None):
     is_lan, root = address == "--lan", Path(root).resolve()
-    async with AsyncNetwork(lan=is_lan, history=History()) as peer:
+    async with AsyncNetwork(network="files", lan=is_lan, history=History()) as peer:
         await peer.join_network(None if is_lan else address)  # None: whoever is there
         print("Others find you." if is_lan else f"Others may join at 127.0.0.1:{peer.port}.", flush=True)
         for path in root.rglob("*"):

@@ -13,7 +13,7 @@ NAMES = ["alice", "bob", "carol"]
 
 
 def main():
-    peers = {name: Network("localhost") for name in NAMES}
+    peers = {name: Network("localhost", network="hello") for name in NAMES}
     received = queue.SimpleQueue()
     for name, peer in peers.items():
         peer.on_message(lambda message, name=name: received.put((name, message.value)))

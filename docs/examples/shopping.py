@@ -43,7 +43,7 @@ new EventSource("list").onmessage = event => document.querySelector("ul").replac
 @contextlib.asynccontextmanager
 async def lifespan(app):
     is_lan = sys.argv[2:] == ["--lan"]
-    async with AsyncNetwork(lan=is_lan, data_dir=f"shopping-{sys.argv[1]}") as peer:
+    async with AsyncNetwork(network="shopping", lan=is_lan, data_dir=f"shopping-{sys.argv[1]}") as peer:
         app.things = await peer.dictionary("shopping")
         with contextlib.suppress(JoinError):  # the others are away: the list works all the same
             await peer.join_network(*([] if is_lan else sys.argv[2:]), timeout=5)

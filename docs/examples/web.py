@@ -5,7 +5,7 @@
     python docs/examples/web.py PORT [HOST:PORT]      the page's port, and a peer to join; then open
     http://127.0.0.1:PORT
 
-Without HOST:PORT it joins whoever is on this machine, such as `p2p run` in another terminal.
+Without HOST:PORT it joins the network "web" on this machine, such as `p2p run --network web` in another terminal.
 
 This is an ordinary FastAPI program with an `AsyncNetwork`.
 """
@@ -42,7 +42,7 @@ document.querySelector("form").onsubmit = async event => {
 
 options = sys.argv[2:] if __name__ == "__main__" else []  # the command `uvicorn` has options of its own
 is_lan = options == ["--lan"]
-peer = AsyncNetwork(lan=is_lan)
+peer = AsyncNetwork(network="web", lan=is_lan)
 
 
 @contextlib.asynccontextmanager

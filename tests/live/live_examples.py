@@ -96,25 +96,25 @@ def test_chat_nicknames(peers: Peers) -> None:
 
 def test_web(peers: Peers) -> None:
     """The page shows what others say, and says what is typed there, with a receipt."""
-    chat, _, address = begin_chat(peers)
+    genesis = peers.genesis("--network", "web")
     port = free_port()
-    web = example(peers, "web", str(port), address)
+    web = example(peers, "web", str(port), genesis.address)
     web.wait_output("Uvicorn running")
     site = f"http://127.0.0.1:{port}"
     assert "textContent" in urllib.request.urlopen(site).read().decode()  # ours
     heard = urllib.request.urlopen(f"{site}/messages", timeout=60)  # noqa: S310
-    chat.say("<b>hello</b>")
+    genesis.say("<b>hello</b>")
     assert heard.headers["X-Accel-Buffering"] == "no"  # or nginx would keep what is said
     assert heard.readline() == b'data: "<b>hello</b>"\n'
-    with Network() as sensor:
-        sensor.join_network(*address.split(":"))
+    with Network(network="web") as sensor:
+        sensor.join_network(genesis.address)
         sensor.broadcast({"celsius": 18.15, "ok": True})
         assert [json.loads(line[6:]) for line in (heard.readline(), heard.readline()) if line != b"\n"] == [
             {"celsius": 18.15, "ok": True}
         ]
     said = urllib.request.Request(f"{site}/say", b'{"text": "and back"}', {"Content-Type": "application/json"})  # noqa: S310
     assert json.load(urllib.request.urlopen(said)) == {"receipt": "1 of 1 has it"}  # noqa: S310
-    chat.wait_output("and back\n")
+    genesis.wait_messages("and back")
     # The page is still open, and its stream never ends by itself.
     web.stop(signal.SIGINT)
     assert "Application shutdown complete" in web.stderr
@@ -164,7 +164,7 @@ def test_files(peers: Peers, tmp_path: Path) -> None:
         assert (folder / f"{other.name}.txt").read_text() == other.name
         assert (folder / "same.txt").read_text() == f"of {folder.name}"
         process.wait_output(f"Fetched {folder / 'summer' / other.name}.jpg\n")
-    with Network() as stranger:
+    with Network(network="files") as stranger:
         stranger.join_network(address)
         for folder in ("..", ".git", str(tmp_path), "summer/../../x"):
             stranger.broadcast({**stranger.share(b"bad", "bad"), "folder": folder}, topic="files")
@@ -191,13 +191,14 @@ def test_files_page(peers: Peers, tmp_path: Path) -> None:
 
 def test_bot(peers: Peers) -> None:
     """It answers what it knows, to everybody, and nothing else; Ctrl-C leaves."""
-    chat, _, address = begin_chat(peers)
-    bot = example(peers, "bot", address)
+    genesis = peers.genesis("--network", "bot")
+    bot = example(peers, "bot", genesis.address)
     bot.wait_output("Joined; there are 2 peers.\n")
-    chat.say("hello", "!echo", "!echo one two", "!time")
-    chat.wait_for(lambda: re.search(r"^<[0-9a-f]{8}> It is \d\d:\d\d UTC\.$", chat.stdout, re.MULTILINE), "the time")
-    answers = [line.partition("> ")[2] for line in chat.stdout.splitlines()[1:]]
+    genesis.say("hello", "!echo", "!echo one two", "!time")
+    genesis.wait_for(lambda: any("UTC" in event["message"] for event in genesis.find("message")), "the time")
+    answers = [event["message"] for event in genesis.find("message")]
     assert answers[0] == "Echo: one two"
+    assert re.fullmatch(r"It is \d\d:\d\d UTC\.", answers[1])
     assert len(answers) == 2
     assert bot.stop(signal.SIGINT) == 0, bot.output
 
@@ -215,15 +216,16 @@ def test_minimal_peer(peers: Peers) -> None:
 
 def test_exactly_once(peers: Peers) -> None:
     """The ledger adds up numbers, and nothing else; it has what it had after kill -9; Ctrl-C leaves."""
-    chat, _, address = begin_chat(peers)
+    genesis = peers.genesis("--network", "ledger")
+    address = genesis.address
     ledger = example(peers, "exactly_once", "ledger.db", address)
     ledger.wait_output("The total is 0.\nJoined.\n")
-    chat.say("5", "hello", "--5", "-2")
+    genesis.say("5", "hello", "--5", "-2")
     ledger.wait_output("The total is 5.\nThe total is 5.\nThe total is 5.\nThe total is 3.\n")
     ledger.stop(signal.SIGKILL)
     ledger = example(peers, "exactly_once", "ledger.db", address, name="again")
     ledger.wait_output("The total is 3.\nJoined.\n")
-    chat.say("4")
+    genesis.say("4")
     ledger.wait_output("The total is 7.\n")
     assert ledger.stop(signal.SIGINT) == 0, ledger.output
 
@@ -242,7 +244,7 @@ def test_shopping(peers: Peers, tmp_path: Path) -> None:
             assert answer.headers["X-Accel-Buffering"] == "no"
             yield from (json.loads(line[6:]) for line in answer if line.startswith(b"data: "))
 
-    address = begin_chat(peers)[2]
+    address = peers.genesis("--network", "shopping").address
     ports = [free_port(), free_port()]
     pages = [example(peers, "shopping", str(port), address, name=f"shopping {port}") for port in ports]
     for page in pages:
@@ -286,7 +288,7 @@ def test_blockchain(peers: Peers) -> None:
     assert len((EXAMPLES / "blockchain.py").read_text(encoding="utf-8").splitlines()) <= 150
     first, address = begin_chain(peers, "first", "one", "0", blocks="0")
     port = str(free_port())
-    archive = ["archive", "--data-dir", "archive.data", "--port", port, "--join", address]
+    archive = ["archive", "--network", "blockchain", "--data-dir", "archive.data", "--port", port, "--join", address]
     peers.process(sys.executable, "-m", "twisted_p2p", *archive).wait_output("Joined")
     first.say("ann pays bob 5")
     first.wait_output("ann pays bob 5\n")

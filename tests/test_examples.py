@@ -1,0 +1,26 @@
+"""The example programs stay out of each other's networks."""
+
+from __future__ import annotations
+
+import ast
+from pathlib import Path
+
+from twisted.trial.unittest import SynchronousTestCase
+
+EXAMPLES = Path(__file__).resolve().parents[1] / "docs" / "examples"
+
+
+class NetworkNameTests(SynchronousTestCase):
+    """Peers with the same network name on one LAN merge."""
+
+    def test_each_example_has_its_own_network(self) -> None:
+        """Two different examples, or an example and `p2p run`, do not receive each other's messages."""
+        names = []
+        for path in sorted(EXAMPLES.glob("*.py")):
+            for node in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
+                if isinstance(node, ast.Call) and ast.unparse(node.func) in ("Network", "AsyncNetwork", "Node"):
+                    given = [ast.literal_eval(keyword.value) for keyword in node.keywords if keyword.arg == "network"]
+                    names += given or ["p2p"]
+        self.assertIn("chat", names)
+        self.assertNotIn("p2p", names)
+        self.assertEqual(sorted(names), sorted({*names}))
