@@ -17,7 +17,7 @@ x-peer: &peer
 services:
   ann:
     <<: *peer
-    command: ["--begin", "--advertise=ann", "--about=nick=ann", "--web=0.0.0.0:8080"]
+    command: ["--genesis", "--advertise=ann", "--about=nick=ann", "--web=0.0.0.0:8080"]
     ports: ["127.0.0.1:8080:8080"]
     volumes: ["ann:/data"]
   bob:

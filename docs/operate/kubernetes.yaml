@@ -48,7 +48,7 @@ spec:
           image: twisted-p2p:latest
           imagePullPolicy: IfNotPresent
           # Any of them may be the first: each is a genesis, and joins the others.
-          args: ["--begin", "--join=p2p:5050", "--advertise=$(POD_IP)", "--about=nick=$(POD_NAME)", "--network-key-file=/key/network.key", "--web=0.0.0.0:8080"]
+          args: ["--genesis", "--join=p2p:5050", "--advertise=$(POD_IP)", "--about=nick=$(POD_NAME)", "--network-key-file=/key/network.key", "--web=0.0.0.0:8080"]
           env:
             - name: POD_IP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}

@@ -13,6 +13,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.systems import posix_only
 from twisted_p2p.core.config import LAN
+from twisted_p2p.core.invitation import Invitation
 from twisted_p2p.core.wire import History
 from twisted_p2p.run.options import Options
 from twisted_p2p.store.datadir import DataDir
@@ -311,3 +312,37 @@ class ParentTests(SynchronousTestCase):
         """A daemon has no standard output."""
         error = self.assertRaises(SystemExit, parsed, "--events", "-", parent=twistd(nodaemon=0))
         self.assertIn("daemon", str(error.code))
+
+
+class AmbiguousOptionsTests(SynchronousTestCase):
+    """Options that may not mean what the user expects."""
+
+    def warning_of(self, line: str) -> str:
+        with contextlib.redirect_stderr(io.StringIO()) as err:
+            parsed(*line.split())
+        return err.getvalue()
+
+    def test_ambiguous_option_prints_warning(self) -> None:
+        """The peer still starts, but the user learns how the option is read."""
+        for line, expected in (
+            ("--retention 30m", "not as minutes"),
+            ("--relay-rate 4Mb/s", "not as bits"),
+            ("--lan --interface 127.0.0.1", "listens on all addresses"),
+            ("--ephemeral --synchronous full", "has no effect"),
+        ):
+            self.assertIn(expected, self.warning_of(line))
+        self.assertEqual(
+            self.warning_of("--retention 30M --relay-rate 4MB/s --lan --data-dir d --synchronous full"), ""
+        )
+
+    def test_invitations_to_two_networks_are_rejected(self) -> None:
+        """The first invitation's key is not dropped. Invitations from two members of one network add up."""
+        first, same, other = (
+            Invitation([("192.0.2.7", port)], key=key * 32).line() for port, key in ((1, b"a"), (2, b"a"), (3, b"b"))
+        )
+        self.assertEqual(len(parsed("--join", first, "--join", same)["join"]), 2)
+        self.assertRaisesRegex(UsageError, "different networks or keys", parsed, "--join", first, "--join", other)
+
+    def test_help_describes_begin_as_alias(self) -> None:
+        """The help has one description of --genesis."""
+        self.assertRegex(Options().getUsage(), r"--begin +Alias of --genesis\.")

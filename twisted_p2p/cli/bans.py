@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from twisted_p2p.errors import DataDirError
+from twisted_p2p.run.redaction import redact
 from twisted_p2p.store.bans import BansFile, ban_line
 from twisted_p2p.store.datadir import DataDir
 from twisted_p2p.store.holder import holder_of
@@ -41,12 +42,15 @@ def main(argv: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="python -m twisted_p2p.cli.bans", description=_WHAT)
     parser.add_argument("data_dir", help="the peer's data directory")
     parser.add_argument("--lift", metavar="SUBJECT", action="append", default=[], help="a peer's id or an address")
-    options = parser.parse_args(argv)
+    words = [*(sys.argv[1:] if argv is None else argv)]
+    options, unknown = parser.parse_known_args(words)
+    if unknown:
+        parser.error(redact(f"Unexpected argument {unknown[0]!r}.", words))
     try:
         folder = Path(full_path(options.data_dir))
         return _show(folder) if not options.lift else _lift(folder, options.lift)
     except (BadPath, DataDirError) as error:
-        print(error, file=sys.stderr)
+        print(redact(str(error), words), file=sys.stderr)
         return 1
 
 
@@ -68,7 +72,7 @@ def _lift(folder: Path, subjects: Sequence[str]) -> int:
     file, missing = _file(folder), False
     for subject in subjects:
         if not file.lift(subject):
-            print(f"{subject} is not banned.", file=sys.stderr)
+            print(redact(f"{subject} is not banned.", subjects), file=sys.stderr)
             missing = True
     holder = holder_of(folder)
     if holder:

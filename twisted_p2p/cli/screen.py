@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import json
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, BinaryIO, TextIO
 
 from twisted_p2p.cli import streams
@@ -12,6 +12,7 @@ from twisted_p2p.cli.client import Refused
 from twisted_p2p.cli.progressbar import Bar
 from twisted_p2p.nodes.eventlines import Paint
 from twisted_p2p.nodes.wording import LONGEST, readable
+from twisted_p2p.run.redaction import redact
 from twisted_p2p.system import machine
 from twisted_p2p.web.running import BODY_MAX
 
@@ -30,6 +31,8 @@ class Screen:
         self._out, self._err, self._source, self.paint = out, err, source, paint
         self.encoding = encoding
         self.bar = Bar(err)
+        self.arguments: Sequence[str] = ()
+        """The command line. `complain` does not show the secrets in it."""
         self._is_terminal = out.isatty()
 
     @classmethod
@@ -88,4 +91,4 @@ class Screen:
     def complain(self, text: str) -> None:
         """Write a line to standard error. If that is not possible, only the exit code tells that something is wrong."""
         with self.bar.aside(), contextlib.suppress(streams.Unread, streams.Unwritable):
-            streams.write(self._err, f"p2p: {readable(text)}\n")
+            streams.write(self._err, f"p2p: {readable(redact(text, self.arguments))}\n")

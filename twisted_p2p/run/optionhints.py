@@ -12,6 +12,8 @@ from typing import NamedTuple
 
 from twisted.python.usage import UsageError
 
+from twisted_p2p.run.redaction import has_secret
+
 _DASHES = re.compile("^[-‐‑‒–—―−]+")  # noqa: RUF001  # what word processors make of two hyphens
 _NAME = re.compile("[=:].*", re.DOTALL)
 
@@ -61,18 +63,21 @@ class Known(NamedTuple):
         return f" Do you mean --{near[0]}?" if near else ""
 
 
-def check_words(words: Sequence[str], known: Known, once: Collection[str]) -> None:
+def check_words(words: Sequence[str], known: Known, once: Collection[str]) -> set[str]:
     """Check that all options exist, and that those with a value have one.
 
     Args:
         once: the names of options that may be given only once.
+    Returns:
+        The long names of the options that were given.
     Raises:
         UsageError
     """
     for word in words:
         if word.endswith("\r"):
+            shown = "An argument" if has_secret(word) else repr(word)
             raise UsageError(
-                f"{word!r} ends with a carriage return: the script that starts this has the line ends of Windows; "
+                f"{shown} ends with a carriage return: the script that starts this has the line ends of Windows; "
                 "save it with those of Unix."
             )
     seen = set[str]()
@@ -80,6 +85,7 @@ def check_words(words: Sequence[str], known: Known, once: Collection[str]) -> No
         if name in seen and name in once:
             raise UsageError(f"--{name} is there twice, and one would not count: give it once, with one file for both.")
         seen.add(name)
+    return seen
 
 
 def _names(words: Iterator[str], known: Known) -> Iterator[str]:

@@ -6,7 +6,7 @@ import contextlib
 import os
 import re
 import sys
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from pathlib import Path
 from typing import Any, NoReturn
 
@@ -17,14 +17,15 @@ from twisted_p2p.core.directory.facts import write_about
 from twisted_p2p.core.hosts import PORT, check_reachable, read_address, read_host, read_port
 from twisted_p2p.core.invitation import is_invitation, read_invitation
 from twisted_p2p.core.wire import History
-from twisted_p2p.errors import BadAddress, DataDirError
+from twisted_p2p.errors import BadAddress
 from twisted_p2p.nodes.version import installed_version
 from twisted_p2p.nodes.wording import readable
+from twisted_p2p.run.datadirchoice import choose_data_dir
 from twisted_p2p.run.eventswriter import STDOUT
 from twisted_p2p.run.optionhints import Known, check_words
 from twisted_p2p.run.pasting import read_join
+from twisted_p2p.run.redaction import is_credential, redact
 from twisted_p2p.settings import ALL, check_network, is_local, read_synchronous
-from twisted_p2p.store.datadir import default_data_dir
 from twisted_p2p.store.holder import holder_of
 from twisted_p2p.store.paths import full_path
 from twisted_p2p.store.textinput import as_typed
@@ -60,7 +61,7 @@ class Options(usage.Options):
         "Each line that is typed or piped in is broadcast, and all other peers show it."
     )
     optFlags = [
-        ["genesis", "g", "Be a peer through which others join; needs nobody else to start."],
+        ["genesis", "g", "Start a network without looking for other peers."],
         ["lan", None, "Let others on the local network reach this peer, and not only programs on this machine."],
         ["plaintext", None, "Do not encrypt: everybody on the way reads all. All peers need this option, or none."],
         ["map-port", None, "At home, ask the router to let others connect to this peer."],
@@ -68,7 +69,7 @@ class Options(usage.Options):
         ["no-console", None, "Do not read lines from standard input, nor show messages."],
     ]
     optParameters = [
-        ["port", "p", None, "Port to listen on, 0 for any free one. [default: 5050 with --begin, else 0]"],
+        ["port", "p", None, "Port to listen on, 0 for any free one. [default: 5050 with --genesis, else 0]"],
         ["interface", None, "127.0.0.1", "Address of this machine to listen on."],
         ["advertise", None, None, "HOST[:PORT] under which others reach this peer. [default: as --interface]"],
         ["network", None, NETWORK, "The network's name; peers of other networks are refused."],
@@ -82,7 +83,8 @@ class Options(usage.Options):
             "data-dir",
             None,
             None,
-            "DIR for key, log and list of peers. [default: one of the network and the port; with port 0: --ephemeral]",
+            "DIR for key, log and list of peers. "
+            "[default: $P2P_DATA_DIR, else one for the network and the port; with port 0: --ephemeral]",
         ],
         ["synchronous", None, "normal", "When to wait for the disk: full, normal or off; see docs/durability.md."],
         ["retention", None, "256M", "SIZE of the messages to keep at most for peers that were away, like 16M or 2G."],
@@ -132,9 +134,13 @@ class Options(usage.Options):
         self["about"] = {}
         self["invitation"] = None
         self["web-origin"] = []
+        self.warnings: list[str] = []
+        """Describes options that are accepted, but may not do what the user expects."""
+        self._given: Collection[str] = ()
+        """The names of the options on the command line."""
 
     def opt_begin(self) -> None:
-        """Begin a network, without looking for others on this machine; --genesis means the same."""
+        """Alias of --genesis."""
         self["genesis"] = 1
 
     def opt_join(self, text: str) -> None:
@@ -142,7 +148,10 @@ class Options(usage.Options):
         with _usage("--join"):
             text = read_join(text)
             if is_invitation(text):
-                self["join"] += read_invitation(text).addresses
+                invitation, earlier = read_invitation(text), read_invitation(self["invitation"] or text)
+                if (invitation.network, invitation.key) != (earlier.network, earlier.key):
+                    raise ValueError("the invitations have different networks or keys: give one of them.")
+                self["join"] += invitation.addresses
                 self["invitation"] = text
             else:
                 self["join"].append(read_address(text))
@@ -177,13 +186,19 @@ class Options(usage.Options):
         words = sys.argv[1:] if options is None else options
         try:
             if "--_shell-completion" not in words[-2:]:
-                check_words(words, self._known, ONCE)
+                self._given = check_words(words, self._known, ONCE)
             usage.Options.parseOptions(self, words)
         except usage.UsageError as error:
-            if self.parent is None:
-                raise
-            program = os.path.basename(sys.argv[0])
-            sys.exit(f"{program} p2p: {error} (Options: {program} p2p --help)")
+            message = redact(str(error), words)
+        else:
+            for warning in self.warnings:
+                print(f"p2p: warning: {readable(warning)}", file=sys.stderr)
+            return
+        # Raised outside the handler, so that the original error is not kept as its context.
+        if self.parent is None:
+            raise usage.UsageError(message)
+        program = os.path.basename(sys.argv[0])
+        sys.exit(f"{program} p2p: {message} (Options: {program} p2p --help)")
 
     @property
     def _known(self) -> Known:
@@ -201,12 +216,14 @@ class Options(usage.Options):
         with _usage("--network"):
             if self["invitation"] is not None and self["network"] == NETWORK:
                 self["network"] = read_invitation(self["invitation"]).network
+            _reject_secret(self["network"])
             check_network(self["network"])
         with _usage("--max-known"):
             self["max-known"] = _parse_max_known(self["max-known"])
         self._check_addresses()
         with _usage("--synchronous"):
             self["synchronous"] = read_synchronous(self["synchronous"])
+        self._warn_of_ambiguous_units()
         with _usage("--retention"):
             self["retention"] = parse_size(self["retention"])
         with _usage("--relay-rate"):
@@ -214,6 +231,8 @@ class Options(usage.Options):
         with _usage("--history"):
             self["history"] = None if self["history"] is None else parse_history(self["history"])
         self._choose_data_dir()
+        if self["data-dir"] is None and "synchronous" in self._given:
+            self.warnings.append("--synchronous has no effect, because this peer stores nothing: add --data-dir DIR.")
         with _usage("--web"):
             self["web"] = None if self["web"] is None else _parse_web(self["web"])
         for name in ("web-token-file", "web-folder", "web-origin"):
@@ -231,11 +250,19 @@ class Options(usage.Options):
             if self["ephemeral"]:
                 raise usage.UsageError("--data-dir and --ephemeral contradict each other: give one of them.")
             self["data-dir"] = _parse_path("data-dir", self["data-dir"])
-        elif (self.role or self["port"]) and not self["ephemeral"]:
-            try:
-                self["data-dir"] = str(default_data_dir(self["network"], self.role or self["port"]))
-            except DataDirError as error:
-                raise usage.UsageError(f"{error} Or keep nothing, with --ephemeral.") from None
+        elif not self["ephemeral"]:
+            self["data-dir"] = choose_data_dir(self["network"], self.role or self["port"], self.warnings.append)
+
+    def _warn_of_ambiguous_units(self) -> None:
+        """Warn of units that are read as bytes, but usually mean minutes or bits."""
+        retention = self["retention"].strip()
+        if retention.endswith("m"):
+            self.warnings.append(
+                f"--retention {retention} is read as a size in MiB, not as minutes. Write {retention.upper()}."
+            )
+        for name in ("retention", "relay-rate"):
+            if re.search("[KMG]i?b", self[name]):
+                self.warnings.append(f"--{name} {self[name]} is read as bytes, not as bits. Write B instead of b.")
 
     def _check_addresses(self) -> None:
         with _usage("--interface"):
@@ -244,6 +271,11 @@ class Options(usage.Options):
             if self["advertise"] is not None:
                 self["advertise"] = read_address(self["advertise"], port_needed=False)
         if self["lan"] and is_local(self["interface"]):
+            if "interface" in self._given:
+                self.warnings.append(
+                    f"--lan overrides --interface {self['interface']}: this peer listens on all addresses. "
+                    "Omit --lan to accept only local connections."
+                )
             self["interface"] = ALL
         if self["advertise"] is None and self["interface"] == ALL:
             return
@@ -303,7 +335,14 @@ def _usage(option: str) -> Iterator[None]:
 def _parse_path(option: str, text: str) -> str:
     # twistd may change its working directory before the file is opened.
     with _usage(f"--{option}"):
+        _reject_secret(text)
         return full_path(text)
+
+
+def _reject_secret(text: str) -> None:
+    """Raise ValueError for a secret that is given as a name or path, which logs and later errors would show."""
+    if is_credential(text):
+        raise ValueError("the value is an invitation or a URL with a password. An invitation belongs after --join.")
 
 
 def _parse_web(text: str) -> tuple[str, int]:

@@ -1,0 +1,66 @@
+"""Chooses the data directory of a peer that is started without `--data-dir`."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from pathlib import Path
+
+from twisted.python.usage import UsageError
+
+from twisted_p2p.errors import DataDirError
+from twisted_p2p.store.datadir import default_data_dir
+from twisted_p2p.store.holder import holder_of
+from twisted_p2p.store.paths import BadPath, full_path
+
+VARIABLE = "P2P_DATA_DIR"
+
+
+def choose_data_dir(network: str, port_or_role: int | str, warn: Callable[[str], object]) -> str | None:
+    """Return the directory that P2P_DATA_DIR names, or else the default one. None: the peer stores nothing.
+
+    A peer that already has its identity in the default directory stays there: the variable may have been set only
+    for the other commands.
+
+    Args:
+        port_or_role: selects the default directory. Port 0 has none.
+        warn: called with a message if the variable is ignored.
+    Raises:
+        UsageError
+    """
+    named = _read_variable()
+    try:
+        default = str(default_data_dir(network, port_or_role)) if port_or_role else None
+    except DataDirError as error:
+        if named is None:
+            raise UsageError(f"{error} Or keep nothing, with --ephemeral.") from None
+        default = None
+    if named is None:
+        return default
+    if default is not None and _has_peer(default) and os.path.realpath(default) != os.path.realpath(named):
+        if _has_peer(named):
+            raise UsageError(f"Both {named} ({VARIABLE}) and {default} contain a peer: select one with --data-dir.")
+        warn(
+            f"{VARIABLE} is ignored, because this peer already has its data in {default}. "
+            f"Move the data to {named}, or select a directory with --data-dir."
+        )
+        return default
+    if holder := holder_of(Path(named)):
+        raise UsageError(
+            f"{VARIABLE} names {named}, which process {holder} uses. "
+            "To start another peer, give --data-dir DIR or --ephemeral, or unset the variable."
+        )
+    return named
+
+
+def _read_variable() -> str | None:
+    """Return the full path in the variable. As with the XDG variables, an empty value means that it is not set."""
+    value = os.environ.get(VARIABLE)
+    try:
+        return full_path(value) if value else None
+    except BadPath as error:
+        raise UsageError(f"{VARIABLE}: {error}") from None
+
+
+def _has_peer(folder: str) -> bool:
+    return os.path.exists(os.path.join(folder, "version"))
