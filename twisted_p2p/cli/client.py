@@ -228,7 +228,10 @@ def _not_ours(folder: Path) -> str:
 def find_peer(data_dir: str | None, port: int | None) -> Peer:
     """The peer with this data directory or port. Without both, the only one that is running. Raises NoPeer."""
     if data_dir:
-        return Peer(Path(data_dir).expanduser().absolute())
+        folder = Path(data_dir).expanduser().absolute()
+        if port is not None:
+            _check_port(folder, port)
+        return Peer(folder)
     data_dir = None if port else os.environ.get("P2P_DATA_DIR")
     if data_dir:
         folder = Path(data_dir).expanduser().absolute()
@@ -254,6 +257,14 @@ def find_peer(data_dir: str | None, port: int | None) -> Peer:
     if port:
         raise NoPeer(f"No peer of yours runs on port {port}. Start one: p2p run --port {port}")
     raise NoPeer("No peer runs here. Start one: p2p run (A peer in a Python program is found if it has a data_dir.)")
+
+
+def _check_port(folder: Path, port: int) -> None:
+    """Raise NoPeer if the peer in this data directory is known to listen on another port."""
+    entries = [*_running(running_folder, None), *_running(programs_folder, None)]
+    ports = [_port_of(entry) for entry in entries if folder_of(entry) == folder.resolve()]
+    if ports and port not in ports:
+        raise NoPeer(f"The peer in {folder} listens on port {ports[0]}, not {port}: give either --data-dir or --port.")
 
 
 def _is_taken(port: int) -> bool:

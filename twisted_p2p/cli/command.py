@@ -18,10 +18,21 @@ from typing import Any, NoReturn
 from twisted_p2p.cli import dictionaries, files, sending, streams, tasks
 from twisted_p2p.cli.client import NoPeer, Refused, find_peer
 from twisted_p2p.cli.screen import Screen, WrongUse
+from twisted_p2p.cli.values import (
+    NoRecipient,
+    StoreOnce,
+    parse_cursor,
+    parse_name,
+    parse_port,
+    parse_recipient,
+    parse_seconds,
+    parse_text,
+    require_value,
+)
 from twisted_p2p.nodes.wording import readable
 from twisted_p2p.run.exitcodes import DONE, INTERRUPTED, NO, NO_PEER, WRONG_USE
 from twisted_p2p.run.interrupts import end_at_once
-from twisted_p2p.store.textinput import as_typed
+from twisted_p2p.run.redaction import redact
 from twisted_p2p.system import machine
 
 _VALUED = ("--port", "-p", "--data-dir")
@@ -54,21 +65,32 @@ no peer to talk to."""
 class _Parser(argparse.ArgumentParser):
     """A parser whose errors are one line, and that accepts options before and after the sub-command."""
 
+    def __init__(self, **settings: Any) -> None:
+        super().__init__(**settings)
+        self._words: Sequence[str] = ()
+        """The arguments being parsed. Errors must not show the secrets among them."""
+        self.register("action", None, StoreOnce)
+
     def parse_known_args(self, args: Any = None, namespace: Any = None) -> tuple[Any, list[str]]:
         """Parse the words that are known.
 
         The method of argparse does not find an optional word behind an option, as TEXT in `p2p send --topic a TEXT`.
         """
+        self._words = sys.argv[1:] if args is None else args
         found, rest = super().parse_known_args(args, namespace)
         for action in self._get_positional_actions():
             is_left_out = action.nargs == "?" and getattr(found, action.dest, None) == action.default
             if is_left_out and rest and not rest[0].startswith("-"):
-                setattr(found, action.dest, self._get_value(action, rest.pop(0)))
+                try:
+                    setattr(found, action.dest, self._get_value(action, rest.pop(0)))
+                except argparse.ArgumentError as error:
+                    self.error(str(error))
         return found, rest
 
     def parse_args(self, args: Any = None, namespace: Any = None) -> Any:
         """Parse all words. If one is not known, the error says what could be meant."""
         typed = [*sys.argv[1:]] if args is None else [*args]
+        self._words = typed
         words, option = _command_first(typed), typed[0].partition("=")[0] if typed else ""
         if option.startswith("--") and option not in (*_VALUED, "--json", *self._option_string_actions):
             starts = make_parser(with_run=True)._parser_of("run")
@@ -97,7 +119,7 @@ class _Parser(argparse.ArgumentParser):
 
     def error(self, message: str) -> NoReturn:
         """Print the error, and end the process with exit code 2."""
-        self.exit(WRONG_USE, f"p2p: {readable(message)} ({self.prog} --help)\n")
+        self.exit(WRONG_USE, f"p2p: {readable(redact(message, self._words))} ({self.prog} --help)\n")
 
 
 def _command_first(words: Sequence[str]) -> list[str]:
@@ -159,77 +181,87 @@ def make_parser(with_run: bool = False) -> _Parser:
             for flag in flags:
                 starting.add_argument(f"--{flag[0]}", action="store_true")
             for name in (*(parameter[0] for parameter in parameters), "join", "about", "web-origin"):
-                starting.add_argument(f"--{name}")
+                starting.add_argument(f"--{name}", action="store")
 
     def add(name: str, task: Task, text: str) -> argparse.ArgumentParser:
         command = commands.add_parser(name, help=text, description=text[0].upper() + text[1:] + ".")
         command.set_defaults(task=task)
         command.add_argument("--json", action="store_true", help="print JSON, an object a line")
-        command.add_argument("--port", "-p", type=_port, help="the port of the peer that is meant")
-        command.add_argument("--data-dir", metavar="DIR", help="its data directory [default: $P2P_DATA_DIR]")
+        command.add_argument("--port", "-p", type=parse_port, help="the port of the peer that is meant")
+        command.add_argument(
+            "--data-dir", type=require_value, metavar="DIR", help="its data directory [default: $P2P_DATA_DIR]"
+        )
         return command
 
     add("status", tasks.status, "how this peer is; ends with 0 once it is ready")
     peers = add("peers", tasks.peers, "who is in the network")
-    peers.add_argument("word", nargs="?", type=_text, metavar="WORD", help="only those in whose line this word is")
+    peers.add_argument("word", nargs="?", type=parse_text, metavar="WORD", help="only those in whose line this word is")
     send = add("send", sending.send, "say something to all, or to one peer")
-    send.add_argument("text", nargs="?", type=_text, metavar="TEXT", help="[default: all of standard input]")
+    send.add_argument("text", nargs="?", type=parse_text, metavar="TEXT", help="[default: all of standard input]")
     send.add_argument("--lines", action="store_true", help="each line of standard input is a message, as it comes")
     send.add_argument("--wait-all", action="store_true", help="end with 0 only once everybody has it")
     ask = add("ask", sending.ask, "ask all peers, or one; ends with 0 if somebody has answered")
-    ask.add_argument("text", nargs="?", type=_text, metavar="VALUE", help="the question [default: null]")
+    ask.add_argument("text", nargs="?", type=parse_text, metavar="VALUE", help="the question [default: null]")
     for command, seconds in ((send, 10.0), (ask, 5.0)):
         command.add_argument(
-            "--value", type=_text, metavar="JSON", help="any JSON value, in place of a text; -: standard input"
+            "--value", type=parse_text, metavar="JSON", help="any JSON value, in place of a text; -: standard input"
         )
-        command.add_argument("--topic", type=_text, default="", help="what it is about")
+        command.add_argument("--topic", type=parse_text, default="", help="what it is about")
         to = command.add_argument(
-            "--to", type=_text, metavar="PEER", default="", help="a nick, first digits of an id, or an address"
+            "--to", type=parse_recipient, metavar="PEER", help="a nick, first digits of an id, or an address"
         )
         to.completer = _peer_names  # type: ignore[attr-defined]  # where argcomplete looks for it
         command.add_argument(
-            "--timeout", type=_seconds, default=seconds, metavar="S", help="wait S seconds [%(default)g]"
+            "--timeout", type=parse_seconds, default=seconds, metavar="S", help="wait S seconds [%(default)g]"
         )
     follow = add("follow", tasks.follow, "show messages and changes as they come")
-    follow.add_argument("--topic", type=_text, help="messages about this topic only")
-    follow.add_argument("--after", type=_cursor, metavar="CURSOR", help="from there on; 0: all that is kept")
+    follow.add_argument("--topic", type=parse_text, help="messages about this topic only")
+    follow.add_argument("--after", type=parse_cursor, metavar="CURSOR", help="from there on; 0: all that is kept")
     follow.add_argument(
         "--history", choices=["all"], help="from the first message of the network on, which takes an archive"
     )
     follow.add_argument("--own", action="store_true", help="with the messages of this peer itself")
     share = add("share", files.share, "offer files to all peers; without one, show what is offered")
     share.add_argument("file", nargs="*", metavar="FILE")
-    share.add_argument("--topic", type=_text, help="tell everybody by a message about this topic")
+    share.add_argument("--topic", type=parse_text, help="tell everybody by a message about this topic")
     share.add_argument("--wait-all", action="store_true", help="say who has all of it, and end once everybody has")
     unshare = add("unshare", files.unshare, "offer a file no more")
-    unshare.add_argument("file", metavar="FILE", help="its path, its name, or the first digits of its id")
+    unshare.add_argument(
+        "file", type=require_value, metavar="FILE", help="its path, its name, or the first digits of its id"
+    )
     fetch = add("fetch", files.fetch, "fetch a file from all who have parts of it")
     fetch.add_argument(
-        "file", nargs="?", metavar="FILE", help="its id, its name, or the JSON that somebody has broadcast"
+        "file",
+        nargs="?",
+        type=require_value,
+        metavar="FILE",
+        help="its id, its name, or the JSON that somebody has broadcast",
     )
     fetch.add_argument("path", nargs="?", metavar="PATH", help="a new file, or a folder [default: here]")
     fetch.add_argument(
         "--topic",
-        type=_text,
-        help="all files that were shared about this topic; give only PATH, a folder",
+        type=parse_text,
+        help="the newest version of each file shared on this topic; give only PATH, a folder",
     )
     fetch.add_argument("--overwrite", action="store_true", help="replace a file that is there")
     fetch.add_argument(
-        "--timeout", type=_seconds, default=60.0, metavar="S", help="give up when nothing comes for S seconds"
+        "--timeout", type=parse_seconds, default=60.0, metavar="S", help="give up when nothing comes for S seconds"
     )
+    for command in (follow, share, fetch):
+        command.add_argument("--to", action=NoRecipient, nargs="?", help=argparse.SUPPRESS)
     get = add("get", dictionaries.get, "what a dictionary has that all peers share, or one key of it")
     put = add("set", dictionaries.put, "set a key of a dictionary that all peers share")
     unset = add("unset", dictionaries.unset, "delete a key of such a dictionary")
     watch = add("watch", dictionaries.watch, "show such a dictionary, and its changes as they come")
     for command in (get, put, unset, watch):
-        command.add_argument("name", type=_text, metavar="NAME", help="the name of the dictionary")
-    get.add_argument("key", nargs="?", type=_text, metavar="KEY", help="only the value of this key")
+        command.add_argument("name", type=parse_text, metavar="NAME", help="the name of the dictionary")
+    get.add_argument("key", nargs="?", type=parse_text, metavar="KEY", help="only the value of this key")
     for command in (put, unset):
-        command.add_argument("key", type=_text, metavar="KEY")
-    put.add_argument("text", nargs="?", type=_text, metavar="TEXT", help="[default: all of standard input]")
-    put.add_argument("--value", type=_text, metavar="JSON", help="any JSON value, in place of a text, such as 3")
+        command.add_argument("key", type=parse_text, metavar="KEY")
+    put.add_argument("text", nargs="?", type=parse_text, metavar="TEXT", help="[default: all of standard input]")
+    put.add_argument("--value", type=parse_text, metavar="JSON", help="any JSON value, in place of a text, such as 3")
     bans = add("bans", tasks.bans, "who is banned")
-    lift = bans.add_argument("--lift", type=_text, metavar="WHOM", help="end the ban of this peer or address")
+    lift = bans.add_argument("--lift", type=parse_name, metavar="WHOM", help="end the ban of this peer or address")
     lift.completer = lambda **_: []  # type: ignore[attr-defined]  # no names of files
     add("reload", tasks.reload, "read the network's keys and the lists of peers again")
     invite = add("invite", tasks.invite, "print one line, and a QR code, with which somebody else can join")
@@ -238,43 +270,14 @@ def make_parser(with_run: bool = False) -> _Parser:
     doctor = add("doctor", tasks.doctor, "what is wrong, and what to do")
     doctor.add_argument(
         "--join",
+        type=require_value,
         metavar="HOST:PORT",
         help="try to join there; or -, and paste an invitation; no peer has to run",
     )
-    doctor.add_argument("--network", help="with --join: the network's name [p2p]")
-    doctor.add_argument("--network-key-file", metavar="FILE", help="with --join: its key")
+    doctor.add_argument("--network", type=require_value, help="with --join: the network's name [p2p]")
+    doctor.add_argument("--network-key-file", type=require_value, metavar="FILE", help="with --join: its key")
     doctor.add_argument("--plaintext", action="store_true", help="with --join: it does not encrypt")
     return parser
-
-
-def _text(word: str) -> str:
-    """A word as it was typed. In the locale of cron Python would not decode letters such as é."""
-    try:
-        return as_typed(word)
-    except UnicodeDecodeError:
-        raise argparse.ArgumentTypeError("this is no text in UTF-8: convert it first, by iconv") from None
-
-
-def _port(text: str) -> int:
-    if not (text.isascii() and text.isdigit() and 0 < int(text[:9]) < 65_536):
-        raise argparse.ArgumentTypeError(f"{text!r} is no port, a number from 1 to 65535")
-    return int(text)
-
-
-def _seconds(text: str) -> float:
-    try:
-        seconds = float(text)
-    except ValueError:
-        seconds = -1.0
-    if not 0 <= seconds <= 86_400:
-        raise argparse.ArgumentTypeError(f"{text!r} is no number of seconds up to a day")
-    return seconds
-
-
-def _cursor(text: str) -> int:
-    if not (text.isascii() and text.isdigit() and len(text) <= 16):
-        raise argparse.ArgumentTypeError(f"{text!r} is no cursor: give the one of the last message that you have")
-    return int(text)
 
 
 def _peer_names(parsed_args: argparse.Namespace, **_: Any) -> list[str]:
@@ -331,12 +334,13 @@ def _obey(words: list[str]) -> int:
         importlib.import_module("argcomplete").autocomplete(parser)
     options = parser.parse_args(words)
     screen = Screen.of(sys.stdout, sys.stderr, sys.stdin, os.environ)
+    screen.arguments = words
     if options.version:
         return tasks.version(screen)
     if options.command is None:
         parser.error(_SAY_WHAT)
     try:
-        if options.command == "doctor" and options.join:
+        if options.command == "doctor" and options.join is not None:
             return tasks.try_join(screen, options)
         return int(options.task(find_peer(options.data_dir, options.port), screen, options))
     except NoPeer as error:

@@ -39,7 +39,7 @@ def share(peer: Peer, screen: Screen, options: Namespace) -> int:
                 "say which file to share: --topic tells everybody about it, --wait-all waits until all have it"
             )
         return _show_shared(peer, screen, options)
-    offered, result = list[dict[str, Any]](), DONE
+    offered, names, result = list[dict[str, Any]](), dict[str, str](), DONE
     for path in [_path(word) for word in options.file]:
         try:
             said = peer.ask("POST", "/api/files", {"path": path, "topic": options.topic}, takes=READING)
@@ -49,6 +49,8 @@ def share(peer: Peer, screen: Screen, options: Namespace) -> int:
             screen.complain(str(error))
             result = NO
             continue
+        if options.topic is not None and names.setdefault(said["name"], said["file"]) != said["file"]:
+            screen.complain(f"{path} has the same name as an earlier file: p2p fetch --topic gets only the last one.")
         offered.append(said)
         if options.json:
             screen.print_json([said])
@@ -144,7 +146,9 @@ def fetch(peer: Peer, screen: Screen, options: Namespace) -> int:
 
 
 def _fetch_all(peer: Peer, screen: Screen, options: Namespace) -> int:
-    """Fetch all files that were shared about a topic, but those that have been fetched into this folder before."""
+    """Fetch the newest version of each file name on a topic, unless the folder already has that version."""
+    from twisted_p2p.cli.foldersync import file_id, is_own_later_edit, target_path  # other commands start faster
+
     if options.path is not None:
         raise WrongUse("with --topic, give only the folder for the files")
     folder, result = _path("." if options.file is None else options.file), DONE
@@ -156,15 +160,23 @@ def _fetch_all(peer: Peer, screen: Screen, options: Namespace) -> int:
             f"This peer has heard of no file about {options.topic}. What was shared before it joined for the first "
             "time, it hears only if it was started with --history all."
         )
-    shared = peer.ask("GET", "/api/files", takes=LOOKING)
-    here = {each["file"] for each in shared if os.path.dirname(each.get("path", "")) == folder}
-    for each in told:
-        if each["file"] not in here:
-            try:
-                _fetch(peer, screen, options, each, f"{folder}/")
-            except Refused as error:
-                screen.complain(f"{readable(each['name'] or each['file'])}: {error}")
-                result = NO
+    # The peer knows the ids of the files that it offers, so these need not be read again.
+    offered = {each.get("path"): each["file"] for each in peer.ask("GET", "/api/files", takes=LOOKING)}
+    # A peer of an older version returns all versions of a name, the newest last.
+    for path, each in {target_path(folder, each): each for each in told}.items():
+        local = offered.get(path) or file_id(path)
+        if local == each["file"]:
+            continue
+        try:
+            if local is not None and is_own_later_edit(local, each):
+                raise Refused(
+                    f"{path} was not replaced: your edit is newer than the announced version. Share it, or delete it "
+                    "and fetch again."
+                )
+            _fetch(peer, screen, options, {"file": each["file"], "name": each["name"]}, f"{folder}/")
+        except Refused as error:
+            screen.complain(f"{readable(each['name'] or each['file'])}: {error}")
+            result = NO
     return result
 
 

@@ -31,7 +31,7 @@ def send(peer: Peer, screen: Screen, options: Namespace) -> int:
     """Run `p2p send`. It returns 0 once another peer has the message, with --wait-all once all peers have it."""
     if options.lines and (options.text is not None or options.value not in (None, _INPUT)):
         raise WrongUse("--lines sends what comes by standard input: give no other text.")
-    said = {"topic": options.topic, "to": options.to, "timeout": options.timeout}
+    said = _request_fields(options)
     said["wait"] = "all" if options.wait_all else "one"
     answer, refused, began = None, 0, time.monotonic()
     for values, faults in _lines(options, screen) if options.lines else whole(options, screen):
@@ -59,6 +59,12 @@ def send(peer: Peer, screen: Screen, options: Namespace) -> int:
     else:
         screen.complain("This peer has not joined its network yet. It sends this once it has.")
     return NO
+
+
+def _request_fields(options: Namespace) -> dict[str, Any]:
+    """The fields that messages and requests have in common. `to` is omitted to reach all peers."""
+    recipient = {} if options.to is None else {"to": options.to}
+    return {"topic": options.topic, "timeout": options.timeout, **recipient}
 
 
 def _post_lines(
@@ -208,12 +214,7 @@ def _batch(lines: Iterable[Line], is_json: bool) -> Batch:
 
 def ask(peer: Peer, screen: Screen, options: Namespace) -> int:
     """Run `p2p ask`. It returns 0 if a peer has answered."""
-    question = {
-        "value": _value_of(options, screen),
-        "topic": options.topic,
-        "to": options.to,
-        "timeout": options.timeout,
-    }
+    question = {"value": _value_of(options, screen), **_request_fields(options)}
     answers = peer.ask("POST", "/api/questions", question, options.timeout)
     if options.json:
         screen.print_json(answers)

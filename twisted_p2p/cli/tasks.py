@@ -244,12 +244,18 @@ def doctor(peer: Peer, screen: Screen, options: Namespace) -> int:
 def try_join(screen: Screen, options: Namespace) -> int:
     """Run `p2p doctor --join`. It returns 0 if this machine can join the network."""
     from twisted_p2p.cli import tryjoin
+    from twisted_p2p.core.invitation import is_invitation, read_invitation
     from twisted_p2p.errors import P2PError
     from twisted_p2p.run.pasting import read_join
 
+    if options.port is not None or options.data_dir is not None:
+        raise WrongUse("--port and --data-dir select a running peer, but --join starts its own: use --join HOST:PORT.")
     settings = {"network_key_file": options.network_key_file, "plaintext": options.plaintext}
     try:
-        checks = tryjoin.try_join(read_join(options.join), options.network or "p2p", **settings)
+        address = read_join(options.join)
+        if is_invitation(address) and options.network not in (None, read_invitation(address).network):
+            raise WrongUse("--network differs from the network of the invitation: omit it.")
+        checks = tryjoin.try_join(address, options.network or "p2p", **settings)
     except (P2PError, ValueError) as error:
         raise WrongUse(str(error)) from None
     return _judge(checks, screen, options)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Coroutine, Mapping
+from configparser import ConfigParser
 from typing import Any, TypeVar
 
 import msgspec
@@ -46,6 +47,7 @@ _STATUS: tuple[tuple[type[Exception], int], ...] = (
 _PASSING: dict[type[Exception], dict[str, bool]] = {NotRunning: {"ended": True}, LogError: {"later": True}}
 """What is added to the answer for errors that pass: the peer may be restarting, or its disk may be full. The client can
 send the request again later."""
+_BOOLEANS = ConfigParser.BOOLEAN_STATES
 _log = Logger()
 _encode = msgspec.json.encode
 T = TypeVar("T")
@@ -86,6 +88,9 @@ class Answers(Resource):
         methods: the functions that answer, by the method of HTTP.
         has_names: whether all of them take names behind the address. Otherwise only DELETE does, as in
             `DELETE /api/bans/192.0.2.7`.
+
+    Attributes:
+        check: validates each request before it is answered. Raises WrongRequest.
     """
 
     isLeaf = True
@@ -93,6 +98,7 @@ class Answers(Resource):
     def __init__(self, methods: Mapping[str, Answer], has_names: bool = False) -> None:
         super().__init__()
         self._has_names = has_names
+        self.check: Callable[[Request], None] = lambda request: None
         self._methods = {name.encode(): answer for name, answer in methods.items()}
 
     def render(self, request: Request) -> Any:
@@ -104,6 +110,7 @@ class Answers(Resource):
             request.setHeader(b"Allow", b", ".join(self._methods))
             return _refuse(request, 405, f"This address knows {', '.join(map(bytes.decode, self._methods))} only.")
         try:
+            self.check(request)
             result = answer(request)
         except Exception:  # noqa: BLE001  # told to whoever asks, and logged where it is ours
             return _explain(request, Failure())
@@ -190,11 +197,23 @@ def read_body(request: Request, kind: type[T]) -> T:
 
 
 def argument(request: Request, name: str) -> str | None:
-    """The value of a parameter behind the `?` of an address; if there are several, the last. Raises WrongRequest."""
+    """The value of a parameter behind the `?` of an address; None if it is absent. Raises WrongRequest."""
     values = request.args.get(name.encode())
     if not values:
         return None
+    if len({*values}) > 1:
+        raise WrongRequest(f"The query parameter {name} is repeated with different values: give it once.")
     try:
-        return str(values[-1], "utf-8")
+        return str(values[0], "utf-8")
     except UnicodeDecodeError:
         raise WrongRequest(f"{name} is not written in UTF-8.") from None
+
+
+def flag(request: Request, name: str) -> bool:
+    """Read a boolean query parameter, such as `own=1` or `own=true`; False if it is absent. Raises WrongRequest."""
+    value = argument(request, name)
+    if value is None:
+        return False
+    if value.lower() not in _BOOLEANS:
+        raise WrongRequest(f"The query parameter {name} is a boolean, but got {value[:20]!r}: use 1, true, 0 or false.")
+    return _BOOLEANS[value.lower()]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
 from twisted.web.resource import Resource
@@ -15,6 +16,7 @@ from twisted_p2p.web.messages import Asked, Said, ask, say
 from twisted_p2p.web.monitor.doctor import examine
 from twisted_p2p.web.monitor.overview import Overview
 from twisted_p2p.web.owner import Owner
+from twisted_p2p.web.parameters import check_request
 from twisted_p2p.web.receipts import follow_receipt
 from twisted_p2p.web.stream import stream
 
@@ -42,6 +44,7 @@ def make_api(overview: Overview, owner: Owner | None = None) -> Resource:
         **({} if owner is None else {**owner.routes(), **file_routes(overview.node)}),
     }
     for name, answer in answers.items():
+        answer.check = partial(check_request, name)
         api.putChild(name.encode(), answer)
     return api
 

@@ -12,6 +12,7 @@ from twisted.web.server import NOT_DONE_YET, Request
 from twisted_p2p.core.actions import Bundle
 from twisted_p2p.core.wire import read_bundle
 from twisted_p2p.errors import LogError
+from twisted_p2p.nodes.arguments import read_topic
 from twisted_p2p.nodes.files.files import listed
 from twisted_p2p.nodes.files.waiting import in_steps
 from twisted_p2p.nodes.files.words import Progress, Wanted, read_wanted
@@ -20,7 +21,8 @@ from twisted_p2p.nodes.names import NobodyCalled
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.reader import BATCH
 from twisted_p2p.nodes.wording import is_same
-from twisted_p2p.web.answers import Answers, argument, read_body
+from twisted_p2p.web.announcements import AnnouncementIndex
+from twisted_p2p.web.answers import Answers, WrongRequest, argument, flag, read_body
 from twisted_p2p.web.monitor.overview import Facts
 from twisted_p2p.web.reports import Reports
 
@@ -53,15 +55,21 @@ def file_routes(node: Node) -> dict[str, Answers]:
             {
                 "GET": lambda request: _shown(node, request),
                 "POST": lambda request: share(node, read_body(request, Shared)),
-                "DELETE": lambda request: unshare(node, (request.postpath or [b""])[0].decode("ascii", "replace")),
+                "DELETE": lambda request: unshare(node, _file_in_path(request)),
             }
         ),
         "fetches": Answers({"POST": lambda request: fetch(node, read_body(request, Fetched), request)}),
     }
 
 
+def _file_in_path(request: Request) -> str:
+    return b"/".join(request.postpath or ()).rstrip(b"/").decode("ascii", "replace")
+
+
 async def share(node: Node, shared: Shared) -> Facts:
     """Offer a file. Gives what others need to fetch it. Raises P2PError, ValueError."""
+    # An invalid topic must fail the request before the file is offered.
+    read_topic(shared.topic)
     said = await node.share(shared.path)
     if shared.topic is not None:
         await node.broadcast(said, shared.topic)
@@ -86,11 +94,16 @@ def shared(node: Node, with_absent: bool = False) -> list[Facts]:
 
 def _shown(node: Node, request: Request) -> Any:
     """What this peer offers; or, if the request has `known` or `topic`, the files that it has heard of."""
-    if (known := argument(request, "known")) is not None:
+    known, topic, with_absent = argument(request, "known"), argument(request, "topic"), flag(request, "absent")
+    if (known is not None) + (topic is not None) + with_absent > 1:
+        raise WrongRequest("The query parameters known, topic and absent exclude each other: give one of them.")
+    if known == "":
+        raise WrongRequest("The query parameter known is empty: give a file name, or the first digits of an id.")
+    if known is not None:
         return heard_of(node, known)
-    if (topic := argument(request, "topic")) is not None:
+    if topic is not None:
         return announced(node, topic)
-    return shared(node, argument(request, "absent") == "1")
+    return shared(node, with_absent)
 
 
 async def heard_of(node: Node, word: str) -> list[Facts]:
@@ -100,28 +113,35 @@ async def heard_of(node: Node, word: str) -> list[Facts]:
         word: the first digits of an id, or a name.
     """
     found = {each["file"]: each for each in shared(node) if _is_meant(word, each["file"], each.get("name", ""))}
-    told = await _told_of(node, lambda _, wanted: _is_meant(word, wanted.file, wanted.name))
-    return [*(told | found).values()]
+    names = dict[str, str]()
+
+    def collect(_: Message, wanted: Wanted) -> None:
+        if _is_meant(word, wanted.file, wanted.name):
+            names[wanted.file] = wanted.name or names.get(wanted.file, "")
+
+    await in_steps(node.shell.clock, _scan_announcements(node, collect))
+    return [*({file: {"file": file, "name": name} for file, name in names.items()} | found).values()]
 
 
 async def announced(node: Node, topic: str) -> list[Facts]:
-    """Find the files that messages in the log announce about a topic."""
-    return [*(await _told_of(node, lambda message, _: message.topic == topic)).values()]
+    """Find the current version of each file name that messages in the log announce on a topic."""
+    index = AnnouncementIndex(node.peer)
+
+    def collect(message: Message, wanted: Wanted) -> None:
+        if is_same(message.topic, topic):
+            index.add(message, wanted)
+
+    await in_steps(node.shell.clock, _scan_announcements(node, collect))
+    return index.current_versions()
 
 
 def _is_meant(word: str, file: str, name: str) -> bool:
     return file.startswith(word) or is_same(name, word)
 
 
-async def _told_of(node: Node, is_meant: Callable[[Message, Wanted], bool]) -> dict[str, Facts]:
-    """The files that messages in the log announce, by id, as far as they are meant."""
-    told = await in_steps(node.shell.clock, _search(node, is_meant))
-    return {file: {"file": file, "name": name} for file, name in told.items()}
-
-
-def _search(node: Node, is_meant: Callable[[Message, Wanted], bool]) -> Generator[None, None, dict[str, str]]:
-    """Search the log, in steps, for messages that announce a file. Gives the names of those that are meant, by id."""
-    log, number, found = node.shell.core.log, 0, dict[str, str]()
+def _scan_announcements(node: Node, collect: Callable[[Message, Wanted], None]) -> Generator[None, None, None]:
+    """Read the log in steps, and call `collect` with each message that announces a file."""
+    log, number = node.shell.core.log, 0
     with contextlib.suppress(LogError):
         while entries := log.entries(number, BATCH):
             number = entries[-1].number
@@ -131,11 +151,8 @@ def _search(node: Node, is_meant: Callable[[Message, Wanted], bool]) -> Generato
                 frame = read_bundle(entry.line)
                 for message in decode(Bundle(frame.origin, frame.epoch, entry.seq, frame.messages)):
                     with contextlib.suppress(TypeError, ValueError):
-                        wanted = read_wanted(message.message)
-                        if is_meant(message, wanted):
-                            found[wanted.file] = wanted.name or found.get(wanted.file, "")
+                        collect(message, read_wanted(message.message))
             yield
-    return found
 
 
 def unshare(node: Node, file: str) -> Facts:

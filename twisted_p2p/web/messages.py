@@ -30,7 +30,7 @@ class Said(msgspec.Struct, forbid_unknown_fields=True):
     Attributes:
         value: a message, any JSON value.
         values: several messages, in this order. A request has either `value` or `values`.
-        to: the nick, id or address of the one peer that gets them; "" means all peers.
+        to: the nick, id or address of the one peer that gets them; if it is absent, all peers get them.
         wait: when to answer: "" once the message is sent, "one" once another peer has it, "all" once all peers have it.
         timeout: answer after so many seconds in any case.
     """
@@ -38,17 +38,17 @@ class Said(msgspec.Struct, forbid_unknown_fields=True):
     value: Any = UNSET
     values: list[Any] | UnsetType = UNSET
     topic: str = ""
-    to: str = ""
+    to: str | UnsetType = UNSET
     wait: Literal["", "one", "all"] = ""
     timeout: float = PATIENCE
 
 
 class Asked(msgspec.Struct, forbid_unknown_fields=True):
-    """The body of `POST /api/questions`; `to` is the one peer that is asked, "" means all."""
+    """The body of `POST /api/questions`; `to` is the one peer that is asked; if it is absent, all are."""
 
     value: Any = None
     topic: str = ""
-    to: str = ""
+    to: str | UnsetType = UNSET
     timeout: float = 5.0
 
 
@@ -58,8 +58,8 @@ async def say(overview: Overview, said: Said) -> Facts:
     if (said.value is UNSET) is (said.values is UNSET) or said.values == []:
         raise WrongRequest("Say either value, which is one message, or values, a list of some.")
     values = [said.value] if isinstance(said.values, UnsetType) else said.values
-    if said.to:
-        peer = overview.find(said.to)
+    if not isinstance(said.to, UnsetType):
+        peer = _find_recipient(overview, said.to)
         sent = gatherResults([node.send(peer, value, said.topic) for value in values], consumeErrors=True)
         # FirstError only says that something has failed; the error in it says what.
         sent.addErrback(_first_of).addErrback(_unread)
@@ -77,6 +77,16 @@ async def say(overview: Overview, said: Said) -> Facts:
     missing = {"waiting": [*receipt.waiting, *receipt.gone], "silent": receipt.silent, "lost": receipt.lost}
     has = len(receipt.has) + receipt.others
     return {"id": message, "has": has, "of": has + sum(map(len, missing.values())), **missing}
+
+
+def _find_recipient(overview: Overview, to: str) -> str:
+    """Return the id of the peer that the field `to` names. Raises WrongRequest, NobodyCalled."""
+    if not to:
+        raise WrongRequest(
+            'The recipient "to" is empty, so nothing was sent. Name a peer, or omit the field to reach all peers. '
+            "If this error comes from the p2p command, upgrade it to the peer's version."
+        )
+    return overview.find(to)
 
 
 def _first_of(failure: Failure) -> Failure:
@@ -118,8 +128,8 @@ async def _receipt(node: Node, message: str, said: Said) -> Receipt:
 async def ask(overview: Overview, asked: Asked) -> list[Facts]:
     """Ask one peer or all, and return their answers. Raises P2PError, ValueError."""
     node = overview.node
-    if asked.to:
-        peer = overview.find(asked.to)
+    if not isinstance(asked.to, UnsetType):
+        peer = _find_recipient(overview, asked.to)
         answers = {peer: await node.ask(peer, asked.value, asked.topic, asked.timeout)}
     else:
         answers = await node.ask_all(asked.value, asked.topic, asked.timeout)

@@ -22,7 +22,7 @@ from twisted_p2p.nodes.messages import Message
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.reader import MessageReader
 from twisted_p2p.nodes.wording import is_same
-from twisted_p2p.web.answers import WrongRequest, argument, begin_events
+from twisted_p2p.web.answers import WrongRequest, argument, begin_events, flag
 from twisted_p2p.web.eventids import EventId, log_number
 from twisted_p2p.web.monitor.overview import Overview
 from twisted_p2p.web.newest import find_newest
@@ -48,17 +48,22 @@ def stream(overview: Overview, request: Request) -> Any:
     after, back = argument(request, "after"), request.getHeader("last-event-id")
     if history not in (None, "all") or (history and not (after is None and last is None)):
         raise WrongRequest("history is all, and stands without after and last.")
+    if after is not None and last is not None:
+        raise WrongRequest("The query parameters after and last both set where the stream begins: give one of them.")
+    with_progress = flag(request, "progress")
+    if with_progress and not history:
+        raise WrongRequest("The query parameter progress needs history=all.")
     begin = back or after
     place = None if begin is None else EventId.read(begin)
     if begin is not None and place is None:
         raise WrongRequest("after is the id or the cursor of the last event that you are done with: digits only.")
-    topic, own = argument(request, "topic"), argument(request, "own") == "1"
+    topic, own = argument(request, "topic"), flag(request, "own")
     begin_events(request)
     events = EventStream(overview, request, place, topic, own, most)
     if place is None and last is not None:
         events.begin_at_newest(last)
     if history and not back:
-        events.begin_at_first(is_told=argument(request, "progress") == "1")
+        events.begin_at_first(is_told=with_progress)
     events.start()
     return NOT_DONE_YET
 

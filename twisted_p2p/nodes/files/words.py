@@ -11,6 +11,9 @@ from twisted_p2p.core.files.manifest import FILE_MAX
 from twisted_p2p.nodes.arguments import read_id
 
 _UNITS = ("bytes", "KB", "MB", "GB", "TB")
+_NAME_MAX = 1_024
+"""Characters of an announced name that are used: the last ones, since it may be a path. Unicode normalisation can take
+quadratic time."""
 
 
 class Progress(msgspec.Struct, frozen=True):
@@ -61,4 +64,4 @@ def read_wanted(file: Any) -> Wanted:
         raise ValueError(f"The id of a file has 64 hex digits, as share returns it; {identity!r} has not.")
     if size is not None and (not isinstance(size, int) or isinstance(size, bool) or not 0 <= size <= FILE_MAX):
         raise ValueError(f"The size of a file is a number of bytes, and not {size!r}.")
-    return Wanted(identity, size, name if isinstance(name, str) else "")
+    return Wanted(identity, size, name[-_NAME_MAX:] if isinstance(name, str) else "")
