@@ -1,13 +1,17 @@
 """Bringing to the disk what was committed."""
 
+import sqlite3
 import threading
 from pathlib import Path
+from typing import Any
+from unittest.mock import patch
 
 import attrs
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.systems import posix_only
 from twisted_p2p.core.config import LAN
+from twisted_p2p.store.log import checkpoints as module
 from twisted_p2p.store.log.checkpoints import Checkpoints
 from twisted_p2p.store.log.database import JOURNAL_BYTES, JOURNAL_LEAST, journal_bytes
 from twisted_p2p.store.log.sqlitelog import SqliteLog
@@ -90,6 +94,32 @@ class CheckpointTests(SynchronousTestCase):
         self.log._checkpoints.end()
         self.assertEqual(self.threads, [])
 
+    def checkpoint(self) -> list[bool]:
+        """Do the work of the thread. Return, for each checkpoint, whether a write transaction would have waited."""
+        found, connect = list[bool](), sqlite3.connect
+
+        def trace(statement: str) -> None:
+            if "wal_checkpoint" in statement:
+                found.append(self.log._checkpoints._lock.locked())
+
+        def traced(*arguments: Any, **options: Any) -> Any:
+            database = connect(*arguments, **options)
+            database.set_trace_callback(trace)
+            return database
+
+        with patch.object(sqlite3, "connect", traced), patch.object(module, "_LOCK_TIMEOUT", 0.0):
+            self.log._checkpoints._move("NORMAL")
+        return found
+
+    def test_no_checkpoint_overlaps_a_write_transaction(self) -> None:
+        """SQLite's WAL-reset bug can't corrupt the index. However a transaction ends, checkpoints then continue."""
+        for end in (self.log.commit, self.log.rollback, self.log.load):
+            self.write(1, 1)
+            self.log.withdraw(A, 1)
+            self.assertEqual(self.checkpoint(), [])
+            end()
+            self.assertEqual(self.checkpoint(), [True])
+
     def test_slow_disk(self) -> None:
         """Commits go on meanwhile, but not without a bound: then they wait for the disk."""
         checkpoints = Checkpoints(self.path)
@@ -106,9 +136,9 @@ class CheckpointTests(SynchronousTestCase):
         def refuse(thread: threading.Thread) -> None:
             raise RuntimeError("can't start new thread")
 
-        patch = self.patch(threading.Thread, "start", refuse)
+        patched = self.patch(threading.Thread, "start", refuse)
         self.write(1, 9)
-        patch.restore()
+        patched.restore()
         self.assertEqual((len(self.log), self.threads), (9, []))
         self.write(10, 10)
         self.log._checkpoints.end()

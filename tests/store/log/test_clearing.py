@@ -1,6 +1,5 @@
 """Files go when little of them is held."""
 
-import errno
 from pathlib import Path
 from unittest.mock import patch
 
@@ -108,11 +107,9 @@ class ClearingTests(Case):
         calls = list[str]()
         sync, remove = Checkpoints.sync_index, Segments.remove
 
-        def synced(checkpoints: Checkpoints) -> None:
+        def synced(checkpoints: Checkpoints) -> bool:
             calls.append("sync")
-            if len(calls) == 1:
-                raise OSError(errno.EIO, "no such sector")
-            sync(checkpoints)
+            return is_working and sync(checkpoints)
 
         def removed(segments: Segments, number: int) -> None:
             calls.append("remove")
@@ -120,11 +117,13 @@ class ClearingTests(Case):
 
         self.patch(Checkpoints, "sync_index", synced)
         self.patch(Segments, "remove", removed)
+        is_working = False
         log = self.lowered()
         self.clear(log)
-        self.assertEqual(calls[:3], ["sync", "sync", "remove"])
-        self.assertIn(1, self.numbers())
         log.close()
+        self.assertEqual(set(calls), {"sync"})
+        self.assertIn(1, self.numbers())
+        is_working = True
         log = self.opened(log.config)
         self.clear(log)
         self.assertNotIn(1, self.numbers())
@@ -134,10 +133,11 @@ class ClearingTests(Case):
         """Where the disk has of the index only what was waited for, no line is lost that was moved there."""
         on_disk = dict[Path, bytes]()
 
-        def synced(checkpoints: Checkpoints) -> None:
+        def synced(checkpoints: Checkpoints) -> bool:
             for ending in ("", "-wal"):
                 path = self.path.with_name(self.path.name + ending)
                 on_disk[path] = path.read_bytes()
+            return True
 
         self.patch(Checkpoints, "sync_index", synced)
         log = self.lowered()

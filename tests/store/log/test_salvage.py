@@ -127,11 +127,9 @@ class SegmentTests(DamageCase):
         self.assert_goes_on(log)
 
     def test_lost_file(self) -> None:
-        """A file that is gone costs what was in it."""
+        """A missing file costs what was in it. The log finds that out when it is opened, so no reader fails."""
         Segments(self.path).remove(1)
         log = self.opened()
-        self.assertRaises(LogDamaged, self.read_all, log)
-        log.load()
         self.assertEqual((self.read_all(log), len(log), log.first), ([], 0, COUNT + 4))
         self.assertEqual(self.saved.positions, {A: COUNT + 1})
         self.assert_goes_on(log)

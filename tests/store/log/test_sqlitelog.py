@@ -655,7 +655,7 @@ class FailureTests(Case):
         """An entry of a stream that is not there is damage."""
         filled(self.opened(), A, 1, 3).close()
         with sqlite3.connect(self.path) as database:
-            database.execute("DELETE FROM streams")
+            database.execute("UPDATE streams SET id = id + 1")
         database.close()
         log = self.opened()
         for call in (lambda: log.entries(0, MUCH), lambda: log.expire(1e9), lambda: log.history(0.0, None, 5)):

@@ -1,10 +1,11 @@
-"""Brings to the disk what was committed, in a thread of its own: the segments, and then the index.
+"""Syncs committed data in a background thread: first the segments, then the index.
 
-There it moves what is in the write-ahead log into the file. SQLite would do so in a commit, which then waits for the
-disk: for tens of milliseconds, and longer on a slow one. Meanwhile a peer hears and says nothing.
+The thread also checkpoints the index's write-ahead log (WAL). SQLite would otherwise do that in a commit, which blocks
+the reactor for tens of milliseconds, and longer on a slow disk.
 
-SQLite begins the write-ahead log anew only after a checkpoint during which nobody has written. While a peer writes all
-the time this thread never makes such a one; it leaves little to do for the commit that does, at twice the size.
+Before version 3.51.3, SQLite can corrupt a database if one connection resets the WAL while another one checkpoints it
+(the "WAL-reset bug"). A lock therefore keeps write transactions and the checkpoint apart. Turns that only append to a
+segment do not take it, and the thread does not hold it while it syncs the segments and the WAL.
 """
 
 from __future__ import annotations
@@ -16,15 +17,22 @@ import threading
 from pathlib import Path
 
 import attrs
+from twisted.logger import Logger
 
 from twisted_p2p.store.log.database import JOURNAL_BYTES, PAGE_BYTES, wait_for_disk
-from twisted_p2p.store.log.segments import segments_of
+from twisted_p2p.store.log.segments import Segments, segments_of
 from twisted_p2p.system import disk
+
+_log = Logger(namespace="p2p")
 
 INDEX_BYTES, ENTRY_BYTES = 4 * PAGE_BYTES, 200
 """That the index writes each time that it takes turns over, and for each entry, or so."""
 _MOST = 2
 """How many times the size of the write-ahead log may be committed while one runs."""
+_LOCK_TIMEOUT = 1.0
+"""Seconds that the thread waits for a write transaction to end, before it skips the checkpoint."""
+_TRANSIENT = ("is locked", "unable to open", "locking protocol")
+"""SQLite errors that only postpone a checkpoint: another program has the file, or no file descriptor is free."""
 
 
 @attrs.define(eq=False, repr=False)
@@ -44,9 +52,45 @@ class Checkpoints:
     sound: int = 0
     is_possible: bool = True
     """Whether the file can be opened twice; where processes can share no memory it can't."""
+    _needs_rewrite: bool = False
+    """Whether a sync has failed, so that the segments from `sound` on must be written again."""
     _written: int = 0
     """Bytes since the last one began, or so."""
     _thread: threading.Thread | None = None
+    _error: OSError | sqlite3.Error | None = None
+    _lock: threading.Lock = attrs.field(factory=threading.Lock)
+    _is_paused: bool = False
+
+    def pause(self) -> None:
+        """Wait for a running checkpoint, and let none start. Call this before a write transaction."""
+        if not self._is_paused:
+            self._lock.acquire()
+            self._is_paused = True
+
+    def resume(self) -> None:
+        """Allow checkpoints again, after a write transaction has ended."""
+        if self._is_paused:
+            self._is_paused = False
+            self._lock.release()
+
+    def take_error(self) -> OSError | sqlite3.Error | None:
+        """Return the error of a failed sync or checkpoint, once."""
+        error = self._error
+        if error is not None:
+            self._error = None
+        return error
+
+    def repair(self, segments: Segments) -> None:
+        """Log an error that no commit has reported, and write again what a failed sync has lost. Raises OSError.
+
+        The thread must not be running. The index needs no repair: opening and closing it both checkpoint it.
+        """
+        error = self.take_error()
+        if error is not None:
+            _log.error("Syncing the log {path} failed ({error}): check its disk.", path=str(self._path), error=error)
+        if self._needs_rewrite:
+            segments.rewrite(self.sound)
+            self._needs_rewrite = False
 
     def committed(self, size: int, synchronous: str) -> None:
         """So many bytes were written, which the disk may not have yet."""
@@ -65,36 +109,54 @@ class Checkpoints:
 
     def _move(self, synchronous: str) -> None:
         if synchronous != "OFF":
-            # If it can't be done, the log is looked through to its end after a power failure.
-            with contextlib.suppress(OSError):
-                self._sync()
-        # Whatever is wrong with the disk, the next commits meet it as well, and say so.
-        with (
-            contextlib.suppress(sqlite3.Error, OSError),
-            contextlib.closing(sqlite3.connect(self._path, timeout=0.0, isolation_level=None)) as database,
-        ):
+            self._sync_segments()
+            # The checkpoint syncs the WAL too, but with the lock held. This leaves it little to wait for.
+            self.sync_index()
+        try:
+            self._checkpoint(synchronous)
+        except sqlite3.Error as error:
+            if not any(words in str(error) for words in _TRANSIENT):
+                self._error = error
+
+    def _checkpoint(self, synchronous: str) -> None:
+        with contextlib.closing(sqlite3.connect(self._path, timeout=0.0, isolation_level=None)) as database:
             wait_for_disk(database, synchronous)
             database.execute("PRAGMA checkpoint_fullfsync = ON")
-            database.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchone()
+            if self._lock.acquire(timeout=_LOCK_TIMEOUT):
+                try:
+                    database.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchone()
+                finally:
+                    self._lock.release()
 
-    def _sync(self) -> None:
-        found = [(number, path) for number, path in segments_of(self._path).items() if number >= self.sound]
-        for _, path in found:
-            file = disk.open_file(path, os.O_RDWR)
-            try:
-                disk.sync(file)
-            finally:
-                os.close(file)
-        if found:
-            disk.sync_folder(self._path.parent)
-            self.sound = found[-1][0]
+    def _sync_segments(self) -> None:
+        """Sync the segments, and advance `sound` if that succeeds. Recovery after a power failure checks the rest."""
+        # `_sync_file` records write errors. Any other error, such as EMFILE, only postpones the work.
+        with contextlib.suppress(OSError):
+            found = {number: path for number, path in segments_of(self._path).items() if number >= self.sound}
+            for path in found.values():
+                with contextlib.suppress(FileNotFoundError):  # retention has removed it since
+                    self._sync_file(path)
+            if found and not self._needs_rewrite:
+                disk.sync_folder(self._path.parent)
+                self.sound = max(found)
 
-    def sync_index(self) -> None:
-        """Wait until all that the index was told is on the disk. Raises OSError."""
-        # What the file itself lacks is there. SQLite has no locks on it, which would end when it is closed here.
-        file = disk.open_file(self._path.with_name(self._path.name + "-wal"), os.O_RDWR)
+    def sync_index(self) -> bool:
+        """Sync all committed transactions of the index, and return whether that succeeded."""
+        try:
+            # What the file itself lacks is there. SQLite has no locks on it, which would end when it is closed here.
+            self._sync_file(self._path.with_name(self._path.name + "-wal"))
+        except OSError:
+            return False
+        return not self._needs_rewrite
+
+    def _sync_file(self, path: Path) -> None:
+        file = disk.open_file(path, os.O_RDWR)
         try:
             disk.sync(file)
+        except OSError as error:
+            # Linux reports a write-back error once and marks the pages clean, so a later fsync proves nothing.
+            self._needs_rewrite, self._error = True, error
+            raise
         finally:
             os.close(file)
 

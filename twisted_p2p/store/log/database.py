@@ -80,7 +80,7 @@ _DAMAGED = "The log {path} is damaged: move it and the files {name}-* beside it 
 _DAMAGE = "malformed", "decode to UTF-8", "too big", "no such column", "no such table"
 """What SQLite says of a file in which not everything is as it was written, its description of the tables included."""
 _ADVICE = (
-    ("disk is full", "The disk is full: make room for the log {path}."),
+    ("disk is full", "The disk is full: make room for the log {path}, or restart with a lower --retention."),
     ("readonly database", "The log {path} is read-only: let this program write it, and the folder that it is in."),
     ("is locked", "Another program holds the log {path}: end that program."),
     *((words, _DAMAGED) for words in _DAMAGE),
@@ -115,6 +115,14 @@ def is_damage(error: Exception) -> bool:
     return not isinstance(error, OSError) and (
         not isinstance(error, sqlite3.Error) or any(words in str(error) for words in _DAMAGE)
     )
+
+
+def is_disk_full(error: LogError) -> bool:
+    """Whether a lack of space can be the cause. SQLite reports some such failures as I/O errors."""
+    cause = error.__cause__
+    if isinstance(cause, OSError):
+        return cause.errno in (errno.ENOSPC, errno.EDQUOT)
+    return isinstance(cause, sqlite3.Error) and ("disk is full" in str(cause) or "disk I/O error" in str(cause))
 
 
 def is_lost(error: LogError) -> bool:

@@ -34,6 +34,12 @@ def read_streams(database: sqlite3.Connection) -> list[StreamRow]:
     return msgspec.convert(database.execute(wanted).fetchall(), list[StreamRow])
 
 
+def streams_match_totals(database: sqlite3.Connection) -> bool:
+    """Whether the streams add up to the totals. They do not if a write to one of their pages was lost."""
+    wanted = "SELECT coalesce(sum(count), 0), coalesce(sum(size), 0) FROM streams"
+    return bool(database.execute(wanted).fetchone() == state(database, "count, size"))
+
+
 def read_values(database: sqlite3.Connection) -> dict[str, int]:
     """All numbers, by name."""
     return msgspec.convert(dict(database.execute("SELECT name, value FROM kept")), dict[str, int])
@@ -73,9 +79,11 @@ def write_values(database: sqlite3.Connection, values: Mapping[str, int | None])
             database.execute("INSERT OR REPLACE INTO kept VALUES (?, ?)", (name, value))
 
 
-def write_state(database: sqlite3.Connection, totals: Sequence[int], turn: int, taken: int, sound: int) -> None:
-    """The totals after a turn, and as `read_progress` has it."""
+def write_state(
+    database: sqlite3.Connection, totals: Sequence[int], turn: int, taken: int, sound: int, is_whole: bool = True
+) -> None:
+    """The totals after a turn, and as `read_progress` has it; `is_whole` as `Saved` has it."""
     database.execute(
-        "UPDATE state SET last = ?, first = ?, count = ?, size = ?, whole = 1, turn = ?, taken = ?, sound = ?",
-        (*totals, turn, taken, sound),
+        "UPDATE state SET last = ?, first = ?, count = ?, size = ?, turn = ?, taken = ?, sound = ?, whole = ?",
+        (*totals, turn, taken, sound, is_whole),
     )

@@ -22,6 +22,11 @@ def has_survived(database: sqlite3.Connection, boot: str | None) -> bool:
     return bool(clean or was == "FULL" or (boot is not None and boot == before))
 
 
+def is_clean(database: sqlite3.Connection) -> bool:
+    """Whether the log was closed properly, so that the index has all turns."""
+    return bool(state(database, "clean")[0])
+
+
 def begin(database: sqlite3.Connection, boot: str | None, synchronous: str) -> bool:
     """Note that a life begins; whether all is there of those before it."""
     survived = has_survived(database, boot)
@@ -38,6 +43,11 @@ def begin(database: sqlite3.Connection, boot: str | None, synchronous: str) -> b
 def doubt(database: sqlite3.Connection) -> None:
     """Note that the end of the log may be missing."""
     database.execute("UPDATE state SET boot = NULL, synchronous = 'NORMAL', clean = 0")
+
+
+def skip_lost_end(database: sqlite3.Connection, last: int) -> None:
+    """Note that an open log has lost its end, and continue far behind `last`, the newest number that it has used."""
+    database.execute("UPDATE state SET whole = 0, last = max(last, ?) + ?", (last, JUMP))
 
 
 def end(database: sqlite3.Connection) -> None:

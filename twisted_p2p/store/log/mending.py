@@ -7,7 +7,7 @@ import sqlite3
 
 from twisted_p2p.store.log.lookup import last_seq
 from twisted_p2p.store.log.records import is_whole
-from twisted_p2p.store.log.segments import Segments, place_of
+from twisted_p2p.store.log.segments import Segments, number_at, place_of, segments_of
 
 _PAGE = 256
 """Lines that are read at once."""
@@ -72,12 +72,14 @@ def mend_end(database: sqlite3.Connection, segments: Segments, sound: int) -> in
         "SELECT number, stream, seq, place, length, sum FROM entries WHERE number > ? AND number >="
         " (SELECT min(first) FROM segments WHERE number >= ?) AND place >= ? ORDER BY number LIMIT ?"
     )
-    after = 0
+    # A missing file before an existing one is no lost end: retention has removed it, and the index is outdated.
+    found = segments_of(segments.path)
+    after, newest = 0, max(found, default=0)
     while rows := database.execute(wanted, (after, sound, place_of(sound), _PAGE)).fetchall():
         after = rows[-1][0]
         lines = segments.read([(place, length) for _, _, _, place, length, _ in rows])
-        for (_, stream, seq, _, _, known), line in zip(rows, lines, strict=True):
-            if not is_whole(line, known):
+        for (_, stream, seq, place, _, known), line in zip(rows, lines, strict=True):
+            if not is_whole(line, known) and (number_at(place) in found or number_at(place) > newest):
                 ends[stream] = min(seq, ends.get(stream, seq))
     if ends:
         database.execute("BEGIN IMMEDIATE")

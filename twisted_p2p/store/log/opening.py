@@ -4,14 +4,25 @@ from __future__ import annotations
 
 import sqlite3
 
+from twisted.logger import Logger
+
 from twisted_p2p.store.log import life
 from twisted_p2p.store.log.clearing import list_files
-from twisted_p2p.store.log.index import read_progress, read_streams, read_totals, read_values, some_peers
+from twisted_p2p.store.log.index import (
+    read_progress,
+    read_streams,
+    read_totals,
+    read_values,
+    some_peers,
+    streams_match_totals,
+)
 from twisted_p2p.store.log.mending import mend_end
 from twisted_p2p.store.log.records import Turn
 from twisted_p2p.store.log.replay import take_over
-from twisted_p2p.store.log.segments import Segments, segments_of
+from twisted_p2p.store.log.segments import Segments, place_of, segments_of
 from twisted_p2p.system import disk
+
+_log = Logger(namespace="p2p")
 
 
 def begin_segment(database: sqlite3.Connection, segments: Segments, turn: int, is_part: bool, is_synced: bool) -> None:
@@ -32,7 +43,57 @@ def begin_segment(database: sqlite3.Connection, segments: Segments, turn: int, i
     database.execute("UPDATE state SET taken = ?", (segments.end,))
 
 
-def catch_up(database: sqlite3.Connection, segments: Segments, has_survived: bool, is_synced: bool) -> int | None:
+def _is_end_missing(database: sqlite3.Connection, segments: Segments) -> bool:
+    """Whether the newest segment is missing or truncated, so that it may have had turns that the index lacks."""
+    return not segments.reaches(read_progress(database)[1])
+
+
+def check_index(database: sqlite3.Connection, segments: Segments) -> None:
+    """Raise sqlite3.DatabaseError if the index contradicts itself, or has entries in a segment that is missing."""
+    found = segments_of(segments.path)
+    if not streams_match_totals(database):
+        raise sqlite3.DatabaseError("malformed: the streams do not match the totals")
+    wanted = "SELECT 1 FROM entries WHERE number >= ? AND place >= ? AND place < ? LIMIT 1"
+    for number, first in database.execute("SELECT number, first FROM segments WHERE held > 0").fetchall():
+        if number not in found and database.execute(wanted, (first, place_of(number), place_of(number + 1))).fetchone():
+            raise sqlite3.DatabaseError("malformed: a segment is missing")
+
+
+def first_open(database: sqlite3.Connection, segments: Segments, boot: str | None, is_synced: bool) -> int | None:
+    """Catch up at the start of a run, before `life.begin`. Arguments and result are those of `_catch_up`."""
+    if life.has_survived(database, boot) and not life.is_clean(database) and _is_end_missing(database, segments):
+        _warn_end_lost(segments)
+        life.doubt(database)
+    return _catch_up(database, segments, life.has_survived(database, boot), is_synced)
+
+
+def reopen(database: sqlite3.Connection, segments: Segments, last: int, is_synced: bool) -> tuple[int | None, bool]:
+    """Catch up after a failure in the same run.
+
+    Args:
+        last: the number of the newest entry that was committed.
+
+    Returns:
+        The result of `_catch_up`, and whether the end of the log is still there.
+    """
+    is_complete = not _is_end_missing(database, segments)
+    lost = _catch_up(database, segments, is_complete, is_synced)
+    if is_complete and read_totals(database)[0] >= last:
+        return lost, True
+    _warn_end_lost(segments)
+    life.skip_lost_end(database, last)
+    return lost, False
+
+
+def _warn_end_lost(segments: Segments) -> None:
+    _log.warn(
+        "The newest file of the log {path} is missing or truncated. Recovering as after a power failure: "
+        "its messages are fetched again if other peers have them.",
+        path=str(segments.path),
+    )
+
+
+def _catch_up(database: sqlite3.Connection, segments: Segments, has_survived: bool, is_synced: bool) -> int | None:
     """Bring the index to where the segments are, and have them go on there.
 
     Args:
@@ -45,11 +106,13 @@ def catch_up(database: sqlite3.Connection, segments: Segments, has_survived: boo
     if turn == 0 and segments_of(segments.path):
         # This index is a new one. The last turn in the segments may have been the last one, or not.
         life.doubt(database)
+    # Entries of the index may point behind the end of a truncated segment, so nothing may be appended to it.
+    is_truncated = _is_end_missing(database, segments)
     if not has_survived:
         mend_end(database, segments, sound)
     lost = take_over(database, segments)
     _find_strays(database, segments)
-    if not has_survived or not segments.name(segments.number).exists():
+    if not has_survived or is_truncated or not segments.name(segments.number).exists():
         turn = max(1, read_progress(database)[0])
         begin_segment(database, segments, turn, False, is_synced)
         database.execute("UPDATE state SET turn = ?", (turn,))

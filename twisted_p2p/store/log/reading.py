@@ -11,6 +11,7 @@ import attrs
 from twisted_p2p.core.interfaces import LogEntry, Stream
 from twisted_p2p.store.log.forgotten import Forgotten
 from twisted_p2p.store.log.holdings import Holdings
+from twisted_p2p.store.log.holes import HoleVerifier
 from twisted_p2p.store.log.late import Late, Placed
 from twisted_p2p.store.log.lookup import first_of_newest, first_seq, first_since, lowest_seq
 from twisted_p2p.store.log.newest import Newest
@@ -71,6 +72,7 @@ class Reading:
     _open: Open
     _open_all: Open
     recent: Newest = attrs.field(factory=Newest)
+    _holes: HoleVerifier = attrs.field(factory=HoleVerifier)
 
     def read(self, stream: Stream, seq: int, max_bytes: int) -> Sequence[bytes]:
         """Lines from `seq` on, up to a hole; none where `seq` is not held."""
@@ -144,6 +146,7 @@ class Reading:
         late: Sequence[Placed] = () if self._late.is_in else self._late.entries
         said, count = self._said.entries, 0
         begins = late[0][0] if late else said[0][0] if said else None
+        expected = start
         if begins is None or start < begins:
             known_ones = "AND stream NOT IN (SELECT id FROM forgotten) " if self._forgotten.ids else ""
             wanted = (
@@ -155,10 +158,16 @@ class Reading:
             )
             with contextlib.closing(database.execute(wanted, (start, _PAGE))) as rows:
                 for number, stream, seq, last, replayed, line, place, size, known, first in rows:
+                    if first > expected:
+                        self._verify_hole(database, expected, first - 1)
+                    expected = number + 1
                     yield number, stream, seq + max(0, start - first), last, replayed, (line, place, size, known)
                     count += 1
         if count == _PAGE:
             return
+        indexed = self._holdings.totals.last if begins is None else begins - 1
+        if expected <= indexed:
+            self._verify_hole(database, expected, indexed)
         # The index does not have the newest yet.
         for number, stream, seq, last, _, replayed, known, place, size in late[max(0, start - (begins or 0)) :]:
             yield number, stream, seq, last, replayed, (None, place, size, known)
@@ -167,6 +176,13 @@ class Reading:
             line = None if last else next(lines)
             if number >= start:
                 yield number, stream, seq, last, replayed, (line, None, None, known)
+
+    def _verify_hole(self, database: sqlite3.Connection, first: int, last: int) -> None:
+        """Raise sqlite3.DatabaseError if the index lacks these numbers because it is damaged."""
+        if not self._holes.is_verified(first, last):
+            late = () if self._late.is_in else self._late.entries
+            unindexed = len(self._said.lines) + sum(1 for entry in late if not entry[3])
+            self._holes.verify(database, (first, last), self._holdings.totals.count - unindexed)
 
     def oldest(self) -> float | None:
         """When the first entry arrived that readers can have."""

@@ -15,18 +15,21 @@ import msgspec
 from twisted_p2p.store.log import taken
 from twisted_p2p.store.log.clearing import list_files
 from twisted_p2p.store.log.database import connect, is_damage
+from twisted_p2p.store.log.holdings import StreamRow
+from twisted_p2p.store.log.holes import count_bundles, find_holes
 from twisted_p2p.store.log.index import (
     read_progress,
     read_streams,
     read_totals,
     read_values,
+    streams_match_totals,
     write_streams,
     write_values,
 )
 from twisted_p2p.store.log.late import Placed, placed
 from twisted_p2p.store.log.mending import note_lost, recount
 from twisted_p2p.store.log.records import is_whole, records
-from twisted_p2p.store.log.segments import Segments, segments_of
+from twisted_p2p.store.log.segments import Segments, number_at, place_of, segments_of
 from twisted_p2p.system import disk
 
 _PAGE = 256
@@ -89,7 +92,7 @@ def _copy(old: sqlite3.Connection, new: sqlite3.Connection, files: Segments) -> 
     new.execute("DELETE FROM state")
     for table in ("state", "runs"):
         _put(new, table, old.execute(f"SELECT * FROM {table}").fetchall())
-    write_streams(new, read_streams(old))
+    write_streams(new, read_streams(old) if streams_match_totals(old) else _streams_from_segments(old, files))
     write_values(new, read_values(old))
     _put(new, "peers", _peers(old))
     streams = {id for (id,) in new.execute("SELECT id FROM streams")}
@@ -113,11 +116,52 @@ def _copy(old: sqlite3.Connection, new: sqlite3.Connection, files: Segments) -> 
         lost = [*_without(lost, known)]
     for begin, end in lost:
         note_lost(new, begin, end)
+    lost += _refill_holes(new, files, sum(end - begin + 1 for begin, end in lost))
     recount(new)
     list_files(new, segments_of(files.path))
     new.execute("UPDATE state SET first = ?", (taken.pass_front(new, first),))
     new.execute("COMMIT")
     return sum(end - begin + 1 for begin, end in lost)
+
+
+def _streams_from_segments(old: sqlite3.Connection, files: Segments) -> list[StreamRow]:
+    """Read the streams from the last segment that the index knows; if that has no list of them, from the index."""
+    newest, end, _ = read_progress(old)
+    streams = {row[2]: row for row in read_streams(old)}
+    for record, _ in files.turns(place_of(number_at(end))):
+        if record is not None and record.turn.number <= newest:
+            if record.turn.is_all:
+                streams.clear()
+            for id in record.turn.forgotten:
+                streams.pop(id, None)
+            streams.update((row[2], row) for row in record.turn.streams)
+    return [*streams.values()]
+
+
+def _refill_holes(new: sqlite3.Connection, files: Segments, reported: int) -> list[Stretch]:
+    """Restore entries that the old index lacked without any read error, as after a lost write.
+
+    Args:
+        reported: how many entries are already known to be lost.
+
+    Returns:
+        The holes that are now noted as lost, because bundles are still missing. Some may never have had entries.
+    """
+    (last, first, count, _), (turn, *_) = read_totals(new), read_progress(new)
+    if count_bundles(new) >= count:
+        return []
+    streams = {id: (end, newest) for id, end, newest in new.execute("SELECT id, next, newest FROM streams WHERE floor")}
+    spared = sorted((newest, newest) for _, newest in streams.values() if newest < first)
+    holes = [*find_holes(new, first, last)]
+    found, known = _from_segments(files, spared + holes, turn)
+    # Recovery from a power failure cuts streams back without a record in the segments. So a bundle may be beyond the
+    # end of its stream, or be there twice; then the later copy counts.
+    held = [entry for entry in reversed(found) if entry[1] in streams and (entry[3] or entry[2] < streams[entry[1]][0])]
+    _put(new, "entries", [(*entry[:6], None, *entry[6:]) for entry in held])
+    lost = [*_without(holes, known)] if count_bundles(new) + reported < count else []
+    for begin, end in lost:
+        note_lost(new, begin, end)
+    return lost
 
 
 def _from_segments(files: Segments, lost: list[Stretch], newest: int) -> tuple[list[Placed], list[int]]:
@@ -130,7 +174,8 @@ def _from_segments(files: Segments, lost: list[Stretch], newest: int) -> tuple[l
     for record, place in files.turns(0):
         if record is None or record.turn.number > newest:
             continue
-        for stream, seq in record.turn.withdrawn:
+        # The id of a forgotten stream can be given to another one.
+        for stream, seq in (*record.turn.withdrawn, *((id, 0) for id in record.turn.forgotten)):
             for number in [number for number, entry in found.items() if entry[1] == stream and entry[2] >= seq]:
                 del found[number]
         for entry in placed(record.turn.entries, place):

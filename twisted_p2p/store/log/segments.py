@@ -220,12 +220,28 @@ class Segments:
         except FileNotFoundError:
             return 0
 
+    def reaches(self, place: int) -> bool:
+        """Whether the file of a place exists, and is long enough to end there or later."""
+        return place_of(number_at(place), self.size_of(number_at(place))) >= place
+
     def sync(self, first: int) -> None:
         """Wait until all from this file on is on the disk."""
         for number in segments_of(self.path):
             if number >= first:
                 disk.sync(self._file(number))
         disk.sync_folder(self.path.parent)
+
+    def rewrite(self, first: int) -> None:
+        """Write the files from number `first` on again, unchanged, and sync them.
+
+        After a failed write-back, Linux keeps the data in its page cache, but does not retry by itself.
+        """
+        for number, path in segments_of(self.path).items():
+            if number >= first:
+                data, done = memoryview(self._rest(number, 0, path.stat().st_size)), 0
+                while done < len(data):
+                    done += disk.write_at(self._file(number), data[done:], done)
+        self.sync(first)
 
     def remove(self, number: int) -> None:
         """Nothing of this file is held any more."""

@@ -18,7 +18,15 @@ from twisted_p2p.errors import LogDamaged, LogError
 from twisted_p2p.store.log import life
 from twisted_p2p.store.log.checkpoints import Checkpoints
 from twisted_p2p.store.log.clearing import Dropped, drop
-from twisted_p2p.store.log.database import connect, is_exclusive, is_lost, journal_bytes, ours, wait_for_disk
+from twisted_p2p.store.log.database import (
+    connect,
+    is_disk_full,
+    is_exclusive,
+    is_lost,
+    journal_bytes,
+    ours,
+    wait_for_disk,
+)
 from twisted_p2p.store.log.expiry import Expiry
 from twisted_p2p.store.log.forgotten import Forgotten
 from twisted_p2p.store.log.holdings import Held, Holdings, Totals
@@ -29,9 +37,11 @@ from twisted_p2p.store.log.index import (
     read_values,
 )
 from twisted_p2p.store.log.lookup import last_seq
-from twisted_p2p.store.log.opening import catch_up
+from twisted_p2p.store.log.opening import check_index, first_open, reopen
 from twisted_p2p.store.log.reading import Reading
+from twisted_p2p.store.log.reclaim import Reclaimer
 from twisted_p2p.store.log.records import Peer
+from twisted_p2p.store.log.reserve import Reserve
 from twisted_p2p.store.log.salvage import salvage, set_aside
 from twisted_p2p.store.log.segments import Segments
 from twisted_p2p.store.log.turns import Turns
@@ -79,6 +89,7 @@ class SqliteLog:
         default=attrs.Factory(lambda log: Checkpoints(log.path, log._journal), takes_self=True)
     )
     _segments: Segments = attrs.field(default=attrs.Factory(lambda log: Segments(log.path), takes_self=True))
+    _reserve: Reserve = attrs.field(default=attrs.Factory(lambda log: Reserve(log.path), takes_self=True))
     _forgotten: Forgotten = attrs.field(factory=Forgotten)
     _turns: Turns = attrs.field(
         default=attrs.Factory(
@@ -131,7 +142,31 @@ class SqliteLog:
     # --- opening and closing
 
     def load(self) -> Saved:
-        """Open the log, or open it again after a failure: what was not committed is gone."""
+        """Open the log, or open it again after a failure: what was not committed is gone.
+
+        If the disk is full and the log exceeds its limits, this applies the limits first, with the reserved space.
+        """
+        was_open = self._is_open
+        try:
+            saved = self._load_or_repair()
+            if not (self._expiry.is_full(self.config) and self._reserve.is_space_low):
+                self._reserve.grow(self.size)
+                return saved
+        except LogError as error:
+            # A retry with nothing to drop must not release the reserve: other writers would take it, bit by bit.
+            if not is_disk_full(error) or (was_open and not self._expiry.is_full(self.config)):
+                raise
+        reclaimer = Reclaimer(self._expiry, self._turns, self._checkpoints, self._open, self._end_turn)
+        with self._reserve.released():
+            saved = self._load_or_repair()
+            try:
+                reclaimer.run(self.config, self.synchronous, self._is_whole)
+            except LogError:
+                self._let_go()
+                raise
+        return saved
+
+    def _load_or_repair(self) -> Saved:
         try:
             return self._load()
         except LogError as error:
@@ -157,6 +192,7 @@ class SqliteLog:
     def _load(self) -> Saved:
         self._let_go()
         with ours(self.path):
+            self._checkpoints.repair(self._segments)
             self._repair()
             self._database = connect(self.path, self._journal)
             self._checkpoints.is_possible = not is_exclusive(self._database)
@@ -180,12 +216,20 @@ class SqliteLog:
         _log.warn("The log {path} is repaired. Entries lost: {n}.", path=str(self.path), n=lost)
 
     def _catch_up(self, database: sqlite3.Connection) -> None:
-        has_survived = self._is_open or life.has_survived(database, self.boot_id())
-        lost = catch_up(database, self._segments, has_survived, self.synchronous == "FULL")
+        is_synced = self.synchronous == "FULL"
+        if self._is_open:
+            lost, is_complete = reopen(database, self._segments, self.last, is_synced)
+            self._is_whole &= is_complete
+        else:
+            lost = first_open(database, self._segments, self.boot_id(), is_synced)
         if lost is not None:
             self._say_repaired(lost)
             self._is_whole = False
+        check_index(database, self._segments)
         self._turns.last, _, self._checkpoints.sound = read_progress(database)
+        if is_synced:
+            # From now on the log counts as complete after a power failure, whatever the last run has left unsynced.
+            self._segments.sync(self._checkpoints.sound)
 
     def _recover(self, database: sqlite3.Connection) -> None:
         """Read what is kept in memory."""
@@ -204,13 +248,11 @@ class SqliteLog:
         """Close the files; what was not committed is lost."""
         if self._database is not None and self._is_open:
             # If this fails, the log will be taken for one that was not closed, which is safe.
-            with contextlib.suppress(sqlite3.Error, OSError, LogError):
-                self.rollback()
-                if self._turns.late.is_any:
-                    self._take_over()
-                self._segments.sync(self._checkpoints.sound)
-                if self._database is not None:
-                    life.end(self._database)
+            try:
+                with ours(self.path):
+                    self._flush()
+            except LogError as error:
+                _log.warn("The log was not closed cleanly. {error}", error=error)
         self._let_go()
         self._holdings.reset()
         self._is_open = False
@@ -218,8 +260,24 @@ class SqliteLog:
         with contextlib.suppress(LogError), ours(self.path):
             self._repair()
 
+    def _flush(self) -> None:
+        """Sync all committed turns, and mark the log as closed."""
+        self.rollback()
+        if self._turns.late.is_any:
+            self._take_over()
+        self._checkpoints.end()
+        self._turns.remove_obsolete(self.synchronous)
+        self._checkpoints.repair(self._segments)
+        self._segments.sync(self._checkpoints.sound)
+        if self._database is not None:
+            life.end(self._database)
+
     def _let_go(self) -> None:
         """Close the files, and forget what was read from them, but for the totals: readers go by `last` meanwhile."""
+        if self._database is not None:
+            with contextlib.suppress(sqlite3.Error):
+                self._database.rollback()
+        self._checkpoints.resume()
         self._checkpoints.end()
         self._turns.let_go()
         database, self._database = self._database, None
@@ -274,6 +332,7 @@ class SqliteLog:
     def _take_over(self) -> None:
         with self._open() as database:
             self._turns.take_over(database, self.config.retention_bytes, self.synchronous)
+        self._reserve.grow(self.size)
 
     def commit(self) -> None:
         """Make this turn lasting."""
@@ -284,6 +343,11 @@ class SqliteLog:
         if self._damage is not None:
             self.rollback()
             raise self._damage
+        error = self._checkpoints.take_error()
+        if error is not None:
+            self.rollback()
+            with ours(self.path):
+                raise error
         if not self._turns.is_changed:
             return
         try:
@@ -400,6 +464,8 @@ class SqliteLog:
     def _clear(self) -> bool:
         """Remove files of which little is held, one at a time; whether there may be more. A turn that has changed
         something does so when it is committed."""
+        if not self._turns.is_changed:
+            self._turns.remove_obsolete(self.synchronous)
         # Where the end may be missing, the index counts as whole only once a turn has dealt with that.
         if self._turns.is_changed or not (self._turns.is_clearing and self._is_whole):
             return False

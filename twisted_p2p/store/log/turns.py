@@ -8,6 +8,7 @@ from collections.abc import Sequence
 
 import attrs
 
+from twisted_p2p.store.log import late as batching
 from twisted_p2p.store.log.checkpoints import ENTRY_BYTES, INDEX_BYTES, Checkpoints
 from twisted_p2p.store.log.clearing import empty_ones, make_room
 from twisted_p2p.store.log.forgotten import Forgotten
@@ -41,8 +42,8 @@ class Turns:
     is_clearing: bool = True
     _began: int | None = None
     """Where this turn begins in the segments, if a part of it is there."""
-    _has_moved: bool = False
-    """Whether lines were moved into the index that may not be on the disk there."""
+    _obsolete: dict[int, int] = attrs.field(factory=dict)
+    """The sizes of segments that the index no longer refers to, by their numbers. They are removed in batches."""
 
     @property
     def is_changed(self) -> bool:
@@ -59,21 +60,27 @@ class Turns:
 
     def begin(self, database: sqlite3.Connection, synchronous: str) -> None:
         """Begin a transaction in the index, if there is none, and tell it of all entries there are."""
-        if not database.in_transaction:
-            database.execute("BEGIN IMMEDIATE")
-        self.late.insert(database)
+        self._begin_transaction(database)
         if self.said.entries:
             self._write_part(database, (), synchronous)
 
-    def take_over(self, database: sqlite3.Connection, kept: int, synchronous: str) -> None:
+    def _begin_transaction(self, database: sqlite3.Connection) -> None:
+        if not database.in_transaction:
+            self._checkpoints.pause()
+            database.execute("BEGIN IMMEDIATE")
+        self.late.insert(database)
+
+    def take_over(
+        self, database: sqlite3.Connection, kept: int, synchronous: str, *, compact: bool = True, is_whole: bool = True
+    ) -> None:
         """Bring the index to the end of this turn, if it has changed anything, or else to the end of the last one.
 
         Args:
             kept: bytes of lines that the log keeps at most.
+            compact: move lines out of a mostly empty segment, which takes disk space before it frees any.
+            is_whole: False if the next start must still report that the end of the log may be missing.
         """
-        if not database.in_transaction:
-            database.execute("BEGIN IMMEDIATE")
-        self.late.insert(database)
+        self._begin_transaction(database)
         count, is_changed = len(self.late.entries) + len(self.said.entries), self.is_changed
         number, size = self.last + is_changed, sum(map(len, self.said.lines))
         if is_changed:
@@ -83,36 +90,37 @@ class Turns:
         write_streams(database, [streams[stream].row(stream) for stream in changed if stream in streams])
         write_peers(database, self.late.peers | self.said.peers)
         write_values(database, self.late.values | self.said.values)
-        empty = empty_ones(database, self._segments.number)
+        empty = {each: self._segments.size_of(each) for each in empty_ones(database, self._segments.number)}
         file_bytes = segment_bytes(kept, len(streams))
-        has_moved = is_clearing = make_room(database, self._segments, file_bytes)
+        is_clearing = compact and make_room(database, self._segments, file_bytes)
         counts = (totals.last, totals.first, totals.count, totals.size)
-        write_state(database, counts, number, self._segments.end, self._checkpoints.sound)
+        write_state(database, counts, number, self._segments.end, self._checkpoints.sound, is_whole)
         if self._segments.size >= file_bytes:
             self._note_begin()
             begin_segment(database, self._segments, number, is_changed, synchronous == "FULL")
             # Else the next one would be as full from its beginning, and so on without end.
             is_clearing |= self._segments.size < file_bytes
         database.execute("COMMIT")
+        self._checkpoints.resume()
         self.is_clearing = is_clearing
-        self._has_moved |= has_moved
         self.last, self._began = number, None
         self.late.clear()
-        self._remove(empty, synchronous)
+        self._obsolete |= empty
+        # A removal costs an fsync, and a log with a low retention limit has small segments.
+        if sum(self._obsolete.values()) >= batching.BATCH_BYTES // 4:
+            self.remove_obsolete(synchronous)
         self._checkpoints.committed(size + INDEX_BYTES + ENTRY_BYTES * count, synchronous)
 
-    def _remove(self, numbers: Sequence[int], synchronous: str) -> None:
-        """Remove files, but not before the lines that were moved out of them are on the disk. What stays of them is
-        found when the log is opened."""
-        if numbers and self._has_moved:
-            if synchronous == "NORMAL":
-                try:
-                    self._checkpoints.sync_index()
-                except OSError:
-                    return
-            self._has_moved = False
-        for number in numbers:
-            self._segments.remove(number)
+    def remove_obsolete(self, synchronous: str) -> None:
+        """Sync the index, and then remove the segments that it no longer refers to.
+
+        In the other order, a power failure could leave an index that refers to missing files. If the sync fails, the
+        files stay, and the log finds them when it is opened again.
+        """
+        if self._obsolete and (synchronous != "NORMAL" or self._checkpoints.sync_index()):
+            for number in self._obsolete:
+                self._segments.remove(number)
+            self._obsolete.clear()
 
     def _streams(self) -> list[StreamRow]:
         return [held.row(stream) for stream, held in self._holdings.touched()]
@@ -137,6 +145,7 @@ class Turns:
         self.late.is_in = False
         if database.in_transaction:
             database.execute("ROLLBACK")
+        self._checkpoints.resume()
 
     def _cut(self) -> None:
         began, self._began = self._began, None
@@ -149,4 +158,5 @@ class Turns:
         self._cut()
         self._segments.close()
         self._segments.number = 0
+        self._obsolete.clear()
         self.late.clear()

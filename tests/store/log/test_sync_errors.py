@@ -1,0 +1,98 @@
+"""A failed background sync is reported, and its data is written again."""
+
+import errno
+import os
+import sqlite3
+from typing import Any
+
+from tests.logs import logged, texts
+from tests.store.log.test_logs import MUCH, A, filled
+from tests.store.log.test_replay import ReplayCase
+from twisted_p2p.store.log.checkpoints import Checkpoints
+from twisted_p2p.system import disk
+
+
+class SyncErrorTests(ReplayCase):
+    """The test runs the work of the checkpoint thread itself, between two commits."""
+
+    def setUp(self) -> None:
+        """A log with three bundles."""
+        super().setUp()
+        self.log = filled(self.next()[0], A, 1, 3)
+        self.events = logged(self)
+
+    def sync_with_error(self, name: str, number: int) -> None:
+        """Sync, while a function of `disk` fails with this errno."""
+
+        def fail(*arguments: Any) -> None:
+            raise OSError(number, os.strerror(number))
+
+        patch = self.patch(disk, name, fail)
+        self.log._checkpoints._move("NORMAL")
+        patch.restore()
+
+    def record_writes(self) -> list[bytes]:
+        """Return a list that receives what is written to the segments from now on."""
+        written, write = list[bytes](), disk.write_at
+
+        def record(file: int, data: bytes, begin: int) -> int:
+            written.append(bytes(data))
+            return write(file, data, begin)
+
+        self.patch(disk, "write_at", record)
+        return written
+
+    def test_next_commit_fails(self) -> None:
+        """The next commit raises LogError and is undone. Reopening writes the unsynced segment again."""
+        self.sync_with_error("sync", errno.EIO)
+        self.log.append(A, 4, b"4", 0.0)
+        self.fails(self.log.commit, "check the disk")
+        written = self.record_writes()
+        self.log.load()
+        self.assertEqual((written, len(self.log)), ([self.segment().read_bytes()], 3))
+        self.assertEqual(len(filled(self.log, A, 4, 4).read(A, 1, MUCH)), 4)
+
+    def test_later_sync_proves_nothing(self) -> None:
+        """After a failed fsync, a successful one does not mark the segment as being on the disk."""
+        self.sync_with_error("sync", errno.EIO)
+        self.log._checkpoints._move("NORMAL")
+        self.assertEqual(self.log._checkpoints.sound, 0)
+
+    def test_error_before_closing_is_logged(self) -> None:
+        """An error that no commit has reported is logged, and the segment is written again."""
+        self.sync_with_error("sync", errno.EIO)
+        written = self.record_writes()
+        self.log.close()
+        self.assertEqual(written, [self.segment().read_bytes()])
+        [error] = texts(self.events)
+        self.assertIn("check its disk", error)
+
+    def test_error_while_closing_is_logged(self) -> None:
+        """A failed final sync is logged, and the log does not count as closed."""
+
+        def fail(file: int) -> None:
+            raise OSError(errno.EIO, "Input/output error")
+
+        patch = self.patch(disk, "sync", fail)
+        self.log.close()
+        patch.restore()
+        [warning] = texts(self.events)
+        self.assertIn("not closed cleanly", warning)
+        self.assertFalse(self.next("another start")[1].is_whole)
+
+    def test_checkpoint_error_fails_the_next_commit(self) -> None:
+        """An I/O error of SQLite in the thread is reported too, also by a turn that changes nothing."""
+
+        def fail(checkpoints: Checkpoints, synchronous: str) -> None:
+            raise sqlite3.OperationalError("disk I/O error")
+
+        self.patch(Checkpoints, "_checkpoint", fail)
+        self.log._checkpoints._move("NORMAL")
+        self.fails(self.log.commit, "check the disk")
+
+    def test_lack_of_descriptors_only_postpones_the_sync(self) -> None:
+        """A peer that has no file descriptor left keeps running."""
+        self.sync_with_error("open_file", errno.EMFILE)
+        self.assertEqual((len(filled(self.log, A, 4, 4)), self.log._checkpoints.sound), (4, 0))
+        self.log._checkpoints._move("NORMAL")
+        self.assertEqual(self.log._checkpoints.sound, 1)

@@ -1,0 +1,81 @@
+"""Keeps some disk space in a placeholder file, because retention must write to the index before it can free any."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+
+import attrs
+
+from twisted_p2p.system import disk
+
+MAX_RESERVE = 4_194_304
+"""Bytes. Enough to replay one batch into the index, and to commit one retention step or one move of lines."""
+STEP = 262_144
+"""Bytes by which the reserve grows."""
+LOW_SPACE = 67_108_864
+"""Free bytes below which retention in ordinary turns could fill the disk, mostly with the write-ahead log."""
+
+
+@attrs.define(eq=False, repr=False)
+class Reserve:
+    """The file `<index>.reserve`. Its content has no meaning, and a log works without it.
+
+    Args:
+        index: the path of the log's index.
+    """
+
+    _index: Path
+    _size: int = 0
+    """Bytes that this object has allocated, or has found."""
+    _is_released: bool = False
+
+    @property
+    def path(self) -> Path:
+        """The path of the file."""
+        return self._index.with_name(self._index.name + ".reserve")
+
+    @property
+    def is_space_low(self) -> bool:
+        """Whether the disk is nearly full."""
+        try:
+            return shutil.disk_usage(self._index.parent).free < LOW_SPACE
+        except OSError:
+            return False
+
+    def grow(self, log_bytes: int) -> None:
+        """Reserve half as much as the log holds, up to MAX_RESERVE. A small log has little to free, and needs none."""
+        size = min(MAX_RESERVE, log_bytes // 2 // STEP * STEP)
+        if size > self._size and not self._is_released:
+            self._allocate(size)
+
+    @contextlib.contextmanager
+    def released(self) -> Iterator[None]:
+        """Free the space for the duration of the block, and then take back as much of it as possible."""
+        size = 0
+        with contextlib.suppress(OSError):
+            size = self.path.stat().st_size
+            self.path.unlink()
+        self._size, self._is_released = 0, True
+        try:
+            yield
+        finally:
+            self._is_released = False
+            if size:
+                self._allocate(min(size, MAX_RESERVE))
+
+    def _allocate(self, size: int) -> None:
+        """Extend the file to `size` bytes, or as far as the disk allows. The next commit reports a failing disk."""
+        with contextlib.suppress(OSError):
+            file = disk.open_file(self.path, os.O_RDWR | os.O_CREAT, 0o600)
+            try:
+                disk.set_mode(file, 0o600)
+                self._size = os.fstat(file).st_size
+                while self._size < size:
+                    # Random bytes, because a file system with compression stores zeros in no space.
+                    self._size += disk.write_at(file, os.urandom(min(STEP, size - self._size)), self._size)
+            finally:
+                os.close(file)
