@@ -19,7 +19,7 @@ from twisted_p2p.net.tls import Credentials, TLSFactory
 from twisted_p2p.store.identity import Ed25519Signer
 
 NETWORK, NONCE = "p2p", "0" * 32
-SIGNER = Ed25519Signer()
+SIGNER = Ed25519Signer.from_seed(bytes(range(32)))
 OTHERS, OTHERS_TLS = 1000, 100
 """Connections in each test. Each one's handshake of TLS takes milliseconds."""
 

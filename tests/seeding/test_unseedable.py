@@ -1,0 +1,52 @@
+"""The product and the unit tests use no source of randomness that `seeded` cannot replace."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+from twisted.trial.unittest import SynchronousTestCase
+
+ROOT = Path(__file__).resolve().parents[2]
+EXEMPT = ("tests/live/", "tests/bench/", "tests/seeding/")
+UNSEEDABLE = re.compile(
+    r"""
+    \bfrom\ os\ import\ .*\burandom\b | \burandom\s*[,)\n]      # a reference that the patch does not reach
+    | \bgetrandom\( | /dev/u?random | \buuid[167]\b             # the kernel and the clock
+    | \brandombytes\( | \bSealedBox\b | _keypair\( | _keygen\(  # libsodium
+    | \bRAND_bytes\b | \bgenerate_(private_)?key\(              # OpenSSL
+    | \b(Ed448PrivateKey|X448PrivateKey|KeyPair)\.generate\b
+    | \b(np|numpy)\.random\b
+    | \brandomblob\( | \bORDER\ BY\ (random|RANDOM)\(           # SQL
+    """,
+    re.VERBOSE,
+)
+
+
+class UnseedableSourceTests(SynchronousTestCase):
+    """A search of the source text for known generators outside Python's control."""
+
+    def test_project_uses_no_unseedable_source(self) -> None:
+        """If this fails, draw from `os.urandom`, `secrets` or `random`, or add the source to `seeded`."""
+        found = [
+            f"{name}: {match[0].strip()}"
+            for path in sorted([*ROOT.glob("twisted_p2p/**/*.py"), *ROOT.glob("tests/**/*.py")])
+            if not (name := path.relative_to(ROOT).as_posix()).startswith(EXEMPT)
+            for match in UNSEEDABLE.finditer(path.read_text(encoding="utf-8"))
+        ]
+        self.assertEqual(found, [])
+
+    def test_search_recognises_unseedable_sources(self) -> None:
+        """Each kind of source is found."""
+        for line in (
+            "from os import path, urandom",
+            "def make(source=os.urandom):",
+            "os.getrandom(8)",
+            "uuid.uuid1()",
+            "bindings.crypto_sign_keypair()",
+            "SealedBox(key).encrypt(data)",
+            "ec.generate_private_key(curve)",
+            "np.random.default_rng()",
+            "SELECT peer FROM peers ORDER BY random()",
+        ):
+            self.assertRegex(line, UNSEEDABLE)
