@@ -376,7 +376,8 @@ class FailureTests(DurableCase):
         self.patch(type(self.one.core), "is_outdated", lambda core, now: core is first)
         first = self.one.core
         self.break_disk()
-        self.net.run(1)
+        # The service replaces an outdated core only at the start of a turn. Start one: timers are jittered.
+        self.assertRaises(LogError, self.one.broadcast, [encoded("lost")])
         self.assertIsNot(self.one.core, first)
         self.assertIsNotNone(self.one.failure)
         self.assertEqual([each.key for each in self.ends()], [5])
