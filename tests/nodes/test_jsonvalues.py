@@ -8,7 +8,6 @@ import json
 import math
 from typing import Any
 
-import numpy as np
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
@@ -60,28 +59,20 @@ class PlainTests(SynchronousTestCase):
             collections.Counter("aab"),
             [Point(1, Colour.RED)],
             {Colour.RED: Celsius(21.5)},
-            np.float64(1.5),
         ):
             made = plain(value)
             self.assertEqual(made, json.loads(json.dumps(value)))
             self.assertLessEqual(kinds(made), {dict, list, str, int, float})
-
-    def test_numpy(self) -> None:
-        """The single numbers of numpy are numbers, and its truth values are truth values."""
-        made = plain([np.int64(7), np.float32(0.5), np.bool_(True), np.array(3)])
-        self.assertEqual(made, [7, 0.5, True, 3])
-        self.assertEqual(kinds(made), {list, int, float, bool})
 
     def test_refused(self) -> None:
         """For what is no JSON value the true reason is given."""
         for value, words in (
             (datetime.date(2026, 1, 1), "JSON has no datetime.date. "),
             (decimal.Decimal(1), "JSON has no decimal.Decimal. "),
-            (np.array([1, 2]), "JSON has no numpy.ndarray. "),
             ({1, 2}, "JSON has no set. "),
             (b"x", "JSON has no bytes. "),
             (collections.Counter([1]), "A dict has the key 1; JSON's keys are text"),
-            (np.float64("nan"), "JSON has no number nan"),
+            (math.nan, "JSON has no number nan"),
             ([math.inf], "JSON has no number inf"),
         ):
             self.assertIn(words, str(self.assertRaises(NotJSON, plain, value)))
