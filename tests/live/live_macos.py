@@ -73,6 +73,12 @@ def test_open_files(peers: Peers) -> None:
     assert resource.prlimit(peer.popen.pid, resource.RLIMIT_NOFILE)[0] == wanted
 
 
+def test_output_to_dev_null_does_not_count_as_closed() -> None:
+    """`p2p follow > /dev/null` keeps waiting, although `poll` on macOS reports POLLNVAL for the device."""
+    program = "from twisted_p2p.system import machine; raise SystemExit(machine.wait_readable(0.01, None, 1))"
+    assert subprocess.run([*MACOS, "-c", program], stdout=subprocess.DEVNULL, timeout=TIMEOUT).returncode == 0
+
+
 def test_port_of_another_program() -> None:
     """A port on which another program listens is taken, and one where connections have just ended is free."""
     with socket.create_server(("0.0.0.0", 0)) as server:

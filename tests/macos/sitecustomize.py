@@ -84,15 +84,25 @@ select.KQ_EV_ADD, select.KQ_EV_DELETE, select.KQ_EV_EOF = ADD, DELETE, ENDED
 
 
 class poll:
-    """macOS never reports a descriptor for which no event is asked, not even that its other end has gone."""
+    """macOS never reports a descriptor for which no event is asked, not even that its other end has gone.
+
+    It reports POLLNVAL for devices such as /dev/null.
+    """
 
     def __init__(self) -> None:
-        self._poll = _poll()
-        self.poll, self.unregister = self._poll.poll, self._poll.unregister
+        self._poll, self._devices = _poll(), list[int]()
+        self.unregister = self._poll.unregister
+
+    def poll(self, timeout: float | None = None) -> list[tuple[int, int]]:
+        """Wait for events, for up to `timeout` milliseconds."""
+        return [(file, select.POLLNVAL) for file in self._devices] or self._poll.poll(timeout)
 
     def register(self, file: Any, events: int = select.POLLIN | select.POLLPRI | select.POLLOUT) -> None:
         """Look at this descriptor, too."""
-        if events:
+        number = file if isinstance(file, int) else file.fileno()
+        if events and os.path.realpath(f"/proc/self/fd/{number}") in ("/dev/null", "/dev/tty"):
+            self._devices.append(number)
+        elif events:
             self._poll.register(file, events)
 
 
@@ -123,13 +133,6 @@ class CDLL(_CDLL):
             return -1
         text.value, size._obj.value = boot, len(boot) + 1
         return 0
-
-    def proc_pidinfo(self, process: int, kind: int, argument: ctypes.c_uint64, told: Any, size: int) -> int:
-        """What a process uses: a struct of 96 bytes, whose second number is the bytes of memory in use."""
-        if kind != 4 or size < 96:
-            return 0
-        told[1] = int(Path(f"/proc/{process}/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE")
-        return 96
 
 
 ctypes.CDLL = CDLL

@@ -90,6 +90,12 @@ class OwnAddressTests(SynchronousTestCase):
         self.pass_time(HOME)
         self.assertTrue(self.links[0].aborted)
 
+    def test_empty_listing_keeps_an_address_that_is_still_assigned(self) -> None:
+        """A cable that is unplugged for a moment does not make the peer announce 127.0.0.1."""
+        self.unlisted = [HOME]
+        self.assertEqual([self.pass_time(HOME), self.pass_time()], [HOME, HOME])
+        self.assertEqual(self.moves, [HOME])
+
     def test_stop(self) -> None:
         """No timer is left."""
         self.own.stop()

@@ -45,3 +45,12 @@ class SelectPollTests(SynchronousTestCase):
         waiting = SelectPoll()
         waiting.register(reading, POLLHUP)
         self.assertEqual(waiting.poll(), [(reading, POLLHUP)])
+
+    def test_file_or_device_is_never_reported_as_closed(self) -> None:
+        """Output to a file or to /dev/null, which `select` always calls readable, does not end `p2p follow`."""
+        self.addCleanup(os.close, self.writing)
+        self.addCleanup(os.close, self.reading)
+        with open(self.mktemp(), "wb") as file, open(os.devnull, "wb") as device:
+            self.poll.register(file.fileno(), POLLHUP)
+            self.poll.register(device.fileno(), POLLHUP)
+            self.assertEqual(self.poll.poll(0), [])

@@ -32,6 +32,24 @@ class RightsTests(SynchronousTestCase):
         disk.make_folder(folder)
         self.assertEqual(os.listdir(folder), [])
 
+    def test_security_attributes_outlive_the_call_that_uses_them(self) -> None:
+        """Creating a private file does not read freed memory, which PYTHONMALLOC=debug would have overwritten."""
+        import _winapi
+        import ctypes
+
+        from twisted_p2p.system.winrights import SecurityAttributes
+
+        create, lengths = _winapi.CreateFile, []
+
+        def spy(name: str, access: int, sharing: int, attributes: int, *rest: int) -> int:
+            lengths.append(SecurityAttributes.from_address(attributes).length)
+            self.assertEqual(lengths, [ctypes.sizeof(SecurityAttributes)])
+            return create(name, access, sharing, attributes, *rest)
+
+        self.patch(_winapi, "CreateFile", spy)
+        write_secret(Path(self.mktemp()), b"secret")
+        self.assertEqual(len(lengths), 1)
+
     def test_everybody(self) -> None:
         """What others can read is refused, with the command that takes that right from them."""
         said = self.told(write_secret(Path(self.mktemp()), b"secret", 0o644))

@@ -117,7 +117,8 @@ class OwnAddress:
 
         Others surely reach this machine where a connection with a peer on another machine ends.
         """
-        self.all = self._find()
+        # An empty listing may be a brief loss of the carrier, or a lack of descriptors: keep what is still assigned.
+        self.all = self._find() or [host for host in self.all if self._is_assigned(host)]
         used, gone = Counter[str](), []
         # An unlisted address may still work: its interface has lost the carrier briefly, or the listing is incomplete.
         is_assigned = functools.cache(self._is_assigned)

@@ -2,33 +2,24 @@
 
 from __future__ import annotations
 
-import ipaddress
 import socket
-import subprocess
-import sys
-from pathlib import Path
+from collections.abc import Iterable
 
-_ROUTES = Path("/proc/net/route")
-_NETSTAT = ("netstat", "-rn", "-f", "inet")
-_ROUTE = ("route", "print", "-4", "0.0.0.0")  # noqa: S104  # asked for, not bound
+from twisted_p2p.system.nettables import Route, parse_bsd_routes, parse_linux_routes, read_routes
+
+
+def _default_gateway(routes: Iterable[Route]) -> str | None:
+    return next((route.gateway for route in routes if route.gateway and not route.prefix), None)
 
 
 def router_in(routes: str) -> str | None:
     """The default router in the text of /proc/net/route, on Linux; None if there is none."""
-    for line in routes.splitlines()[1:]:
-        fields = line.split()
-        if len(fields) > 7 and fields[1] == "00000000" == fields[7] and fields[2] != "00000000":
-            return str(ipaddress.IPv4Address(bytes.fromhex(fields[2])[::-1]))
-    return None
+    return _default_gateway(parse_linux_routes(routes))
 
 
 def router_said(output: str) -> str | None:
     """The default router in the output of `netstat -rn`, on macOS and BSD; None if there is none."""
-    for line in output.splitlines():
-        fields = line.split()
-        if len(fields) > 1 and fields[0] == "default" and fields[1].replace(".", "").isdigit():
-            return fields[1]
-    return None
+    return _default_gateway(parse_bsd_routes(output))
 
 
 def router_printed(output: str) -> str | None:
@@ -45,15 +36,7 @@ def router_printed(output: str) -> str | None:
 
 def find_router() -> str | None:
     """The address of the router through which this machine reaches the Internet; None if there is none."""
-    is_windows = sys.platform == "win32"
-    if not is_windows and _ROUTES.exists():
-        return router_in(_ROUTES.read_text(encoding="ascii"))
-    try:
-        words = _ROUTE if is_windows else _NETSTAT
-        told = subprocess.run(words, capture_output=True, text=True, check=True, timeout=5)  # noqa: S603  # a constant
-        return router_printed(told.stdout) if is_windows else router_said(told.stdout)
-    except (OSError, subprocess.SubprocessError):
-        return None
+    return _default_gateway(read_routes())
 
 
 def address_towards(router: str) -> str:

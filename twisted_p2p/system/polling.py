@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 import select
+import stat
+import sys
 from typing import Protocol
 
 
@@ -29,8 +31,8 @@ class SelectPoll:
 
     def register(self, fd: int, eventmask: int, /) -> None:
         """Look at this descriptor, too."""
-        # A terminal is both read and written: that something is typed there does not say that it is gone.
-        if eventmask != POLLHUP or not os.isatty(fd):
+        # Only pipes and sockets signal a closed other end by being readable. Files and devices are readable anyway.
+        if eventmask != POLLHUP or stat.S_IFMT(_mode(fd)) in (stat.S_IFIFO, stat.S_IFSOCK):
             self._wanted[fd] = eventmask
 
     def poll(self, timeout: float | None = None, /) -> list[tuple[int, int]]:
@@ -42,7 +44,37 @@ class SelectPoll:
         return [(file, self._wanted[file]) for ready in found for file in ready]
 
 
+class DeviceSafePoll:
+    """Uses `select.poll` until a device is registered, and `select` from then on.
+
+    On macOS `poll` reports POLLNVAL at once for devices such as /dev/null and /dev/tty. `select` supports them, but
+    only descriptors below 1,024.
+    """
+
+    def __init__(self, native: Poll) -> None:
+        self._native, self._select = native, SelectPoll()
+        self._has_device = False
+
+    def register(self, fd: int, eventmask: int, /) -> None:
+        """Add a descriptor."""
+        self._has_device |= stat.S_ISCHR(_mode(fd))
+        self._native.register(fd, eventmask)
+        self._select.register(fd, eventmask)
+
+    def poll(self, timeout: float | None = None, /) -> list[tuple[int, int]]:
+        """Wait for events, for up to `timeout` milliseconds."""
+        return (self._select if self._has_device else self._native).poll(timeout)
+
+
+def _mode(fd: int) -> int:
+    """Return the `st_mode` of a descriptor, or 0 if it is closed."""
+    try:
+        return os.fstat(fd).st_mode
+    except OSError:
+        return 0
+
+
 def make_poll() -> Poll:
     """A new one, which looks at nothing yet."""
     made: Poll = getattr(select, "poll", SelectPoll)()
-    return made
+    return DeviceSafePoll(made) if sys.platform == "darwin" else made

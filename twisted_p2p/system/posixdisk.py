@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import fcntl
 import os
 import sys
@@ -74,10 +75,14 @@ def sync(file: int) -> None:
 
 
 def sync_folder(folder: Path) -> None:
-    """Wait until the names in a folder are on the disk."""
+    """Wait until the names in a folder are on the disk, if its file system supports that."""
     opened = os.open(folder, os.O_RDONLY)
     try:
         sync(opened)
+    except OSError as error:
+        # Some network and FUSE file systems have no fsync for directories. A failed write has another error code.
+        if error.errno not in (errno.EINVAL, errno.ENOTSUP, errno.EOPNOTSUPP):
+            raise
     finally:
         os.close(opened)
 

@@ -36,15 +36,20 @@ def open_file(path: str | os.PathLike[str], flags: int, mode: int = 0o777) -> in
     access = {os.O_RDONLY: 0x8000_0000, os.O_WRONLY: 0x4000_0000}.get(flags & 3, 0xC000_0000)
     disposition = _DISPOSITIONS[flags & (os.O_CREAT | os.O_EXCL | os.O_TRUNC)]
     with contextlib.ExitStack() as stack:
-        rights = 0
-        if flags & os.O_CREAT and not mode & _GROUP_AND_OTHERS:
-            rights = ctypes.addressof(stack.enter_context(winrights.user_alone()))
+        is_private = flags & os.O_CREAT and not mode & _GROUP_AND_OTHERS
+        # An address does not keep a ctypes object alive, so this variable must refer to it until CreateFile returns.
+        attributes = stack.enter_context(winrights.user_alone()) if is_private else None
+        rights = 0 if attributes is None else ctypes.addressof(attributes)
         try:
             handle = _winapi.CreateFile(os.fspath(path), access, _SHARE_ALL, rights, disposition, 0x80, 0)
         except OSError as error:
             raise OSError(error.errno, error.strerror, os.fspath(path), error.winerror) from None
-    # Without O_BINARY each b"\n" would become b"\r\n".
-    return msvcrt.open_osfhandle(handle, flags & os.O_APPEND | os.O_BINARY | os.O_NOINHERIT)
+    try:
+        # Without O_BINARY each b"\n" would become b"\r\n".
+        return msvcrt.open_osfhandle(handle, flags & os.O_APPEND | os.O_BINARY | os.O_NOINHERIT)
+    except OSError:
+        _winapi.CloseHandle(handle)
+        raise
 
 
 _seeking = [threading.Lock() for _ in range(64)]
@@ -212,6 +217,8 @@ def next_data(file: int, begin: int) -> int:
 def size_on_disk(path: str) -> int:
     high = wintypes.DWORD()
     _kernel32.GetCompressedFileSizeW.restype = wintypes.DWORD
+    # Success may leave an earlier error code in place.
+    ctypes.set_last_error(0)
     low: int = _kernel32.GetCompressedFileSizeW(path, ctypes.byref(high))
     error = ctypes.get_last_error()
     if low == 0xFFFF_FFFF and error:

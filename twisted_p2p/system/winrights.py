@@ -49,7 +49,9 @@ def user_alone() -> Iterator[SecurityAttributes]:
     ):
         raise ctypes.WinError(ctypes.get_last_error())
     try:
-        yield SecurityAttributes(ctypes.sizeof(SecurityAttributes), descriptor, False)
+        # The variable keeps the structure alive as long as the descriptor, even if the caller keeps only its address.
+        attributes = SecurityAttributes(ctypes.sizeof(SecurityAttributes), descriptor, False)
+        yield attributes
     finally:
         _kernel32.LocalFree(descriptor)
 

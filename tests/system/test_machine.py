@@ -1,0 +1,74 @@
+"""Functions that both halves of `system` provide, on the system that runs the tests."""
+
+from __future__ import annotations
+
+import errno
+import os
+import signal
+import socket
+import threading
+from pathlib import Path
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.systems import IS_WINDOWS, posix_only
+from twisted_p2p.system import disk, machine
+
+
+class UsageTests(SynchronousTestCase):
+    """`machine.usage`."""
+
+    def test_usage_reports_memory_and_descriptors(self) -> None:
+        """The process metrics have a value on every system."""
+        usage = machine.usage()
+        self.assertEqual({*usage}, {"max_fds", "open_fds", "resident_memory"})
+        self.assertGreater(usage["resident_memory"], 2**20)
+
+
+class InterruptTests(SynchronousTestCase):
+    """`machine.wait_readable` on Windows."""
+
+    if not IS_WINDOWS:
+        skip = "signals interrupt system calls on other systems"
+
+    def test_ctrl_c_is_handled_while_waiting_for_a_socket(self) -> None:
+        """`p2p follow` reacts to Ctrl-C without waiting for the next message."""
+        ours, theirs = socket.socketpair()
+        self.addCleanup(ours.close)
+        self.addCleanup(theirs.close)
+        self.addCleanup(signal.signal, signal.SIGINT, signal.signal(signal.SIGINT, lambda *_: theirs.send(b"C")))
+        # The second timer only ends a wait that ignores the signal.
+        for timer in (
+            threading.Timer(0.1, signal.raise_signal, [signal.SIGINT]),
+            threading.Timer(30, theirs.send, [b"-"]),
+        ):
+            timer.start()
+            self.addCleanup(timer.cancel)
+        machine.wait_readable(None, ours, -1)
+        self.assertEqual(ours.recv(1), b"C")
+
+
+@posix_only("Windows does not sync folders")
+class SyncFolderTests(SynchronousTestCase):
+    """`disk.sync_folder`, where fsync fails."""
+
+    def sync_folder(self, code: int) -> int:
+        """Sync a folder whose fsync fails with this errno. Return the errno that the caller gets, or 0."""
+
+        def fail(file: int) -> None:
+            raise OSError(code, os.strerror(code))
+
+        self.patch(disk, "sync", fail)
+        try:
+            disk.sync_folder(Path.cwd())
+        except OSError as error:
+            return error.errno or -1
+        return 0
+
+    def test_file_system_without_directory_fsync_is_accepted(self) -> None:
+        """A peer starts with its data directory on a shared folder."""
+        self.assertEqual([self.sync_folder(code) for code in (errno.EINVAL, errno.ENOTSUP)], [0, 0])
+
+    def test_io_error_is_raised(self) -> None:
+        """A failing disk is not mistaken for such a file system."""
+        self.assertEqual(self.sync_folder(errno.EIO), errno.EIO)
