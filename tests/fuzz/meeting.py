@@ -46,7 +46,7 @@ def fuzz_nearby(data: bytes) -> None:
     choices, wire = Choices(data), _Wire()
     asker = _Asker(lambda: (KEY,))
     found = asker.open[NONCE] = {}
-    ends: tuple[Any, Any] = (_Listener(lambda: (KEY,), 7, lambda: 0.0), asker)
+    ends: tuple[Any, Any] = (_Listener(lambda: (KEY,), 7, lambda: 0.0, asker.datagramReceived), asker)
     for end in ends:
         end.transport = wire
     while choices.left:

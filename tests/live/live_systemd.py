@@ -9,10 +9,13 @@ import shutil
 import signal
 import socket
 import subprocess
+import sys
 from pathlib import Path
 
+import attrs
 import pytest
 
+from tests.live.netlab import Lab, available
 from tests.live.processes import ROOT, Host, Peers, twisted_command
 from twisted_p2p.run.archive import ArchiveOptions
 from twisted_p2p.run.options import Options
@@ -148,36 +151,40 @@ def test_ready(peers: Peers, tmp_path: Path) -> None:
         assert supervisor.recv(1_000) == b"STOPPING=1"
 
 
-def test_system_calls(peers: Peers) -> None:
-    """A peer that joins, listens, talks, keeps a log and leaves makes no system call that the filter refuses."""
+def command_of(unit: Path, state: Path) -> list[str]:
+    """Return the unit's ExecStart as systemd expands it, with the programs of this environment."""
+    [line] = setting("ExecStart", unit)
+    program, *words = shlex.split(line.replace("${STATE_DIRECTORY}", str(state)).replace("%H", "board"))
+    return [*(twisted_command("twistd") if program == INSTALLED else (sys.executable, "-m", "twisted_p2p")), *words]
+
+
+@pytest.mark.parametrize("unit", [UNIT, ARCHIVE], ids=["peer", "archive"])
+def test_units_command_uses_only_permitted_system_calls(peers: Peers, unit: Path) -> None:
+    """The unit's own command discovers a peer, talks and leaves, within its system call and address family filters."""
     if shutil.which("strace") is None:
         pytest.skip("there is no strace here (apt-get install strace)")
-    trace = peers.folder / "trace"
-    traced = Host(command=("strace", "-f", "-qq", "-s", "0", "-o", str(trace)))
-    genesis = peers.genesis()
-    peer = peers.peer(
-        "--no-console",
-        "--port",
-        "0",
-        "--data-dir",
-        str(peers.folder / "data"),
-        join=genesis,
-        host=traced,
-        name="traced",
-    )
-    genesis.wait("joined", timeout=120)
-    genesis.say("hello")
-    peer.wait_messages("hello")
-    # strace keeps signals to itself.
-    strace = peer.popen.pid
-    os.kill(int(Path(f"/proc/{strace}/task/{strace}/children").read_text().split()[0]), signal.SIGTERM)
-    peer.wait_end()
+    if why_not := available():
+        pytest.skip(why_not)
+    trace, events = peers.folder / "trace", peers.folder / "events"
+    with Lab(hosts=2) as lab:
+        genesis = peers.genesis("--lan", host=attrs.evolve(lab.hosts[0], options=()))
+        genesis.wait("ready")
+        traced = (*lab.hosts[1].command, "strace", "-f", "-qq", "-s", "0", "-o", trace)
+        peer = peers.process(*traced, *command_of(unit, peers.folder), "--events", events, name="traced")
+        genesis.wait("joined", timeout=120)
+        peer.wait_for(lambda: '"ready"' in events.read_text(), "it has joined")
+        genesis.say("hello")
+        peer.wait_for(lambda: '"hello"' in events.read_text(), "the message")
+        # strace keeps signals to itself.
+        strace = peer.popen.pid
+        os.kill(int(Path(f"/proc/{strace}/task/{strace}/children").read_text().split()[0]), signal.SIGTERM)
+        peer.wait_end()
     text = trace.read_text(errors="replace")
     made = set(re.findall(r"^\d+ +(\w+)\(", text, re.MULTILINE))
     assert made >= {"bind", "listen", "connect", "epoll_wait", "flock", "fsync"}, made
     # SQLite gives its files the owner of the database where root runs it, and only there.
     allowed = allowed_calls() | ({"fchown"} if os.geteuid() == 0 else set())
     assert made <= allowed, made - allowed
-    [families] = setting("RestrictAddressFamilies")
+    [families] = setting("RestrictAddressFamilies", unit)
     used = set(re.findall(r"\bsocket(?:pair)?\((AF_\w+)", text))
     assert used <= set(families.split()), used

@@ -28,6 +28,7 @@ _DISPOSITIONS = {0: 3, os.O_CREAT: 4, os.O_CREAT | os.O_EXCL: 1, os.O_CREAT | os
 _SHARE_ALL = 7
 """Others may read, write, rename and remove the file meanwhile, as on other systems. `os.open` forbids the last two."""
 _GROUP_AND_OTHERS = 0o077
+_NORMAL, _BACKUP_SEMANTICS = 0x80, 0x0200_0000
 
 
 def open_file(path: str | os.PathLike[str], flags: int, mode: int = 0o777) -> int:
@@ -35,13 +36,15 @@ def open_file(path: str | os.PathLike[str], flags: int, mode: int = 0o777) -> in
         raise OSError(errno.ELOOP, os.strerror(errno.ELOOP), os.fspath(path))
     access = {os.O_RDONLY: 0x8000_0000, os.O_WRONLY: 0x4000_0000}.get(flags & 3, 0xC000_0000)
     disposition = _DISPOSITIONS[flags & (os.O_CREAT | os.O_EXCL | os.O_TRUNC)]
+    # A folder can be opened for reading, as on other systems, only with this flag.
+    options = _BACKUP_SEMANTICS if flags & (os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC) == 0 else _NORMAL
     with contextlib.ExitStack() as stack:
         is_private = flags & os.O_CREAT and not mode & _GROUP_AND_OTHERS
         # An address does not keep a ctypes object alive, so this variable must refer to it until CreateFile returns.
         attributes = stack.enter_context(winrights.user_alone()) if is_private else None
         rights = 0 if attributes is None else ctypes.addressof(attributes)
         try:
-            handle = _winapi.CreateFile(os.fspath(path), access, _SHARE_ALL, rights, disposition, 0x80, 0)
+            handle = _winapi.CreateFile(os.fspath(path), access, _SHARE_ALL, rights, disposition, options, 0)
         except OSError as error:
             raise OSError(error.errno, error.strerror, os.fspath(path), error.winerror) from None
     try:
