@@ -24,6 +24,8 @@ from twisted_p2p.core.wire import Record, Suspect, Verdict
 
 _ASKED_MAX = 100
 """At most so many suspects are probed for others at the same time, or suspected after one failed dial."""
+_RELAY_SEARCH_MAX = 100
+"""At most this many records are followed from a peer behind NAT, so that invented records cost little CPU."""
 _CALM = 5
 """While nothing goes wrong, a peer probes so many times more rarely: the others' neighbours watch them, too."""
 _UNREST = 30
@@ -167,8 +169,26 @@ class Detection:
         doors = self.membership.where.doors(standing_of(record.more))
         if any(door.peer in self.overlay.active for door in doors):
             self.turn.health.better()
-        elif not doors:
+        elif not doors or self._has_only_hidden_relays(record):
             self._suspect(record.peer)
+
+    def _has_only_hidden_relays(self, record: Record) -> bool:
+        """Return whether no chain of relays leads from a peer behind NAT to a peer that we can monitor.
+
+        Peers behind NAT that have lost their relays name each other. If they then fail together, no peer notices.
+        Such a cycle is normal only while no peer of the network can be dialled.
+        """
+        if self.membership.standing.is_hidden and not self.overlay.view:
+            return False
+        where, seen, pending = self.membership.where, {record.peer}, [record]
+        while pending:
+            for relay in where.doors(standing_of(pending.pop().more)):
+                if where.can_dial(relay) or relay.peer in self.overlay.active or len(seen) >= _RELAY_SEARCH_MAX:
+                    return False
+                if relay.peer not in seen:
+                    seen.add(relay.peer)
+                    pending.append(relay)
+        return True
 
     def _miss_guests(self) -> None:
         """A peer that names us as a door, and has no link with us, may have died while we were away."""
