@@ -103,6 +103,8 @@ class Lives:
         if not was_member:
             # Nobody can have forgotten what we have broadcast if we have never met anybody: it is still to be sent.
             self._drop_positions(saved.positions, own=is_forgotten and had_company)
+        self.positions.tombstones.load(saved.values)
+        self.spread.events.log_loaded(saved.values)
         self.positions.restore(saved.positions, self._resting(saved.values))
         if is_forgotten:
             incarnation, addresses = self.membership.give_up(saved.peers)
@@ -234,6 +236,7 @@ class Lives:
 
     def _keep_rest(self) -> None:
         """Write what depends on the date. It is written only once the date is known to be right."""
+        self.positions.tombstones.save(self.log)
         for stream in self.positions.take_rested():
             since = self.positions.rests_since(stream)
             self.log.keep(f"{_RESTS}{stream[0]} {stream[1]}", None if since is None else int(since * 1000))

@@ -287,6 +287,23 @@ class GapTests(CatchUpCase):
             ahead.close()
         self.assertEqual(self.stage.gaps, [Gap(*STREAM, 1, 4)])
 
+    def test_gap_is_reported_while_neighbours_keep_changing(self) -> None:
+        """New neighbours that lack the bundles, too, do not postpone the gap for ever."""
+        self.one.send(wire.Frontier([(*STREAM, 5)]))
+        for number in range(0x90, 0x90 + 4 * round(LAN.gap_patience)):
+            previous, self.two = self.two, self.stage.befriend(Puppet(number))
+            previous.close()
+            self.answer_for(0.5, (self.one, 5))
+        self.assertEqual(self.stage.gaps, [Gap(*STREAM, 1, 4)])
+
+    def test_gap_is_reported_if_asking_all_neighbours_exceeds_patience(self) -> None:
+        """The patience does not start again with each round of requests."""
+        self.stage = Stage(attrs.evolve(LAN, gap_patience=3.0))
+        ahead, *_ = (self.befriend(number) for number in range(0x10, 0x16))
+        ahead.send(wire.Frontier([(*STREAM, 5)]))
+        self.answer_for(30, (ahead, 5))
+        self.assertEqual(self.stage.gaps, [Gap(*STREAM, 1, 4)])
+
     def test_held_back_already(self) -> None:
         """The bundle that is left may be held back already: it proves the gap at once, and is not asked for again."""
         self.one.send_lines(CAROL.bundle(4))

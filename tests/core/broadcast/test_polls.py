@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from tests.core.broadcast.test_waves import NAME, Case
-from tests.core.puppet import BEGINNING, NETWORK, OWN, Line, Puppet
+from tests.core.puppet import BEGINNING, NETWORK, OWN, Line, Puppet, Stage
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Asked, Polled, Withdrawn
 from twisted_p2p.core.broadcast.polls import AT_ONCE, BORNE, REPEATS, WAVES
@@ -122,6 +122,17 @@ class OthersTests(PollCase):
         for name, age, told in (("1" * 16, up + 1, 0), ("2" * 16, up - 1, 1)):
             self.up.send(Wave("a" + name[1:], 2.0, None, True, inquiry(self.asker, name), name, age))
             self.assertEqual((len(self.told()), len(self.taken(self.left))), (told, 1))
+
+    def test_delayed_wave_after_restart_is_not_delivered_again(self) -> None:
+        """A wave's `age` omits its time in transit. The question is still passed on, and a new one is delivered."""
+        self.up.send(Wave(NAME, 2.0, question=inquiry(self.asker)))
+        self.assertEqual(len(self.told()), 1)
+        self.stage = Stage(log=self.stage.log, now=self.stage.now + 0.5)
+        up, left = self.stage.befriend(self.asker), self.stage.befriend(self.one)
+        self.stage.pass_time(0.5)
+        for name, told in ((NAME, 0), ("1" * 16, 1)):
+            up.send(Wave("a" + name[1:], 2.0, None, True, inquiry(self.asker, name), name, 0.1))
+            self.assertEqual((len(self.told()), len(self.taken(left))), (told, 1))
 
     def test_link_lost(self) -> None:
         """If a link ends by which answers were to come, who has asked is told, at the latest with the last answer."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING
 
 import attrs
@@ -35,6 +35,10 @@ class BundleEvents:
     receipts: Receipts = attrs.field(init=False)
     seek: Callable[[str], None] = attrs.field(init=False)
 
+    def log_loaded(self, values: Mapping[str, int]) -> None:
+        """The peer has started, and has read these values from its log."""
+        self.receipts.waves.delivered.load(values)
+
     def published(self, stream: Stream, seq: int, groups: list[bytes]) -> None:
         """We have made a bundle of these groups of messages."""
         self.receipts.published(stream, seq, groups)
@@ -64,6 +68,10 @@ class BundleEvents:
     def not_pushed(self, flow: Flow, stream: Stream) -> None:
         """A stream has moved, and its new bundle is not sent on this link, since the link is lazy."""
         self.tree.moved(flow, stream)
+
+    def forgotten(self, stream: Stream) -> None:
+        """The position of a stream has been dropped."""
+        self.catchup.forget(stream)
 
     def nobody_has(self, origin: str) -> None:
         """No neighbour holds what we lack of this origin."""

@@ -36,6 +36,7 @@ class Want:
 
     Attributes:
         since: when we first heard of the missing bundles, or when our position last moved.
+        round_began: when we began to ask all neighbours in turn for the next bundle.
         raised_by: the link that told us first.
         ahead: the links whose other ends are further than we are, with their positions.
         source: the link that we have asked last; None: we wait without asking.
@@ -54,6 +55,7 @@ class Want:
     asked: dict[int, int | None] = attrs.field(factory=dict)
     missing_since: float | None = None
     resume: int | None = None
+    round_began: float = attrs.field(default=attrs.Factory(lambda want: want.since, takes_self=True))
 
 
 @attrs.define(eq=False)
@@ -95,6 +97,7 @@ class CatchUp:
         """
         if stream == self.spread.own:
             self.turn.counts["own_stream_elsewhere"] += 1
+        self.spread.revive(stream, link)
         if position <= self.positions.of(stream):
             self.grafts.tell_level(link.id, stream)
             return
@@ -149,7 +152,7 @@ class CatchUp:
             if link.id not in want.asked and link.id != want.source:
                 self.lateness.came(link, want.since)
         timeout = self.turn.config.graft_timeout
-        want.since = self.turn.now
+        want.since = want.round_began = self.turn.now
         want.deadline = self.turn.now + (max(timeout, self.lateness.timeout) if want.source is None else timeout)
         want.asked, want.missing_since, want.resume = {}, None, None
         self._missing.pop(stream, None)
@@ -169,6 +172,12 @@ class CatchUp:
             want.ahead.pop(link.id, None)
             want.asked.pop(link.id, None)
             self._ask_instead(link, stream, want)
+
+    def forget(self, stream: Stream) -> None:
+        """Cancel the requests for a forgotten stream. They would continue at bundle 1, and end in a false gap."""
+        self._missing.pop(stream, None)
+        if stream in self.wants:
+            self._give_up(stream)
 
     # --- asking
 
@@ -214,7 +223,10 @@ class CatchUp:
         fresh = [number for number in want.ahead if number not in want.asked]
         if not fresh:
             position, refusals = self.positions.of(stream), self.spread.refusals
-            others = [flow.link for flow in self._live() if flow.link.id not in want.asked]
+            # A link that opened during this round has just compared positions, and is in `ahead` if it has more.
+            # Waiting for a timeout on each new link would never end the round while the neighbours keep changing.
+            older = [flow.link for flow in self._live() if flow.link.since <= want.round_began]
+            others = [link for link in older if link.id not in want.asked]
             fresh = [link.id for link in others if not refusals.has(link.peer, stream, position)]
         if not fresh:
             self._settle(stream, want)
@@ -251,20 +263,24 @@ class CatchUp:
             self._is_untrue(want.source)
         floors = [(floor, number) for number, floor in want.asked.items() if floor is not None]
         want.source, want.resume, want.deadline = None, None, self.turn.now + self.turn.config.graft_timeout
-        want.missing_since = self._missing_since(stream)
+        want.missing_since = self._missing_since(stream, is_continuous=want.missing_since is not None)
         if floors and self.turn.now < want.missing_since + self.turn.config.gap_patience:
-            want.asked = {}
+            want.asked, want.round_began = {}, self.turn.now
         elif floors:
             self._resume_after_gap(stream, want, floors)
         else:
             self.turn.counts["given_up"] += 1
             self._give_up(stream)
 
-    def _missing_since(self, stream: Stream) -> float:
-        """Since when the next bundle of a stream was found nowhere, even if we had given up in between."""
+    def _missing_since(self, stream: Stream, is_continuous: bool) -> float:
+        """Since when the next bundle of a stream was found nowhere, even if we had given up in between.
+
+        Args:
+            is_continuous: we have not given up since the last round. Then the time counts, however long the round took.
+        """
         now, patience = self.turn.now, self.turn.config.gap_patience
         since, last = self._missing.get(stream, (now, now))
-        if now - last > patience:
+        if now - last > patience and not is_continuous:
             since = now
         if len(self._missing) >= self.turn.config.max_wants and stream not in self._missing:
             del self._missing[next(iter(self._missing))]

@@ -144,6 +144,12 @@ class Sender:
         """A link has ended, or is no neighbour's any more."""
         self.flows.pop(link.id, None)
 
+    def forget(self, stream: Stream) -> None:
+        """Drop the state that each link has for a forgotten stream."""
+        for flow in self.flows.values():
+            for by_stream in (flow.cursor, flow.owed, flow.requested, flow.moved, flow.served):
+                by_stream.pop(stream, None)
+
     def go_live(self, flow: Flow, told: Mapping[Stream, int], heard: Mapping[Stream, int]) -> None:
         """The first comparison on a link is done. If one end has told lower positions than the other, it asks for the
         missing bundles.

@@ -209,11 +209,12 @@ class Polls:
         if len(self._had) > REMEMBERED:
             del self._had[next(iter(self._had))]
         heard = self._heard[name] = _Heard(inquiry.peer, inquiry.sig, {wave: None})
-        if question.age > self.turn.now - self._since:
+        if name in self.waves.delivered or question.age > self.turn.now - self._since:
             # The question is older than this life of our peer, so our application may have answered it already.
             heard.is_answered = True
             self._reply_soon(heard, wave)
         else:
+            self.waves.delivered.add(name)
             self.turn.tell(Asked(inquiry.peer, WAVES + int(name, 16), inquiry.topic, bytes(inquiry.value), answer=True))
         return True
 

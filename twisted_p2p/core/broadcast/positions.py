@@ -7,6 +7,7 @@ from heapq import nsmallest
 
 import attrs
 
+from twisted_p2p.core.broadcast.tombstones import Tombstones
 from twisted_p2p.core.directory.digest import BucketDigest, bucket_of
 from twisted_p2p.core.interfaces import Stream
 
@@ -26,6 +27,7 @@ class Positions:
     """Streams whose positions have changed, and must be written to the log."""
     rested: dict[Stream, None] = attrs.field(factory=dict)
     """Streams that have begun or ceased to rest, which must be written to the log."""
+    tombstones: Tombstones = attrs.field(factory=Tombstones)
 
     _at: dict[Stream, int] = attrs.field(factory=dict)
     _epochs: dict[str, dict[int, None]] = attrs.field(factory=dict)
@@ -41,6 +43,7 @@ class Positions:
         """Set the seq of the bundle that we want next."""
         if stream not in self._at:
             self._epochs.setdefault(stream[0], {})[stream[1]] = None
+            self.tombstones.discard(stream)
         self._at[stream] = position
         self.moved[stream] = None
         self._wake(stream)
@@ -135,7 +138,7 @@ class Positions:
         return len(begun) > epochs and stream[1] < sorted(begun)[-epochs]
 
     def _forget(self, stream: Stream) -> None:
-        del self._at[stream]
+        self.tombstones.add(stream, self._at.pop(stream))
         self._wake(stream)
         self.moved.pop(stream, None)
         epochs = self._epochs[stream[0]]

@@ -115,6 +115,16 @@ class EagerPush:
         """A stream is not known any more: drop what was noted of it."""
         self._forked.pop(stream, None)
         self.end_replay(stream)
+        self.sender.forget(stream)
+        self.events.forgotten(stream)
+
+    def revive(self, stream: Stream, link: Link) -> None:
+        """Resume a forgotten stream at its tombstone, if it has one and this neighbour may introduce the stream."""
+        position = self.positions.tombstones.positions.get(stream)
+        if position is not None and self.may_begin(stream, link):
+            self.turn.counts["streams_revived"] += 1
+            self.new_streams.begins(stream, link.peer)
+            self.positions.move(stream, position)
 
     def prove(self, position: int) -> bool:
         """Compare our stream with the position that the first neighbour has of it; whether our log lacks some bundles.
@@ -197,6 +207,9 @@ class EagerPush:
             return
         stream, seq = frame.stream, frame.seq
         position = self.positions.of(stream)
+        if position == 1:
+            self.revive(stream, link)
+            position = self.positions.of(stream)
         if flow.cursor:
             flow.brought(stream, seq)
         early = self.early.streams.get(stream)

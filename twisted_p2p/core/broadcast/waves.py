@@ -14,6 +14,7 @@ import attrs
 import msgspec
 
 from twisted_p2p.core import wire
+from twisted_p2p.core.broadcast.delivered_questions import DeliveredQuestions
 from twisted_p2p.core.broadcast.push import EagerPush
 from twisted_p2p.core.buckets import TokenBuckets
 from twisted_p2p.core.directory.membership import Membership
@@ -124,6 +125,9 @@ class Waves:
     """Bytes of names and answers that wait here, of all waves together."""
     _rates: TokenBuckets = attrs.field(factory=lambda: TokenBuckets(BURST, 1 / RATE))
     _ticking: Timer | None = None
+    delivered: DeliveredQuestions = attrs.field(
+        default=attrs.Factory(lambda waves: DeliveredQuestions(waves.spread.log), takes_self=True)
+    )
 
     def carry_questions(
         self,
