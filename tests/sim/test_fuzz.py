@@ -14,8 +14,12 @@ from twisted_p2p.core.broadcast.push import EagerPush
 from twisted_p2p.core.config import LAN
 from twisted_p2p.sim import fuzz
 from twisted_p2p.sim.__main__ import main
+from twisted_p2p.sim.contract import validity
 from twisted_p2p.sim.faults import FAULTS
-from twisted_p2p.sim.plan import Plan, Step, describe
+from twisted_p2p.sim.hostile import turn
+from twisted_p2p.sim.plan import Plan, Play, Step, describe
+from twisted_p2p.sim.stage import build, say
+from twisted_p2p.sim.world import World
 
 SEEDS = sized(10, 100)
 """How many are played here; `python -m twisted_p2p.sim fuzz --seeds 2000` plays as many as one likes."""
@@ -85,6 +89,35 @@ class FoundTests(SynchronousTestCase):
         config = attrs.evolve(LAN, active_target=2, active_max=4, retention_age=60.0)
         plan = Plan(61, 8, config, (0.05, 0.4), 0.0, 0.0, steps, at_home=0.7)
         self.assertEqual(list(fuzz.play(plan).violations), [])
+
+
+class PauseTests(SynchronousTestCase):
+    """The long pause of a plan does not make the checks demand what the guarantee excludes, or what was delivered."""
+
+    def setUp(self) -> None:
+        """Build a network of four peers."""
+        self.world = World(1)
+        self.peers = build(self.world, 4)
+        self.play = Play(self.world, Plan(1, 4, LAN, (0.001, 0.01), 0.0, 0.0, (), pause=1.0))
+
+    def test_deliveries_from_honest_peer_with_hostile_twin_are_kept(self) -> None:
+        """The messages of an honest peer count as delivered even if a hostile peer had the same key."""
+        say([self.peers[1]])
+        self.world.run(1)
+        turn(self.world.add(signer=self.peers[1].signer), "black-hole")
+        self.play.pause()
+        self.assertEqual(validity(self.world, self.peers), [])
+
+    def test_only_peers_unknown_to_largest_part_are_stopped(self) -> None:
+        """A separate network is stopped, but one side of a partition is not."""
+        genesis = self.world.add()
+        genesis.start()
+        genesis.join([], genesis=True)
+        self.world.newcomer(genesis)
+        self.world.partition(self.peers[:2], self.peers[2:])
+        self.world.run(30)
+        self.play.pause()
+        self.assertEqual(self.world.running, self.peers)
 
 
 class BrokenTests(SynchronousTestCase):

@@ -73,12 +73,13 @@ class Commit(enum.Enum):
 
 @attrs.frozen
 class Snapshot:
-    """A copy of a peer's disk, made at the time `at`. `received`, `gaps`: what its application had stored there."""
+    """A copy of a peer's disk, made at the time `at`. `received`, `gaps`, `heard`: its application's data."""
 
     at: float
     log: MemoryLog
     received: list[Bundle]
     gaps: list[Gap]
+    heard: Counter[tuple[str, int]]
 
 
 @attrs.define
@@ -390,11 +391,13 @@ class SimPeer:
 
     def snapshot(self) -> Snapshot:
         """A copy of the peer's disk, with what the application has stored there."""
-        return Snapshot(self.world.now, copy.deepcopy(self.log), [*self.received], [*self.gaps])
+        return Snapshot(self.world.now, copy.deepcopy(self.log), [*self.received], [*self.gaps], self.heard.copy())
 
     def restore(self, snapshot: Snapshot) -> None:
         """Replace the disk of the peer by an old copy. The peer must be down."""
         self.log, self.received, self.gaps = snapshot.log, snapshot.received, snapshot.gaps
+        # The log's record of recent questions is lost, too. Duplicates from before the restore are still reported.
+        self.heard = snapshot.heard | Counter({question: n for question, n in self.heard.items() if n > 1})
         self.is_old_copy = True
         self.doubtful.update(dict.fromkeys(message for at, message in self.said if at >= snapshot.at))
 

@@ -63,6 +63,20 @@ def describe(plan: Plan) -> str:
     return "\n".join(lines)
 
 
+def _unacquainted_parts(peers: list[SimPeer]) -> list[list[SimPeer]]:
+    """Group the peers so that no directory in one group has an entry, alive or departed, for a peer of another."""
+
+    def knows(one: SimPeer, other: SimPeer) -> bool:
+        return other.peer in one.core.membership.entries
+
+    parts: list[list[SimPeer]] = []
+    for peer in peers:
+        linked = [part for part in parts if any(knows(peer, other) or knows(other, peer) for other in part)]
+        parts = [part for part in parts if part not in linked]
+        parts.append([*(other for part in linked for other in part), peer])
+    return parts
+
+
 @attrs.define(eq=False)
 class Play:
     """A plan that is being played."""
@@ -92,19 +106,24 @@ class Play:
 
         For the returned peers the contract begins anew, so what their applications had before is not checked any more.
         If several processes have one key, none of them comes back: they would contradict each other. A peer that is
-        alone by now is stopped: the logs of other peers do not keep for so long what it lacks.
+        alone by now is stopped: the logs of other peers do not keep for so long what it lacks. For the same
+        reason, if the network consists of parts that do not know of each other, only the largest part keeps running.
         """
         keys = Counter(peer.peer for peer in self.world.peers)
         dead = [peer for peer in self.world.peers if not peer.running and keys[peer.peer] == 1]
         for peer in self.world.running:
             if not peer.core.has_company:
                 peer.kill()
+        for part in sorted(_unacquainted_parts(self.world.running), key=len, reverse=True)[1:]:
+            for peer in part:
+                peer.kill()
         self.world.run(self.plan.pause)
         for peer in dead:
             self.back(peer)
             peer.forget()
         # A hostile peer that all have forgotten may broadcast everything once more: this harms only its own stream.
-        hostile = self.world.hostile_ids
+        # A key that a running honest peer shares with it was not forgotten, and that peer's messages are still checked.
+        hostile = self.world.hostile_ids - {peer.peer for peer in self.world.honest}
         for peer in self.world.peers:
             peer.seen.clear()
             peer.received = [bundle for bundle in peer.received if bundle.origin not in hostile]

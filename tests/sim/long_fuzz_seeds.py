@@ -1,0 +1,46 @@
+"""Seeds of the fuzzer that once reported a violation.
+
+A change of the protocol's timing changes what a seed exercises, so each cause also has a unit test.
+"""
+
+from __future__ import annotations
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from twisted_p2p.sim import fuzz
+
+
+class SeedTests(SynchronousTestCase):
+    """The checks find no violation in the plans of these seeds."""
+
+    def check(self, seed: int) -> None:
+        """Play the plan of a seed."""
+        self.assertEqual(list(fuzz.play(fuzz.draw(seed)).violations), [], f"seed {seed}")
+
+    def test_request_open_when_stream_is_forgotten(self) -> None:
+        """The stream does not start again from bundle 1."""
+        self.check(1488438)
+
+    def test_honest_peer_with_hostile_twin(self) -> None:
+        """The honest peer's messages are delivered."""
+        self.check(7100095)
+
+    def test_question_repeated_after_power_failure(self) -> None:
+        """An application whose data was rolled back may receive a question again."""
+        self.check(20000001)
+
+    def test_forgotten_stream_announced_again(self) -> None:
+        """No gap is reported for bundles that were delivered."""
+        self.check(20000084)
+
+    def test_gap_while_neighbours_keep_changing(self) -> None:
+        """All peers reach the same position."""
+        self.check(20000167)
+
+    def test_networks_unknown_to_each_other(self) -> None:
+        """Messages that are no longer kept when the networks meet need not be delivered."""
+        self.check(20000268)
+
+    def test_failed_peers_name_each_other_as_relays(self) -> None:
+        """Both are declared failed."""
+        self.check(20000313)
