@@ -30,13 +30,20 @@ document.querySelector("form").onsubmit = event => {
     if (input.value.trim()) set(input.value.trim(), true)
     input.value = ""
 }
-new EventSource("list").onmessage = event => document.querySelector("ul").replaceChildren(
+const show = event => document.querySelector("ul").replaceChildren(
     ...JSON.parse(event.data).map(thing => {
         const item = document.createElement("li")
         item.textContent = thing
         item.onclick = () => set(thing, false)
         return item
     }))
+// EventSource does not reconnect after an error status, such as a proxy's 502 while this program restarts.
+function follow() {
+    const source = new EventSource("list")
+    source.onmessage = show
+    source.onerror = () => source.readyState === EventSource.CLOSED && setTimeout(follow, 2000)
+}
+follow()
 </script>"""
 
 

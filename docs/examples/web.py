@@ -26,10 +26,17 @@ PAGE = """<!doctype html><meta charset="utf-8"><title>Messages</title>
 <script>
 const input = document.querySelector("input"), list = document.querySelector("ul")
 function show(text) { const item = document.createElement("li"); item.textContent = text; list.prepend(item) }
-new EventSource("messages").onmessage = event => {
+function receive(event) {
     const value = JSON.parse(event.data)  // what was sent: a text, a number, an object, ...
     show(typeof value === "string" ? value : JSON.stringify(value))
 }
+// EventSource does not reconnect after an error status, such as a proxy's 502 while this program restarts.
+function follow() {
+    const source = new EventSource("messages")
+    source.onmessage = receive
+    source.onerror = () => source.readyState === EventSource.CLOSED && setTimeout(follow, 2000)
+}
+follow()
 document.querySelector("form").onsubmit = async event => {
     event.preventDefault()
     const text = input.value

@@ -200,7 +200,7 @@ def test_ledger(peers: Peers, size: Size) -> None:
     """An application that stores its total with the cursor of the last message, and is killed at any instant while
     others talk, has added each message exactly once."""
     chance = random.Random(secrets.randbits(32))
-    genesis = peers.genesis()
+    genesis = peers.genesis("--network", "ledger")
     amounts: list[int] = []
     for life in range(31 if size is FULL else 6):
         ledger = peers.process(sys.executable, EXAMPLE, "ledger.db", genesis.address, name=f"ledger{life}")

@@ -12,7 +12,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from twisted_p2p.core.wire import History
 from twisted_p2p.nodes.archive.database import open_sqlite
 from twisted_p2p.nodes.archive.writer import Writer
-from twisted_p2p.run.archive import ArchiveOptions, _adapt, _database_of, _warnings
+from twisted_p2p.run.archive import ArchiveOptions, _adapt, _database_of, _split_database, _warnings
 from twisted_p2p.run.process import Options
 from twisted_p2p.testing import MemoryNetwork
 from twisted_p2p.web.monitor.doctor import examine
@@ -51,6 +51,12 @@ class ArchiveOptionsTests(SynchronousTestCase):
         for word in ("shop.sqlite", "sqlite:shop.sqlite"):
             self.assertRaisesRegex(UsageError, "written sqlite:///shop.sqlite$", adapted, word)
         self.assertRaisesRegex(UsageError, "Do you mean --network?", adapted, "network")
+
+    def test_web_origin_is_not_the_database(self) -> None:
+        """The URL after --web-origin stays the value of that option."""
+        origin = ["--web-origin", "http://localhost:3000"]
+        self.assertEqual(_split_database(origin), ([], origin))
+        self.assertEqual(_split_database([*origin, "sqlite:///a.db"]), (["sqlite:///a.db"], origin))
 
     def test_ephemeral(self) -> None:
         """An archive without a log could miss something, and is refused."""

@@ -287,9 +287,10 @@ class ParentTests(SynchronousTestCase):
 
     def test_twist(self) -> None:
         """twist has no pid file, and no daemons."""
-        parent = {"logFile": sys.stderr}
+        log_file = io.StringIO()
+        parent = {"logFile": log_file}
         self.assertFalse(parsed(parent=parent).is_daemon)
-        self.assertEqual(parent, {"logFile": sys.stderr})
+        self.assertEqual(parent, {"logFile": log_file})
 
     def test_events_on_stdout(self) -> None:
         """Events on standard output send the log to standard error."""
@@ -297,6 +298,7 @@ class ParentTests(SynchronousTestCase):
             parent = twistd(logfile=logfile)
             parsed("--events", "-", parent=parent)
             self.assertTrue(callable(namedAny(parent["logger"])()))
+        self.patch(sys, "stderr", io.StringIO())  # a terminal or pipe would be wrapped
         other: dict[str, Any] = {"logFile": sys.stdout}
         parsed("--events", "-", parent=other)
         self.assertIs(other["logFile"], sys.stderr)

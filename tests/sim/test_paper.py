@@ -6,8 +6,9 @@ import json
 import random
 import re
 from functools import cache
+from importlib.util import find_spec
 from pathlib import Path
-from unittest import mock
+from unittest import mock, skipUnless
 
 import attrs
 from twisted.trial.unittest import SynchronousTestCase
@@ -17,6 +18,8 @@ from twisted_p2p.sim.paper import overlay, report, tree
 from twisted_p2p.sim.paper.network import FLOOD, PAPER, Measured, Network, apart, build, distances, pieces, reconfigure
 from twisted_p2p.sim.paper.plots import draw
 from twisted_p2p.sim.paper.tables import Cell, Table
+
+needs_matplotlib = skipUnless(find_spec("matplotlib"), "matplotlib is not installed; it is part of the dev extra.")
 
 PEERS = 60
 PAGE = Path(__file__).resolve().parents[2] / "docs" / "simulator.md"
@@ -209,6 +212,7 @@ class OutputTests(SynchronousTestCase):
         text = "### Title\n\nSource: where\n\n| a | b |\n| --- | --- |\n| 1 | 2.346 |\n| x |  |\n\n- a note"
         self.assertEqual(table.text(), text)
 
+    @needs_matplotlib
     def test_command(self) -> None:
         """`paper` prints the tables and the verdict, writes JSON and pictures, and exits with 1 if one is bad."""
         folder = Path(self.mktemp())
@@ -232,6 +236,7 @@ class OutputTests(SynchronousTestCase):
             main(["paper"])
         self.assertEqual([call.args[-1] for call in run.call_args_list], [["tree", "detection"], report.PARTS])
 
+    @needs_matplotlib
     def test_pictures_repeat(self) -> None:
         """The same table gives the same file."""
         one, two = Path(self.mktemp()), Path(self.mktemp())

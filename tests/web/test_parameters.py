@@ -50,6 +50,10 @@ class QueryTests(ApiCase):
             ("files?known=abcd&topic=a", "exclude each other"),
             ("files?topic=a&absent=true", "exclude each other"),
             ("files?known=", "known is empty"),
+            ("dictionaries/scores?watch=maybe", "watch is a boolean"),
+            ("dictionaries/scores/ann?watch=true", "Only a whole dictionary"),
+            ("dictionaries/scores?deleted=1", "needs watch=1"),
+            ("dictionaries//ann", "name of the dictionary is empty"),
         ):
             answer = self.ask("GET", f"/api/{target}", wait=1.0)
             self.assertEqual(answer.status, 400, target)

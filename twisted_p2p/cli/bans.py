@@ -17,7 +17,7 @@ from twisted_p2p.run.redaction import redact
 from twisted_p2p.store.bans import BansFile, ban_line
 from twisted_p2p.store.datadir import DataDir
 from twisted_p2p.store.holder import holder_of
-from twisted_p2p.store.paths import BadPath, full_path
+from twisted_p2p.store.paths import BadPath, find_data_dir
 
 _WHAT = "Shows the bans in a peer's data directory, and lifts them. p2p bans --data-dir DIR does the same."
 
@@ -47,7 +47,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     if unknown:
         parser.error(redact(f"Unexpected argument {unknown[0]!r}.", words))
     try:
-        folder = Path(full_path(options.data_dir))
+        folder = Path(find_data_dir(options.data_dir))
         return _show(folder) if not options.lift else _lift(folder, options.lift)
     except (BadPath, DataDirError) as error:
         print(redact(str(error), words), file=sys.stderr)

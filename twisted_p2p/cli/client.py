@@ -17,6 +17,7 @@ from typing import Any, TextIO
 
 from twisted_p2p.cli.streams import WatchedSocket
 from twisted_p2p.store.holder import holder_of
+from twisted_p2p.store.paths import BadPath, find_data_dir
 from twisted_p2p.system import machine
 from twisted_p2p.web.running import (
     BODY_MAX,
@@ -227,14 +228,14 @@ def _not_ours(folder: Path) -> str:
 
 def find_peer(data_dir: str | None, port: int | None) -> Peer:
     """The peer with this data directory or port. Without both, the only one that is running. Raises NoPeer."""
-    if data_dir:
-        folder = Path(data_dir).expanduser().absolute()
+    if data_dir is not None:
+        folder = _resolve("--data-dir", data_dir)
         if port is not None:
             _check_port(folder, port)
         return Peer(folder)
     data_dir = None if port else os.environ.get("P2P_DATA_DIR")
     if data_dir:
-        folder = Path(data_dir).expanduser().absolute()
+        folder = _resolve("P2P_DATA_DIR", data_dir)
         return Peer(folder, hint=" (The variable P2P_DATA_DIR names this folder.)")
     # A program beside it does not change which peer `p2p` means.
     running = _running(running_folder, port) or _running(programs_folder, port)
@@ -265,6 +266,14 @@ def _check_port(folder: Path, port: int) -> None:
     ports = [_port_of(entry) for entry in entries if folder_of(entry) == folder.resolve()]
     if ports and port not in ports:
         raise NoPeer(f"The peer in {folder} listens on port {ports[0]}, not {port}: give either --data-dir or --port.")
+
+
+def _resolve(source: str, data_dir: str) -> Path:
+    """Resolve a data directory as a peer does. Raises NoPeer."""
+    try:
+        return Path(find_data_dir(data_dir))
+    except BadPath as error:
+        raise NoPeer(f"{source}: {error}") from None
 
 
 def _is_taken(port: int) -> bool:

@@ -119,7 +119,7 @@ def unshare(peer: Peer, screen: Screen, options: Namespace) -> int:
 def _find(word: str, shared: list[dict[str, Any]]) -> str:
     """The id of the shared file that is meant by an id, its first digits, a path or a name. Raises Refused."""
     is_digits = len(word) >= DIGITS_LEAST and not word.strip("0123456789abcdef")
-    path = os.path.abspath(word).encode(errors="replace").decode()
+    path = _absolute(word).encode(errors="replace").decode()
     for meant in (
         [each["file"] for each in shared if word == each["file"] or is_same(path, each.get("path", ""))],
         [each["file"] for each in shared if is_same(word, each.get("name", ""))],
@@ -202,11 +202,16 @@ def _fetch(peer: Peer, screen: Screen, options: Namespace, file: Any, path: str)
     raise NoPeer("The peer has ended before the file was there. Fetch it again, and it goes on from what has come.")
 
 
+def _absolute(word: str) -> str:
+    """Return the absolute path. A leading `~` is expanded, unless a file has that name, as one matched by `*` may."""
+    return os.path.abspath(word if os.path.lexists(word) else os.path.expanduser(word))
+
+
 def _path(word: str) -> str:
     """The absolute path, because the peer runs in another folder. Raises WrongUse."""
     if not word:
         raise WrongUse("the name of a file or folder is needed, and there is an empty word")
-    path = os.path.abspath(word)
+    path = _absolute(word)
     try:
         path.encode()
     except UnicodeEncodeError:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import select
 import socket
 import sys
 from typing import Any, TextIO
@@ -80,4 +81,9 @@ class WatchedSocket(socket.socket):
         """Wait for data, and read it. Raises Unread."""
         if self.output is not None:
             wait(self.gettimeout(), self.output, self)
+        elif sys.platform == "win32":
+            # Ctrl-C does not interrupt a blocking read on Windows.
+            machine.wait_readable(self.gettimeout(), self, -1)
+            if not select.select([self], [], [], 0)[0]:
+                raise TimeoutError("timed out")
         return super().recv_into(*arguments, **named)

@@ -143,6 +143,8 @@ class Connections:
         link.begin(self._numbers)
         self.links[self._numbers] = link
         self._made()
+        # Forwarded letters and relayed connections share one rate limit. Recovery may have replaced the core.
+        self._turns.core.letters.throttle.charge = self._relays.carried
         here, there = link.transport.getHost(), link.transport.getPeer()
         host, ports = getattr(there, "host", ""), (getattr(here, "port", 0), getattr(there, "port", 0))
         proves = self._credentials is not None

@@ -47,7 +47,8 @@ class Kept:
         else:
             self.signer, self.path = self._folder.signer, self._folder.path
             self.log = self._folder.log(config, settings.synchronous)
-            self.offers, self.dictionaries = self._folder.offers(), self._folder.dictionaries()
+            self.offers = self._folder.offers(settings.synchronous)
+            self.dictionaries = self._folder.dictionaries(settings.synchronous)
             self.bans = BansFile(DataDir.bans_in(self.path))
 
     def say_pid(self) -> None:

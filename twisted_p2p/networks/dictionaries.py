@@ -118,9 +118,10 @@ class AsyncDictionary(_ThreadedDictionary):
         """Set a key, and return the id of the message. If you write much, this keeps messages from filling memory."""
         message, _ = self._write(key, value)
         assert message is not None  # nothing was asked of the key
-        begun = self._life.publishing.begin(message)
-        if begun is not None:
-            await awaiting.outcome(begun)
+        with self._rolling_back(message):
+            begun = self._life.publishing.begin(message)
+            if begun is not None:
+                await awaiting.outcome(begun)
         return message.id
 
     async def when_complete(self, timeout: float | None = 30.0) -> None:

@@ -22,6 +22,7 @@ from twisted_p2p.run.exitcodes import DONE, NO, WRONG_USE
 from twisted_p2p.run.foreground import read_options, run_peer
 from twisted_p2p.run.interrupts import hold_signals
 from twisted_p2p.run.process import Options, PeerProcess
+from twisted_p2p.run.redaction import redact
 from twisted_p2p.store.paths import BadPath
 from twisted_p2p.web.monitor.findings import Found
 
@@ -43,15 +44,15 @@ def archive(words: Sequence[str]) -> int:
     hold_signals()
     options = ArchiveOptions()
     options.longdesc = "Runs a peer that writes each message of its network once into a database, and keeps it there."
-    addresses = [word for word in words if _ADDRESS(word)]
+    addresses, others = _split_database(words)
     options.has_database = bool(addresses)
-    if not read_options(options, [word for word in words if word not in addresses[:1]], _USAGE):
+    if not read_options(options, others, _USAGE):
         return WRONG_USE
     try:
         _adapt(options)
         database = _database_of(addresses, options)
     except (WrongDatabase, DataDirError, BadPath, ValueError) as error:
-        print(f"p2p: {error} (Options: p2p archive --help)", file=sys.stderr)
+        print(f"p2p: {redact(str(error), words)} (Options: p2p archive --help)", file=sys.stderr)
         return WRONG_USE
     failed: list[str] = []
 
@@ -75,6 +76,15 @@ def archive(words: Sequence[str]) -> int:
 
     run_peer(options, is_plain=True, attach=attach)
     return NO if failed else DONE
+
+
+def _split_database(words: Sequence[str]) -> tuple[list[str], list[str]]:
+    """Return the database URL, in a list that is empty if there is none, and the other arguments."""
+    for place, word in enumerate(words):
+        is_origin = place > 0 and words[place - 1].startswith("--web-o") and "=" not in words[place - 1]
+        if _ADDRESS(word) and not is_origin:
+            return [word], [*words[:place], *words[place + 1 :]]
+    return [], [*words]
 
 
 def _warnings(writer: Writer) -> list[Found]:

@@ -11,7 +11,7 @@ from twisted.python.usage import UsageError
 from twisted_p2p.errors import DataDirError
 from twisted_p2p.store.datadir import default_data_dir
 from twisted_p2p.store.holder import holder_of
-from twisted_p2p.store.paths import BadPath, full_path
+from twisted_p2p.store.paths import BadPath, find_data_dir
 
 VARIABLE = "P2P_DATA_DIR"
 
@@ -57,7 +57,7 @@ def _read_variable() -> str | None:
     """Return the full path in the variable. As with the XDG variables, an empty value means that it is not set."""
     value = os.environ.get(VARIABLE)
     try:
-        return full_path(value) if value else None
+        return find_data_dir(value) if value else None
     except BadPath as error:
         raise UsageError(f"{VARIABLE}: {error}") from None
 

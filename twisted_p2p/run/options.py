@@ -22,12 +22,13 @@ from twisted_p2p.nodes.version import installed_version
 from twisted_p2p.nodes.wording import readable
 from twisted_p2p.run.datadirchoice import choose_data_dir
 from twisted_p2p.run.eventswriter import STDOUT
+from twisted_p2p.run.logstream import redirect_parent_log
 from twisted_p2p.run.optionhints import Known, check_words
 from twisted_p2p.run.pasting import read_join
 from twisted_p2p.run.redaction import is_credential, redact
 from twisted_p2p.settings import ALL, check_network, is_local, read_synchronous
 from twisted_p2p.store.holder import holder_of
-from twisted_p2p.store.paths import full_path
+from twisted_p2p.store.paths import find_data_dir, full_path
 from twisted_p2p.store.textinput import as_typed
 from twisted_p2p.web.guard import read_origin
 
@@ -303,14 +304,10 @@ class Options(usage.Options):
         # All peers with port 0 have the same default name, so such a file may belong to another peer that is running.
         if self.is_daemon and is_ours and parent.get("pidfile") and self["data-dir"]:
             _remove_stale(Path(parent["pidfile"]), Path(self["data-dir"]))
-        if self["events"] != STDOUT:
-            return
-        if self.is_daemon:
+        if not self.is_daemon:
+            redirect_parent_log(parent, use_stderr=self["events"] == STDOUT)
+        elif self["events"] == STDOUT:
             raise usage.UsageError("--events -: a daemon has no standard output; use twistd -n, or a file.")
-        if parent.get("logfile", "") in (None, "-") and not parent.get("logger"):
-            parent["logger"] = "twisted_p2p.run.process.log_to_stderr"
-        if parent.get("logFile") is sys.stdout:  # twist's
-            parent["logFile"] = sys.stderr
 
 
 def _remove_stale(pid_file: Path, data_dir: Path) -> None:
@@ -337,7 +334,7 @@ def _parse_path(option: str, text: str) -> str:
     # twistd may change its working directory before the file is opened.
     with _usage(f"--{option}"):
         _reject_secret(text)
-        return full_path(text)
+        return find_data_dir(text) if option == "data-dir" else full_path(text)
 
 
 def _reject_secret(text: str) -> None:

@@ -19,7 +19,7 @@ from twisted_p2p.nodes.events import encode_lines, escaped
 from twisted_p2p.nodes.files.waiting import pause
 from twisted_p2p.nodes.names import NobodyCalled
 from twisted_p2p.nodes.node import Node
-from twisted_p2p.web.answers import Answers, WrongRequest, argument, begin_events, read_body
+from twisted_p2p.web.answers import Answers, WrongRequest, begin_events, flag, read_body
 from twisted_p2p.web.stream import PULSE
 
 PATIENCE = 10.0
@@ -45,10 +45,17 @@ class _Routes:
     async def get(self, request: Request) -> Any:
         """All keys with their values, one value, or a stream of changes; without a name, the dictionaries."""
         name, key = _names_of(request)
+        is_watch = flag(request, "watch")
+        if is_watch and (key or not name):
+            raise WrongRequest("Only a whole dictionary can be watched: GET /api/dictionaries/NAME?watch=1.")
+        if flag(request, "deleted") and not is_watch:
+            raise WrongRequest("The query parameter deleted needs watch=1.")
+        if key and not name:
+            raise WrongRequest("The name of the dictionary is empty: GET /api/dictionaries/NAME/KEY.")
         if not name:
             return [{"name": each, "keys": count} for each, count in self._node.dictionaries.counts().items()]
         there = await self._find(name)
-        if argument(request, "watch") == "1" and not key:
+        if is_watch:
             return await _watch(self._node, there.name, request)
         if key:
             _check_key(there, key)
@@ -158,7 +165,7 @@ async def _watch(node: Node, name: str, request: Request) -> bytes:
 
     A client that reconnects also gets the deleted keys, because it may have missed their deletion.
     """
-    is_resumed = request.getHeader("last-event-id") is not None or argument(request, "deleted") == "1"
+    is_resumed = request.getHeader("last-event-id") is not None or flag(request, "deleted")
     begin_events(request)
     replica, clock, flow = node.dictionaries.open(name).replica, node.shell.clock, _Flow(request)
 

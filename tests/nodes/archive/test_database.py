@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import re
 import sqlite3
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
+from unittest import skipUnless
 
 import attrs
 from twisted.trial.unittest import SynchronousTestCase
@@ -27,12 +29,12 @@ from twisted_p2p.nodes.archive.ranges import Range
 from twisted_p2p.nodes.messages import Encoder
 
 ANN, BOB, US = "a" * 64, "b" * 64, "c" * 64
-_encoder = Encoder(1_000_000, 1_000_000)
 
 
 def bundle(seq: int, *values: Any, origin: str = ANN, topic: str = "", time: float = 5.0) -> Message:
     """What `Node.lines` gives of a bundle with these messages."""
-    groups = _encoder.groups([_encoder.prepare(value, time, topic) for value in values])
+    encoder = Encoder(1_000_000, 1_000_000)
+    groups = encoder.groups([encoder.prepare(value, time, topic) for value in values])
     line = bundle_line(origin, 7, seq, "0" * 128, b"[" + b",".join(groups) + b"]")
     return Message(line, 0.0, origin, 7, seq, "", cursor=seq << 20)
 
@@ -277,6 +279,7 @@ class DatabaseTests(SynchronousTestCase):
             with self.assertRaisesRegex(WrongDatabase, "was moved away or replaced"):
                 database.write(US, [bundle(2, "two")], 2)
 
+    @skipUnless(find_spec("psycopg"), "psycopg is not installed; it is part of the dev extra.")
     def test_postgresql_addresses(self) -> None:
         """One that is written wrongly is told before anything is dialled, without the password."""
         for address in (

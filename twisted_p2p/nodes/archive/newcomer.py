@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 import attrs
 import msgspec
+from twisted.logger import Logger
 
 from twisted_p2p.core.actions import Bundle, Gap
 from twisted_p2p.core.interfaces import Stream
@@ -67,6 +68,8 @@ class HistoryReader:
     bundle: an archive can leave out messages, but not invent any. These messages have the cursor 0. Then it reads this
     peer's log, whose cursors work with `messages(after=cursor)`.
     """
+
+    log = Logger()  # public API, for subclasses
 
     _node: Node
     _own: bool

@@ -106,16 +106,19 @@ export class Talk {
   async #say(text) {
     if (!text.trim()) return;
     this.input.value = "";
+    const { to } = this;
     try {
-      if (this.to) return await this.#sayTo(this.to, text);
+      if (to) return await this.#sayTo(to, text);
       const { id } = await post("messages", { value: text });
       this.#receipts.set(id, { has: 0, of: 0, heard: new Set() });
       if (this.#receipts.size > LINES) this.#receipts.delete(this.#receipts.keys().next().value);
       this.#watch(id);
     } catch (error) {
-      this.input.value ||= text;
+      // If the recipient has changed meanwhile, the next Enter would send a private text to other peers.
+      const isSameRecipient = this.to?.id === to?.id;
+      if (isSameRecipient) this.input.value ||= text;
       const why = error instanceof Refused ? plain(error.message) : "the peer does not answer.";
-      this.#put(make("p", "soft", `Not sent: ${why}`));
+      this.#put(make("p", "soft", `Not sent: ${why}${isSameRecipient ? "" : ` The text was: ${text}`}`));
     }
   }
 
