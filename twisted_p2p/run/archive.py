@@ -18,6 +18,7 @@ from twisted_p2p.nodes.archive.pages import ARCHIVE, ROLES, TOPIC, PageServer
 from twisted_p2p.nodes.archive.worker import Worker
 from twisted_p2p.nodes.archive.writer import Writer
 from twisted_p2p.nodes.wording import count, readable
+from twisted_p2p.run.connectionstrings import is_connection_string
 from twisted_p2p.run.exitcodes import DONE, NO, WRONG_USE
 from twisted_p2p.run.foreground import read_options, run_peer
 from twisted_p2p.run.interrupts import hold_signals
@@ -29,7 +30,6 @@ FILE = "archive.sqlite"
 """The database where none is given, in the data directory."""
 _USAGE = "archive [sqlite:///FILE | postgresql://USER@HOST/NAME] [options]"
 _ADDRESS = re.compile("[a-z][a-z0-9+.-]*://", re.IGNORECASE).match
-_CONNECTION_STRING = re.compile(r"password\s*=|postgres(ql)?:/", re.IGNORECASE)
 _HIDDEN_ARGUMENT = (
     "Unexpected argument (not shown, because it may contain a password). Give one database, as a single quoted "
     "argument: sqlite:///FILE or postgresql://USER@HOST/NAME."
@@ -103,7 +103,7 @@ class ArchiveOptions(Options):
         try:
             super().parseOptions(options)
         except usage.UsageError:
-            if any(_CONNECTION_STRING.search(word) for word in options or ()):
+            if any(is_connection_string(word) for word in options or ()):
                 raise usage.UsageError(_HIDDEN_ARGUMENT) from None
             raise
 

@@ -158,3 +158,19 @@ class RefusedWriteTests(DurabilityCase):
 
         self.assertRaises(LogError, SharedMapping(self.replica, publish).__setitem__, "ann", 2)
         self.assertEqual(self.restart(), {"ann": 3})
+
+
+class ReaderTests(DurabilityCase):
+    """The dictionary's log reader."""
+
+    def test_log_is_not_read_after_the_stop(self):
+        """A stop during a replay logs no error about the closed log."""
+        self.shared["ann"] = 1
+        self.network.advance(1)
+        reads = []
+        log = self.node.shell.core.log
+        self.node.dictionary("other")
+        self.node.dictionaries.end()
+        self.patch(type(log), "entries", lambda *_: reads.append(1) or [])
+        self.network.advance(1)
+        self.assertEqual(reads, [])

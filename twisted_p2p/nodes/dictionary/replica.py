@@ -273,6 +273,8 @@ class Replica:
                 self._advance_cursor()
             self.is_over = True
         self._persistence.close()
+        if self._reader is not None:
+            self._reader.close()
 
     def failed(self, failure: Failure) -> None:
         """Log the failure of something that runs for as long as the node."""
