@@ -31,6 +31,11 @@ def lines(text: str) -> list[str]:
     return [line.strip() for line in text.splitlines() if line.strip()]
 
 
+def by_stream(shown: list[str]) -> list[str]:
+    """Put the log before the console's lines. Each stream has its own writer thread, so only its own order is fixed."""
+    return sorted(shown, key=lambda line: line.startswith("TIME"))
+
+
 def terminal(peers: Peers, host: Host, command: str, name: str) -> Process:
     """A terminal in which this command was typed."""
     program = command.replace("p2p", f"NO_COLOR=1 {sys.executable} -m twisted_p2p", 1)
@@ -67,5 +72,5 @@ def test_tutorial(peers: Peers, host: Host) -> None:
     second.say(CTRL_C)
     assert second.wait_end() == 0, second.output
     first.wait_output(" left (")
-    assert lines(first.stdout) == lines(shown_first)
-    assert lines(second.stdout.partition("^C")[0]) == lines(shown_second)
+    assert by_stream(lines(first.stdout)) == by_stream(lines(shown_first))
+    assert by_stream(lines(second.stdout.partition("^C")[0])) == by_stream(lines(shown_second))

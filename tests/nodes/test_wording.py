@@ -7,8 +7,18 @@ from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.core.actions import Reason
-from twisted_p2p.nodes.wording import LONGEST, readable, shortened, why_not_joined
+from twisted_p2p.nodes.wording import LONGEST, readable, shortened, who_can_use, why_not_joined
 from twisted_p2p.system import machine
+
+
+class InvitationScopeTests(SynchronousTestCase):
+    """`p2p invite` says from where an invitation can be used."""
+
+    def test_dns_name_is_not_described_as_local(self):
+        self.assertNotIn("local network", who_can_use(["peer.example:5050", "127.0.0.1:5050"]))
+
+    def test_private_address_and_mdns_name_are_described_as_local(self):
+        self.assertIn("local network", who_can_use(["192.168.1.2:5050", "laptop.local:5050", "localhost:5050"]))
 
 
 class ReadableTests(SynchronousTestCase):

@@ -22,7 +22,7 @@ def _udp_socket() -> socket.socket:
 class GroupMemberships:
     """The memberships of one listening socket in one multicast group.
 
-    Linux allows a socket 20 memberships (`net.ipv4.igmp_max_memberships`). Unbound spare sockets hold any further
+    Linux allows a socket 20 memberships (the sysctl `igmp_max_memberships`). Unbound spare sockets hold any further
     ones: by default (`IP_MULTICAST_ALL`) Linux delivers a group's datagrams to every socket bound to their port.
 
     Args:

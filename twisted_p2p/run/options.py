@@ -20,8 +20,8 @@ from twisted_p2p.core.wire import History
 from twisted_p2p.errors import BadAddress
 from twisted_p2p.nodes.version import installed_version
 from twisted_p2p.nodes.wording import readable
-from twisted_p2p.run.datadirchoice import choose_data_dir
 from twisted_p2p.run.connectionstrings import is_connection_string
+from twisted_p2p.run.datadirchoice import choose_data_dir
 from twisted_p2p.run.eventswriter import STDOUT
 from twisted_p2p.run.logstream import redirect_parent_log
 from twisted_p2p.run.optionhints import Known, check_words

@@ -6,6 +6,7 @@ The output of `route print` and `arp -a` depends on the language and on the cons
 from __future__ import annotations
 
 import ctypes
+import msvcrt  # noqa: F401  # elsewhere, importing this module fails with ModuleNotFoundError
 import socket
 import struct
 import sys
