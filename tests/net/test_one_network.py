@@ -4,7 +4,7 @@ import attrs
 
 from tests.net.machines import MachinesCase
 from twisted_p2p.core.invitation import read_invitation
-from twisted_p2p.errors import BadAddress, DataDirError, JoinError
+from twisted_p2p.errors import BadAddress, DataDirError, JoinError, NotRunning
 
 
 def without_ids(line):
@@ -164,9 +164,10 @@ class TransactionTests(MachinesCase):
         self.assertTrue(self.join(self.user, *self.open.address))
 
     def test_stop_during_the_join_stores_nothing(self):
-        self.user.join_network(self.line)
+        joined = self.user.join_network(self.line)
         self.net.run(2)
         self.stop(self.user)
+        self.failureResultOf(joined, NotRunning)
         again = self.start(self.laptop, data_dir=self.data)
         self.assertFalse(again.shell.core.lacks_key)
         self.assertTrue(self.join(again, *self.open.address))
