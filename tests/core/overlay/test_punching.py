@@ -209,6 +209,20 @@ class DirectTests(PunchingCase):
         self.assertEqual(self.told(Within), [])
         self.assertIsNotNone(line.ended)
 
+    def test_eager_link_is_announced_to_other_end(self) -> None:
+        """Without a relay the new link starts as eager. The other end may have started it as lazy, and gets a GRAFT."""
+        self.stage.perform(self.stage.core._do(self.stage.now, self.meet_bob))
+        line, said = self.dial_from(4321)
+        line.send(Punch(said.n, self.bob.peer, host=self.bob.router, port=777))
+        [dial] = self.stage.take_dials()
+        self.to_door.close()
+        direct = self.stage.connect(self.bob, dial, host=self.bob.router, ports=(4321, 777))
+        direct.shake_hands(baseline=False)
+        direct.send(wire.NodeConnAnswer(True))
+        [digest] = [frame for frame in direct.take() if isinstance(frame, wire.Digest) and frame.of == "streams"]
+        direct.send(digest)
+        self.assertEqual(direct.take_kind(wire.Graft), [wire.Graft([], 1)])
+
     def meet_bob(self) -> None:
         """It wants to be a neighbour of his."""
         self.stage.core.punching.meet(self.bob.peer, Purpose.NEIGHBOUR)

@@ -187,6 +187,9 @@ class AntiEntropy:
             theirs = sync.heard.get(stream, 1)
             if theirs > told.get(stream, 1):
                 self.catchup.behind(link, stream, theirs)
+        if link.attempt.is_arranged and sync.flow.eager:
+            # Each end of a hole-punched link decides by itself whether it starts as lazy: see `Sender.open`.
+            self.catchup.grafts.stay_eager(link)
         self.spread.is_heard()
         self.on_live()
 
