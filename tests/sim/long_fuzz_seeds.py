@@ -44,3 +44,11 @@ class SeedTests(SynchronousTestCase):
     def test_failed_peers_name_each_other_as_relays(self) -> None:
         """Both are declared failed."""
         self.check(20000313)
+
+    def test_hole_punched_link_of_peer_without_relay(self) -> None:
+        """Both ends agree on whether the link is eager."""
+        self.check(20000609)
+
+    def test_hostile_peer_stopped_with_long_send_queue(self) -> None:
+        """Its neighbours notice that it has stopped."""
+        self.check(20000688)

@@ -15,6 +15,7 @@ from zope.interface.verify import verifyObject
 from twisted_p2p.core.actions import Dial, Hangup, Reason, Write
 from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.sim.checks import settles
+from twisted_p2p.sim.hostile import MAX_QUEUED, turn
 from twisted_p2p.sim.peer import Commit, SimPeer
 from twisted_p2p.sim.scenarios import SCENARIOS
 from twisted_p2p.sim.stage import say
@@ -321,6 +322,17 @@ class StreamTests(NetworkCase):
         self.two.thaw()
         self.assertEqual(self.seen(self.one), [("congested", None), ("drained", None)])
         self.assertEqual(self.lines(self.two), [line, line])
+
+    def test_flood_of_hostile_peer_is_bounded_and_ends_with_its_process(self) -> None:
+        """An attacker that writes faster than the link carries does not outlive its process by a long send queue."""
+        self.world.bandwidth = 1_000.0
+        hostile = turn(self.one, "leak")
+        for _ in range(4):
+            hostile.send_lines(self.there, [b"x" * (MAX_QUEUED // 2 - 1)])
+        self.assertEqual(self.one.traffic.bytes_out, MAX_QUEUED)
+        self.one.kill()
+        self.world.run(1)
+        self.assertEqual(self.two.connections, {})
 
     def test_slow_reader(self) -> None:
         """Who reads slowly has everything in the end, at that rate, and the writer is told to wait."""

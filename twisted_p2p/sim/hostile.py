@@ -31,6 +31,8 @@ FAR = 5_000
 """How far an invented position is ahead of the true position."""
 MANY = 1_000
 """How many streams or peers are invented at once."""
+MAX_QUEUED = 8 * 2**20
+"""Unread bytes per link at which an attacker skips writes. The link stays saturated, and memory use is bounded."""
 YEAR = 365 * 86_400.0
 _BUNDLE = b'{"title":"#BROADCAST","origin":"'
 _WORD = b'{"id":"%b","time":1.5,"values":["%b"]}'
@@ -77,8 +79,9 @@ class Hostile:
         self.send_lines(link, list(map(wire.encode, frames)))
 
     def send_lines(self, link: int, lines: Lines) -> None:
-        """Send lines on a link, without the core and the mask."""
-        if link in self.peer.connections:
+        """Send lines on a link, without the core and the mask. They are dropped if `MAX_QUEUED` bytes are unread."""
+        connection = self.peer.connections.get(link)
+        if connection is not None and connection.out_of(link).unread < MAX_QUEUED:
             self.peer.world.write(self.peer, Write(link, lines))
 
     def send_all(self, *frames: Frame) -> None:

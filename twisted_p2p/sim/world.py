@@ -482,6 +482,10 @@ class World:
         pipe = connection.out_of(link)
         connection.into(link).closed = True
         other = pipe.reader
+        if peer.mask is not None and pipe.congested:
+            # A hostile peer ignores backpressure, so it may have queued minutes of data. No socket buffer holds that
+            # much after the process has ended: the connection is reset.
+            pipe.closed, pipe.due = True, self.now
 
         def end() -> None:
             if other.connections.pop(pipe.number, None) is not None:
