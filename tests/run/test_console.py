@@ -19,6 +19,8 @@ from twisted_p2p.run.console import Console, News, Style
 
 A, B = "a1b2c3d4" * 8, "00112233" * 8
 PATIENCE = 20.0  # seconds for a thread to answer: what hangs must fail
+NOON = time.mktime((2026, 3, 1, 12, 0, 0, 0, 0, -1))
+"""12:00 in the local time zone, whose offset need not be a whole number of hours."""
 
 
 def message(value: Any, origin: str = A, at: float = 0.0) -> Message:
@@ -68,7 +70,7 @@ class StyleTests(SynchronousTestCase):
     def test_message(self) -> None:
         """Time, sender and text; a value that is no text is shown as JSON."""
         plain = Style()
-        self.assertRegex(plain.render(0.0, [message("hello")]).decode(), r"\A\d\d:00:00 a1b2c3d4 hello\n\Z")
+        self.assertEqual(plain.render(NOON, [message("hello", at=NOON)]), b"12:00:00 a1b2c3d4 hello\n")
         lines = plain.render(0.0, [message({"a": [1, None]}), message("b", B)]).decode().splitlines()
         self.assertEqual([line.split(" ", 1)[1] for line in lines], ['a1b2c3d4 {"a": [1, null]}', "00112233 b"])
 
@@ -86,18 +88,17 @@ class StyleTests(SynchronousTestCase):
 
     def test_other_days(self) -> None:
         """A message that was sent on another day than it is shown has the date before its time."""
-        noon = time.mktime((2026, 3, 1, 12, 0, 0, 0, 0, -1))
         for sent, shown in (
-            (noon, "12:00:00"),
-            (noon - 86_400, "2026-02-28 12:00:00"),
-            (noon + 43_200, "2026-03-02 00:"),
+            (NOON, "12:00:00"),
+            (NOON - 86_400, "2026-02-28 12:00:00"),
+            (NOON + 43_200, "2026-03-02 00:"),
         ):
-            text = Style().render(noon + 1, [message("x", at=sent)]).decode()
+            text = Style().render(NOON + 1, [message("x", at=sent)]).decode()
             self.assertTrue(text.startswith(shown), text)
 
     def test_others(self) -> None:
         """News and gaps are told apart from messages."""
-        self.assertRegex(Style().render(0.0, "x joined"), rb"\A\d\d:00:00 -- x joined\n\Z")
+        self.assertEqual(Style().render(NOON, "x joined"), b"12:00:00 -- x joined\n")
         self.assertIn(b" -- messages of a1b2c3d4 are lost for this peer", Style().render(0.0, Gap(A, 1, 2, 5)))
         self.assertIn(b" -- two processes have the key of a1b2c3d4", Style().render(0.0, Fork(A, 1, 2, b"", b"")))
 
