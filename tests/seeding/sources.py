@@ -92,6 +92,7 @@ def seeded(seed: str) -> Iterator[RandomStreams]:
         (X25519PrivateKey, "generate", partial(_generate_key, X25519PrivateKey)),
         (hypothesis.core, "global_force_seed", seed),  # what pytest's --hypothesis-seed sets
     )
+    tempfile.gettempdir()  # its first call uses up a random name
     state = random.getstate()
     _active.append(RandomStreams(seed))
     patcher.patch()
