@@ -142,6 +142,9 @@ class Net:
         clients, self.reactor.tcpClients[:] = self.reactor.tcpClients[:], []
         servers = {port: factory for port, factory, _, _ in self.reactor.tcpServers}
         for _, port, factory, _, _ in clients:
+            connector = getattr(factory, "_connector", None)  # set by Twisted's endpoints
+            if connector is not None and connector.stoppedConnecting:
+                continue  # a real reactor never completes a cancelled dial
             if port in servers:
                 self.wires.append(Wire(factory.buildProtocol(None), servers[port].buildProtocol(None)))
             else:
