@@ -30,7 +30,6 @@ from twisted_p2p.cli.values import (
     require_value,
 )
 from twisted_p2p.nodes.wording import readable
-from twisted_p2p.run.connectionstrings import is_connection_string
 from twisted_p2p.run.exitcodes import DONE, INTERRUPTED, NO, NO_PEER, WRONG_USE
 from twisted_p2p.run.interrupts import end_at_once
 from twisted_p2p.run.redaction import redact
@@ -100,8 +99,6 @@ class _Parser(argparse.ArgumentParser):
         if words and words[0].partition("=")[0] in (*_VALUED, "--json"):
             self.error(_SAY_WHAT)
         if words and not words[0].startswith("-") and words[0] not in COMMANDS:
-            if is_connection_string(words[0]):
-                self.error("A database URL needs a command: p2p archive postgresql://USER@HOST/NAME")
             close = [command for command, others in _CALLED_ELSEWHERE.items() if words[0] in others]
             close = close or get_close_matches(words[0], COMMANDS, 1)
             self.error(f'There is no command "{words[0]}". {f"Do you mean {close[0]}?" if close else _SAY_WHAT}')

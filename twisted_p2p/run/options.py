@@ -20,7 +20,6 @@ from twisted_p2p.core.wire import History
 from twisted_p2p.errors import BadAddress
 from twisted_p2p.nodes.version import installed_version
 from twisted_p2p.nodes.wording import readable
-from twisted_p2p.run.connectionstrings import is_connection_string
 from twisted_p2p.run.datadirchoice import choose_data_dir
 from twisted_p2p.run.eventswriter import STDOUT
 from twisted_p2p.run.logstream import redirect_parent_log
@@ -208,8 +207,6 @@ class Options(usage.Options):
         return Known.of(self.longOpt, self.shortOpt)
 
     def parseArgs(self, *arguments: str) -> None:
-        if arguments and is_connection_string(arguments[0]):
-            raise usage.UsageError("Only an archive takes a database: p2p archive postgresql://USER@HOST/NAME")
         if arguments:
             meant = self._known.meant_by(arguments[0])
             raise usage.UsageError(f"{readable(arguments[0])!r} is not expected: there are only options.{meant}")
