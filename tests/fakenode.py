@@ -11,7 +11,6 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.logs import logged
 from twisted_p2p.core.actions import Changed, Kind, Reason
 from twisted_p2p.core.config import LAN
-from twisted_p2p.core.links.screening import Screening
 from twisted_p2p.core.wire import bundle_line
 from twisted_p2p.errors import MessageTooBig, P2PError
 from twisted_p2p.networks.network import Network
@@ -60,7 +59,6 @@ class FakeNode:
         self.directs = self.shell = self
         self.log = MemoryLog(LAN)
         self.core, self.clock = self, reactor
-        self.screening = Screening()
         self.waiters = LogWaiters(self)  # type: ignore[arg-type]  # all that it needs of a shell
 
     def messages(self, after: "int | None", own: bool, topic: "str | None" = None) -> MessageReader:

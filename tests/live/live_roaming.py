@@ -5,10 +5,12 @@ from __future__ import annotations
 import re
 
 import attrs
+import pytest
 
 from tests.live.live_meeting import lab, p2p, run
 from tests.live.netlab import ip
-from twisted_p2p.core.invitation import read_invitation
+from twisted_p2p import Network
+from twisted_p2p.core.invitation import Invitation, read_invitation
 
 __all__ = ["lab"]
 
@@ -62,3 +64,10 @@ def test_doctor_fails_only_if_all_addresses_of_an_invitation_fail(lab, peers):
     for addresses, code in (([*dead, *working.addresses], 0), (dead, 1)):
         doctor = p2p(peers, bob, "doctor", "--join", attrs.evolve(working, addresses=addresses).line())
         assert doctor.wait_end() == code, doctor.output
+
+
+def test_invalid_timeout_does_not_apply_the_invitation():
+    with Network() as peer:
+        with pytest.raises((TypeError, ValueError)):
+            peer.join_network(Invitation([("127.0.0.1", 1)], "club", b"k" * 32).line(), timeout="soon")
+        assert read_invitation(peer.invite()).network == "p2p"

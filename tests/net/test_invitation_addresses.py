@@ -73,5 +73,9 @@ class UnrelatedPeerTests(MachinesCase):
         error = self.assertRaises(JoinError, self.newcomer.join_network, self.server.invite())
         self.assertIn("--join HOST:PORT", str(error))
 
+    def test_member_refuses_an_invitation_without_ids_that_has_another_founder(self):
+        self.assertTrue(self.join(self.newcomer, self.unrelated.invite(), seconds=3))
+        self.assertRaises(JoinError, self.newcomer.join_network, without_ids(self.server.invite()))
+
     def test_member_accepts_an_invitation_to_its_own_open_network(self):
         self.assertTrue(self.join(self.inviter, self.server.invite()))

@@ -4,7 +4,7 @@ import attrs
 
 from tests.net.machines import MachinesCase
 from twisted_p2p.core.invitation import read_invitation
-from twisted_p2p.errors import BadAddress, DataDirError, JoinError, NotRunning
+from twisted_p2p.errors import AccessError, BadAddress, DataDirError, JoinError, NotRunning
 
 
 def without_ids(line):
@@ -74,9 +74,31 @@ class OtherNetworkTests(MemberCase):
         self.assert_apart([self.club], [self.family, self.member])
         self.assert_logged("remove network.json")
 
-    def test_removing_the_state_file_accepts_another_key_file(self):
+    def test_directory_of_release_1_1_0_is_bound_by_its_stored_invitation(self):
         self.stop(self.member)
         (self.data / "network.json").unlink()
+        (self.data / "invitation").write_text(without_ids(self.line))
+        self.restart(network_key_file=self.club_key, join=[self.club.address])
+        self.assert_apart([self.club], [self.family, self.member])
+
+    def test_closed_directory_without_its_key_file_refuses_an_open_invitation(self):
+        machine, data = self.machine(), self.folder()
+        lone = self.start(machine, genesis=True, data_dir=data, network_key_file=self.family_key)
+        lone.broadcast("secret")
+        self.stop(lone)
+        again, line = self.start(machine, data_dir=data), self.start(self.machine(), lan=True, genesis=True).invite()
+        for each in (line, without_ids(line)):
+            self.assertIn("--network-key-file", str(self.assertRaises(JoinError, again.join_network, each)))
+
+    def test_key_in_place_of_its_file_is_not_printed(self):
+        for secret in (self.family_key.read_text().strip(), self.line):
+            error = self.assertRaises(AccessError, self.create, self.laptop, network_key_file=secret)
+            self.assertNotIn(secret[10:30], f"{error} {error.__cause__}")
+
+    def test_removing_the_state_file_accepts_another_key_file(self):
+        self.stop(self.member)
+        for name in ("network.json", "invitation"):
+            (self.data / name).unlink()
         self.restart(network_key_file=self.club_key, join=[self.club.address])
         self.assert_delivers(self.club, self.member)
 
@@ -116,6 +138,23 @@ class SameNetworkTests(MemberCase):
         self.rotate()
         self.restart(without_ids(self.family.invite()))
         self.restart(self.line)
+        self.assert_delivers(self.family, self.member)
+
+    def test_key_of_a_former_key_file_is_not_taken_for_retired(self):
+        self.rotate()
+        self.restart(network_key_file=self.key_file("c"))
+        self.restart(self.family.invite())
+        self.assert_delivers(self.family, self.member)
+
+    def test_reverted_rotation_logs_an_override_that_works(self):
+        self.rotate()
+        self.restart(self.family.invite())
+        self.key_file("a", path=self.family_key)
+        self.family.reload()
+        self.restart(self.family.invite())
+        self.assert_logged("remove network.json")
+        (self.data / "network.json").unlink()
+        self.restart(self.family.invite())
         self.assert_delivers(self.family, self.member)
 
     def test_new_key_file_is_accepted_once_a_known_member_proves_it(self):
@@ -171,6 +210,12 @@ class TransactionTests(MachinesCase):
         again = self.start(self.laptop, data_dir=self.data)
         self.assertFalse(again.shell.core.lacks_key)
         self.assertTrue(self.join(again, *self.open.address))
+
+    def test_invitation_to_another_network_is_refused_during_a_join(self):
+        joined = self.user.join_network(self.line)
+        self.assertRaises(JoinError, self.user.join_network, self.open.invite())
+        joined.addErrback(lambda failure: None).cancel()
+        self.assertTrue(self.join(self.user, self.open.invite()))
 
     def test_genesis_is_a_genesis_again_after_a_failed_join(self):
         self.assertFalse(self.join(self.open, self.line, seconds=2))

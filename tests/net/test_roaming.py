@@ -131,6 +131,22 @@ class TrustedLansTests(SynchronousTestCase):
         self.assertTrue(self.is_foreign("192.168.1.5", Lan(HOME.subnet, "", "")))
         self.assertTrue(self.is_foreign("192.168.1.5", Lan(HOME.subnet, HOME.gateway, "")))
 
+    def test_mac_address_that_resolves_later_is_added(self):
+        self.attached = [Lan(HOME.subnet, HOME.gateway, "")]
+        self.lans.trust_first()
+        self.assertFalse(self.is_foreign("192.168.1.5", HOME))
+        self.lans.complete()
+        self.assertTrue(self.is_foreign("192.168.1.5", CAFE))
+
+    def test_meeting_on_an_offline_machine_trusts_nothing(self):
+        self.attached = [self.VPN]
+        self.lans.trust_first("127.0.0.1")
+        self.assertFalse(self.is_foreign("192.168.1.5", HOME))
+        self.attached = [self.VPN]
+        self.lans.invalidate()
+        self.lans.trust_first("10.8.0.5")
+        self.assertTrue(self.is_foreign("192.168.1.5", HOME))
+
     def test_connections_do_not_each_cause_a_listing(self):
         self.lans.trust_first()
         for self.now in (0.0, 1.0, CACHE_SECONDS, CACHE_SECONDS):

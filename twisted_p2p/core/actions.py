@@ -93,7 +93,7 @@ class Objection(str, enum.Enum):
     UNVERIFIED_KEY = (
         "it is unknown, and no known member has proven this peer's new network key yet. For another network, use "
         "another --data-dir; if the key of the same network was replaced, start a known member with it, or remove "
-        "network.json from the data directory"
+        "network.json and the file invitation from the data directory"
     )
 
 

@@ -12,7 +12,11 @@ _KEY = re.compile(r"[0-9a-z]{32,}", re.IGNORECASE)
 
 def redact(value: object) -> str:
     """Return `repr(value)` without the parts that could be an invitation or a network key."""
-    text = repr(value).replace("\\x00", "")  # UTF-16 that was read as UTF-8
+    return redact_text(repr(value).replace("\\x00", ""))  # UTF-16 that was read as UTF-8
+
+
+def redact_text(text: str) -> str:
+    """Return the text without the parts that could be an invitation or a network key."""
     if _INVITATION.search(text):
         return "<invitation>"
     return _KEY.sub(lambda run: run[0] if run[0].isalpha() or run[0].isdigit() else "<redacted>", text)

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 import attrs
+from twisted.logger import Logger
 
 from twisted_p2p.core.invitation import NETWORK, Invitation, member_prefix
 from twisted_p2p.core.links.access import Access
@@ -28,6 +29,13 @@ _OTHER_NETWORK = (
 )
 _ROTATED = " If its own network has a new key, ask for an invitation from a member that this peer has met."
 _MERGE = " To merge the two open networks instead, join by address, with --join HOST:PORT."
+_HAD_KEY = " Its network has a key: start it with --network-key-file."
+_RETIRED = (
+    "The invitation has an earlier key of this network, so this peer continues with its current key. If the network "
+    "has returned to the earlier key, remove network.json from the data directory, and use the invitation again."
+)
+
+_log = Logger(namespace="p2p")
 
 
 @attrs.define
@@ -81,6 +89,9 @@ class Admission:
         if stored is not None and self.network in (NETWORK, stored.network):
             self.network, self.screening.inviters = stored.network, stored.members
             self.access = self.read()
+            if stored.key and not (self._has_used([stored.key]) or len(self.state.state.keys) >= MAX_FINGERPRINTS):
+                # Release 1.1.0 kept no key history, and a crash can come between the two writes of `settle`.
+                self.state.update(keys=(*self.state.state.keys, fingerprint(stored.key)))
 
     def read(self) -> Access:
         """Read the access rules again. A key file takes precedence over an invitation. Raises AccessError."""
@@ -98,7 +109,7 @@ class Admission:
         self.access = access
         if self._pending is None and self.screening.unverified_keys:
             self.screening.unverified_keys = () if self._has_used(access.keys) else access.keys
-        elif self._pending is None:
+        elif self._pending is None and self._key_file:
             self._record_keys()
 
     def check_start(self, core: PeerCore) -> None:
@@ -115,7 +126,7 @@ class Admission:
         is_other_key = keys and state.keys and not self._has_used(keys) and self._key_file != state.key_file
         if is_other_key and not core.is_unused:
             self.screening.unverified_keys, self.is_unsettled = keys, True
-        elif keys:
+        elif keys and (self._key_file or core.is_unused):
             self._record_keys(is_new_network=core.is_unused)
         if early is not None:
             self.accept(early.invitation, core)
@@ -145,17 +156,19 @@ class Admission:
         before = self._pending or _Pending(invitation, self.network, self.access.keys, self.screening.unverified_keys)
         has_key = invitation.key in before.keys if before.keys else not invitation.key
         is_unused = core is None or core.is_unused
-        is_retired = not (has_key or is_unused) and bool(before.keys) and self._has_used([invitation.key])
-        keys, unverified = before.keys, before.unverified_keys
+        is_retired = not (has_key or is_unused) and self._is_retired(invitation.key, before.keys)
+        keys, unverified, is_stored = before.keys, before.unverified_keys, not is_retired
         if invitation.network == before.network and (has_key or is_retired):
             if core is not None and not (is_unused or invitation.key):
-                self._check_open_network(invitation, core)
+                is_stored = self._check_open_network(invitation, core)
+            elif is_retired:
+                _log.warn(_RETIRED)
         elif self._files.network_key is not None:
             if core is not None or not self._has_used([invitation.key]):
                 raise JoinError(_OTHER_NETWORK)
         elif core is None or is_unused:
             keys = (invitation.key,) if invitation.key else ()
-        elif invitation.network != before.network or not self._may_be_ours(invitation, core):
+        elif invitation.network != before.network or not self._is_key_worth_trying(invitation, core):
             raise JoinError(_OTHER_NETWORK + _ROTATED * (invitation.network == before.network))
         else:
             # The previous keys stay valid, so that a wrong invitation does not end existing links.
@@ -164,20 +177,36 @@ class Admission:
         self.network, self.access = invitation.network, attrs.evolve(self.access, keys=keys)
         self.screening.unverified_keys = unverified
         self.screening.add_invitation(invitation)
-        self._set_pending(None if is_retired else attrs.evolve(before, invitation=invitation, was_unused=is_unused))
+        self._set_pending(attrs.evolve(before, invitation=invitation, was_unused=is_unused) if is_stored else None)
 
-    def _check_open_network(self, invitation: Invitation, core: PeerCore) -> None:
-        """Raise JoinError if the ids in an open network's invitation show that the network is not ours."""
-        if self._known_prefixes(core) and not self._may_be_ours(invitation, core):
-            raise JoinError(_OTHER_NETWORK + _MERGE)
+    def _check_open_network(self, invitation: Invitation, core: PeerCore) -> bool:
+        """Return whether an open network's invitation is recognised as ours; False if nothing tells.
 
-    def _may_be_ours(self, invitation: Invitation, core: PeerCore) -> bool:
-        """Return whether an invitation is worth trying. Its content is unsigned, so only a handshake can prove it."""
-        known = self._known_prefixes(core)
-        if self.has_joined(invitation) and (invitation.key or invitation == self._invited.invitation):
+        Raises:
+            JoinError: Its ids or its founder show that the network is not ours.
+        """
+        if self._is_recognised(invitation, core):
             return True
-        is_same_founder = bool(invitation.founder) and invitation.founder == self._invited.founder(has_begun=False)
-        return bool(known) and (is_same_founder or not invitation.members or not known.isdisjoint(invitation.members))
+        if core.lacks_key:
+            raise JoinError(_OTHER_NETWORK + _HAD_KEY)
+        if not self._known_prefixes(core):
+            return True  # a peer that has always been alone takes its messages to its first network
+        if invitation.members or (invitation.founder and self._invited.founder(has_begun=False)):
+            raise JoinError(_OTHER_NETWORK + _MERGE)
+        return False
+
+    def _is_key_worth_trying(self, invitation: Invitation, core: PeerCore) -> bool:
+        """Return whether a known member might prove the invitation's key. Those of release 1.1.0 name no members."""
+        if self._has_used([invitation.key]):
+            return True
+        return bool(self._known_prefixes(core)) and (not invitation.members or self._is_recognised(invitation, core))
+
+    def _is_recognised(self, invitation: Invitation, core: PeerCore) -> bool:
+        """Return whether an invitation names our founder or a known member. It is unsigned, so this proves nothing."""
+        if invitation.founder and invitation.founder == self._invited.founder(has_begun=False):
+            return True
+        known = {*self._known_prefixes(core), member_prefix(core.peer)}
+        return invitation == self._invited.invitation or not known.isdisjoint(invitation.members)
 
     def _known_prefixes(self, core: PeerCore) -> set[str]:
         stored = self._invited.invitation
@@ -205,8 +234,9 @@ class Admission:
         if invitation.key and self._files.network_key is None:
             self.access = attrs.evolve(self.access, keys=(invitation.key,))
         self.screening.inviters = invitation.members
-        self._record_keys(is_new_network=pending.was_unused)
+        # The next start can add the stored invitation's key to the history, but not the reverse.
         self._invited.keep(invitation)
+        self._record_keys(is_new_network=pending.was_unused)
         return True
 
     def roll_back(self) -> None:
@@ -243,7 +273,14 @@ class Admission:
     def _has_used(self, keys: Sequence[bytes]) -> bool:
         return any(fingerprint(key) in self.state.state.keys for key in keys)
 
+    def _is_retired(self, key: bytes, current: Sequence[bytes]) -> bool:
+        """Return whether one of the current keys has replaced this key."""
+        history = self.state.state.keys
+        later = history[history.index(fingerprint(key)) + 1 :] if self._has_used([key]) else ()
+        return any(fingerprint(each) in later for each in current)
+
     def _record_keys(self, is_new_network: bool = False) -> None:
         history = () if is_new_network else self.state.state.keys
-        merged = tuple(dict.fromkeys((*history, *map(fingerprint, self.access.keys))))
+        current = [fingerprint(key) for key in reversed(self.access.keys)]
+        merged = (*(each for each in history if each not in current), *current)
         self.state.update(keys=merged[-MAX_FINGERPRINTS:], key_file=self._key_file)

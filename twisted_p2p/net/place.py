@@ -115,6 +115,10 @@ class Place:
         """Return whether the host is another machine on an attached LAN."""
         return host not in (self._bound_host, *self._lan_hosts()) and bool(self.lans.containing(host))
 
+    def on_link_open(self, host: str) -> None:
+        """Trust the attached LANs if this is the peer's first meeting."""
+        self.lans.trust_first("" if host in self._lan_hosts() else host)
+
     def is_foreign(self, host: str) -> bool:
         """Return whether the host is another machine on an attached LAN that is not trusted."""
         return host not in self._lan_hosts() and self.lans.is_foreign(host)
@@ -157,6 +161,7 @@ class Place:
         Args:
             queries_lan: query the LAN this time even without `lan`. The peer still answers no queries.
         """
+        self.lans.complete()
         if not self._is_on_lan:
             if queries_lan:
                 self._surroundings.open(self._reactor, None)

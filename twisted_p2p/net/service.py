@@ -34,7 +34,7 @@ from twisted_p2p.core.invitation import Invitation
 from twisted_p2p.core.links.screening import is_on_lan
 from twisted_p2p.core.peer import PeerCore
 from twisted_p2p.core.shell import IPeerShell, Tally, Told
-from twisted_p2p.errors import DataDirError, LogError, P2PError
+from twisted_p2p.errors import DataDirError, JoinError, LogError, P2PError
 from twisted_p2p.net.admission import Admission
 from twisted_p2p.net.banlist import BanList
 from twisted_p2p.net.children import in_children, is_left_behind, keep_for_ever
@@ -139,7 +139,7 @@ class PeerService(MultiService):
         self._admission.screening.is_on_link = self._place.is_on_link
         if settings.discovers:
             self._admission.screening.is_foreign_lan = self._place.is_foreign
-            self._admission.screening.on_link_open = self._place.lans.trust_first
+            self._admission.screening.on_link_open = self._place.on_link_open
         self._performers: dict[type[Action], Callable[[Any], object]] = {
             Write: self.connections.write,
             Dial: self.connections.dial,
@@ -254,10 +254,13 @@ class PeerService(MultiService):
         """Use the name and key of an invitation provisionally: see `IPeerShell.adopt`.
 
         Raises:
-            JoinError: this peer belongs to another network.
+            JoinError: this peer belongs to another network, or is joining one.
         """
         admission, is_running = self._admission, self._place.is_open
-        before = admission.network, admission.access.keys
+        before, pending = (admission.network, admission.access.keys), admission.pending
+        is_joining = pending is not None and not self._joins.keys().isdisjoint(pending.addresses)
+        if is_joining and pending and (pending.network, pending.key) != (invitation.network, invitation.key):
+            raise JoinError("This peer is still joining by an invitation to another network. Cancel that join first.")
         admission.accept(invitation, self.core if is_running else None)
         if not is_running:
             self._turns.core = self._make_core()

@@ -55,10 +55,23 @@ class TrustedLans:
         added = [attrs.astuple(lan) for lan in self._attached() if not self._is_trusted(lan)]
         self._file.update(lans=(*self._file.state.lans, *added)[-MAX_LANS:])
 
-    def trust_first(self) -> None:
-        """Trust the attached LANs unless some are trusted already. Called whenever a link opens."""
-        if not self._file.state.lans:
+    def trust_first(self, host: str = "") -> None:
+        """Trust the attached LANs unless some are trusted already. Called whenever a link opens.
+
+        A link between two programs of an offline machine does not count, even if the machine has a container bridge.
+
+        Args:
+            host: The other end of the link, if it is another machine.
+        """
+        if not self._file.state.lans and (self.containing(host) or any(lan.gateway for lan in self._attached())):
             self.trust_attached()
+
+    def complete(self) -> None:
+        """Add the MAC address of each trusted gateway that was unresolved, so that similar LANs no longer match."""
+        trusted = [Lan(*lan) for lan in self._file.state.lans]
+        if any(lan.gateway and not lan.gateway_mac for lan in trusted):
+            found = (next((now for now in self._attached() if is_same_lan(lan, now)), lan) for lan in trusted)
+            self._file.update(lans=tuple(map(attrs.astuple, found)))
 
     def containing(self, host: str) -> list[Lan]:
         """Return the attached LANs whose subnet contains the host."""

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 import attrs
 
 from twisted_p2p.core.hosts import read_contact, read_contacts, read_host, read_port
-from twisted_p2p.core.invitation import is_invitation, read_invitation
+from twisted_p2p.core.invitation import Invitation, is_invitation, read_invitation
 from twisted_p2p.errors import LogError, NotRunning, P2PError
 from twisted_p2p.net.children import ELSEWHERE, in_children, notice
 from twisted_p2p.networks.ending import at_end
@@ -171,16 +171,14 @@ class ThreadedPeer:
 
     def contacts_of(
         self, ip: str | Sequence[tuple[str, int] | str] | None, port: int | str | None
-    ) -> list[tuple[str, int]]:
-        """The addresses that `join_network` is to try; none if it is to find the others.
+    ) -> list[tuple[str, int]] | Invitation:
+        """The invitation or the addresses that `join_network` is to try; no addresses if it is to find the others.
 
         Raises:
-            BadAddress, JoinError, NotRunning, DataDirError
+            BadAddress
         """
         if port is None and is_invitation(ip):
-            read_invitation(str(ip))  # so that its errors are raised here, and not in another thread
-            accepted: list[tuple[str, int]] = self.current().do(lambda node: node.accept(str(ip)))[0].result()
-            return accepted
+            return read_invitation(str(ip))
         if ip is None and port is None:
             return [*self.settings.join]
         if ip is None or port is not None or isinstance(ip, str):

@@ -10,6 +10,7 @@ from concurrent.futures import Future
 from math import inf
 from typing import Any, TypeVar
 
+from twisted_p2p.core.invitation import Invitation
 from twisted_p2p.errors import NotRunning
 from twisted_p2p.networks import interruptible
 from twisted_p2p.networks.joining import Joins
@@ -70,7 +71,7 @@ def follow(begin: Callable[[Callable[[P], object]], Begun[T]], progress: Callabl
     return asked.result()
 
 
-def wait_to_join(joins: Joins, contacts: Sequence[tuple[str, int]], timeout: float | None) -> None:
+def wait_to_join(joins: Joins, contacts: Sequence[tuple[str, int]] | Invitation, timeout: float | None) -> None:
     """Join a network through any of these addresses. Raises JoinError."""
     joining = joins.begin(contacts)
     try:

@@ -14,6 +14,7 @@ import attrs
 from twisted.logger import Logger
 
 from twisted_p2p.core.links.access import KEYS_MAX, Access, PeerList, Range, derive_key
+from twisted_p2p.core.redaction import redact_text
 from twisted_p2p.errors import AccessError
 from twisted_p2p.store.networkkeys import HOW, BadKey, check_whole, find_keys, may_be_two
 from twisted_p2p.store.paths import BadPath, full_path
@@ -146,7 +147,9 @@ def _lines(path: Path, is_secret: bool = False) -> Iterator[tuple[int, str]]:
                 raise AccessError(f"Others can read the network key file {path}: {todo}")
             data = file.read()
     except OSError as error:
-        raise AccessError(f"The file {path} can't be read: {error.strerror}.") from error
+        # A user may give the key itself in place of its file. The OSError has the path, too.
+        shown = redact_text(str(path)) if is_secret else path
+        raise AccessError(f"The file {shown} can't be read: {error.strerror}.") from (None if is_secret else error)
     try:
         yield from numbered_lines(data)
     except ValueError as error:

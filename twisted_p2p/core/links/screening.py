@@ -36,7 +36,7 @@ class Screening:
     Attributes:
         is_on_link: Returns whether a host is another machine on an attached LAN.
         is_foreign_lan: Returns whether a host is on an attached LAN on which unknown peers are not trusted.
-        on_link_open: Called whenever a link has opened.
+        on_link_open: Called with the other end's host whenever a link has opened.
         unverified_keys: Keys (b"" for an open network) that a known peer must prove before unknown peers may use them.
             The first such proof clears the list.
         is_provisional: Whether the network's name and key come from an invitation that may still be rolled back.
@@ -45,7 +45,7 @@ class Screening:
 
     is_on_link: Callable[[str], bool] = lambda host: False
     is_foreign_lan: Callable[[str], bool] = lambda host: False
-    on_link_open: Callable[[], object] = lambda: None
+    on_link_open: Callable[[str], object] = lambda host: None
     unverified_keys: tuple[bytes, ...] = ()
     is_provisional: bool = False
     inviters: Container[str] = ()
@@ -118,7 +118,7 @@ class Screening:
         self._met[link.peer] = None
         if len(self._met) > MAX_MET:
             del self._met[next(iter(self._met))]
-        self.on_link_open()
+        self.on_link_open(link.host)
 
 
 def _is_conclusive(invitation: Invitation, address: Address) -> bool:
