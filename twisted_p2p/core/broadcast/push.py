@@ -212,6 +212,8 @@ class EagerPush:
             position = self.positions.of(stream)
         if flow.cursor:
             flow.brought(stream, seq)
+            if flow.cursor.get(stream) == position and stream not in flow.owed:
+                flow.level(stream)  # it has got the bundles that it lacked from another peer
         early = self.early.streams.get(stream)
         if seq < position or (early is not None and seq in early):
             self.turn.counts["duplicate"] += 1
