@@ -120,6 +120,24 @@ class CheckpointTests(SynchronousTestCase):
             end()
             self.assertEqual(self.checkpoint(), [True])
 
+    def test_busy_index_is_checkpointed_only_if_it_grows(self) -> None:
+        """A checkpoint does not delay frequent write transactions, unless the WAL has many new pages."""
+        self.log._checkpoints.is_possible = False  # no real thread
+        streams = iter(range(2))
+
+        def write_meanwhile(checkpoints: Checkpoints) -> None:
+            stream = ("b" * 64, next(streams))
+            for seq in range(1, count + 1):
+                self.log.append(stream, seq, b"x", 0.0)
+            self.log.withdraw(stream, count)
+            self.log.commit()
+
+        self.patch(Checkpoints, "_sync_segments", write_meanwhile)
+        count = 1
+        self.assertEqual(self.checkpoint(), [])
+        count = 20_000
+        self.assertEqual(self.checkpoint(), [True])
+
     def test_slow_disk(self) -> None:
         """Commits go on meanwhile, but not without a bound: then they wait for the disk."""
         checkpoints = Checkpoints(self.path)

@@ -30,6 +30,15 @@ class ReserveTests(ReplayCase):
         filled(log, A, 7, 20, size=MIB)
         self.assertEqual(reserve.stat().st_size, 4 * MIB)
 
+    def test_reserve_never_takes_the_last_free_space(self) -> None:
+        """A log without a reserve, as one of an older release, keeps working on a nearly full disk."""
+        disk = Disk(self.folder / "disk", 6 * 1024)
+        self.addCleanup(disk.remove)
+        filled(self.opened(), A, 1, 5, size=MIB).close()
+        for path in (self.path, *self.segments()):
+            shutil.copy(path, disk.path)
+        self.assertEqual(len(filled(self.opened(path=disk.path / self.path.name), A, 6, 6, size=100_000)), 6)
+
 
 class FullDiskTests(ReplayCase):
     """Eight streams have filled a disk of 12 MiB, and another program has taken the last blocks."""

@@ -83,7 +83,7 @@ class SyncErrorTests(ReplayCase):
     def test_checkpoint_error_fails_the_next_commit(self) -> None:
         """An I/O error of SQLite in the thread is reported too, also by a turn that changes nothing."""
 
-        def fail(checkpoints: Checkpoints, synchronous: str) -> None:
+        def fail(checkpoints: Checkpoints, synchronous: str, is_busy: bool) -> None:
             raise sqlite3.OperationalError("disk I/O error")
 
         self.patch(Checkpoints, "_checkpoint", fail)

@@ -6,6 +6,9 @@ the reactor for tens of milliseconds, and longer on a slow disk.
 Before version 3.51.3, SQLite can corrupt a database if one connection resets the WAL while another one checkpoints it
 (the "WAL-reset bug"). A lock therefore keeps write transactions and the checkpoint apart. Turns that only append to a
 segment do not take it, and the thread does not hold it while it syncs the segments and the WAL.
+
+If write transactions are frequent, as in a full log under load, each checkpoint would delay one of them. The thread
+then leaves checkpoints to SQLite's commits, which make fewer.
 """
 
 from __future__ import annotations
@@ -31,6 +34,8 @@ _MOST = 2
 """How many times the size of the write-ahead log may be committed while one runs."""
 _LOCK_TIMEOUT = 1.0
 """Seconds that the thread waits for a write transaction to end, before it skips the checkpoint."""
+_MAX_GROWTH = 524_288
+"""Bytes of new pages in the WAL that force a checkpoint. On a full disk, the reserve must cover them."""
 _TRANSIENT = ("is locked", "unable to open", "locking protocol")
 """SQLite errors that only postpone a checkpoint: another program has the file, or no file descriptor is free."""
 
@@ -60,12 +65,15 @@ class Checkpoints:
     _error: OSError | sqlite3.Error | None = None
     _lock: threading.Lock = attrs.field(factory=threading.Lock)
     _is_paused: bool = False
+    _transactions: int = 0
+    """How many write transactions have begun."""
 
     def pause(self) -> None:
         """Wait for a running checkpoint, and let none start. Call this before a write transaction."""
         if not self._is_paused:
             self._lock.acquire()
             self._is_paused = True
+            self._transactions += 1
 
     def resume(self) -> None:
         """Allow checkpoints again, after a write transaction has ended."""
@@ -108,18 +116,21 @@ class Checkpoints:
             self.end()
 
     def _move(self, synchronous: str) -> None:
+        before = self._transactions
         if synchronous != "OFF":
             self._sync_segments()
             # The checkpoint syncs the WAL too, but with the lock held. This leaves it little to wait for.
             self.sync_index()
         try:
-            self._checkpoint(synchronous)
+            self._checkpoint(synchronous, is_busy=self._transactions > before)
         except sqlite3.Error as error:
             if not any(words in str(error) for words in _TRANSIENT):
                 self._error = error
 
-    def _checkpoint(self, synchronous: str) -> None:
+    def _checkpoint(self, synchronous: str, is_busy: bool) -> None:
         with contextlib.closing(sqlite3.connect(self._path, timeout=0.0, isolation_level=None)) as database:
+            if is_busy and self._growth(database) < _MAX_GROWTH:
+                return
             wait_for_disk(database, synchronous)
             database.execute("PRAGMA checkpoint_fullfsync = ON")
             if self._lock.acquire(timeout=_LOCK_TIMEOUT):
@@ -127,6 +138,14 @@ class Checkpoints:
                     database.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchone()
                 finally:
                     self._lock.release()
+
+    def _growth(self, database: sqlite3.Connection) -> int:
+        """Return the bytes by which a checkpoint would extend the index file."""
+        size: int = database.execute("PRAGMA page_count").fetchone()[0]
+        size *= database.execute("PRAGMA page_size").fetchone()[0]
+        with contextlib.suppress(OSError):
+            size -= self._path.stat().st_size
+        return size
 
     def _sync_segments(self) -> None:
         """Sync the segments, and advance `sound` if that succeeds. Recovery after a power failure checks the rest."""

@@ -41,15 +41,19 @@ class Reserve:
     @property
     def is_space_low(self) -> bool:
         """Whether the disk is nearly full."""
+        return self._has_less_than(LOW_SPACE)
+
+    def _has_less_than(self, size: int) -> bool:
         try:
-            return shutil.disk_usage(self._index.parent).free < LOW_SPACE
+            return shutil.disk_usage(self._index.parent).free < size
         except OSError:
             return False
 
     def grow(self, log_bytes: int) -> None:
         """Reserve half as much as the log holds, up to MAX_RESERVE. A small log has little to free, and needs none."""
         size = min(MAX_RESERVE, log_bytes // 2 // STEP * STEP)
-        if size > self._size and not self._is_released:
+        # The reserve itself must not fill the disk of a peer that has had just enough space.
+        if size > self._size and not self._is_released and not self._has_less_than(2 * size - self._size):
             self._allocate(size)
 
     @contextlib.contextmanager
