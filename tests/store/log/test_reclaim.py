@@ -57,6 +57,8 @@ class FullDiskTests(ReplayCase):
                 self.log.commit()
                 self.seq += 1
         self.assertIn("disk is full", str(raised.exception))
+        self.reserve = self.path.with_name(self.path.name + ".reserve")
+        self.reserved = self.reserve.stat().st_size
 
     def restart(self, boot: str = "one start") -> SqliteLog:
         """Open the log with a lower limit; it has freed most of the disk, and has kept its newest bundles."""
@@ -71,7 +73,7 @@ class FullDiskTests(ReplayCase):
         """The log works again, and has its reserve back."""
         self.log.close()
         self.assertEqual(seqs(filled(self.restart(), A, 1, 3), A, 1), [1, 2, 3])
-        self.assertGreater(self.path.with_name(self.path.name + ".reserve").stat().st_size, 2 * MIB)
+        self.assertEqual(self.reserve.stat().st_size, self.reserved)
 
     def test_freeing_space_does_not_hide_a_power_failure(self) -> None:
         """The next start still reports that the end may be missing, because the peer has not handled that yet."""
@@ -89,6 +91,6 @@ class FullDiskTests(ReplayCase):
             log.append(A, 1, bytes(2 * MIB), 0.0)
             self.fails(log.commit, "disk is full", "--retention")
             log.close()
-            self.assertGreater(self.path.with_name(self.path.name + ".reserve").stat().st_size, 2 * MIB)
+            self.assertEqual(self.reserve.stat().st_size, self.reserved)
         self.disk.make_room()
         self.restart()
