@@ -30,6 +30,15 @@ class ReserveTests(ReplayCase):
         filled(log, A, 7, 20, size=MIB)
         self.assertEqual(reserve.stat().st_size, 4 * MIB)
 
+    def test_reserve_never_takes_the_last_free_space(self) -> None:
+        """A log without a reserve, as one of an older release, keeps working on a nearly full disk."""
+        disk = Disk(self.folder / "disk", 6 * 1024)
+        self.addCleanup(disk.remove)
+        filled(self.opened(), A, 1, 5, size=MIB).close()
+        for path in (self.path, *self.segments()):
+            shutil.copy(path, disk.path)
+        self.assertEqual(len(filled(self.opened(path=disk.path / self.path.name), A, 6, 6, size=100_000)), 6)
+
 
 class FullDiskTests(ReplayCase):
     """Eight streams have filled a disk of 12 MiB, and another program has taken the last blocks."""
@@ -48,6 +57,8 @@ class FullDiskTests(ReplayCase):
                 self.log.commit()
                 self.seq += 1
         self.assertIn("disk is full", str(raised.exception))
+        self.reserve = self.path.with_name(self.path.name + ".reserve")
+        self.reserved = self.reserve.stat().st_size
 
     def restart(self, boot: str = "one start") -> SqliteLog:
         """Open the log with a lower limit; it has freed most of the disk, and has kept its newest bundles."""
@@ -62,7 +73,7 @@ class FullDiskTests(ReplayCase):
         """The log works again, and has its reserve back."""
         self.log.close()
         self.assertEqual(seqs(filled(self.restart(), A, 1, 3), A, 1), [1, 2, 3])
-        self.assertGreater(self.path.with_name(self.path.name + ".reserve").stat().st_size, 2 * MIB)
+        self.assertEqual(self.reserve.stat().st_size, self.reserved)
 
     def test_freeing_space_does_not_hide_a_power_failure(self) -> None:
         """The next start still reports that the end may be missing, because the peer has not handled that yet."""
@@ -80,6 +91,6 @@ class FullDiskTests(ReplayCase):
             log.append(A, 1, bytes(2 * MIB), 0.0)
             self.fails(log.commit, "disk is full", "--retention")
             log.close()
-            self.assertGreater(self.path.with_name(self.path.name + ".reserve").stat().st_size, 2 * MIB)
+            self.assertEqual(self.reserve.stat().st_size, self.reserved)
         self.disk.make_room()
         self.restart()
