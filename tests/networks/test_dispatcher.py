@@ -66,6 +66,17 @@ class DispatcherTests(SynchronousTestCase):
         self.dispatcher.dispatch(message(3))
         self.assertEqual(values, [3])
 
+    def test_messages_after_remove_callback_are_not_held(self) -> None:
+        """A late reply to one request does not reach the temporary callback of the next request."""
+        first: list[Message] = []
+        self.callbacks.add(Message, first.append)
+        self.dispatcher.dispatch(message("reply 1"))
+        self.callbacks.remove(first.append)
+        self.dispatcher.dispatch(message("late reply 1"))
+        second = self.listen()
+        self.dispatcher.dispatch(message("reply 2"))
+        self.assertEqual(second, ["reply 2"])
+
     def test_overflow_is_reported_when_a_callback_is_added(self) -> None:
         """A program without callbacks gets no warning."""
         log = logged(self)

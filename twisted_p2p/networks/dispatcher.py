@@ -30,7 +30,8 @@ class Dispatcher:
 
     A peer with a data directory or `join` addresses connects as soon as it starts, so missed messages can arrive while
     the program is still adding callbacks. Until `end_setup`, a message, gap or fork that no callback wants is held for
-    the first callbacks that want it.
+    the first callbacks that want it. Removing a callback also ends the setup: the program does not expect the events
+    that arrive afterwards.
 
     Only `end_setup` may be called outside the callback thread.
 
@@ -79,7 +80,7 @@ class Dispatcher:
         """Deliver held events to the callbacks that were added since the last call."""
         if not self._is_holding:
             return
-        is_last = self._has_setup_ended
+        is_last = self._has_setup_ended or any(each.is_removed for known in self._known.values() for each in known)
         if self._snapshot() != self._known:
             if self._held and not is_last:
                 self._sleep(REPLAY_DELAY)
