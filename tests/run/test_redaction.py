@@ -15,6 +15,7 @@ from twisted_p2p.cli.command import main
 from twisted_p2p.core.invitation import Invitation
 from twisted_p2p.run.archive import ArchiveOptions
 from twisted_p2p.run.options import Options
+from twisted_p2p.run.redaction import redact
 
 LINE = Invitation([("192.0.2.7", 5050)], key=bytes(range(100, 132))).line()
 BODY = LINE.removeprefix("p2p:")
@@ -118,6 +119,19 @@ class PasswordTests(SynchronousTestCase):
             ):
                 self.assertIn("may contain a password", error)
                 self.assertNotIn("hunter2", error)
+
+    def test_json_with_at_sign_is_no_password(self) -> None:
+        """A colon followed by an @ is common in the JSON for `p2p fetch` and `--value`."""
+        error = "/home/ann/logo@2x.png exists."
+        self.assertEqual(redact(error, ["fetch", '{"file":"c670","name":"logo@2x.png"}']), error)
+        error = "'bob' is not a peer."
+        self.assertEqual(redact(error, ["send", "--to", "bob", '--value=[{"cc":"bob@example.org"}]']), error)
+
+    def test_url_in_json_is_hidden(self) -> None:
+        """A complete URL is recognized anywhere."""
+        error = command_error(["status", '{"db":"postgresql://ann:hunter2@db/shop"}'])
+        self.assertIn("may contain a password", error)
+        self.assertNotIn("hunter2", error)
 
     def test_url_with_password_is_no_path(self) -> None:
         """No directory is named after it."""

@@ -16,6 +16,8 @@ _BASE32 = re.compile(r"(?<![a-z0-9])(?=[a-f2-7]*[g-z])[a-z2-7]{32,}(?![a-z0-9])"
 _PASSWORD = re.compile(r"://[^\s:/]*:(.+)@|password\s*=\s*(.+)", re.DOTALL)
 """The password in a URL, or in the parameter `password` of a PostgreSQL connection string. It may contain spaces."""
 _CREDENTIAL = re.compile(r"p2p:[a-z2-7]{20}|://[^\s:/]*:[^\s/]+@")
+_JSON = re.compile(r'(--[a-z]+=)?\[*\{"')
+"""The beginning of an argument with a JSON object, whose colons separate no user from a password."""
 _LONG = 12
 """Characters from which a fragment of a secret is recognised anywhere. A shorter one may also be an ordinary word."""
 _OPTION = re.compile(r"(argument )?-[-/a-z]+: ")
@@ -71,7 +73,7 @@ def _passwords(words: Sequence[str]) -> Iterator[str]:
             yield from (found[1] or found[2]).split()
     for word in words:
         # USER:PASSWORD@HOST with a missing or mistyped scheme.
-        if " " not in word and (password := word.rpartition("@")[0].partition(":")[2]):
+        if " " not in word and not _JSON.match(word) and (password := word.rpartition("@")[0].partition(":")[2]):
             yield password
 
 
