@@ -138,3 +138,15 @@ class PasswordTests(SynchronousTestCase):
         error = run_error(["--data-dir=postgresql://ann:hunter2@db/shop"])
         self.assertIn("--data-dir: ", error)
         self.assertNotIn("hunter2", error)
+
+
+class PayloadTests(SynchronousTestCase):
+    """The content of a message may resemble a secret."""
+
+    def test_payload_does_not_hide_unrelated_error(self) -> None:
+        """The error about a missing data directory is the same for every message."""
+        command = ["send", "--data-dir", os.path.abspath(self.mktemp())]
+        expected = command_error([*command, "hello"])
+        self.assertIn("There is no folder", expected)
+        for payload in (["p2p: there"], ["password = there"], ["--value", '"p2p: there"'], ['--value="cc:there@x"']):
+            self.assertEqual(command_error([*command, *payload]), expected)

@@ -280,6 +280,15 @@ def make_parser(with_run: bool = False) -> _Parser:
     return parser
 
 
+def _without_payload(words: Sequence[str], options: argparse.Namespace) -> list[str]:
+    """Return the arguments without TEXT and --value. No error quotes these, and any text may resemble a secret."""
+    rest = [word.removeprefix("--value=") for word in words]
+    for payload in (getattr(options, "text", None), getattr(options, "value", None)):
+        if payload in rest:
+            rest.remove(payload)
+    return rest
+
+
 def _peer_names(parsed_args: argparse.Namespace, **_: Any) -> list[str]:
     """The names of peers, for tab completion."""
     try:
@@ -334,7 +343,7 @@ def _obey(words: list[str]) -> int:
         importlib.import_module("argcomplete").autocomplete(parser)
     options = parser.parse_args(words)
     screen = Screen.of(sys.stdout, sys.stderr, sys.stdin, os.environ)
-    screen.arguments = words
+    screen.arguments = _without_payload(words, options)
     if options.version:
         return tasks.version(screen)
     if options.command is None:

@@ -574,8 +574,8 @@ class Network:
         You can add callbacks at any time. If a callback raises an exception, it is logged, and everything continues.
 
         A peer with `data_dir` or `join` receives messages as soon as it starts. Until you call `join_network` or
-        `when_caught_up`, it holds up to 10,000 messages (8 MiB) that no callback wants, and delivers them when you add
-        one. If more arrive, a warning is logged at that time.
+        `when_caught_up`, or remove a message callback, it holds up to 10,000 messages (8 MiB) that no callback wants,
+        and delivers them when you add one. If more arrive, a warning is logged at that time.
         """
         check_callback("on_message", callback)
         self.__peer.add_callback(Message, callback, read_wanted_topic(topic))
