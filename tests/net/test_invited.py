@@ -8,9 +8,11 @@ from typing import Any
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.net.memory import Net
+from tests.systems import write_secret
 from twisted_p2p.core.invitation import Invitation
 from twisted_p2p.errors import DataDirError, JoinError
 from twisted_p2p.net.service import PeerService
+from twisted_p2p.store.privacy import advice
 
 
 class InvitedTests(SynchronousTestCase):
@@ -19,8 +21,7 @@ class InvitedTests(SynchronousTestCase):
     def setUp(self) -> None:
         self.net = Net()
         file = Path(self.mktemp())
-        file.write_text("0123456789abcdef" * 4)
-        file.chmod(0o600)
+        write_secret(file, b"0123456789abcdef" * 4)
         self.ann = self.start(5050, network="chat", network_key_file=file)
         self.ann.join([], genesis=True)
 
@@ -61,7 +62,8 @@ class InvitedTests(SynchronousTestCase):
         invitation = self.ann.invitation(0, True)
         self.assertTrue(self.join(bob, invitation))
         self.assertNotIn(invitation.key.hex(), "".join(path.name for path in folder.iterdir()))
-        self.assertEqual((folder / "invitation").stat().st_mode & 0o077, 0)
+        with (folder / "invitation").open("rb") as file:
+            self.assertEqual(advice(file.fileno(), folder / "invitation"), "")
         self.stop(bob)
         again = self.start(5051, data_dir=folder)
         self.assertEqual((again.peer, again.core.network), (bob.peer, "chat"))

@@ -5,6 +5,7 @@ import signal
 import threading
 
 from tests.fakenode import PATIENCE, NetworkCase, message
+from tests.systems import posix_only
 from twisted_p2p.core.actions import Changed, Kind, Reason
 from twisted_p2p.errors import JoinError, NotRunning
 
@@ -134,6 +135,7 @@ class JoinTests(NetworkCase):
         self.assertEqual((first, second), (joined, "hello"))
         self.assertIs(one, two)
 
+    @posix_only("Windows has no SIGALRM")
     def test_other_timeout(self) -> None:
         """If a signal handler raises TimeoutError, as limits of jobs do, this is no matter of the join."""
 

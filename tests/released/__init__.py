@@ -6,6 +6,8 @@ import io
 import tarfile
 from pathlib import Path
 
+from tests.systems import write_secret
+
 HERE = Path(__file__).parent
 RELEASES = sorted(file.parent for file in HERE.glob("*/surface.json"))
 BEFORE_1 = [release for release in RELEASES if release.name < "1"]
@@ -21,8 +23,7 @@ def unpack(archive: Path, folder: Path) -> Path:
                 continue
             path = folder / member.name
             path.parent.mkdir(parents=True, exist_ok=True)
-            path.write_bytes(content.read())
-            path.chmod(member.mode)
+            write_secret(path, content.read(), member.mode)
     return folder
 
 

@@ -17,11 +17,11 @@ class PastingTests(SynchronousTestCase):
 
     def read(self, typed: bytes, text: str = "-") -> tuple[str, bytes]:
         """What is read where this was typed, and what is left for the console of the peer."""
-        reading, writing = os.pipe()
-        os.write(writing, typed)
-        os.close(writing)
-        with open(reading, "rb") as rest:
-            return read_join(text, reading), rest.read()
+        # A pipe would block the writer: on Windows it holds only 4 KiB.
+        with open(self.mktemp(), "w+b", buffering=0) as file:
+            file.write(typed)
+            file.seek(0)
+            return read_join(text, file.fileno()), file.read()
 
     def test_lines_after_the_invitation_stay_unread(self) -> None:
         """The console gets the lines that follow an invitation or an address."""

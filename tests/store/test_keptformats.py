@@ -10,6 +10,7 @@ from pathlib import Path
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.released import HERE, unpack
+from tests.store.sqlitepages import live_cells
 from tests.store.test_keptsalvage import PAGE, read_all
 from twisted_p2p.errors import DataDirError
 from twisted_p2p.store import entryrows
@@ -78,7 +79,7 @@ class MigrationTests(SynchronousTestCase):
         start = data.rindex(b"key150") // PAGE * PAGE
         self.path.write_bytes(data[:start] + bytes(PAGE) + data[start + PAGE :])
         with contextlib.closing(KeptEntries(self.path)) as kept:
-            intact = [row for row in ROWS if row[1].encode() not in data[start : start + PAGE]]
+            intact = [row for row in ROWS if row[1].encode() not in live_cells(data[start : start + PAGE])]
             self.assertEqual(read_all(kept, "d"), intact)
 
 

@@ -5,6 +5,7 @@ from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.store.sqlitepages import live_cells
 from tests.store.test_offers import hashed
 from twisted_p2p.errors import DataDirError
 from twisted_p2p.store import keptdatabase
@@ -73,7 +74,7 @@ class DamagedEntriesTests(SynchronousTestCase):
     def test_zeroed_page_loses_only_its_rows(self) -> None:
         """The rows before and after it are salvaged, and the damaged file is kept unchanged."""
         data, page = self.zeroed(b"p0150")
-        self.assertEqual(self.lost(data), {row for row in self.rows["prices"] if row[1].encode() in page})
+        self.assertEqual(self.lost(data), {row for row in self.rows["prices"] if row[1].encode() in live_cells(page)})
         self.assertEqual((self.folder / "dictionaries.sqlite.damaged").read_bytes(), data)
 
     def test_truncated_file_is_salvaged(self) -> None:
@@ -106,7 +107,7 @@ class DamagedEntriesTests(SynchronousTestCase):
             self.assertRaises(DataDirError, read_all, kept, "prices")
         full.restore()
         lost = self.lost(self.path.read_bytes())
-        self.assertEqual(lost, {row for row in self.rows["prices"] if row[1].encode() in page})
+        self.assertEqual(lost, {row for row in self.rows["prices"] if row[1].encode() in live_cells(page)})
 
 
 class DamagedOffersTests(SynchronousTestCase):

@@ -92,7 +92,9 @@ def main() -> int:
         results = []
         for result in pool.map(run, [options.modules] if options.modules else portions()):
             results.append(result)
-            shown = result.output if options.verbose else result.output.partition("=" * 79)[2] if result.failed else ""
+            # A process that hangs or crashes prints no report, so show its last lines.
+            report = result.output.partition("=" * 79)[2] or result.output[-2_000:]
+            shown = result.output if options.verbose else report if result.failed else ""
             print(shown, f"{result.count} tests of {result.modules[0]} and so on", flush=True)
     failed = [name for result in results for name in result.failed]
     print(f"\n{sum(result.count for result in results)} tests ran, {len(failed)} failed.", *failed, sep="\n")
