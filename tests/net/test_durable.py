@@ -28,6 +28,7 @@ from twisted_p2p.core.actions import (
     Fault,
     Kind,
     Polled,
+    PollState,
     Seen,
 )
 from twisted_p2p.core.broadcast.flow import Sender
@@ -327,7 +328,7 @@ class FailureTests(DurableCase):
         self.break_disk()
         self.assertRaises(LogError, self.one.broadcast, [encoded("lost")])
         told = [each for each in self.net.told[self.one] if isinstance(each, (Polled, Seen))]
-        self.assertEqual(told[-2:], [Seen(8, None), Polled(7, {})])
+        self.assertEqual(told[-2:], [Seen(8, None), Polled(7, {}, PollState.UNFINISHED)])
 
     def ask_two(self) -> None:
         """Ask the other peer something; the question has the key 5."""

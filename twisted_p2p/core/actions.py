@@ -386,12 +386,27 @@ class Seen:
     receipt: Receipt | None
 
 
+class PollState(enum.Enum):
+    """How far a request to all peers has come. Even a finished one may have missed peers."""
+
+    RUNNING = "running"
+    NOT_SENT = "not sent"
+    """The rate limit held it back until its timeout."""
+    UNFINISHED = "unfinished"
+    """It was sent, but a link was lost, or the echoes took so long that some peers may have timed out."""
+    FINISHED = "finished"
+
+
 @attrs.frozen
 class Polled:
-    """What others have answered to a question of the `caller` to everybody: by peer, JSON, undecoded."""
+    """What others have answered to a question of the `caller` to everybody: by peer, JSON, undecoded.
+
+    While the state is RUNNING, `answers` has only the new ones. The last `Polled` has them all.
+    """
 
     caller: int
     answers: dict[str, bytes]
+    state: PollState = PollState.FINISHED
 
 
 @attrs.frozen

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from math import inf
+from typing import TYPE_CHECKING
 
 import attrs
 from twisted.internet.defer import Deferred
@@ -11,9 +11,11 @@ from twisted.internet.interfaces import IDelayedCall
 
 from twisted_p2p.core.interfaces import Stream
 from twisted_p2p.core.peer import PeerCore
-from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.core.state import is_told
 from twisted_p2p.errors import LogError, NotCaughtUp, NotRunning
+
+if TYPE_CHECKING:
+    from twisted_p2p.nodes.parts import Parts
 
 PERIOD = 0.05
 """Seconds between two looks at the state of the peer, while a call waits."""
@@ -52,14 +54,13 @@ class CatchingUp:
     """Looks at the state of one peer again and again, for as long as a call waits.
 
     Messages that are broadcast after the call do not count: in a busy network there are always new ones.
-
-    Args:
-        is_joining: returns whether the peer has not started or not joined yet.
-        is_surely_alone: returns whether none of the others that the peer knows runs any more.
     """
 
-    def __init__(self, shell: IPeerShell, is_joining: Callable[[], bool], is_surely_alone: Callable[[], bool]) -> None:
-        self._shell, self._is_joining, self._is_surely_alone = shell, is_joining, is_surely_alone
+    def __init__(self, parts: Parts) -> None:
+        self._shell = parts.shell
+        self._is_joining = lambda: parts.is_joining or not parts.is_listening
+        self._is_surely_alone = lambda: parts.contacts.search.is_surely_alone
+        self.skipped: dict[str, str] = {}
         self._waiting: list[_Waiting] = []
         self._next: IDelayedCall | None = None
 

@@ -80,6 +80,13 @@ def _error_of(fault: Fault, why: str) -> P2PError:
     return error(f"{error.__doc__} {why}")
 
 
+def _decode_answer(data: bytes) -> Any:
+    try:
+        return msgspec.json.decode(data)
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        raise AskError("Its answer can't be read.") from None
+
+
 @attrs.define(eq=False, repr=False)
 class _Queue:
     """Messages of one peer that wait for the application, each with its number. They are handed over one at a time.
@@ -113,6 +120,7 @@ class Directs:
         own: Mapping[str, Respond] | None = None,
     ) -> None:
         self._answer, self._own = respond, {**(own or {})}
+        self._own_prefixes: dict[str, Respond] = {}
         self._shell, self._clock, self._encode, self._date = shell, shell.clock, encode, date
         self._keys = count(1)
         self._asked: dict[int, Deferred[Any]] = {}
@@ -130,6 +138,13 @@ class Directs:
         Returns:
             A Deferred of the answer; for a message, it fires with None once the message has arrived.
         """
+        return self._send(peer, value, topic, answer, timeout).addCallback(_decode_answer)
+
+    def ask_raw(self, peer: str, value: Any, topic: str, timeout: float | None) -> Deferred[bytes]:
+        """Send a request to a peer. Returns a Deferred of the reply as undecoded JSON."""
+        return self._send(peer, value, topic, True, timeout)
+
+    def _send(self, peer: object, value: Any, topic: str, answer: bool, timeout: float | None) -> Deferred[bytes]:
         to, question = check_peer(peer), Question(next(self._keys), self._encode(value), topic, answer)
         if to == self._shell.peer:
             raise ValueError("That is this very peer, which can't ask itself.")
@@ -162,13 +177,8 @@ class Directs:
             return
         if answered.fault is not None:
             asked.errback(_error_of(answered.fault, answered.why))
-            return
-        try:
-            value = msgspec.json.decode(answered.value)
-        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
-            asked.errback(AskError("Its answer can't be read."))
         else:
-            asked.callback(value)
+            asked.callback(answered.value)
 
     def end(self) -> None:
         """The node has stopped. All open questions fail."""
@@ -191,6 +201,14 @@ class Directs:
         """Let a function answer questions of the protocol itself about a topic whose name begins with "p2p"."""
         self._own[topic] = respond
 
+    def answer_prefix(self, prefix: str, respond: Respond) -> None:
+        """Let a function answer all internal topics that begin with `prefix` and have no function of their own."""
+        self._own_prefixes[prefix] = respond
+
+    def remove_own(self, topic: str) -> None:
+        """Undo `answer_own`."""
+        self._own.pop(topic, None)
+
     def _heard(self, asked: Asked) -> None:
         try:
             value = msgspec.json.decode(asked.value)
@@ -210,7 +228,8 @@ class Directs:
 
     def _answer_own(self, asked: Asked, direct: Direct) -> None:
         """Answer a question of the protocol itself."""
-        own = self._own.get(asked.topic)
+        by_prefix = (respond for prefix, respond in self._own_prefixes.items() if asked.topic.startswith(prefix))
+        own = self._own.get(asked.topic) or next(by_prefix, None)
         if own is None or not asked.answer:
             self._say(asked.peer, asked.number, error=NOBODY)
         else:

@@ -13,7 +13,7 @@ import msgspec
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall
 
-from twisted_p2p.core.actions import Polled, Receipt, Seen
+from twisted_p2p.core.actions import Polled, PollState, Receipt, Seen
 from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.errors import LogError, NotRunning, P2PError, UnknownMessage
 
@@ -36,6 +36,23 @@ class _Inquiry:
 
 
 @attrs.define(eq=False, repr=False)
+class _Poll:
+    """A request to all peers that is still running."""
+
+    done: Deferred[PollState]
+    on_answer: Callable[[str, bytes], None]
+    answered: set[str] = attrs.field(factory=set)
+
+
+@attrs.frozen
+class PollResult:
+    """The valid replies to a request to all peers, by peer, and whether the request was sent and finished."""
+
+    replies: dict[str, Any]
+    state: PollState
+
+
+@attrs.define(eq=False, repr=False)
 class Inquiries:
     """The calls of `who_has` and `ask_all` at one node that wait.
 
@@ -46,7 +63,7 @@ class Inquiries:
     shell: IPeerShell
     call: Callable[[Callable[[Any], object], Any], None]
     _open: dict[int, _Inquiry] = attrs.field(factory=dict)
-    _polls: dict[int, Deferred[dict[str, Any]]] = attrs.field(factory=dict)
+    _polls: dict[int, _Poll] = attrs.field(factory=dict)
     """The calls of `ask_all`, by their numbers."""
     _numbers: count[int] = attrs.field(factory=lambda: count(1))
 
@@ -84,33 +101,56 @@ class Inquiries:
 
     def ask_all(self, value: bytes, topic: str, timeout: float) -> Deferred[dict[str, Any]]:
         """Ask all peers a question, which is JSON. Returns a Deferred of the answers. Raises LogError."""
+        answers: dict[str, Any] = {}
+
+        def on_answer(peer: str, answer: bytes) -> None:
+            # An answer that can't be read counts as none.
+            with contextlib.suppress(msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+                answers[peer] = msgspec.json.decode(answer)
+
+        return self.poll(value, topic, timeout, on_answer).addCallback(lambda _: answers)
+
+    def poll(
+        self, value: bytes, topic: str, timeout: float, on_answer: Callable[[str, bytes], None]
+    ) -> Deferred[PollState]:
+        """Send a JSON request to all peers, and call `on_answer` with each peer and JSON answer as it arrives.
+
+        Returns:
+            A Deferred that tells whether the request was sent and finished.
+
+        Raises:
+            LogError: the log can't be written, so the request is not sent.
+        """
         number = next(self._numbers)
-        asked = self._polls[number] = Deferred(lambda _: self._forget(number))
+        poll = self._polls[number] = _Poll(Deferred(lambda _: self._forget(number)), on_answer)
         try:
-            self.shell.run(lambda core, now: core.ask_all(number, topic, value, timeout, now))
+            self.shell.run(lambda core, now: core.ask_all(number, topic, value, timeout, now, is_streamed=True))
         except LogError:
             self._forget(number)
             raise
-        return asked
+        return poll.done
 
     def _forget(self, number: int) -> None:
         self._polls.pop(number, None)
 
     def polled(self, told: Polled) -> None:
-        """All peers have answered, or the time-out is over. An answer that can't be read counts as none."""
-        asked, answers = self._polls.pop(told.caller, None), dict[str, Any]()
+        """Pass on the new answers to a poll, and end the poll unless it is still running."""
+        poll = self._polls.get(told.caller)
+        if poll is None:
+            return
         for peer, value in told.answers.items():
-            with contextlib.suppress(msgspec.DecodeError, UnicodeDecodeError, RecursionError):
-                answers[peer] = msgspec.json.decode(value)
-        if asked is not None:
-            asked.callback(answers)
+            if peer not in poll.answered and told.caller in self._polls:  # `on_answer` may cancel the poll
+                poll.answered.add(peer)
+                poll.on_answer(peer, value)
+        if told.state is not PollState.RUNNING and self._polls.pop(told.caller, None) is not None:
+            poll.done.callback(told.state)
 
     def stop(self) -> None:
         """The node stops. All calls that wait end: with what they have, or with an error."""
         for number in [*self._polls]:
             asked = self._polls.pop(number, None)
             if asked is not None:  # a callback of one may have cancelled it
-                asked.errback(NotRunning())
+                asked.done.errback(NotRunning())
         for number in [*self._open]:
             self._end(number, NotRunning())
 

@@ -24,6 +24,7 @@ from twisted_p2p.nodes.listeners import Listeners
 from twisted_p2p.nodes.messages import Encoder
 from twisted_p2p.nodes.outbox import Outbox
 from twisted_p2p.nodes.outline import MAP, Outline
+from twisted_p2p.nodes.pull.puller import Puller
 from twisted_p2p.nodes.reader import LogWaiters
 from twisted_p2p.nodes.waiters import Waiters
 from twisted_p2p.settings import Settings
@@ -39,6 +40,7 @@ class Parts:
         date: tells seconds since 1970.
         readers: wakes those who read the log.
         inquiries: the calls of `who_has` and `ask_all`.
+        puller: requests data from other peers, for archives, dictionaries and files.
         dictionaries: None until the first one is opened.
         listening, ready: the calls that wait until the node listens, or is in a network.
     """
@@ -58,11 +60,10 @@ class Parts:
         own: dict[str, Respond] = {MAP: self.outline.answer, FILE: self.serving.answer}
         self.directs = Directs(shell, self._answer, self.encoder.encode, self.date, own)
         self.inquiries = Inquiries(shell, call)
+        self.puller = Puller(shell, self.directs, self.inquiries)
         self.files = Files(shell, self.directs, self.inquiries, call, self.serving)
         self.dictionaries: Dictionaries | None = None
-        self.catching_up = CatchingUp(
-            shell, lambda: self.is_joining or not self.is_listening, lambda: self.contacts.search.is_surely_alone
-        )
+        self.catching_up = CatchingUp(self)
         self.listening, self.ready = Waiters(), Waiters()
         self._genesis = settings.genesis
         self.is_listening = self._is_stopping = False
@@ -105,6 +106,7 @@ class Parts:
         self.outbox.close()
         self.contacts.end()
         self.files.end()
+        self.puller.stop()
         self.inquiries.stop()
         if self.dictionaries is not None:
             self.dictionaries.end()

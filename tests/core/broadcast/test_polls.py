@@ -7,7 +7,7 @@ import msgspec
 from tests.core.broadcast.test_waves import NAME, Case
 from tests.core.puppet import BEGINNING, NETWORK, OWN, Line, Puppet, Stage
 from twisted_p2p.core import wire
-from twisted_p2p.core.actions import Asked, Polled, Withdrawn
+from twisted_p2p.core.actions import Asked, Polled, PollState, Withdrawn
 from twisted_p2p.core.broadcast.polls import AT_ONCE, BORNE, REPEATS, WAVES
 from twisted_p2p.core.broadcast.waves import BURST, HELD, KEPT, RATE
 from twisted_p2p.core.wire import Echo, Inquiry, Wave
@@ -275,10 +275,10 @@ class OwnTests(PollCase):
         self.assertGreater(self.stage.counts["waves_displaced"], 0)
         self.up.send(Echo(wave.wave, answers=[reply(self.one, wave.wave)]))
         self.stage.pass_time(10)
-        self.assertEqual(self.told(), [Polled(5, {self.one.peer: b"2"})])
+        self.assertEqual(self.told(), [Polled(5, {self.one.peer: b"2"}, PollState.UNFINISHED)])
 
     def test_time_up(self) -> None:
         """Once the time is up there is what has come."""
         self.stage.perform(self.stage.core.ask_all(5, "t", b"1", 1.0, self.stage.now))
         self.stage.pass_time(1.5)
-        self.assertEqual(self.told(), [Polled(5, {})])
+        self.assertEqual(self.told(), [Polled(5, {}, PollState.UNFINISHED)])

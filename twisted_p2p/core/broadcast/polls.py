@@ -13,9 +13,10 @@ import attrs
 import msgspec
 
 from twisted_p2p.core import wire
-from twisted_p2p.core.actions import Asked, Polled, Withdrawn
+from twisted_p2p.core.actions import Asked, Polled, PollState, Withdrawn
 from twisted_p2p.core.broadcast.waves import Carried, Waves
 from twisted_p2p.core.buckets import TokenBuckets
+from twisted_p2p.core.directory.facts import OURS
 from twisted_p2p.core.interfaces import ISigner, IVerifier
 from twisted_p2p.core.turn import Turn
 
@@ -29,6 +30,8 @@ REMEMBERED = 100_000
 """Questions of others that are never handed over again: over a day of one a second."""
 REPEATS = 8
 """Waves by which one question is passed on at most: whoever repeats it may be hostile."""
+_PROMPT = 0.5
+"""The share of a wave's time in which no peer up to six hops away times out, since each hop passes on 90%."""
 _AGAIN = 0.5
 """Seconds before a question is repeated for the second time; the pause doubles with each further time."""
 
@@ -42,6 +45,9 @@ class _Poll:
         waves: names of the waves that are under way with it.
         repeats: how often it was repeated.
         is_waiting: it is to be asked, or repeated, a little later.
+        is_streamed: the caller is notified of answers as they arrive.
+        is_cut: a link was lost, and the request was not repeated afterwards.
+        prompt_until: an echo after this time may come from a peer that has given up waiting for those behind it.
     """
 
     caller: int
@@ -52,6 +58,9 @@ class _Poll:
     waves: dict[str, None] = attrs.field(factory=dict)
     repeats: int = 0
     is_waiting: bool = False
+    is_streamed: bool = False
+    is_cut: bool = False
+    prompt_until: float = 0.0
 
 
 @attrs.define(eq=False, repr=False)
@@ -89,6 +98,8 @@ class Polls:
     """Questions of others, by name."""
     _had: dict[str, None] = attrs.field(factory=dict)
     """Names of all questions of others that have come, the latest last."""
+    _was_internal: bool = False
+    """Whether the last request that left the queue was one of the protocol itself."""
     _since: float = 0.0
     """When this life began."""
     _rates: TokenBuckets = attrs.field(factory=lambda: TokenBuckets(BORNE, PAUSE))
@@ -103,7 +114,7 @@ class Polls:
 
     # --- ours
 
-    def ask(self, caller: int, topic: str, value: bytes, timeout: float) -> None:
+    def ask(self, caller: int, topic: str, value: bytes, timeout: float, is_streamed: bool = False) -> None:
         """Ask everybody; one `Polled` has the answers that have come once all have, or the time is up.
 
         The time begins now, also if the question has to wait for its turn.
@@ -111,7 +122,7 @@ class Polls:
         peer, name, now = self.signer.peer, self.waves.new_name(), self.turn.now
         sig = self.signer.sign(wire.inquiry_bytes(self.network, peer, name, topic, value))
         inquiry = wire.Inquiry(peer, msgspec.Raw(value), sig, topic)
-        self._polls[name] = _Poll(caller, inquiry, now, now + timeout, is_waiting=True)
+        self._polls[name] = _Poll(caller, inquiry, now, now + timeout, is_waiting=True, is_streamed=is_streamed)
         self._queue[name] = None
         if len(self._queue) == 1:
             self._ask_next()
@@ -121,7 +132,9 @@ class Polls:
     def _ask_next(self) -> None:
         """Ask the questions whose turn has come."""
         while self._queue:
-            name = next(iter(self._queue))
+            # The application and the protocol take turns, so that neither starves the other.
+            others = (name for name in self._queue if self._is_internal(name) != self._was_internal)
+            name = next(others, next(iter(self._queue)))
             if self._polls[name].until <= self.turn.now:
                 # On a slow machine its turn may come before we notice that its time is up.
                 self._leave_queue(name)
@@ -130,40 +143,54 @@ class Polls:
                 self.turn.timers.after(PAUSE, self._ask_next)
                 return
             del self._queue[name]
+            self._was_internal = self._is_internal(name)
             self._send(name, name)
+
+    def _is_internal(self, name: str) -> bool:
+        return self._polls[name].inquiry.topic.startswith(OURS)
 
     def _leave_queue(self, name: str) -> None:
         """The time is up for a question; if its turn has not come until now it is never asked."""
         if name in self._queue:
             del self._queue[name]
             self.turn.counts["polls_not_asked"] += 1
-            self._finish(name)
+            self.turn.tell(Polled(self._polls.pop(name).caller, {}, PollState.NOT_SENT))
 
     def _send(self, name: str, wave: str) -> None:
         """Send a question by a wave of this name."""
         poll = self._polls[name]
-        poll.is_waiting, poll.waves[wave] = False, None
+        poll.is_waiting, poll.is_cut, poll.waves[wave] = False, False, None
+        poll.prompt_until = self.turn.now + _PROMPT * (poll.until - self.turn.now)
         age = round(self.turn.now - poll.began, 2) if wave != name else 0.0
         self.waves.poll(wave, Carried(name, poll.inquiry, age), poll.until - self.turn.now)
 
     def abandon(self) -> list[Polled]:
         """This core ends, and nothing more comes."""
-        return [Polled(poll.caller, poll.answers) for poll in self._polls.values()]
+        return [
+            Polled(poll.caller, poll.answers, PollState.NOT_SENT if name in self._queue else PollState.UNFINISHED)
+            for name, poll in self._polls.items()
+        ]
 
     def _answered(self, name: str, wave: str, answers: Sequence[wire.Reply]) -> None:
         """Answers to a question of ours have come. A peer that has passed them on may have made some up."""
         poll = self._polls.get(name)
         if poll is None:
             return
+        new = dict[str, bytes]()
         for peer, value, sig in answers:
             signed = wire.reply_bytes(self.network, peer, name, value)
             if peer not in poll.answers and self.verifier.verify(peer, signed, sig):
-                poll.answers[peer] = bytes(value)
+                poll.answers[peer] = new[peer] = bytes(value)
+        if new and poll.is_streamed:
+            self.turn.tell(Polled(poll.caller, new, PollState.RUNNING))
 
     def _cut(self, name: str) -> None:
         """A link was lost by which answers were to come: ask again, those who know the question repeat their answer."""
         poll = self._polls.get(name)
-        if poll is None or poll.is_waiting or poll.repeats >= REPEATS - 1:
+        if poll is None:
+            return
+        poll.is_cut = True
+        if poll.is_waiting or poll.repeats >= REPEATS - 1:
             return
         poll.is_waiting = True
         pause = _AGAIN * 2 ** (poll.repeats - 1) if poll.repeats else 0.0
@@ -187,7 +214,8 @@ class Polls:
 
     def _finish(self, name: str) -> None:
         poll = self._polls.pop(name)
-        self.turn.tell(Polled(poll.caller, poll.answers))
+        is_finished = self.turn.now < poll.prompt_until and not poll.is_cut
+        self.turn.tell(Polled(poll.caller, poll.answers, PollState.FINISHED if is_finished else PollState.UNFINISHED))
 
     # --- those of others
 

@@ -32,7 +32,7 @@ _TRIES = 3
 
 _NOBODY = "Nobody of that id is known here."
 _GONE = "It has left, or failed."
-_OLD = "It runs an older version, which takes no messages of this kind."
+TOO_OLD = "It runs an older version, which takes no messages of this kind."
 _HIDDEN = "It is behind a router, and none of those through whom it takes part can be reached."
 _WATCH = 5.0
 """Every so many seconds we look in the directory whether a peer behind a door is still alive."""
@@ -178,7 +178,7 @@ class Asking:
             self._dial(talk)
             return False
         if link.record is None or level_of(link.record.more) < 2:
-            self._fail(talk, Fault.REFUSED, _OLD)
+            self._fail(talk, Fault.REFUSED, TOO_OLD)
             return False
         talk.link = link
         link.begin_talk()
@@ -219,7 +219,7 @@ class Asking:
         elif not self.membership.is_alive(talk.peer):
             self._fail(talk, Fault.AWAY, _GONE)
         elif level_of(entry.record.more) < 2:
-            self._fail(talk, Fault.REFUSED, _OLD)
+            self._fail(talk, Fault.REFUSED, TOO_OLD)
         elif not (self.links.may_connect(entry.record) and self._may_write(entry.record)):
             self._fail(talk, Fault.AWAY, _LEFT_OUT)
         elif not self.membership.where.can_dial(entry.record) or self._is_in_other_lan(entry.record):

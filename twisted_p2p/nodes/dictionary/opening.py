@@ -9,7 +9,8 @@ from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
 from twisted_p2p.core.wire import TOPIC_MAX
-from twisted_p2p.errors import NotCaughtUp
+from twisted_p2p.errors import AskError, NotCaughtUp
+from twisted_p2p.nodes.callbacks import NOBODY
 from twisted_p2p.nodes.dictionary.answering import Answering
 from twisted_p2p.nodes.dictionary.comparing import Comparing
 from twisted_p2p.nodes.dictionary.replica import Replica
@@ -18,7 +19,9 @@ from twisted_p2p.nodes.messages import DICTIONARY
 from twisted_p2p.nodes.wording import composed
 
 if TYPE_CHECKING:
+    from twisted_p2p.nodes.direct import Direct
     from twisted_p2p.nodes.node import Node
+    from twisted_p2p.nodes.parts import Parts
 
 T = TypeVar("T")
 NAME_MAX = TOPIC_MAX - len(DICTIONARY)
@@ -81,17 +84,12 @@ class Opened:
 
 
 class Dictionaries:
-    """The dictionaries of one node.
-
-    Args:
-        encode: converts a value to JSON. Raises NotJSON, MessageTooBig.
-        date: returns the time, in seconds since 1970.
-    """
+    """The dictionaries of one node."""
 
     _log = Logger()
 
-    def __init__(self, node: Node, encode: Callable[[Any], bytes], date: Callable[[], float]) -> None:
-        self._node, self._encode, self._date = node, encode, date
+    def __init__(self, node: Node, parts: Parts) -> None:
+        self._node, self._encode, self._date = node, parts.encoder.encode, parts.date
         self._opened: dict[str, Opened] = {}
 
     def open(self, name: object) -> Opened:
@@ -125,6 +123,10 @@ class Dictionaries:
                 self._log.info("The dictionary {name} has {n} keys.", name=name, n=len(opened.replica.entries))
 
         Deferred.fromCoroutine(open_all()).addErrback(lambda failure: self._log.failure("Opening failed", failure))
+
+    def answer(self, direct: Direct) -> Any:
+        """Answer a request about a dictionary that is not open."""
+        raise AskError(NOBODY)
 
     def counts(self) -> dict[str, int]:
         """The names of the dictionaries that are open and have keys, and how many."""

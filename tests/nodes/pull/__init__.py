@@ -1,0 +1,1 @@
+"""Tests of the component that pulls data from peers."""

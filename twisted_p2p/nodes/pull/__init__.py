@@ -1,0 +1,1 @@
+"""Pulls data from other peers, for archives, dictionaries and files."""

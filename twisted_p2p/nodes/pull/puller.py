@@ -1,0 +1,151 @@
+"""`Puller`: the one component of a node that requests data from other peers."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
+from typing import Any, TypeVar
+
+import msgspec
+from twisted.internet.defer import Deferred, maybeDeferred
+from twisted.python.failure import Failure
+
+from twisted_p2p.core.actions import PollState
+from twisted_p2p.core.shell import IPeerShell
+from twisted_p2p.errors import LogError, NotRunning
+from twisted_p2p.nodes.direct import Directs
+from twisted_p2p.nodes.files.waiting import pause
+from twisted_p2p.nodes.inquiries import Inquiries, PollResult
+from twisted_p2p.nodes.pull.budget import Budget
+from twisted_p2p.nodes.pull.failures import BadReply
+from twisted_p2p.nodes.pull.health import JobHealth
+from twisted_p2p.nodes.pull.job import Absent, Job, Obtained, Unknown
+from twisted_p2p.nodes.pull.race import Race
+from twisted_p2p.nodes.pull.replies import decode
+from twisted_p2p.nodes.pull.round import Round
+from twisted_p2p.nodes.pull.run import Run
+from twisted_p2p.nodes.pull.source import Context, Source
+from twisted_p2p.nodes.pull.sources import SourceTable
+
+POLL_TIMEOUT = 3.0
+"""Seconds for a poll, including its wait for the rate limit."""
+
+T = TypeVar("T")
+
+
+class Puller:
+    """Runs the jobs of one node.
+
+    A feature supplies a *work function*: a coroutine that pulls from one `Source`, verifies and stores what arrives,
+    and reports progress. It has no timers and no retries. It raises `NotHeld` for an explicit denial, `BadReply` for
+    invalid data, and `Unavailable` to be called again later. Any other `P2PError` is a local error, and ends the job.
+
+    Attributes:
+        sources: the memory of good and bad sources.
+        health: counters, and the jobs that are stalled or fail repeatedly.
+    """
+
+    def __init__(self, shell: IPeerShell, directs: Directs, inquiries: Inquiries) -> None:
+        self._shell, self._inquiries = shell, inquiries
+        rng = random.Random(f"{shell.peer} pull")  # noqa: S311  # only for jitter
+        self.sources, self.health = SourceTable(shell.clock, rng), JobHealth(shell.clock)
+        self._context = Context(shell.clock, rng, directs, Budget(), self.sources, self.health)
+        self._is_stopped = False
+
+    def members(self) -> list[str]:
+        """Return the other live members."""
+        return [record.peer for record in self._shell.core.membership.others()]
+
+    def is_live(self, peer: str) -> bool:
+        """Return whether a peer is a member that has neither left nor failed."""
+        return bool(self._shell.core.membership.is_alive(peer))
+
+    def first(
+        self,
+        job: Job,
+        work: Callable[[Source], Awaitable[T]],
+        candidates: Callable[[], Iterable[str]],
+        timeout: float | None,
+    ) -> Deferred[Obtained[T] | Absent | Unknown]:
+        """Run `work` for the best candidate, and for further ones if it stalls or fails, until one call returns.
+
+        Args:
+            candidates: returns the live candidates, the preferred one first. It is called repeatedly.
+            timeout: seconds without verified progress from any source after which the outcome is `Unknown`.
+        """
+        race = Race(self._context, job, work, candidates, timeout)
+        self._start(race)
+        return race.result
+
+    def round(
+        self,
+        job: Job,
+        work: Callable[[Source], Awaitable[bool]],
+        timeout: float | None = None,
+        members: Iterable[str] | None = None,
+        poll: tuple[Any, Any] | None = None,
+    ) -> Round:
+        """Run `work` for every live member, until each is merged, has denied, has departed or is skipped.
+
+        Args:
+            work: returns once the local state includes that of the member: True if the member is a complete holder.
+                After the first True, members that miss their progress deadline are skipped.
+            timeout: seconds after which the round ends, even if members are still unknown.
+            members: by default, all other live members.
+            poll: a request and its reply type. In a large network it is first sent to all peers at once, and `work`
+                finds each reply in `Source.poll_reply`.
+        """
+        send = None if poll is None else partial(self.poll, job, *poll)
+        peers = self.members() if members is None else members
+        started = Round(self._context, job, work, peers, self.is_live, send, timeout)
+        self._start(started)
+        return started
+
+    def source(self, job: Job, peer: str) -> Source:
+        """Return a single source, for a feature that schedules its transfers itself."""
+        return Source(self._context, job, peer)
+
+    def poll(
+        self,
+        job: Job,
+        request: Any,
+        reply_type: Any,
+        on_reply: Callable[[str, Any], object] = lambda peer, reply: None,
+        timeout: float = POLL_TIMEOUT,
+    ) -> Deferred[PollResult]:
+        """Send a request to all peers, and call `on_reply` with each peer and valid reply as it arrives.
+
+        A peer that is missing from the result is unknown: polls do not carry refusals.
+        """
+        replies: dict[str, Any] = {}
+
+        def on_answer(peer: str, data: bytes) -> None:
+            try:
+                replies[peer] = decode(data, reply_type)
+            except BadReply:
+                self.health.count(job, "bad_replies")
+                self.sources.penalise(job.feature, peer)
+            else:
+                on_reply(peer, replies[peer])
+
+        def on_error(failure: Failure) -> Deferred[PollState]:
+            failure.trap(LogError)
+            # The delay keeps a caller that repeats unsent polls from spinning.
+            return pause(self._shell.clock, timeout).addCallback(lambda _: PollState.NOT_SENT)
+
+        self.health.count(job, "requests")
+        sent = maybeDeferred(self._inquiries.poll, msgspec.json.encode(request), job.topic, timeout, on_answer)
+        return sent.addErrback(on_error).addCallback(lambda state: PollResult(replies, state))
+
+    def stop(self) -> None:
+        """Fail all jobs, and all later ones, with NotRunning."""
+        self._is_stopped = True
+        for run in [*self.health.running]:
+            run.abort(NotRunning())
+
+    def _start(self, run: Run[Any]) -> None:
+        if self._is_stopped:
+            run.abort(NotRunning())
+        else:
+            run.start()
