@@ -2,14 +2,22 @@
 
 from __future__ import annotations
 
+import threading
+import time
+from collections.abc import Callable
+from typing import Any
+
 import attrs
 from twisted.logger import Logger
+from twisted.python.failure import Failure
 
 LINES = 10
 PERIOD = 60.0
 """So many lines of a kind are logged in so many seconds, and further ones counted."""
 REMEMBERED = 1_000
 """How many log lines a `Recent` remembers at most."""
+_QUOTED = 40
+"""Characters of a suppressed line that its summary quotes."""
 
 _log = Logger(namespace="p2p")
 
@@ -87,3 +95,49 @@ class BoundedLog:
         elif self._budget.unlogged == 1:
             _log.info("{what} are not logged, but counted, for {period:g} s.", what=self._further, period=PERIOD)
         return is_logged
+
+
+class RateLimitedLog:
+    """Logs each format string at most `LINES` times in `PERIOD` seconds, and counts the rest. Thread-safe.
+
+    Args:
+        logger: gets the lines that pass.
+        now: returns monotonic seconds.
+    """
+
+    def __init__(self, logger: Logger, now: Callable[[], float] = time.monotonic) -> None:
+        self._logger, self._now = logger, now
+        self._budgets: dict[str, Budget] = {}
+        self._lock = threading.RLock()
+
+    def warn(self, text: str, /, **values: Any) -> None:
+        """Log a warning. `text` must be a constant."""
+        if self._allows(text):
+            self._logger.warn(text, **values)
+
+    def error(self, text: str, /, **values: Any) -> None:
+        """Log an error. `text` must be a constant."""
+        if self._allows(text):
+            self._logger.error(text, **values)
+
+    def critical(self, text: str, /, **values: Any) -> None:
+        """Log a critical line. `text` must be a constant."""
+        if self._allows(text):
+            self._logger.critical(text, **values)
+
+    def failure(self, text: str, failure: Failure | None = None, /, **values: Any) -> None:
+        """Log a traceback; by default, that of the exception being handled. `text` must be a constant."""
+        if self._allows(text):
+            self._logger.failure(text, failure, **values)
+
+    def _allows(self, text: str) -> bool:
+        with self._lock:
+            if text not in self._budgets:
+                start = text.replace("{", "<").replace("}", ">")[:_QUOTED]
+                self._budgets[text] = Budget(f'Suppressed {{n}} more log lines that begin with "{start}".')
+            budget = self._budgets[text]
+            is_allowed = budget.take(self._now())
+            is_first_suppressed = not is_allowed and budget.unlogged == 1
+        if is_first_suppressed:
+            self._logger.warn("Suppressing repetitions of that line for up to {period:g} s.", period=PERIOD)
+        return is_allowed

@@ -8,6 +8,7 @@ from twisted.application.service import Service
 from twisted.logger import Logger
 
 from twisted_p2p.core.actions import Changed, Kind
+from twisted_p2p.net.boundedlog import RateLimitedLog
 
 NodeInfo = dict[str, str | int]
 """{"ip_addr": ..., "port": ..., "peer": ...}"""
@@ -23,6 +24,7 @@ class PeerDirectory(Service):
         self._addresses: dict[str, tuple[str, int]] = {}
         self._neighbours: dict[str, None] = {}
         self._subscribers: list[Callable[[Changed], object]] = []
+        self._failures = RateLimitedLog(self.log)
 
     def subscribe(self, callback: Callable[[Changed], object]) -> None:
         """Call `callback` with every change: of the directory, of the neighbours, of our own standing."""
@@ -50,7 +52,7 @@ class PeerDirectory(Service):
             try:
                 callback(changed)
             except BaseException:  # noqa: BLE001  # an application's callback may raise anything, and stops nothing
-                self.log.failure("A callback for changes failed")
+                self._failures.failure("A callback for changes failed")
 
     def nodes(self) -> list[NodeInfo]:
         """Every peer in the network, ourselves included. May be called in any thread."""

@@ -226,11 +226,11 @@ class LoopCaller:
                 del self._begun[task]
                 self._calls.appendleft(call)
                 raise
-            self.log.failure("A callback of the application was cancelled")
+            call.callback.log.failure("A callback of the application was cancelled")
         except (KeyboardInterrupt, SystemExit, GeneratorExit):
             raise  # the first two end the loop, as in every callback of asyncio; the last one comes after its end
         except BaseException:  # noqa: BLE001  # extensions and test libraries raise exceptions that are no Exception
-            self.log.failure("A callback of the application failed")
+            call.callback.log.failure("A callback of the application failed")
 
     # --- what single peers ask
 

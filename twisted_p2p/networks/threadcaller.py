@@ -9,7 +9,6 @@ from typing import Any
 
 import attrs
 from twisted.internet.defer import Deferred
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twisted_p2p.errors import AskError, NotRunning
@@ -43,8 +42,6 @@ class ThreadCaller:
     What one peer says about one topic is answered in order, one at a time. Everything else is answered meanwhile.
     """
 
-    log = Logger()
-
     def __init__(self, reactor: Any, is_over: Callable[[], bool]) -> None:
         """Make a caller for one life of a peer.
 
@@ -69,7 +66,7 @@ class ThreadCaller:
             callback.function(item)
         except BaseException as error:  # noqa: BLE001  # extensions and test libraries raise what is no Exception
             if not (self._is_over() and isinstance(error, NotRunning | SystemExit)):
-                self.log.failure("A callback of the application failed")
+                callback.log.failure("A callback of the application failed")
 
     def after_all(self, function: Callable[[], object]) -> None:
         """Call a function once everything that `call` was given before has been handled."""

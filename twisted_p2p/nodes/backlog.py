@@ -12,6 +12,7 @@ import msgspec
 from twisted.logger import Logger
 
 from twisted_p2p.core.actions import Changed, Fork, Gap
+from twisted_p2p.net.boundedlog import RateLimitedLog
 
 if TYPE_CHECKING:
     from twisted_p2p.nodes.direct import Direct
@@ -88,6 +89,7 @@ class Backlog:
         self._changed = threading.Condition()
         self._closed = False
         self._thread: threading.Thread | None = None
+        self._limited_log = RateLimitedLog(self.log)
         self.dropped = 0
         self.abandoned = False
 
@@ -184,7 +186,7 @@ class Backlog:
 
     def _drop(self, messages: list[Message]) -> None:
         if not self._lost:
-            self.log.critical("The {name} are too slow: messages are being dropped.", name=self._name)
+            self._limited_log.critical("The {name} are too slow: messages are being dropped.", name=self._name)
         self.dropped += len(messages)
         for message in messages:
             self._lose(message.origin, message.epoch, message.seq, message.seq)
@@ -202,7 +204,7 @@ class Backlog:
             try:
                 self._consume([entry for entry, _, _ in taken])
             except BaseException:  # noqa: BLE001  # without this thread nothing would ever be passed on again
-                self.log.failure("The {name} have failed", name=self._name)
+                self._limited_log.failure("The {name} have failed", name=self._name)
             with self._changed:
                 for _, count, size in taken:
                     self._held -= count

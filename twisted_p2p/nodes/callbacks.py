@@ -10,6 +10,7 @@ from twisted.logger import Logger
 
 from twisted_p2p.core.directory.facts import OURS
 from twisted_p2p.errors import AskError
+from twisted_p2p.net.boundedlog import RateLimitedLog
 from twisted_p2p.nodes.messages import Message
 from twisted_p2p.nodes.wording import composed, is_same
 
@@ -18,12 +19,12 @@ NOBODY = "Nobody there answers this."
 _log = Logger()
 
 
-def call(function: Callable[[Any], object], argument: object) -> None:
+def call(function: Callable[[Any], object], argument: object, log: Logger | RateLimitedLog = _log) -> None:
     """Call a function of the application. Whatever it raises is logged, and stops nothing."""
     try:
         function(argument)
     except BaseException:  # noqa: BLE001  # extensions, test libraries and gevent raise exceptions that are no Exception
-        _log.failure("A callback of the application failed")
+        log.failure("A callback of the application failed")
 
 
 @attrs.define(eq=False, repr=False)
@@ -33,11 +34,13 @@ class Callback:
     Attributes:
         topic: the function only wants messages with this topic; None: with any.
         is_removed: the application has removed it, so it must not be called any more.
+        log: for its exceptions, which other peers can cause with each message.
     """
 
     function: Callable[[Any], Any]
     topic: str | None = None
     is_removed: bool = False
+    log: RateLimitedLog = attrs.field(factory=lambda: RateLimitedLog(_log))
 
     def wants(self, item: object) -> bool:
         """Whether to call the function with something of the kind for which it was added."""
@@ -99,7 +102,7 @@ class Callbacks:
         """Call all functions that want an item."""
         for callback in self.of(type(item)):
             if callback.wants(item):
-                call(callback.function, item)
+                call(callback.function, item, callback.log)
 
     def answering(self, topic: str) -> Callback:
         """The function that answers questions about a topic. Raises AskError if there is none."""
