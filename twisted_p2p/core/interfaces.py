@@ -80,6 +80,9 @@ class IMessageLog(Interface):
 
     last: int = Attribute("The number of the newest entry there has been; 0 before the first.")
     first: int = Attribute("The number from which on all entries are held; those before may be gone.")
+    jumps: Sequence[tuple[int, int]] = Attribute(
+        "Where `last` jumped ahead after a lost end or a restore: its value before and after each jump, in order."
+    )
 
     def load() -> Saved:
         """Open it; what the lives before this one have left. Raises LogError."""

@@ -16,6 +16,7 @@ from twisted_p2p.core.interfaces import IMessageLog, LogEntry
 from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.core.wire import read_bundle
 from twisted_p2p.errors import LogDamaged, LogError
+from twisted_p2p.net.boundedlog import RateLimitedLog
 from twisted_p2p.nodes.messages import Message, decode, visible
 from twisted_p2p.nodes.waiters import Waiters
 from twisted_p2p.nodes.wording import is_same
@@ -40,6 +41,11 @@ class LogWaiters(Waiters):
     shell: IPeerShell
     start: int | None = None
     is_over: bool = False
+    warnings: RateLimitedLog = attrs.field(init=False)
+    """Shared by all readers, because each HTTP client gets a reader of its own."""
+
+    def __attrs_post_init__(self) -> None:
+        self.warnings = RateLimitedLog(MessageReader.log, lambda: self.shell.clock.seconds())
 
     @property
     def log(self) -> IMessageLog:
@@ -193,7 +199,7 @@ class MessageReader:
         elif after == 0:
             self._number = max(0, self._waiters.log.first - 1)
         elif after >> CURSOR_BITS > start:
-            self.log.warn(
+            self._waiters.warnings.warn(
                 "The cursor {after} is beyond this peer's log. The peer has restarted without a data directory or with "
                 "an older copy of it, or the cursor is another peer's. Going on from the end of the log, so messages "
                 "may be missing. With a data directory (--data-dir, data_dir) a restart loses none.",
@@ -204,6 +210,19 @@ class MessageReader:
             # If the entry of the cursor was not read to its end, read it again: `_read` leaves out what was given.
             self._number = max(0, ((after + 1) >> CURSOR_BITS) - 1)
         self._after = self._given
+        self._pass_jumps()
+
+    def _pass_jumps(self) -> None:
+        """Move behind the jumps at the start position, and warn if the cursor is that of an entry that the log lost."""
+        for before, after in self._waiters.log.jumps:
+            if before < self._given >> CURSOR_BITS < after:
+                self._waiters.warnings.warn(
+                    "The cursor {after} refers to an entry that this peer's log has lost, by a restored backup or a "
+                    "power failure. Continuing with all that arrived since then, so messages may be repeated.",
+                    after=self._given,
+                )
+            if before <= self._number < after and self._number >= self._waiters.log.first - 1:
+                self._number = after
 
     def _read(self) -> list[Item]:
         """Read the next entries of the log. The list is empty if all of them are left out, or the log can't be read.
@@ -219,7 +238,7 @@ class MessageReader:
             if is_news and isinstance(error, LogDamaged):
                 raise
             if is_news:
-                self.log.error("The messages can't be read for now: {error}", error=error)
+                self._waiters.warnings.error("The messages can't be read for now: {error}", error=error)
             return items
         self._has_complained = False
         for entry in entries:
@@ -248,7 +267,8 @@ class MessageReader:
             end = cursor_behind(entry.number)
             return [Message(entry.line, 0.0, origin, epoch, entry.seq, "", cursor=end, replayed=entry.replayed)]
         messages = read_bundle(entry.line).messages
-        found = decode(Bundle(origin, epoch, entry.seq, messages, entry.number, entry.replayed))
+        bundle = Bundle(origin, epoch, entry.seq, messages, entry.number, entry.replayed)
+        found = decode(bundle, self._waiters.warnings)
         if self._topic is None:
             return [*visible(found)]
         return [message for message in found if is_same(message.topic, self._topic)]

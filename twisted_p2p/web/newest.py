@@ -6,6 +6,7 @@ from collections import deque
 from collections.abc import Callable
 
 from twisted_p2p.core.actions import CURSOR_BITS, cursor_behind
+from twisted_p2p.core.interfaces import IMessageLog
 from twisted_p2p.errors import LogDamaged
 from twisted_p2p.nodes.messages import Message
 from twisted_p2p.nodes.node import Node
@@ -15,6 +16,15 @@ LOOK = 1_000
 """How many of the newest entries of the log are read at first."""
 LOOK_MAX = 50_000
 """How many of them are searched at most. This takes a few seconds, in which the peer also does all else."""
+
+
+def count_back(log: IMessageLog, count: int) -> int:
+    """Return the number behind which the newest `count` entries begin. Jumps do not count."""
+    number = log.last - count
+    for before, after in reversed(log.jumps):
+        if number < after:
+            number -= after - before
+    return number
 
 
 async def find_newest(node: Node, read: Callable[[int], MessageReader], count: int, after: int = 0) -> list[int]:
@@ -31,7 +41,7 @@ async def find_newest(node: Node, read: Callable[[int], MessageReader], count: i
     while True:
         log = node.shell.core.log
         first = max(log.first - 1, after >> CURSOR_BITS)
-        begin = max(log.last - look, first)
+        begin = max(count_back(log, look), first)
         found = deque[int](maxlen=count)
         reader = read(max(after, cursor_behind(begin) if begin else 0))
         while True:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import sqlite3
 
 from twisted_p2p.store.log.database import state, wait_for_disk
+from twisted_p2p.store.log.jumps import jump
 from twisted_p2p.system import machine
 
 JUMP = 1_000_000
@@ -32,10 +33,9 @@ def begin(database: sqlite3.Connection, boot: str | None, synchronous: str) -> b
     survived = has_survived(database, boot)
     # A life that has written nothing has not yet dealt with it that something may be missing.
     is_whole = bool(state(database, "whole")[0] and survived)
-    database.execute(
-        "UPDATE state SET boot = ?, synchronous = ?, clean = 0, whole = ?, last = last + ?",
-        (boot, synchronous, is_whole, 0 if survived else JUMP),
-    )
+    if not survived:
+        jump(database, state(database, "last")[0] + JUMP)
+    database.execute("UPDATE state SET boot = ?, synchronous = ?, clean = 0, whole = ?", (boot, synchronous, is_whole))
     database.execute("PRAGMA wal_checkpoint(TRUNCATE)")
     return is_whole
 
@@ -47,7 +47,8 @@ def doubt(database: sqlite3.Connection) -> None:
 
 def skip_lost_end(database: sqlite3.Connection, last: int) -> None:
     """Note that an open log has lost its end, and continue far behind `last`, the newest number that it has used."""
-    database.execute("UPDATE state SET whole = 0, last = max(last, ?) + ?", (last, JUMP))
+    database.execute("UPDATE state SET whole = 0")
+    jump(database, max(last, state(database, "last")[0]) + JUMP)
 
 
 def end(database: sqlite3.Connection) -> None:

@@ -36,6 +36,7 @@ from twisted_p2p.store.log.index import (
     read_totals,
     read_values,
 )
+from twisted_p2p.store.log.jumps import jump_if_copied, read_jumps, without_jumps
 from twisted_p2p.store.log.lookup import last_seq
 from twisted_p2p.store.log.opening import check_index, first_open, reopen
 from twisted_p2p.store.log.reading import Reading
@@ -75,12 +76,15 @@ class SqliteLog:
         config: for the retention.
         synchronous: SQLite's setting: OFF, NORMAL or FULL.
         boot_id: tells one start of the machine from another.
+        marker: the file by which a restored backup is recognised; None: do not check.
     """
 
     path: Path = attrs.field(converter=Path)
     config: Config
     synchronous: str = attrs.field(default="NORMAL", validator=attrs.validators.in_(("OFF", "NORMAL", "FULL")))
     boot_id: Callable[[], str | None] = life.kernel_boot_id
+    marker: Path | None = None
+    jumps: Sequence[tuple[int, int]] = attrs.field(default=(), init=False)
     _database: sqlite3.Connection | None = None
     _is_open: bool = False
     _is_whole: bool = True
@@ -199,6 +203,8 @@ class SqliteLog:
             read_totals(self._database)  # before anything is noted in a file that is damaged
             self._catch_up(self._database)
             if not self._is_open:
+                if self.marker is not None:
+                    jump_if_copied(self._database, self.marker)
                 self._is_whole = life.begin(self._database, self.boot_id(), self.synchronous)
             self._is_open = True
             self._recover(self._database)
@@ -233,6 +239,7 @@ class SqliteLog:
 
     def _recover(self, database: sqlite3.Connection) -> None:
         """Read what is kept in memory."""
+        self.jumps = read_jumps(read_values(database))
         self._forgotten.load(database)
         self._holdings.restore(Totals(*read_totals(database)), read_streams(database), self._forgotten.ids)
 
@@ -240,7 +247,7 @@ class SqliteLog:
         return Saved(
             {stream: held.position for stream, held in self._holdings.streams.items() if held.position is not None},
             msgspec.convert(database.execute("SELECT record, claim, since FROM peers").fetchall(), list[Peer]),
-            read_values(database),
+            without_jumps(read_values(database)),
             self._is_whole,
         )
 

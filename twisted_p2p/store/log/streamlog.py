@@ -73,6 +73,7 @@ class MemoryLog:
     size: int = 0
     """Bytes held."""
     saved: Saved = attrs.field(factory=Saved)
+    jumps: Sequence[tuple[int, int]] = attrs.field(default=(), init=False)
     _streams: dict[Stream, _Lines] = attrs.field(factory=dict)
     _arrivals: dict[int, _Arrival] = attrs.field(factory=dict)
     """By number, in order. Those that are missing among them are in `_runs`."""

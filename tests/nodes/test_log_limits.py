@@ -1,0 +1,87 @@
+"""Log lines that other peers can cause are rate-limited."""
+
+import msgspec
+from twisted.internet.task import Clock
+from twisted.logger import Logger
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.logs import logged, texts
+from twisted_p2p.core.actions import Bundle, Changed, Fork, Kind
+from twisted_p2p.net.boundedlog import LINES, PERIOD, RateLimitedLog
+from twisted_p2p.net.directory import PeerDirectory
+from twisted_p2p.nodes.callbacks import Callbacks
+from twisted_p2p.nodes.listeners import Listeners
+from twisted_p2p.nodes.messages import Message
+from twisted_p2p.testing import MemoryNetwork
+
+PEER = "ab" * 32
+
+
+class RateLimitedLogTests(SynchronousTestCase):
+    """The limiter itself."""
+
+    def test_each_line_has_its_own_budget_and_summary(self) -> None:
+        """A flood of one line hides no other, and is counted."""
+        events, clock = logged(self), Clock()
+        log = RateLimitedLog(Logger(), clock.seconds)
+        for _ in range(LINES + 5):
+            log.warn("Bad {text}", text="input")
+        log.warn("Other")
+        clock.advance(PERIOD)
+        log.warn("Bad {text}", text="input")
+        self.assertEqual(
+            texts(events)[LINES:],
+            [
+                "Suppressing repetitions of that line for up to 60 s.",
+                "Other",
+                'Suppressed 5 more log lines that begin with "Bad <text>".',
+                "Bad input",
+            ],
+        )
+
+
+class FloodTests(SynchronousTestCase):
+    """A peer causes the same line a hundred times."""
+
+    def test_undecodable_bundles_and_forks(self) -> None:
+        """Each kind is logged up to the limit, with one notice."""
+        events, callbacks = logged(self), Callbacks()
+        callbacks.add(Message, lambda message: None)
+        listeners = Listeners("cd" * 32, callbacks)
+        for seq in range(100):
+            listeners.delivered([Bundle(PEER, 1, seq, msgspec.Raw(b"[1]"))])
+            listeners.forked(Fork(PEER, 1, seq, b"", b""))
+        self.assertEqual(len(events), 2 * (LINES + 1))
+
+    def test_readers_share_one_limit(self) -> None:
+        """More readers of an undecodable message do not make more lines."""
+        events, network = logged(self), MemoryNetwork()
+        node = network.node()
+        network.settle()
+        node.shell.broadcast([b"1"])
+        network.advance(1)
+        for _ in range(100):
+            network.result(node.messages(after=0, own=True).next_batch(0))
+        self.assertEqual(sum("can't be read" in text for text in texts(events)), LINES)
+
+    def test_failing_callbacks(self) -> None:
+        """A callback that fails for each message is still called, and does not hide the failure of another one."""
+        network = MemoryNetwork()
+        sender, receiver = network.node(), network.node()
+        received: list[int] = []
+        receiver.on_message(lambda message: received.append(message.value) or 1 / 0)  # type: ignore[func-returns-value]
+        receiver.on_message(lambda message: message.value < 99 or {}["missing"])
+        network.settle()
+        network.result(sender.broadcast_all([*range(100)]))
+        network.advance(1)
+        self.assertEqual(received, [*range(100)])
+        self.assertEqual(len(self.flushLoggedErrors(ZeroDivisionError)), LINES)
+        self.assertEqual(len(self.flushLoggedErrors(KeyError)), 1)
+
+    def test_failing_change_callback(self) -> None:
+        """A peer that joins again and again causes few tracebacks."""
+        directory = PeerDirectory()
+        directory.subscribe(lambda changed: 1 / 0)
+        for _ in range(100):
+            directory.update(Changed(Kind.JOINED, PEER))
+        self.assertEqual(len(self.flushLoggedErrors(ZeroDivisionError)), LINES)
