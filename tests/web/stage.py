@@ -21,6 +21,7 @@ from twisted_p2p.core.wire import bundle_line
 from twisted_p2p.nodes.messages import Encoder
 from twisted_p2p.testing import MemoryNetwork
 from twisted_p2p.web.api import make_root
+from twisted_p2p.web.monitor.map import Outlined
 from twisted_p2p.web.monitor.overview import Facts, Overview
 from twisted_p2p.web.page import WebPage
 
@@ -111,7 +112,7 @@ class Crowd(Stage):
         self.answers = self.make_answers()
         for peer in self.peers[1:]:
             node.directory.update(Changed(Kind.JOINED, peer, "203.0.113.1", 5050))
-        node.ask_all = self.ask_all  # type: ignore[method-assign]
+        node.puller.poll = self.poll  # type: ignore[method-assign]
         node.outline = SimpleNamespace(  # type: ignore[assignment]
             answer=lambda: self.answers[node.peer], warn_by=lambda _: None
         )
@@ -158,9 +159,9 @@ class Crowd(Stage):
             "warn": [],
         }
 
-    def ask_all(self, *_: Any) -> Deferred[dict[str, Any]]:
+    def poll(self, *_: Any, **__: Any) -> Deferred[Any]:
         """All answer at once."""
-        return succeed({peer: self.answers[peer] for peer in self.peers[1:]})
+        return succeed(SimpleNamespace(replies={peer: Outlined(**self.answers[peer]) for peer in self.peers[1:]}))
 
     def say(self) -> None:
         """One of those that are made up says something."""

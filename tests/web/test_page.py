@@ -20,7 +20,8 @@ from twisted_p2p.errors import AccessError, CannotListen
 from twisted_p2p.system import machine
 from twisted_p2p.web import newest
 from twisted_p2p.web import page as web
-from twisted_p2p.web.page import CONNECTIONS_MAX, WebPage, read_token
+from twisted_p2p.web.connections import CONNECTIONS_MAX
+from twisted_p2p.web.page import WebPage, read_token
 
 STATIC = Path(web.__file__).parent / "static"
 
@@ -247,11 +248,18 @@ class PageTests(SynchronousTestCase):
             each.makeConnection(StringTransport())
         for _ in range(CONNECTIONS_MAX - 2):
             factory.buildProtocol(None).makeConnection(StringTransport())
-        self.assertIsNone(factory.buildProtocol(None))
+
+        def status() -> bytes:
+            protocol, transport = factory.buildProtocol(None), StringTransport()
+            protocol.makeConnection(transport)
+            protocol.dataReceived(b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n")
+            return transport.value().split()[1]
+
+        self.assertEqual(status(), b"503")
         made[1].dataReceived(b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n")
         self.assertIn(b" 200 OK\r\n", made[1].transport.value())
         made[0].connectionLost(Failure(ConnectionDone()))
-        self.assertIsNotNone(factory.buildProtocol(None))
+        self.assertEqual(status(), b"200")
 
     def test_taken(self) -> None:
         """A port that is taken is told in one sentence, with what to do."""

@@ -8,7 +8,6 @@ from typing import Any, TypeVar
 
 import msgspec
 from twisted.internet.defer import CancelledError, Deferred
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 from twisted.web.resource import Resource
 from twisted.web.server import NOT_DONE_YET, Request
@@ -23,6 +22,7 @@ from twisted_p2p.errors import (
     PeerAway,
     PeerLost,
 )
+from twisted_p2p.net.boundedlog import RateLimitedLog
 from twisted_p2p.nodes.events import escaped
 from twisted_p2p.nodes.names import NobodyCalled
 
@@ -31,9 +31,20 @@ Answer = Callable[[Request], Any]
 
 It may raise P2PError, ValueError and TypeError: their text is sent to the client."""
 
+
+class TooLarge(P2PError, ValueError):
+    __doc__ = "The request exceeds a limit."
+
+
+class Overloaded(P2PError):
+    __doc__ = "The peer has too much work queued."
+
+
 _STATUS: tuple[tuple[type[Exception], int], ...] = (
     (NobodyCalled, 404),
     (MessageTooBig, 413),
+    (TooLarge, 413),
+    (Overloaded, 503),
     (NoAnswer, 504),
     (PeerAway, 503),
     (PeerLost, 502),
@@ -44,11 +55,14 @@ _STATUS: tuple[tuple[type[Exception], int], ...] = (
     (ValueError, 400),
     (TypeError, 400),
 )
-_PASSING: dict[type[Exception], dict[str, bool]] = {NotRunning: {"ended": True}, LogError: {"later": True}}
-"""What is added to the answer for errors that pass: the peer may be restarting, or its disk may be full. The client can
-send the request again later."""
+_PASSING: dict[type[Exception], dict[str, bool]] = {
+    NotRunning: {"ended": True},
+    LogError: {"later": True},
+    Overloaded: {"later": True},
+}
+"""What is added to the answer for errors that pass: the peer may be restarting or overloaded, or its disk may be full.
+The client can send the request again later."""
 _BOOLEANS = ConfigParser.BOOLEAN_STATES
-_log = Logger()
 _encode = msgspec.json.encode
 T = TypeVar("T")
 
@@ -125,8 +139,15 @@ class Answers(Resource):
         waiting.addCallback(lambda value: value if isinstance(value, bytes) else write_json(request, value))
         waiting.addErrback(lambda failure: _explain(request, failure))
         waiting.addCallback(lambda body: _finish(request, body))
-        waiting.addErrback(lambda failure: _log.failure("An answer was not sent", failure))
+        waiting.addErrback(lambda failure: log_of(request).failure("An answer was not sent", failure))
         return NOT_DONE_YET
+
+
+def log_of(request: Request) -> RateLimitedLog:
+    """Return the log for lines that a request causes. All clients of a server share its rate limit."""
+    site: Any = request.site
+    log: RateLimitedLog = site.limited_log
+    return log
 
 
 def _finish(request: Request, body: bytes | None) -> None:
@@ -177,7 +198,7 @@ def _explain(request: Request, failure: Failure) -> bytes | None:
     for kind, status in _STATUS:
         if failure.check(kind):
             return _refuse(request, status, str(failure.value), **_PASSING.get(kind, {}))
-    _log.failure("A request could not be answered", failure)
+    log_of(request).failure("A request could not be answered", failure)
     return _refuse(request, 500, "This is a fault of the peer; its log says more.")
 
 

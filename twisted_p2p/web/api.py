@@ -12,7 +12,7 @@ from twisted_p2p.web import metrics
 from twisted_p2p.web.answers import Answers, Place, read_body
 from twisted_p2p.web.dictionaries import dictionary_routes
 from twisted_p2p.web.files import file_routes
-from twisted_p2p.web.messages import Asked, Said, ask, say
+from twisted_p2p.web.messages import Asked, PendingBytes, Said, ask, say
 from twisted_p2p.web.monitor.doctor import examine
 from twisted_p2p.web.monitor.overview import Overview
 from twisted_p2p.web.owner import Owner
@@ -29,7 +29,7 @@ def make_api(overview: Overview, owner: Owner | None = None) -> Resource:
     Args:
         owner: adds the requests that only the owner of the peer may send: reload, leave, bans, and files on its disk.
     """
-    api = Place()
+    api, pending = Place(), PendingBytes()
     answers = {
         "status": Answers({"GET": lambda request: overview.status()}),
         "peers": Answers({"GET": lambda request: overview.peers()}),
@@ -37,7 +37,7 @@ def make_api(overview: Overview, owner: Owner | None = None) -> Resource:
         "figures": Answers({"GET": lambda request: overview.figures.facts()}),
         "receipts": Answers({"GET": lambda request: follow_receipt(overview, request)}),
         "events": Answers({"GET": lambda request: stream(overview, request)}),
-        "messages": Answers({"POST": lambda request: say(overview, read_body(request, Said))}),
+        "messages": Answers({"POST": lambda request: say(overview, read_body(request, Said), pending)}),
         "questions": Answers({"POST": lambda request: ask(overview, read_body(request, Asked))}),
         "doctor": Answers({"GET": lambda request: examine(overview.findings)}),
         **dictionary_routes(overview.node),

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Any, Literal, NoReturn
+from collections.abc import Callable, Sequence
+from typing import Any, Literal, NoReturn, TypeVar
 
+import attrs
 import msgspec
 from msgspec import UNSET, UnsetType
 from twisted.internet.defer import Deferred, FirstError, gatherResults
@@ -14,14 +16,22 @@ from twisted_p2p.errors import AskError, NoAnswer, NotRunning
 from twisted_p2p.nodes.arguments import read_seconds
 from twisted_p2p.nodes.callbacks import NOBODY
 from twisted_p2p.nodes.node import Node
-from twisted_p2p.web.answers import WrongRequest
+from twisted_p2p.web.answers import Overloaded, TooLarge, WrongRequest
 from twisted_p2p.web.monitor.overview import Facts, Overview
 
 PATIENCE = 10.0
 """Seconds to wait for receipts, if the request has no `timeout`."""
+VALUES_MAX = 100_000
+"""The most messages in one request."""
+PENDING_BYTES_MAX = 64 * 1024 * 1024
+"""The most bytes of messages that wait to be sent, for all requests together, as `Prepared.size` counts them."""
 
+_SLICE = 1_000
+"""Direct messages that are handed to the node at once. Each takes about 1 KB there."""
 _AT_ONCE = 0.05
 """The shortest wait for receipts, in seconds. Within it the peer finds out which peers should get the message."""
+
+T = TypeVar("T")
 
 
 class Said(msgspec.Struct, forbid_unknown_fields=True):
@@ -52,21 +62,52 @@ class Asked(msgspec.Struct, forbid_unknown_fields=True):
     timeout: float = 5.0
 
 
-async def say(overview: Overview, said: Said) -> Facts:
+@attrs.define
+class PendingBytes:
+    """Counts the messages that requests have handed over and the network has not taken yet."""
+
+    _size: int = 0
+
+    def hold(self, size: int, send: Callable[[], Deferred[T]]) -> Deferred[T]:
+        """Call `send`, and count `size` bytes until its Deferred fires. Raises Overloaded."""
+        if self._size and self._size + size > PENDING_BYTES_MAX:
+            raise Overloaded(
+                f"Nothing was sent: {self._size:,} bytes of earlier messages still wait for the network. Retry later."
+            )
+        sending = send()
+        self._size += size
+        return sending.addBoth(self._release, size)
+
+    def _release(self, result: T, size: int) -> T:
+        self._size -= size
+        return result
+
+
+async def say(overview: Overview, said: Said, pending: PendingBytes) -> Facts:
     """Send the messages, and return the answer to the request. Raises P2PError, ValueError."""
     node = overview.node
     if (said.value is UNSET) is (said.values is UNSET) or said.values == []:
         raise WrongRequest("Say either value, which is one message, or values, a list of some.")
     values = [said.value] if isinstance(said.values, UnsetType) else said.values
-    if not isinstance(said.to, UnsetType):
-        peer = _find_recipient(overview, said.to)
-        sent = gatherResults([node.send(peer, value, said.topic) for value in values], consumeErrors=True)
+    if len(values) > VALUES_MAX:
+        raise TooLarge(f"The request has {len(values):,} values; the limit is {VALUES_MAX:,}. Send fewer at once.")
+    peer = None if isinstance(said.to, UnsetType) else _find_recipient(overview, said.to)
+    # All values are checked before the first one is sent, so that a client can repeat a refused request in parts.
+    prepared = [node.prepare(value, said.topic) for value in values]
+    size = sum(message.size for message in prepared)
+    if peer is not None:
+        timeout = read_seconds("timeout", said.timeout) or 0.0
+        sent = pending.hold(size, lambda: Deferred.fromCoroutine(_send_direct(node, peer, values, said.topic)))
         # FirstError only says that something has failed; the error in it says what.
         sent.addErrback(_first_of).addErrback(_unread)
-        await sent.addTimeout(read_seconds("timeout", said.timeout) or 0.0, node.shell.clock, _no_answer)
+        await sent.addTimeout(timeout, node.shell.clock, _no_answer)
         return {"has": 1, "of": 1, "waiting": [], "silent": [], "lost": []}
     # Each peer gets the messages in this order. So a peer that has the last one has all.
-    *_, message = await node.broadcast_all(values, said.topic)
+    accepted: Deferred[None] = Deferred()
+    # If the client disconnects, only `accepted` is cancelled: the messages stay in the outbox, and still count.
+    pending.hold(size, lambda: node.broadcast_prepared(prepared)).chainDeferred(accepted)
+    await accepted
+    message = prepared[-1].id
     if not said.wait:
         return {"id": message}
     try:
@@ -77,6 +118,13 @@ async def say(overview: Overview, said: Said) -> Facts:
     missing = {"waiting": [*receipt.waiting, *receipt.gone], "silent": receipt.silent, "lost": receipt.lost}
     has = len(receipt.has) + receipt.others
     return {"id": message, "has": has, "of": has + sum(map(len, missing.values())), **missing}
+
+
+async def _send_direct(node: Node, peer: str, values: Sequence[Any], topic: str) -> None:
+    """Send values to one peer, a slice at a time. A failure ends this after its slice."""
+    for begin in range(0, len(values), _SLICE):
+        sending = [node.send(peer, value, topic) for value in values[begin : begin + _SLICE]]
+        await gatherResults(sending, consumeErrors=True)
 
 
 def _find_recipient(overview: Overview, to: str) -> str:

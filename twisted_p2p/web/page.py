@@ -13,7 +13,6 @@ import attrs
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.error import CannotListenError
 from twisted.internet.interfaces import IListeningPort
-from twisted.protocols.policies import ProtocolWrapper, WrappingFactory
 from twisted.web.pages import notFound
 from twisted.web.resource import IResource, Resource
 from twisted.web.server import Request
@@ -25,15 +24,13 @@ from twisted_p2p.store.privacy import advice
 from twisted_p2p.store.textinput import numbered_lines
 from twisted_p2p.system import machine
 from twisted_p2p.web.api import make_root
+from twisted_p2p.web.connections import Bounded
 from twisted_p2p.web.folder import OWN, OwnFolder
 from twisted_p2p.web.guard import Guard, Guarded, is_loopback
 from twisted_p2p.web.monitor.overview import Overview
 from twisted_p2p.web.server import QuietSite
 
 HOST = "127.0.0.1"
-CONNECTIONS_MAX = 100
-"""Connections at the same time. A browser opens up to six. Without a limit, somebody could open so many that the peer
-could open no files and links any more."""
 TOKEN_LEAST = 16
 """The fewest characters that a token in a file may have."""
 _HOW = f"make one by: {machine.MAKE_KEY}"
@@ -95,19 +92,6 @@ class File(Resource):
         request.setHeader("Cache-Control", "no-cache")
         data: bytes = self._file.read_bytes()
         return data
-
-
-class Bounded(WrappingFactory):
-    """Closes each new connection while there are `CONNECTIONS_MAX`."""
-
-    noisy = False
-
-    def buildProtocol(self, address: Any) -> ProtocolWrapper | None:  # type: ignore[override]  # as Factory has it
-        """Called for each new connection; None closes it."""
-        if len(self.protocols) >= CONNECTIONS_MAX:
-            return None
-        made: ProtocolWrapper = super().buildProtocol(address)
-        return made
 
 
 @attrs.define(eq=False, repr=False)

@@ -8,13 +8,12 @@ from typing import Any
 import attrs
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.interfaces import IDelayedCall
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 from twisted.web.server import Request
 
 from twisted_p2p.errors import P2PError
 from twisted_p2p.nodes.events import encode_lines
-from twisted_p2p.web.answers import begin_events
+from twisted_p2p.web.answers import begin_events, log_of
 from twisted_p2p.web.monitor.overview import Facts
 
 PULSE = 15.0
@@ -24,8 +23,6 @@ PULSE = 15.0
 @attrs.define(eq=False, repr=False)
 class Reports:
     """The events about one task, such as a fetch."""
-
-    log = Logger()
 
     clock: Any
     request: Request
@@ -60,7 +57,7 @@ class Reports:
         if failure.check(P2PError):
             self._last({"error": str(failure.value)})
         elif not failure.check(CancelledError):
-            self.log.failure("A task for a client has failed", failure)
+            log_of(self.request).failure("A task for a client has failed", failure)
             self._last({"error": "That has failed; the peer's log says why."})
 
     def _end(self, last: Callable[[], object]) -> None:

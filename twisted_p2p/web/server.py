@@ -4,23 +4,44 @@ from __future__ import annotations
 
 from typing import Any
 
+import msgspec
+from twisted.internet.interfaces import IDelayedCall
+from twisted.logger import Logger
+from twisted.python.failure import Failure
 from twisted.web.http import HTTPChannel
 from twisted.web.resource import IResource, Resource
 from twisted.web.server import Request, Site
 
+from twisted_p2p.net.boundedlog import RateLimitedLog
 from twisted_p2p.web.answers import is_stream
 from twisted_p2p.web.running import BODY_MAX
 
-_WHY = b'{"error":"A request has up to %d bytes. Send less at once, or offer it as a file."}\n' % BODY_MAX
-_TOO_LARGE = b"\r\n".join(
-    (
-        b"HTTP/1.1 413 Content Too Large",
-        b"Content-Type: application/json",
-        b"Content-Length: %d" % len(_WHY),
-        b"Connection: close",
-        b"",
-        _WHY,
-    )
+CLOSE_TIMEOUT = 10.0
+"""Seconds for which a refused client may finish sending, and the lifetime of an excess connection."""
+HEAD_MAX = 16_384
+"""The most bytes in the request line and the headers together."""
+_LENGTH_DIGITS = 100
+_PROBES = (b"/healthz", b"/readyz", b"/metrics")
+"""Paths that are served on excess connections, too: open pages must not make a peer look dead."""
+
+
+def _refusal(status: str, text: str, *, later: bool = False) -> bytes:
+    """Return a whole response that ends the connection. `later`: the same request may work later."""
+    body = msgspec.json.encode({"error": text, "later": True} if later else {"error": text}) + b"\n"
+    head = [f"HTTP/1.1 {status}", "Content-Type: application/json", f"Content-Length: {len(body)}", "Connection: close"]
+    return "\r\n".join([*head, *(["Retry-After: 1"] if later else []), "", ""]).encode() + body
+
+
+_TOO_LARGE = _refusal(
+    "413 Content Too Large", f"A request has up to {BODY_MAX} bytes. Send less at once, or offer it as a file."
+)
+_HEAD_TOO_LARGE = _refusal(
+    "431 Request Header Fields Too Large", f"The URL and the headers exceed {HEAD_MAX} bytes. Shorten them."
+)
+_TOO_MANY = _refusal(
+    "503 Service Unavailable",
+    "The peer has reached its limit of HTTP connections. Close some pages or streams, or retry later.",
+    later=True,
 )
 _NO_HTTP = b"HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
 
@@ -50,10 +71,9 @@ class _Head:
 
 
 class BoundedRequest(Request):
-    """A request whose body may have up to `BODY_MAX` bytes. If there are more, the connection is closed."""
+    """A request whose body may have up to `BODY_MAX` bytes. A larger one gets status 413."""
 
     _size = 0
-    _is_refused = False
 
     def gotLength(self, length: int | None) -> None:
         """Called with the length that the headers announce; None if they announce none."""
@@ -79,24 +99,100 @@ class BoundedRequest(Request):
         is_answered = isinstance(resrc, Resource) and "render_HEAD" in type(resrc).__dict__
         super().render(_Head(resrc) if self.method == b"HEAD" and not is_answered else resrc)
 
+    def process(self) -> None:
+        """Find the resource and render it. An excess connection gets one answer, and only to a probe."""
+        channel: Any = self.channel
+        if channel.is_excess:
+            if self.path not in _PROBES:
+                channel.refuse(_TOO_MANY)
+                return
+            channel.persistent = False
+            self.setHeader(b"Connection", b"close")
+        super().process()
+
     def _refuse(self) -> None:
-        if not self._is_refused:
-            self._is_refused = True
-            channel: Any = self.channel
-            channel.transport.write(_TOO_LARGE)
-            channel.transport.loseConnection()
+        channel: Any = self.channel
+        # Twisted would send "100 Continue" behind the refusal.
+        self.requestHeaders.removeHeader(b"Expect")
+        channel.refuse(_TOO_LARGE)
+
+    @property
+    def _is_refused(self) -> bool:
+        channel: Any = self.channel
+        return bool(channel.is_refused)
 
 
 class QuietChannel(HTTPChannel):
     """A connection that is closed if it is idle for long. Twisted's class logs this, so anybody could fill the log.
 
     If the other end does not speak HTTP, for example a peer that was given this port, it is told so at once.
+
+    Attributes:
+        is_excess: the port already had its limit of connections when this one was accepted.
+        is_refused: a refusal was sent, and all further input is discarded.
     """
 
+    MAX_LENGTH = totalHeadersSize = HEAD_MAX
+    is_excess = is_refused = False
     _has_begun = False
+    _head_size = 0
+    _deadline: IDelayedCall | None = None
+
+    def connectionMade(self) -> None:
+        """Called when the client has connected."""
+        super().connectionMade()
+        if self.is_excess:
+            self._close_later()
+
+    def connectionLost(self, reason: Failure) -> None:  # type: ignore[override]  # HTTPChannel has no default either
+        """Called when the connection has ended."""
+        if self._deadline is not None and self._deadline.active():
+            self._deadline.cancel()
+        super().connectionLost(reason)
+
+    def refuse(self, response: bytes) -> None:
+        """Send a last response, and close the connection in stages (RFC 9112, section 9.6).
+
+        Closing a socket with unread input resets the connection, and a client that is still sending would never see the
+        response. So only the sending side is closed, and input is discarded until the client closes its side.
+        """
+        if self.is_refused:
+            return
+        self.is_refused = True
+        transport: Any = self.transport
+        transport.write(response)
+        getattr(transport, "loseWriteConnection", transport.loseConnection)()
+        self._close_later()
+
+    def _close_later(self) -> None:
+        if self._deadline is None:
+            self._deadline = self.callLater(CLOSE_TIMEOUT, self.timeoutConnection)
+
+    def lineReceived(self, line: bytes) -> None:
+        """Called with the request line and with each header."""
+        self._head_size = self._head_size + len(line) if line else 0
+        if self._head_size > HEAD_MAX:
+            self.refuse(_HEAD_TOO_LARGE)
+        elif not self.is_refused:
+            super().lineReceived(line)
+
+    def lineLengthExceeded(self, line: bytes) -> None:
+        """Called if one line alone is too long."""
+        self.refuse(_HEAD_TOO_LARGE)
+
+    def headerReceived(self, line: bytes) -> bool:
+        """Called with each whole header. Returns whether it is valid."""
+        name, _, value = line.partition(b":")
+        if name.lower() == b"content-length" and len(value.strip()) > _LENGTH_DIGITS:
+            # Python refuses to convert thousands of digits, and Twisted would log a traceback for that.
+            self.refuse(_TOO_LARGE)
+            return False
+        return bool(super().headerReceived(line))
 
     def dataReceived(self, data: bytes) -> None:
         """Called with what arrives. A request begins with a letter, perhaps after empty lines."""
+        if self.is_refused:
+            return
         if not self._has_begun and data:
             self._has_begun = True
             if not data[:1].isalpha() and data[:1] not in b"\r\n":
@@ -113,13 +209,18 @@ class QuietChannel(HTTPChannel):
 
 
 class QuietSite(Site):
-    """Serves resources without writing a line to the log for each request."""
+    """Serves resources without writing a line to the log for each request.
+
+    Attributes:
+        limited_log: for the lines that requests cause.
+    """
 
     noisy = False
     protocol = QuietChannel  # type: ignore[assignment]  # Twisted's own chooses between this and HTTP/2
 
     def __init__(self, root: IResource, reactor: Any) -> None:
         super().__init__(root, BoundedRequest, reactor=reactor)
+        self.limited_log = RateLimitedLog(Logger(), reactor.seconds)
 
     def startFactory(self) -> None:
         """Do nothing. The method of Twisted starts a timer that updates the date for its log every second."""

@@ -7,7 +7,6 @@ from typing import Any
 
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.internet.interfaces import IPushProducer
-from twisted.logger import Logger
 from twisted.python.failure import Failure
 from twisted.web.server import NOT_DONE_YET, Request
 from zope.interface import implementer
@@ -22,7 +21,7 @@ from twisted_p2p.nodes.messages import Message
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.reader import MessageReader
 from twisted_p2p.nodes.wording import is_same
-from twisted_p2p.web.answers import WrongRequest, argument, begin_events, flag
+from twisted_p2p.web.answers import WrongRequest, argument, begin_events, flag, log_of
 from twisted_p2p.web.eventids import EventId, log_number
 from twisted_p2p.web.monitor.overview import Overview
 from twisted_p2p.web.newest import find_newest
@@ -82,8 +81,6 @@ def _count(request: Request, name: str) -> int | None:
 class EventStream:
     """Sends events to one client, as fast as it reads. Messages wait in the log, changes in a queue with a limit."""
 
-    log = Logger()
-
     def __init__(
         self,
         overview: Overview,
@@ -132,7 +129,7 @@ class EventStream:
             reader = self._read_after(after.cursor)
             self._is_lost = reader.cursor < after.cursor
             return reader
-        self.log.warn("A client of the HTTP API has come again. {text}", text=_FORGOTTEN)
+        log_of(self._request).warn("A client of the HTTP API has come again. {text}", text=_FORGOTTEN)
         self._is_lost = self._is_live = True
         is_new = after.date < self._node.shell.core.lives.begun
         return self._read_after(0 if is_new else None)
@@ -188,11 +185,12 @@ class EventStream:
                 break
             if not items:
                 break
-            if self._is_paused:
-                self._resumed = Deferred()
-                await self._resumed
             self._flush()
             for item in items:
+                # The events of one batch of small messages are a hundred times its size.
+                while self._is_paused:
+                    self._resumed = Deferred()
+                    await self._resumed
                 if self._is_live and isinstance(item, Message) and item.replayed:
                     continue
                 self._write(item if isinstance(item, Gap) else [item], item.cursor)
@@ -218,7 +216,7 @@ class EventStream:
 
     def _failed(self, failure: Failure) -> None:
         if not failure.check(CancelledError):
-            self.log.failure("A stream of events has ended", failure)
+            log_of(self._request).failure("A stream of events has ended", failure)
             if not self._is_over:
                 self._request.loseConnection()
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from typing import Any
 
 from twisted.internet.defer import CancelledError
@@ -11,8 +12,10 @@ from twisted_p2p import NotRunning
 from twisted_p2p.core.broadcast.waves import short
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.outline import MAP
+from twisted_p2p.nodes.pull.failures import BadReply
+from twisted_p2p.nodes.pull.replies import decode
 from twisted_p2p.testing import MemoryNetwork
-from twisted_p2p.web.monitor.map import EVERY, Map, Outlined, find_ways, join_links, read_answer
+from twisted_p2p.web.monitor.map import EVERY, Map, Outlined, find_ways, join_links
 
 A, B, C, D = (digit * 64 for digit in "abcd")
 PEERS = {short(peer): peer for peer in (A, B, C, D)}
@@ -49,10 +52,13 @@ class JoinTests(SynchronousTestCase):
             {"tree": "x" * 10_000},
             {"behind": -1},
             {"warn": ["<b>"]},
+            {"warn": ["busy\n"]},
             {"trips": ["1"]},
+            {"trips": [10**400]},
+            {"trips": [-(10**400)]},
         ):
-            self.assertIsNone(read_answer(wrong), wrong)
-        self.assertEqual(read_answer({"tree": "x", "more": 1}), Outlined("x"))
+            self.assertRaises(BadReply, decode, json.dumps(wrong).encode(), Outlined)
+        self.assertEqual(decode(b'{"tree": "x", "more": 1}', Outlined), Outlined("x"))
 
 
 class WayTests(SynchronousTestCase):
@@ -99,13 +105,13 @@ class MapTests(SynchronousTestCase):
             self.network.advance(1)
         self.asked = 0
         self.map = Map(self.nodes[0], self.network.world.seconds)
-        ask = self.nodes[0].ask_all
+        ask = self.nodes[0].puller.poll
 
-        def ask_all(*arguments: Any) -> Any:
+        def poll(*arguments: Any, **named: Any) -> Any:
             self.asked += 1
-            return ask(*arguments)
+            return ask(*arguments, **named)
 
-        self.nodes[0].ask_all = ask_all  # type: ignore[method-assign]
+        self.nodes[0].puller.poll = poll  # type: ignore[method-assign]
 
     def look(self) -> Any:
         return self.network.result(self.map.look())

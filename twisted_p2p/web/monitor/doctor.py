@@ -11,7 +11,7 @@ from twisted_p2p.web.monitor.overview import Facts
 
 CHECKS = {
     "joined": ("not-joined", "alone"),
-    "messages": ("behind", "gap"),
+    "messages": ("behind", "gap", "sync-stalled"),
     "clock": ("clock",),
     "reachable": ("unreachable",),
     "disk": ("log-failed", "disk-full", "disk-slow", "archive-stuck"),

@@ -11,7 +11,7 @@ from twisted_p2p.core.actions import Changed, Fork, Gap, Kind, Objection
 from twisted_p2p.core.hosts import address_text
 from twisted_p2p.core.state import State
 from twisted_p2p.nodes.names import short_name
-from twisted_p2p.nodes.wording import is_local, names_text, size_text, span_text, why_not_joined
+from twisted_p2p.nodes.wording import is_local, names_text, readable, size_text, span_text, why_not_joined
 from twisted_p2p.system import machine
 from twisted_p2p.web.monitor.vitals import Vitals
 
@@ -20,6 +20,7 @@ CODES = {
     "alone": 10.0,
     "behind": 30.0,
     "gap": 0.0,
+    "sync-stalled": 0.0,
     "unreachable": 10.0,
     "log-failed": 0.0,
     "disk-full": 0.0,
@@ -129,7 +130,7 @@ class Findings:
             # the other peers only once this one is ready.
             is_told_all = state.is_told or self.vitals.now - self._began > _TOLD_WITHIN
             self.was_level = state.is_member and not state.behind and is_told_all
-        found = [*self._network(state), *self._disk(), *self._machine(), *self._keys(state)]
+        found = [*self._network(state), *self._jobs(), *self._disk(), *self._machine(), *self._keys(state)]
         self._found = {each[0]: each for each in (*found, *(each for look in self.others for each in look()))}
         now, date = self.vitals.now, self.vitals.date()
         self._since = {code: self._since.get(code, (now, date)) for code in self._found}
@@ -176,6 +177,17 @@ class Findings:
                 "Start it with --lan, or for others than those at home with --map-port."
                 if is_local(address)
                 else at_home,
+            )
+
+    def _jobs(self) -> Iterator[Found]:
+        """Report the oldest transfer that is stalled or fails repeatedly, and count the others."""
+        problems = self.vitals.node.puller.health.problems()
+        if problems:
+            others = f" Other jobs that are stalled or failing: {len(problems) - 1}." if len(problems) > 1 else ""
+            yield (
+                "sync-stalled",
+                readable(str(problems[0])) + others,
+                "Local data may be incomplete. Check the named peers with p2p status there, and the network to them.",
             )
 
     def _in_vain(self, state: State) -> str:

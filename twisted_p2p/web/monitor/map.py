@@ -18,6 +18,8 @@ from twisted_p2p.core.broadcast.waves import short
 from twisted_p2p.core.state import BEHIND_MAX
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.outline import LINKS_MAX, MAP, NAME, WARNINGS_MAX
+from twisted_p2p.nodes.pull.job import Job
+from twisted_p2p.nodes.pull.replies import COUNT_MAX
 
 EVERY = 5.0
 """The shortest time between two questions to all peers, in seconds."""
@@ -27,6 +29,8 @@ PATIENCE = 3.0
 """Seconds to wait for the answers. Peers that do not answer in time are drawn from what their neighbours say."""
 _FORGET = 3
 """After so many intervals without a question it is no longer known for how long peers have been behind."""
+_JOB = Job("map", "map", MAP)
+_Trip = Annotated[int, msgspec.Meta(ge=-1, le=COUNT_MAX)]
 
 Link = tuple[str, str]
 """The ids of both ends, the lower one first."""
@@ -37,19 +41,11 @@ class Outlined(msgspec.Struct):
 
     tree: Annotated[str, msgspec.Meta(max_length=NAME * LINKS_MAX)] = ""
     other: Annotated[str, msgspec.Meta(max_length=NAME * LINKS_MAX)] = ""
-    trips: Annotated[list[int], msgspec.Meta(max_length=2 * LINKS_MAX)] = msgspec.field(default_factory=list)
+    trips: Annotated[list[_Trip], msgspec.Meta(max_length=2 * LINKS_MAX)] = msgspec.field(default_factory=list)
     behind: Annotated[int, msgspec.Meta(ge=0, le=BEHIND_MAX)] = 0
-    warn: Annotated[list[Annotated[str, msgspec.Meta(pattern="^[a-z0-9-]{1,32}$")]], msgspec.Meta(max_length=64)] = (
+    warn: Annotated[list[Annotated[str, msgspec.Meta(pattern="^[a-z0-9-]{1,32}\\Z")]], msgspec.Meta(max_length=64)] = (
         msgspec.field(default_factory=list)
     )
-
-
-def read_answer(answer: object) -> Outlined | None:
-    """The answer of a peer; None if it is not valid."""
-    try:
-        return msgspec.convert(answer, Outlined)
-    except msgspec.ValidationError:
-        return None
 
 
 class Line(msgspec.Struct, gc=False):
@@ -222,11 +218,11 @@ class Map:
             if now > self._until + _FORGET * EVERY:
                 self._behind.clear()
             try:
-                self._asked = self._node.ask_all(None, MAP, PATIENCE)
+                self._asked = self._node.puller.poll(_JOB, None, Outlined, timeout=PATIENCE)
             except Exception:  # noqa: BLE001  # whoever looks is told
                 self._tell(Failure())
             else:
-                self._asked.addCallback(self._draw).addBoth(self._tell)
+                self._asked.addCallback(lambda poll: self._draw(poll.replies)).addBoth(self._tell)
         return looked
 
     async def show(self) -> dict[str, Any]:
@@ -239,9 +235,9 @@ class Map:
         for looked in waiting:
             looked.callback(result)
 
-    def _draw(self, answered: Mapping[str, object]) -> Picture:
+    def _draw(self, answered: Mapping[str, Outlined]) -> Picture:
         own, date = self._node.peer, self._date()
-        answers = {peer: answer for peer in answered if (answer := read_answer(answered[peer])) is not None}
+        answers = {**answered}
         answers[own] = msgspec.convert(self._node.outline.answer(), Outlined)
         known = [str(entry["peer"]) for entry in self._node.nodes_in_network]
         tree, other = join_links(answers, {short(peer): peer for peer in {*known, *answers}})

@@ -12,6 +12,7 @@ const CAUSES = {
   busy: ["too busy to keep up", "Something else takes the processor there, or a callback takes long."],
   clock: ["wrong about the time", "Have that machine set its clock by a time server."],
   gap: ["missing messages for good", "Away for longer than the others keep messages."],
+  "sync-stalled": ["unable to sync a dictionary, an archive or a file", "Run p2p status there to see the cause."],
   "no-key": ["open to strangers", "Its network had a key: start it with --network-key-file again."],
   "key-copied": ["sharing one key with another process", "Run each data directory in one process only."],
   "wrong-key": ["asked by somebody with a wrong network key", "Somebody tries to join, with an old key perhaps."],
