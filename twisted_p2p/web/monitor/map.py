@@ -16,6 +16,7 @@ from twisted.python.failure import Failure
 
 from twisted_p2p.core.broadcast.waves import short
 from twisted_p2p.core.state import BEHIND_MAX
+from twisted_p2p.errors import NotRunning
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.outline import LINKS_MAX, MAP, NAME, WARNINGS_MAX
 from twisted_p2p.nodes.pull.job import Job
@@ -218,6 +219,8 @@ class Map:
             if now > self._until + _FORGET * EVERY:
                 self._behind.clear()
             try:
+                if not self._node.running:
+                    raise NotRunning()
                 self._asked = self._node.puller.poll(_JOB, None, Outlined, timeout=PATIENCE)
             except Exception:  # noqa: BLE001  # whoever looks is told
                 self._tell(Failure())
