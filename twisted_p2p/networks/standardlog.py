@@ -11,6 +11,7 @@ from typing import Any
 from twisted.logger import ILogObserver, LogLevel, formatEvent, globalLogBeginner, globalLogPublisher
 from zope.interface import implementer
 
+from twisted_p2p.net import boundedlog
 from twisted_p2p.net.logqueue import LogQueue, Write
 from twisted_p2p.networks.reactorthread import is_reactor_thread
 
@@ -60,6 +61,8 @@ class _Bridge:
             cause = failure and (failure.type, failure.value, failure.getTracebackObject())
             # The record is made here, so that it has the time, thread and source line of the event.
             caller, text = sys._getframe(_FRAMES), formatEvent(event)
+            while caller.f_globals is vars(boundedlog) and caller.f_back is not None:
+                caller = caller.f_back
             code = caller.f_code
             record = self._logger.makeRecord(
                 NAME, level, code.co_filename, caller.f_lineno, text, (), cause, code.co_name
