@@ -241,9 +241,10 @@ def test_postgresql_locked(postgres: Postgres) -> None:
     archive.close()
 
 
-def test_released(peers: Peers, tmp_path: Path) -> None:
+@pytest.mark.parametrize("is_newest", [False, True], ids=["oldest", "newest"])
+def test_released(peers: Peers, tmp_path: Path, is_newest: bool) -> None:
     """An archive of a release fills one of today, and newcomers of either version read all from the other one."""
-    code = unpack(archive_release() / "code.tar.xz", tmp_path / "code")
+    code = unpack((RELEASES[-1] if is_newest else archive_release()) / "code.tar.xz", tmp_path / "code")
     old = ["env", f"PYTHONPATH={code}", sys.executable]
     genesis = peers.genesis()
     archive = peers.process(*old, "-m", "twisted_p2p", "archive", "--data-dir", "old.data", "--join", genesis.address)

@@ -222,10 +222,10 @@ class DatabaseTests(SynchronousTestCase):
         """Of two archives in one database each may have what the other lacks: a gap is what neither has."""
         self.assertEqual(self.database.write(US, [bundle(1, "one"), Gap(ANN, 7, 2, 9, 1), Gap(BOB, 7, 2, 9, 1)], 1), 16)
         found = "SELECT first, last FROM p2p_gaps WHERE origin = ? ORDER BY first"
-        self.assertEqual(self.database.write(BOB, [bundle(seq, seq) for seq in (1, 2, 4, 5, 12)], 1), 0)
-        self.assertEqual(self.query(found, ANN), [(3, 3), (6, 9)])
-        self.assertEqual(self.database.write(US, [Gap(ANN, 7, 4, 5, 2), Gap(ANN, 7, 11, 13, 3)], 2), 2)
-        self.assertEqual(self.query(found, ANN), [(3, 3), (6, 9), (11, 11), (13, 13)])
+        self.assertEqual(self.database.write(BOB, [bundle(seq, seq) for seq in (1, 2, 4, 5, 12)], 1), 2)
+        self.assertEqual(self.query(found, ANN), [(3, 3), (6, 9), (10, 11)])
+        self.assertEqual(self.database.write(US, [Gap(ANN, 7, 4, 5, 2), Gap(ANN, 7, 11, 13, 3)], 2), 1)
+        self.assertEqual(self.query(found, ANN), [(3, 3), (6, 9), (10, 11), (13, 13)])
         self.assertEqual(self.query(found, BOB), [(2, 9)])
 
     def test_other_network(self) -> None:

@@ -13,7 +13,7 @@ from twisted_p2p import LAN, Node
 from twisted_p2p.nodes.archive import pages
 from twisted_p2p.nodes.archive.database import open_sqlite
 from twisted_p2p.nodes.archive.pages import TOPIC, PageServer
-from twisted_p2p.nodes.archive.writer import FILL_PATIENCE, Writer
+from twisted_p2p.nodes.archive.writer import Writer
 from twisted_p2p.testing import MemoryNetwork
 
 
@@ -113,7 +113,7 @@ class FillingTests(SynchronousTestCase):
         second = self.archive()
         self.network.world.run_until(lambda: second.writer.database.page(0, 1).total > 5, 10)
         self.network.kill(self.first.node)
-        self.network.advance(FILL_PATIENCE + 200)
+        self.network.advance(200)
         self.say(50, 52)
         self.assertFalse(second.writer.is_filling)
         texts = second.texts()

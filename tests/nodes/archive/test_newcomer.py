@@ -11,12 +11,13 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p import LAN, AskError, Gap, HistoryProgress, HistoryReader, Node, PeerAway
 from twisted_p2p.nodes.archive import pages
-from twisted_p2p.nodes.archive.asking import Asker, BadArchive
+from twisted_p2p.nodes.archive.asking import JOB, Asker
 from twisted_p2p.nodes.archive.database import open_sqlite
 from twisted_p2p.nodes.archive.pages import TOPIC, PageServer, pack, read_answer, unpack
 from twisted_p2p.nodes.archive.ranges import Range
 from twisted_p2p.nodes.archive.writer import Writer
 from twisted_p2p.nodes.direct import Direct
+from twisted_p2p.nodes.pull.failures import BadReply
 from twisted_p2p.testing import MemoryNetwork
 
 
@@ -155,6 +156,7 @@ class AskerTests(SynchronousTestCase):
             self.network.advance(0.1)
         self.entries = self.ann.shell.core.log.entries(0, 10**6)
         (self.origin, self.epoch) = self.entries[0].stream
+        self.source = self.ann.puller.source(JOB, self.liar.peer)
 
     def answer(self, *lines: bytes | None, last: int = 1, **more: Any) -> Asker:
         """Whoever asks gets these lines."""
@@ -164,30 +166,28 @@ class AskerTests(SynchronousTestCase):
         return Asker(self.ann)
 
     def test_part(self) -> None:
-        """Bundles that nobody wanted, twice, without an order, or none and yet not all: it is not asked again."""
+        """Bundles that nobody wanted, twice, without an order, or none and yet not all: the reply is rejected."""
         one, two, three, _ = (entry.line for entry in self.entries)
         wanted = [Range(self.origin, self.epoch, 2, 3)]
         asker = self.answer(two, three)
-        self.assertEqual(len(self.network.result(asker.part(self.liar.peer, wanted))[0]), 2)
+        self.assertEqual(len(self.network.result(asker.part(self.source, wanted))[0]), 2)
         asker = self.answer(two, last=0)
-        self.assertEqual(self.network.result(asker.part(self.liar.peer, wanted))[1], [wanted[0]._replace(first=3)])
+        self.assertEqual(self.network.result(asker.part(self.source, wanted))[1], [wanted[0]._replace(first=3)])
         for lines, last in (((one,), 1), ((two, two), 1), ((three, two), 1), ((), 0)):
             asker = self.answer(*lines, last=last)
-            self.assertEqual(asker.archives(), [self.liar.peer])
-            with self.assertRaises(BadArchive):
-                self.network.result(asker.part(self.liar.peer, wanted))
-            self.assertEqual(asker.archives(), [])
+            with self.assertRaises(BadReply):
+                self.network.result(asker.part(self.source, wanted))
 
     def test_held(self) -> None:
         """Ranges that go back, so that there is no end of them, or that are none."""
 
         async def all_held(asker: Asker) -> list[Range]:
-            return [each async for held in asker.held(self.liar.peer) for each in held]
+            return [each async for held in asker.held(self.source) for each in held]
 
         peer = "a" * 64
         self.assertEqual(self.network.result(all_held(self.answer(held=[[peer, 1, 1, 5]]))), [(peer, 1, 1, 5)])
         for held in ([[peer, 1, 1, 2**40]], [[peer, 2, 9, 5]], [[peer, 3, 1, 2], [peer, 2, 1, 2]], [["a", 3, 1, 2]], 0):
-            with self.assertRaises(BadArchive):
+            with self.assertRaises(BadReply):
                 self.network.result(all_held(self.answer(held=held)))
 
 

@@ -13,7 +13,7 @@ import msgspec
 from twisted_p2p.core.actions import Gap
 from twisted_p2p.errors import P2PError
 from twisted_p2p.nodes.archive.drivers import DatabaseAway, Driver, WrongDatabase, driver_of, sqlite_driver
-from twisted_p2p.nodes.archive.ranges import HELD_BUNDLES, HELD_RANGES, Place, Range
+from twisted_p2p.nodes.archive.ranges import HELD_BUNDLES, HELD_RANGES, Place, Range, subtract
 from twisted_p2p.nodes.archive.rows import rows_of
 from twisted_p2p.nodes.archive.schema import SQLITE
 from twisted_p2p.nodes.messages import Message
@@ -102,18 +102,17 @@ class Database:
                 the last bundle of its stream that is here.
             since: the cursor behind which the items begin; None: that is not compared with the one that is stored.
         Returns:
-            How many bundles of the gaps are not in the archive either: those of `p2p_gaps`.
+            How many bundles were added to `p2p_gaps`: those of the gaps, and those missing before any of the bundles.
         Raises:
             OtherCopy: the stored cursor is another one, so that something would be missing.
         """
-        bundles = [item for item in items if isinstance(item, Message)]
-        gaps = [Range(gap.origin, gap.epoch, gap.first, gap.last) for gap in items if isinstance(gap, Gap)]
+        bundles, gaps = _bundles_and_gaps(items)
         with self._writing():
             # It is `cursor` where these were written before, and only the answer to the commit was lost.
             if since is not None and self._cursor_of(peer) not in (since, cursor):
                 raise OtherCopy()
             self._insert(bundles)
-            lost = self._add_gaps(gaps)
+            lost = self._add_gaps(gaps) + self._add_gaps(self._holes_before(bundles))
             self._ask(
                 "INSERT INTO p2p_cursors (peer, cursor) VALUES (%s, %s) "
                 "ON CONFLICT (peer) DO UPDATE SET cursor = excluded.cursor",
@@ -122,10 +121,12 @@ class Database:
             )
         return lost
 
-    def add(self, bundles: Sequence[Message]) -> int:
-        """Add bundles that another archive has, as `write` does with those of a log. How many were not here yet."""
+    def add(self, items: Sequence[Message | Gap]) -> int:
+        """Add bundles and gaps as `write` does, but without moving a cursor. How many bundles were not here yet."""
+        bundles, gaps = _bundles_and_gaps(items)
         with self._writing():
             first = self._insert(bundles)
+            self._add_gaps([*gaps, *self._holes_before(bundles)])
             return int(self._ask("SELECT count(*) FROM p2p_bundles WHERE number >= %s", first)[0][0])
 
     def know(self, peers: Mapping[str, Mapping[str, str]]) -> None:
@@ -170,12 +171,29 @@ class Database:
                 self._ask(f"DELETE {meeting}", *stream, last, first)
                 self._add_gaps([Range(*stream, *gap) for gap in found])
 
+    def _holes_before(self, bundles: Sequence[Message]) -> list[Range]:
+        """Return the missing bundles directly before each of these stored ones.
+
+        The log reports no gap if the peer has rejoined as a newcomer, so the stored sequence numbers have to show it.
+        """
+        places = {(bundle.origin, bundle.epoch, bundle.seq) for bundle in bundles}
+        ends = [(origin, epoch, seq - 1) for origin, epoch, seq in sorted(places) if seq > 1]
+        holes = [self._behind_last(Range(end[0], end[1], 0, end[2])) for end in ends if end not in places]
+        return [hole for hole in holes if hole.size > 0]
+
     def _add_gaps(self, gaps: Sequence[Range]) -> int:
-        """Note what of these gaps is not in the archive; how many bundles that are."""
-        holes = self._lacking([gap if gap.first else self._behind_last(gap) for gap in gaps])
-        add = "INSERT INTO p2p_gaps (origin, epoch, first, last) VALUES (%s, %s, %s, %s) ON CONFLICT DO NOTHING"
-        self._add(add, holes)
-        return sum(hole.size for hole in holes)
+        """List the bundles of these gaps that are neither stored nor listed yet, and return their number."""
+        listed = (
+            "SELECT first, last FROM p2p_gaps WHERE origin = %s AND epoch = %s AND last >= %s AND first <= %s "
+            "ORDER BY first"
+        )
+        add = "INSERT INTO p2p_gaps (origin, epoch, first, last) VALUES (%s, %s, %s, %s)"
+        ranges, count = [gap if gap.first else self._behind_last(gap) for gap in gaps], 0
+        for hole in self._lacking([each for each in ranges if each.size > 0]):
+            for new in subtract(hole, self._ask(listed, *hole)):
+                self._ask(add, *new)
+                count += new.size
+        return count
 
     def _behind_last(self, gap: Range) -> Range:
         there = "SELECT max(seq) FROM p2p_bundles WHERE origin = %s AND epoch = %s AND seq <= %s"
@@ -342,6 +360,11 @@ class Database:
     def _written(self, statement: str) -> str:
         """A statement as the driver wants it: psycopg writes a parameter %s, and sqlite3 writes it ?."""
         return statement.replace("%s", "?") if self._driver.dialect is SQLITE else statement
+
+
+def _bundles_and_gaps(items: Sequence[Message | Gap]) -> tuple[list[Message], list[Range]]:
+    gaps = [Range(gap.origin, gap.epoch, gap.first, gap.last) for gap in items if isinstance(gap, Gap)]
+    return [item for item in items if isinstance(item, Message)], gaps
 
 
 def _fitting(lengths: Sequence[int], room: int) -> int:

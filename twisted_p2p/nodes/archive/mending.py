@@ -3,29 +3,44 @@
 from __future__ import annotations
 
 from functools import partial
+from typing import Any
 
 import attrs
 from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.interfaces import IDelayedCall
 from twisted.logger import Logger
+from twisted.python.failure import Failure
 
 from twisted_p2p.errors import P2PError
-from twisted_p2p.nodes.archive.asking import Asker, Signed
+from twisted_p2p.nodes.archive.asking import JOB, RANGE_BYTES, Asker, Signed, size_of
 from twisted_p2p.nodes.archive.database import Database
-from twisted_p2p.nodes.archive.pages import WRONG
 from twisted_p2p.nodes.archive.worker import Call
-from twisted_p2p.nodes.files.waiting import pause
 from twisted_p2p.nodes.messages import Message
 from twisted_p2p.nodes.node import Node
+from twisted_p2p.nodes.pull.failures import BadReply
+from twisted_p2p.nodes.pull.job import Job, Obtained, Unknown
+from twisted_p2p.nodes.pull.source import Source
 
-EVERY = 60.0
-"""Seconds between two looks for archives that were not compared yet."""
+START_DELAY = 60.0
+"""Seconds that an archive gets after its start to catch up from the logs, which keeps the order of arrival."""
+CHECK_INTERVAL = 5.0
+"""Seconds between two checks for archives whose comparison is due."""
+TIMEOUT = 60.0
+"""Seconds without progress after which a comparison fails, and until the next attempt."""
+PERIOD = 300.0
+"""Seconds between two comparisons with the same archive, at least."""
+IDLE_FACTOR = 20
+"""The pause after a comparison that found nothing, as a multiple of its duration. This bounds the load on large
+databases."""
+PARALLEL_MAX = 8
+"""Comparisons that run at a time."""
 
 _log = Logger(namespace="p2p")
 
 
 @attrs.define(eq=False)
 class Mender:
-    """Compares an archive with each other one, once: when it has started, and when that one has.
+    """Compares an archive with each other one, periodically and independently, so that none can block the others.
 
     Args:
         call: calls what waits for the database.
@@ -35,59 +50,90 @@ class Mender:
     database: Database
     call: Call
     _asker: Asker = attrs.field(init=False)
-    _compared: set[str] = attrs.field(factory=set, init=False)
-    _mending: Deferred[None] | None = attrs.field(default=None, init=False)
+    _due: dict[str, float] = attrs.field(factory=dict, init=False)
+    """When each archive is compared next. An archive that is not listed is due."""
+    _running: dict[str, Deferred[Any]] = attrs.field(factory=dict, init=False)
+    _timer: IDelayedCall | None = attrs.field(default=None, init=False)
 
     def __attrs_post_init__(self) -> None:
         self._asker = Asker(self.node)
 
-    def start(self) -> None:
-        """Begin, once this archive follows its log."""
-        self._asker.is_over = False
-        self._mending = Deferred.fromCoroutine(self._run())
-        self._mending.addErrback(lambda failure: failure.trap(CancelledError) and None)
-        self._mending.addErrback(lambda failure: _log.failure("Archives are no longer compared", failure))
+    def start(self, delay: float = START_DELAY) -> None:
+        """Begin after `delay` seconds."""
+        self._timer = self.node.shell.clock.callLater(delay, self._check)
 
     def stop(self) -> None:
-        """Ask nobody any more."""
-        self._asker.is_over = True
-        if self._mending is not None:
-            self._mending.cancel()
+        """Cancel all comparisons."""
+        if self._timer is not None and self._timer.active():
+            self._timer.cancel()
+        for running in [*self._running.values()]:
+            running.cancel()
 
     def compare_again(self) -> None:
         """Something is missing, which any other archive may have."""
-        self._compared.clear()
+        self._due.clear()
 
-    async def _run(self) -> None:
-        while True:
-            await pause(self.node.shell.clock, EVERY)
-            there = self._asker.archives()
-            self._compared &= {*there}
-            for archive in there:
-                if archive not in self._compared:
-                    self._compared.add(archive)
-                    try:
-                        await self._compare(archive)
-                    except P2PError as error:
-                        # An older version can't tell what it has; any other one is asked again.
-                        if str(error) != WRONG:
-                            self._compared.discard(archive)
+    def _check(self) -> None:
+        self.start(CHECK_INTERVAL)
+        now, archives = self.node.shell.clock.seconds(), self._asker.archives()
+        for archive in [archive for archive in self._due if archive not in archives]:
+            del self._due[archive]
+            self.node.puller.health.clear(_job_for(archive))
+        for archive in sorted(archives, key=lambda archive: self._due.get(archive, 0.0)):
+            if (
+                archive not in self._running
+                and self._due.get(archive, 0.0) <= now
+                and len(self._running) < PARALLEL_MAX
+            ):
+                self._begin(archive, now)
 
-    async def _compare(self, archive: str) -> None:
-        """Add what this archive has and ours lacks. Raises P2PError."""
+    def _begin(self, archive: str, now: float) -> None:
+        puller = self.node.puller
+        self._due[archive] = now
+        running = self._running[archive] = puller.first(
+            _job_for(archive), self._compare, lambda: filter(puller.is_live, [archive]), TIMEOUT
+        )
+        running.addBoth(self._on_ended, archive, now)
+
+    def _on_ended(self, outcome: Any, archive: str, began: float) -> None:
+        del self._running[archive]
+        now, delay = self.node.shell.clock.seconds(), PERIOD
+        if isinstance(outcome, Failure):
+            delay = TIMEOUT
+            # The writer reports a database that can't be used.
+            if not outcome.check(P2PError, CancelledError):
+                _log.failure("A comparison of archives failed", outcome)
+        elif isinstance(outcome, Unknown) and not outcome.invalid:
+            delay = TIMEOUT
+        elif isinstance(outcome, Obtained) and outcome.value:
+            _log.info("{n} bundles that were missing here have come from another archive.", n=outcome.value)
+        elif isinstance(outcome, Obtained):
+            delay = max(PERIOD, IDLE_FACTOR * (now - began))
+        if archive in self._due:  # else `compare_again` was called meanwhile
+            self._due[archive] = now + delay
+
+    async def _compare(self, source: Source) -> int:
+        """Add what the source has and this archive lacks. Returns the number of new bundles."""
         count = 0
-        async for held in self._asker.held(archive):
+        async for held in self._asker.held(source):
             left = await self.call(partial(self.database.lacking, held))
+            if left != held:
+                # The inventory advances through bundles that are stored here, so this kind of progress is finite.
+                source.progress(RANGE_BYTES)
             is_there = not left
             while left:
-                found, left = await self._asker.part(archive, left)
+                found, left = await self._asker.part(source, left)
                 count += await self.call(partial(self.database.add, [_as_line(each) for each in found]))
+                source.progress(size_of(found))
                 is_there = is_there or bool(found)
             if not is_there:
                 # Else it could go on like that for ever.
-                raise self._asker.blame(archive, "none of the bundles that it says it has")
-        if count:
-            _log.info("{n} bundles that were missing here have come from another archive.", n=count)
+                raise BadReply("none of the bundles that its inventory lists")
+        return count
+
+
+def _job_for(archive: str) -> Job:
+    return attrs.evolve(JOB, name=f"repair from {archive[:8]}")
 
 
 def _as_line(signed: Signed) -> Message:

@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import AsyncIterator, Mapping, Sequence
+from functools import partial
 
 import attrs
 
 from twisted_p2p.core.interfaces import Stream
-from twisted_p2p.errors import P2PError
-from twisted_p2p.nodes.archive.asking import Asker, Signed, place_of
-from twisted_p2p.nodes.archive.ranges import Range, without
+from twisted_p2p.nodes.archive.asking import Signed, place_of, size_of
+from twisted_p2p.nodes.archive.ranges import Place, Range, without
+from twisted_p2p.nodes.archive.selection import ArchiveSelection
+from twisted_p2p.nodes.pull.source import Source
 
-SILENT = 300.0
-"""Seconds for which an archive that has not answered is not asked for what another one lacks."""
 _END = ("~", 0, 0)
 """A place behind all others: the ids of origins have only the characters 0 to 9 and a to f."""
 
@@ -26,18 +26,13 @@ class Merger:
     these on a later page.
     """
 
-    _asker: Asker
-    _silent: dict[str, float] = attrs.field(factory=dict, init=False)
-    """When an archive that has not answered may be asked again."""
+    _archives: ArchiveSelection
 
-    async def complete(
-        self, page: Sequence[Signed], have: Mapping[Stream, int], archive: str
-    ) -> AsyncIterator[list[Signed]]:
+    async def complete(self, page: Sequence[Signed], have: Mapping[Stream, int]) -> AsyncIterator[list[Signed]]:
         """The bundles of a page, and before each of them those that are missing in its stream, if any archive has them.
 
         Args:
             have: the last seq of each stream that is there already.
-            archive: the archive of which this is a page.
         """
         ends, holes = dict[Stream, int](), list[Range]()
         whole, broken = list[Signed](), list[Signed]()
@@ -54,33 +49,32 @@ class Merger:
         if whole:
             yield whole
         if broken:
-            async for part in self._merged(sorted(broken, key=place_of), self.fetch(sorted(holes), archive)):
+            async for part in self._merged(sorted(broken, key=place_of), self.fetch(sorted(holes))):
                 yield part
 
-    def fetch(self, ranges: Sequence[Range], first: str) -> AsyncIterator[list[Signed]]:
-        """The bundles of some ranges, in order, from all archives together.
+    async def fetch(self, ranges: Sequence[Range], denied: frozenset[str] = frozenset()) -> AsyncIterator[list[Signed]]:
+        """The bundles of some ranges, in order, from all archives together. Those that it leaves out are gaps.
 
         Args:
-            first: the archive that is asked first; the others are asked only for what that one lacks.
+            denied: the archives that have already reported having none of these bundles.
         """
-        now = self._asker.node.shell.clock.seconds()
-        others = [peer for peer in self._asker.archives() if peer != first and now >= self._silent.get(peer, 0.0)]
-        return self._fetch(ranges, [first, *others])
-
-    async def _fetch(self, ranges: Sequence[Range], archives: Sequence[str]) -> AsyncIterator[list[Signed]]:
         left = list(ranges)
-        while left and archives:
+        while left:
             asked = left
-            try:
-                found, left = await self._asker.part(archives[0], asked)
-            except P2PError:
-                self._silent[archives[0]] = self._asker.node.shell.clock.seconds() + SILENT
-                found, left = [], []
+            obtained = await self._archives.first_or_none(partial(self._part, asked), denied)
+            if obtained is None:
+                return
+            found, left = obtained.value
             # What is missing before the place where the archive will go on.
             end = left[0][:3] if left else _END
             lacking = [each for each in without(asked, map(place_of, found)) if each[:3] < end]
-            async for part in self._merged(found, self._fetch(lacking, archives[1:])):
+            async for part in self._merged(found, self.fetch(_before(lacking, end), denied | {obtained.peer})):
                 yield part
+
+    async def _part(self, ranges: Sequence[Range], source: Source) -> tuple[list[Signed], list[Range]]:
+        found, left = await self._archives.asker.part(source, ranges)
+        source.progress(size_of(found))
+        return found, left
 
     async def _merged(
         self, found: Sequence[Signed], others: AsyncIterator[list[Signed]]
@@ -93,3 +87,8 @@ class Merger:
             begin = end
         if found[begin:]:
             yield list(found[begin:])
+
+
+def _before(ranges: Sequence[Range], end: Place) -> list[Range]:
+    """Cut off the part of the last range that lies at or after `end`."""
+    return [each._replace(last=min(each.last, end[2] - 1)) if each[:2] == end[:2] else each for each in ranges]

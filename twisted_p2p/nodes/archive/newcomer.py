@@ -3,23 +3,28 @@
 from __future__ import annotations
 
 import math
-from collections import deque
+from collections import Counter, deque
 from collections.abc import AsyncIterator, Callable, Sequence
 from typing import TYPE_CHECKING
 
 import attrs
 import msgspec
+from twisted.internet.defer import CancelledError
 from twisted.logger import Logger
 
 from twisted_p2p.core.actions import Bundle, Gap
 from twisted_p2p.core.interfaces import Stream
-from twisted_p2p.errors import P2PError, PeerAway
-from twisted_p2p.nodes.archive.asking import PAUSE, Asker, BadArchive, Signed
+from twisted_p2p.errors import NoAnswer, P2PError
+from twisted_p2p.nodes.archive.asking import RANGE_BYTES, Asker, Signed, size_of
 from twisted_p2p.nodes.archive.merging import Merger
-from twisted_p2p.nodes.archive.pages import FILLING, WRONG, Answer
+from twisted_p2p.nodes.archive.pages import Answer
 from twisted_p2p.nodes.archive.ranges import Range
+from twisted_p2p.nodes.archive.selection import BACKFILL, TIMEOUT, ArchiveSelection, BadArchive, NoArchive
 from twisted_p2p.nodes.files.waiting import pause
 from twisted_p2p.nodes.messages import Message, decode, visible
+from twisted_p2p.nodes.pull.failures import BadReply, Unsupported
+from twisted_p2p.nodes.pull.job import Absent, Obtained, Unknown
+from twisted_p2p.nodes.pull.source import Source
 from twisted_p2p.nodes.wording import is_same
 
 if TYPE_CHECKING:
@@ -30,6 +35,12 @@ __all__ = ["BadArchive", "HistoryProgress", "HistoryReader", "NoArchive"]
 
 LATE = 5.0
 """Seconds that an archive may take to store a message. What was said just before this peer joined comes so late."""
+LATE_INTERVAL = 0.5
+"""Seconds between two requests for such a message."""
+CONFIRMATIONS_MAX = 3
+"""How often all archives are asked for the bundles before the log, which may keep dropping more meanwhile."""
+LATE_BUNDLES_MAX = 100_000
+"""Bundles within reported gaps that an archive may still send."""
 STREAMS_MAX = 1_000_000
 """Streams that an archive may have: the reader keeps a number for each."""
 _EVER = 1e12
@@ -44,10 +55,6 @@ class HistoryProgress(msgspec.Struct, frozen=True):
 
     def __str__(self) -> str:
         return f"{self.done:,} of {self.total:,} ({self.done / max(1, self.total):.0%})"
-
-
-class NoArchive(PeerAway):
-    __doc__ = "There is no archive in this network that can be reached: p2p archive starts one."
 
 
 def before_log(node: Node) -> list[Range]:
@@ -76,23 +83,27 @@ class HistoryReader:
     _topic: str | None
     _progress: Callable[[HistoryProgress], object]
     _as_lines: bool = False
-    """Whether each bundle is one message, whose value is its signed line, as of `Node.lines`."""
+    """Whether each bundle is one message, whose value is its signed line, as of `Node.lines`. For a new archive."""
     _have: dict[Stream, int] = attrs.field(factory=dict, init=False)
     """The last seq of each stream that was given, or told as a gap."""
     _given: int = attrs.field(default=0, init=False)
     """How many bundles archives have brought."""
-    _asker: Asker = attrs.field(init=False)
+    _gap_bundles: int = attrs.field(default=0, init=False)
+    """How many bundles were reported as gaps between those."""
+    _archives: ArchiveSelection = attrs.field(init=False)
     _merger: Merger = attrs.field(init=False)
-    _archive: str = attrs.field(default="", init=False)
-    """The archive that is read page by page."""
     _after: dict[str, int] = attrs.field(factory=dict, init=False)
     """The number of the last bundle that was read in each archive."""
-    _compared: set[str] = attrs.field(factory=set, init=False)
-    """The archives that have nothing beyond what was given, or are being read page by page."""
+    _repeated: Counter[str] = attrs.field(factory=Counter, init=False)
+    """How many bundles in the pages of each archive had been given before."""
+    _finished: set[str] = attrs.field(factory=set, init=False)
+    """The archives that have nothing beyond what was given, or are skipped."""
+    _exhausted: str = attrs.field(default="", init=False)
+    """The last archive that was read to its end."""
     _deadline: float = attrs.field(default=math.inf, init=False)
     """Until when the reader waits for messages that the archives have not stored yet."""
-    _has_asked_for_rest: bool = attrs.field(default=False, init=False)
-    """Whether all archives were asked for the bundles that were still missing then."""
+    _confirmed: list[list[Range]] = attrs.field(factory=list, init=False)
+    """The bundles before the log that were still missing, each time after all archives were asked for them."""
     _parts: AsyncIterator[list[Item]] | None = attrs.field(default=None, init=False)
     """What `_history` gives; None: it has not begun, or has failed."""
     _live: MessageReader | None = attrs.field(default=None, init=False)
@@ -101,8 +112,10 @@ class HistoryReader:
     _closed: bool = attrs.field(default=False, init=False)
 
     def __attrs_post_init__(self) -> None:
-        self._asker = Asker(self._node)
-        self._merger = Merger(self._asker)
+        asker = Asker(self._node)
+        # A new archive need not wait long before it records a gap: the periodic repair closes it later.
+        self._archives = ArchiveSelection(asker, BACKFILL, TIMEOUT) if self._as_lines else ArchiveSelection(asker)
+        self._merger = Merger(self._archives)
 
     @property
     def cursor(self) -> int:
@@ -114,9 +127,15 @@ class HistoryReader:
         """Whether the archive has been read, so that the items now come from this peer's log."""
         return self._live is not None
 
+    @property
+    def skipped(self) -> dict[str, str]:
+        """The archives that were unresponsive or sent invalid replies, and may have more: the reason, by peer."""
+        return dict(self._archives.skipped)
+
     def close(self) -> None:
         """Close the reader. Calls that are waiting for it get nothing more."""
-        self._closed = self._asker.is_over = True
+        self._closed = True
+        self._archives.close()
         if self._live is not None:
             self._live.close()
 
@@ -165,7 +184,7 @@ class HistoryReader:
         except BaseException as error:
             # An iterator that has failed has ended. The next one goes on from where this one was.
             self._parts = None
-            if self._closed and isinstance(error, P2PError):
+            if self._closed and isinstance(error, P2PError | CancelledError):
                 return []
             raise
 
@@ -175,28 +194,18 @@ class HistoryReader:
         if self._node.is_joining:
             await self._node.when_ready()
         while not self._closed:
-            bundles, answer = await self._ask_any()
-            async for part in self._merger.complete(bundles, self._have, self._archive):
+            async for part in self._read_archives():
                 yield self._take_all(part)
-            self._after[self._archive] = answer.last
-            if bundles or answer.last < answer.total:
-                continue
-            self._compared.add(self._archive)
-            others = [peer for peer in self._asker.archives() if peer not in self._compared]
-            if others:
-                async for part in self._beyond(others[0]):
-                    yield self._take_all(part)
-                continue
             self._deadline = min(self._deadline, clock.seconds() + LATE)
             lacking = self._lacking()
             if lacking and clock.seconds() < self._deadline:
-                await pause(clock, PAUSE)
-            elif lacking and not self._has_asked_for_rest:
-                self._has_asked_for_rest = True
-                async for part in self._merger.fetch(lacking, self._archive):
+                await pause(clock, LATE_INTERVAL)
+            elif lacking and lacking not in self._confirmed and len(self._confirmed) < CONFIRMATIONS_MAX:
+                async for part in self._merger.fetch(lacking):
                     yield self._take_all(part)
                     # Meanwhile the log has gone on, and the archive may be behind again.
                     self._deadline = clock.seconds() + LATE
+                self._confirmed.append(self._not_had(lacking))
             else:
                 # There was no other turn of the event loop since the answer came. So nothing is missed in between: all
                 # that arrives from now on is in the log.
@@ -212,54 +221,124 @@ class HistoryReader:
 
     def _lacking(self) -> list[Range]:
         """What was said before our log begins, and has not come from an archive."""
-        found = [each._replace(first=self._have.get(each[:2], 0) + 1) for each in before_log(self._node)]
+        return self._not_had(before_log(self._node))
+
+    def _not_had(self, ranges: Sequence[Range]) -> list[Range]:
+        """Return the parts of these ranges that follow what was given."""
+        found = [each._replace(first=max(each.first, self._have.get(each[:2], 0) + 1)) for each in ranges]
         return [each for each in found if each.size > 0]
 
-    async def _ask_any(self) -> tuple[list[Signed], Answer]:
-        """The next page of the archive at hand, or of another one. Raises P2PError where none answers."""
-        archives = self._asker.archives()
-        if self._archive and self._archive not in self._asker.bad:
-            # It may be away just now, to be started again.
-            archives = [self._archive, *(peer for peer in archives if peer != self._archive)]
-        error: P2PError = NoArchive()
-        for archive in archives:
-            try:
-                bundles, answer = await self._asker.page(archive, self._after.get(archive, 0))
-            except P2PError as other:
-                # That an archive will have all soon is the best that can be said.
-                error = error if str(error) == FILLING else other
+    async def _read_archives(self) -> AsyncIterator[list[Signed]]:
+        """Read one archive to its end, and then what each other one has beyond that."""
+        archives = self._archives
+        while True:
+            page = await self._next_page()
+            if page is None:
                 continue
-            if len(self._have) > STREAMS_MAX:
-                raise self._asker.blame(archive, f"more than {STREAMS_MAX:,} streams")
-            self._archive = archive
-            self._progress(HistoryProgress(answer.last, max(answer.last, answer.total)))
-            return bundles, answer
-        raise error
+            bundles, answer = page
+            repeated = self._count_repeated(bundles)
+            async for part in self._merger.complete(bundles, self._have):
+                yield part
+            self._after[archives.current] = answer.last
+            self._repeated[archives.current] += repeated
+            if bundles or answer.last < answer.total:
+                continue
+            self._exhausted = archives.current
+            self._finished.add(archives.current)
+            if not archives.candidates(self._finished):
+                return
+            async for part in self._compare_next():
+                yield part
+
+    async def _next_page(self) -> tuple[list[Signed], Answer] | None:
+        """Return the next page of the best archive; None if all unread archives were skipped. Raises P2PError."""
+        archives, clock = self._archives, self._node.shell.clock
+        is_optional = bool(self._exhausted) and archives.current not in self._finished
+        began = clock.seconds()
+        if is_optional:
+            outcome = await archives.first(self._page, self._finished, self._skip_timeout)
+        else:
+            outcome = await archives.first(self._page, (), TIMEOUT)
+        if not isinstance(outcome, Obtained):
+            if not is_optional:
+                raise self._error_for(outcome)
+            self._give_up_on(outcome)
+            archives.choose(self._exhausted)
+            return None
+        bundles, answer = outcome.value
+        is_same_archive = outcome.peer == archives.current
+        archives.choose(outcome.peer)
+        if is_same_archive and answer.last < answer.total:
+            archives.on_page(size_of(bundles), clock.seconds() - began)
+        self._progress(HistoryProgress(answer.last, max(answer.last, answer.total)))
+        return bundles, answer
+
+    async def _page(self, source: Source) -> tuple[list[Signed], Answer]:
+        bundles, answer = await self._archives.asker.page(source, self._after.get(source.peer, 0))
+        if len(self._have) > STREAMS_MAX:
+            raise BadReply(f"more than {STREAMS_MAX:,} streams")
+        # A second archive repeats what the first one has given, but each bundle only once.
+        repeats_max = self._given + min(self._gap_bundles, LATE_BUNDLES_MAX)
+        if self._repeated[source.peer] + self._count_repeated(bundles) > repeats_max:
+            # Its database may have been replaced, so a later attempt starts at its first page.
+            del self._repeated[source.peer]
+            self._after.pop(source.peer, None)
+            raise BadReply("pages that repeat the same bundles")
+        source.progress(size_of(bundles))
+        return bundles, answer
+
+    def _count_repeated(self, bundles: Sequence[Signed]) -> int:
+        return sum(bundle.seq <= self._have.get((bundle.origin, bundle.epoch), 0) for _, bundle in bundles)
+
+    def _error_for(self, outcome: Absent | Unknown) -> P2PError:
+        if isinstance(outcome, Absent) or not self._archives.asker.archives():
+            return NoArchive()
+        if len(outcome.invalid) == len(outcome.reasons):
+            return BadArchive(f"No archive has sent a valid page: {outcome}. Check these archives.")
+        return NoAnswer(f"No archive has sent a page within {TIMEOUT:g} s: {outcome}. Try again later.")
 
     # --- what one archive lacks
 
-    async def _beyond(self, archive: str) -> AsyncIterator[list[Signed]]:
-        """What another archive has, and was not given yet."""
-        self._compared.add(archive)
+    @property
+    def _skip_timeout(self) -> float:
+        """Seconds to wait for further archives. An empty archive is no evidence that there is no history."""
+        return TIMEOUT if self._given else self._archives.grace
+
+    def _give_up_on(self, outcome: Absent | Unknown) -> None:
+        self._finished.update(self._archives.candidates())
+        if isinstance(outcome, Unknown):
+            self._archives.skip(outcome, is_away=not self._given)
+
+    async def _compare_next(self) -> AsyncIterator[list[Signed]]:
+        """What one more archive has, and was not given yet."""
+        outcome = await self._archives.first(self._inventory, self._finished, self._skip_timeout)
+        if not isinstance(outcome, Obtained):
+            self._give_up_on(outcome)
+        elif outcome.value is None:
+            self._archives.choose(outcome.peer)
+        else:
+            async for part in self._merger.fetch(outcome.value):
+                yield part
+            self._finished.add(outcome.peer)
+
+    async def _inventory(self, source: Source) -> list[Range] | None:
+        """Return the ranges that the source has and that were not given yet; None: it has to be read page by page."""
         lacking, size = list[Range](), 0
         try:
-            async for held in self._asker.held(archive):
-                for each in held:
-                    first = max(each.first, self._have.get((each.origin, each.epoch), 0) + 1)
-                    if first <= each.last:
-                        lacking.append(each._replace(first=first))
-                        size += lacking[-1].size
+            async for held in self._archives.asker.held(source):
+                new = self._not_had(held)
+                lacking += new
+                size += sum(each.size for each in new)
                 if size > self._given:
                     # The archives that were read have less than half of all messages. Pages give the others in the
                     # order in which they arrived, and ranges do not.
-                    self._archive = archive
-                    return
-        except P2PError as error:
-            if str(error) == WRONG:
-                self._archive = archive
-            return
-        async for part in self._merger.fetch(lacking, archive):
-            yield part
+                    return None
+                if new != held:
+                    # The inventory advances through bundles that were given, so this kind of progress is finite.
+                    source.progress(RANGE_BYTES)
+        except Unsupported:
+            return None
+        return lacking
 
     # --- what is given
 
@@ -276,6 +355,7 @@ class HistoryReader:
         if bundle.seq <= last:
             return []
         self._given += 1
+        self._gap_bundles += bundle.seq - last - 1
         if not self._is_wanted(bundle.origin):
             return []
         items: list[Item] = [Gap(*stream, last + 1, bundle.seq - 1)] if bundle.seq > last + 1 else []

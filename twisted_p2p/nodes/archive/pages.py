@@ -18,6 +18,7 @@ from twisted_p2p.nodes.archive.database import Database, DatabaseAway, WrongData
 from twisted_p2p.nodes.archive.ranges import Place, Range
 from twisted_p2p.nodes.archive.worker import Call
 from twisted_p2p.nodes.direct import Direct
+from twisted_p2p.nodes.pull.replies import Count, PeerId
 
 TOPIC = "p2p-archive"
 """The topic of questions for pages."""
@@ -42,8 +43,8 @@ WRONG = "That is no question for a page of an archive."
 _BUSY = "This archive is busy: ask again in a moment."
 
 
-Peer = Annotated[str, msgspec.Meta(pattern="^[0-9a-f]{64}\\Z")]
-Count = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
+Number = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
+"""An integer in a request: any that the database can compare. Replies have the narrower `Count`."""
 
 
 class PageQuestion(msgspec.Struct):
@@ -55,22 +56,22 @@ class PageQuestion(msgspec.Struct):
         begin: how many bytes of the packed page are there already.
     """
 
-    after: Count
-    until: Count | None = None
-    begin: Count = 0
+    after: Number
+    until: Number | None = None
+    begin: Number = 0
 
 
 class RangesQuestion(msgspec.Struct):
     """Which bundles are wanted, by their streams. `begin` is as for a page."""
 
-    ranges: Annotated[list[tuple[Peer, Count, Count, Count]], msgspec.Meta(max_length=RANGES_MAX)]
-    begin: Count = 0
+    ranges: Annotated[list[tuple[PeerId, Number, Number, Number]], msgspec.Meta(max_length=RANGES_MAX)]
+    begin: Number = 0
 
 
 class HeldQuestion(msgspec.Struct):
     """Asks which bundles there are behind a place, in the order of origins, epochs and seqs."""
 
-    behind: tuple[Annotated[str, msgspec.Meta(pattern="^([0-9a-f]{64})?\\Z")], Count, Count]
+    behind: tuple[Annotated[str, msgspec.Meta(pattern="^([0-9a-f]{64})?\\Z")], Number, Number]
 
 
 class Answer(msgspec.Struct):
@@ -92,7 +93,7 @@ class Answer(msgspec.Struct):
 class Held(msgspec.Struct):
     """Ranges of bundles that an archive has: of each its origin, epoch, first and last seq."""
 
-    held: list[tuple[Peer, Count, Count, Count]]
+    held: list[tuple[PeerId, Count, Count, Count]]
 
 
 def pack(lines: Sequence[bytes]) -> bytes:

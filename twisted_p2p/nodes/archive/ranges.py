@@ -56,3 +56,24 @@ def are_within(places: Sequence[Place], ranges: Sequence[Range]) -> bool:
         if number < 0 or not ranges[number][:3] <= place <= (*ranges[number][:2], ranges[number].last):
             return False
     return all(one < other for one, other in pairwise(places))
+
+
+def split(ranges: Sequence[Range], count: int) -> tuple[list[Range], list[Range]]:
+    """Split ranges into their first `count` bundles and the rest. `count` is at least 1."""
+    for number, each in enumerate(ranges):
+        if each.size >= count:
+            head, tail = each._replace(last=each.first + count - 1), each._replace(first=each.first + count)
+            return [*ranges[:number], head], [*([tail] if tail.size else []), *ranges[number + 1 :]]
+        count -= each.size
+    return list(ranges), []
+
+
+def subtract(whole: Range, parts: Iterable[tuple[int, int]]) -> Iterator[Range]:
+    """Yield what is left of a range without some parts of it, each given by its first and last seq, in order."""
+    first = whole.first
+    for begin, end in parts:
+        if begin > first:
+            yield whole._replace(first=first, last=begin - 1)
+        first = max(first, end + 1)
+    if first <= whole.last:
+        yield whole._replace(first=first)

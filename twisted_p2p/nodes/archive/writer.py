@@ -11,16 +11,15 @@ from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from twisted_p2p.core.actions import CURSOR_BITS, Gap, cursor_behind
+from twisted_p2p.core.actions import CURSOR_BITS, Changed, Gap, Kind, cursor_behind
 from twisted_p2p.core.interfaces import IMessageLog
-from twisted_p2p.errors import LogDamaged, P2PError
+from twisted_p2p.errors import LogDamaged, NotRunning, P2PError
 from twisted_p2p.nodes.archive.census import Census
 from twisted_p2p.nodes.archive.database import Database, DatabaseAway, OtherCopy, WrongDatabase
-from twisted_p2p.nodes.archive.mending import Mender
-from twisted_p2p.nodes.archive.newcomer import BadArchive, HistoryProgress, HistoryReader, NoArchive, before_log
-from twisted_p2p.nodes.archive.pages import FILLING
+from twisted_p2p.nodes.archive.mending import CHECK_INTERVAL, START_DELAY, Mender
+from twisted_p2p.nodes.archive.newcomer import HistoryProgress, HistoryReader, NoArchive, before_log
 from twisted_p2p.nodes.archive.worker import Call
-from twisted_p2p.nodes.files.waiting import pause
+from twisted_p2p.nodes.files.waiting import Bell, pause
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.reader import Item, MessageReader
 
@@ -35,8 +34,8 @@ TOLD_AGAIN = 600.0
 
 FILL_TOLD = 30.0
 """Seconds between two lines in the log about how far a new archive has been filled from another one."""
-FILL_PATIENCE = 600.0
-"""Seconds for which a new archive waits for another one that has stopped to answer while it gave all it has."""
+HEAD_START = 30.0
+"""Seconds for which a new archive stores only older bundles, so that a short backfill keeps the order of arrival."""
 
 T = TypeVar("T")
 
@@ -65,6 +64,9 @@ class Writer:
     _mender: Mender = attrs.field(init=False)
     _census: Census = attrs.field(init=False)
     _following: Deferred[None] | None = None
+    _filling: Deferred[None] | None = None
+    _has_joined: bool = True
+    """Whether the node has started or joined since the bundles before its log were last checked for gaps."""
     _read: int = 0
     """The number of the last entry of the node's log that was read."""
     _archived: int = 0
@@ -85,14 +87,23 @@ class Writer:
 
     def start(self) -> None:
         """Begin, once the node listens."""
+        self.node.on_change(self._on_change)
         self._following = Deferred.fromCoroutine(self._follow()).addErrback(self._failed)
 
     def stop(self) -> None:
         """Write nothing more; what is not there yet is in the log, for the next start."""
+        self.node.remove_callback(self._on_change)
+        for running in (self._following, self._filling):
+            if running is not None:
+                running.cancel()
         self._mender.stop()
         self._census.stop()
-        if self._following is not None:
-            self._following.cancel()
+
+    def _on_change(self, changed: Changed) -> None:
+        # A peer that rejoins as a newcomer skips bundles without a gap in its log.
+        if changed.kind is Kind.READY:
+            self._has_joined = True
+            self._mender.compare_again()
 
     async def _follow(self) -> None:
         await self.node.when_listening()
@@ -101,9 +112,13 @@ class Writer:
         oldest = cursor_behind(max(0, self._log_kept.first - 1))
         self._read = self._archived = self._log_kept.last
         if await self._insist(self.database.is_new):
-            oldest = await self._fill() or oldest
-        self.is_filling = False
-        self._mender.start()
+            filled = Bell(self.clock)
+            self._filling = Deferred.fromCoroutine(self._fill()).addCallbacks(lambda _: filled.ring(), self._failed)
+            if self.is_filling:
+                await filled.wait(HEAD_START)
+        else:
+            self.is_filling = False
+            self._mender.start()
         self._census.start()
         while True:
             try:
@@ -133,6 +148,9 @@ class Writer:
         self._read = self._archived = reader.cursor >> CURSOR_BITS
         _log.info("All messages are archived in {name}.", name=self.database.name)
         while True:
+            if self._has_joined:
+                self._has_joined = False
+                await self._add(self._gaps_before_log())
             began = self.clock.seconds()
             items = await self._next(reader)
             if items:
@@ -148,40 +166,30 @@ class Writer:
         """These items, with exact gaps in place of those that do not say which bundles the log has dropped unread."""
         named = [item for item in items if item.origin]
         if len(named) < len(items):
-            # The first bundle of each gap is 0: the database begins it behind the last bundle that it has.
-            named += [Gap(each.origin, each.epoch, 0, each.last) for each in before_log(self.node)]
+            named += self._gaps_before_log()
         return named
 
-    async def _fill(self) -> int:
-        """Store all that other archives have, as a newcomer reads it: the bundles of each sender in their order.
+    def _gaps_before_log(self) -> list[Gap]:
+        # The first bundle of each gap is 0: the database begins it behind the last bundle that it has.
+        return [Gap(each.origin, each.epoch, 0, each.last) for each in before_log(self.node) if each.size > 0]
 
-        Returns:
-            The cursor up to which the node's log was read meanwhile; 0: it was not read.
-        """
+    async def _fill(self) -> None:
+        """Store all that other archives have, as a newcomer reads it. Then start the periodic repair."""
         reader = HistoryReader(self.node, True, None, self._tell_filling, as_lines=True)
-        moved, is_begun = self.clock.seconds(), False
-        while not reader.is_live:
-            try:
-                items = await reader.next_batch(timeout=0)
-            except BadArchive:
-                continue  # It is not asked any more.
-            except P2PError as error:
-                if str(error) == FILLING or (isinstance(error, NoArchive) and not is_begun):
-                    break
-                if not is_begun or self.clock.seconds() - moved > FILL_PATIENCE:
-                    _log.warn(
-                        "The other archive does not answer ({error}). This one gets what is older than the logs once "
-                        "that one is back.",
-                        error=error,
-                    )
-                    break
-                await pause(self.clock, LATEST)
-            else:
-                moved, is_begun = self.clock.seconds(), True
-                # The cursor is 0 until the node's log is read. An archive that is killed before begins anew.
-                await self._write(items, reader.cursor)
-        reader.close()
-        return reader.cursor
+        delay = START_DELAY
+        try:
+            while not reader.is_live:
+                await self._add([item for item in await reader.next_batch(timeout=0) if item.origin])
+        except WrongDatabase:
+            raise
+        except P2PError as error:
+            if not isinstance(error, NoArchive | NotRunning):
+                delay = CHECK_INTERVAL
+                _log.warn("The backfill has stopped, and the periodic repair continues it. {error}", error=error)
+        finally:
+            reader.close()
+        self.is_filling = False
+        self._mender.start(delay)
 
     def _tell_filling(self, progress: HistoryProgress) -> None:
         now = self.clock.seconds()
@@ -197,11 +205,16 @@ class Writer:
             except LogDamaged as error:
                 _log.error("{error} So it is in the archive.", error=error)
 
-    async def _write(self, items: Sequence[Item], cursor: int, since: int | None = None) -> None:
-        """Store some items, and log how many bundles are lost for ever. Raises OtherCopy, if `since` is given."""
+    async def _add(self, items: Sequence[Item]) -> None:
+        """Store items that do not come from the node's log."""
+        if items:
+            await self._insist(lambda: self.database.add(items))
+
+    async def _write(self, items: Sequence[Item], cursor: int, since: int) -> None:
+        """Store some items of the log, and log how many bundles are lost. Raises OtherCopy."""
         peer = self.node.peer
         lost = await self._insist(lambda: self.database.write(peer, items, cursor, since))
-        if lost:
+        if lost and not self.is_filling:
             _log.warn("{n} bundles could not be had any more, and are not in the archive: see p2p_gaps.", n=lost)
             self._mender.compare_again()
 

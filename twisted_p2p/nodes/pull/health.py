@@ -92,7 +92,7 @@ class JobHealth:
     def record_failure(self, job: Job, reasons: Mapping[str, str]) -> None:
         """Record that a job has ended without an answer from these peers."""
         key, now = (job.feature, job.name), self._clock.seconds()
-        failures = self._failed[key] = self._failed.pop(key, None) or _Failures(now)
+        failures = self._failed[key] = self._failed.pop(key, _Failures(now))
         failures.last, failures.count, failures.reasons = now, failures.count + 1, _some(reasons)
         if len(self._failed) > JOBS_MAX:
             del self._failed[next(iter(self._failed))]

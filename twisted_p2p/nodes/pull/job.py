@@ -62,9 +62,13 @@ class Absent:
 
 @attrs.frozen
 class Unknown:
-    """The data was not obtained, and may exist. `reasons` explains, by peer, why it is still unknown."""
+    """The data was not obtained, and may exist. `reasons` explains, by peer, why it is still unknown.
+
+    `invalid` lists those of the peers that sent an invalid reply.
+    """
 
     reasons: Mapping[str, str]
+    invalid: tuple[str, ...] = ()
 
     def __str__(self) -> str:
         return describe(self.reasons)

@@ -62,7 +62,7 @@ class Race(Run[Obtained[Any] | Absent | Unknown]):
         self._penalise_stalled()
         self._context.health.count(self.job, "unknown")
         self._context.health.record_failure(self.job, reasons)
-        self._finish(Unknown(reasons))
+        self._finish(Unknown(reasons, tuple(self._invalid)))
 
     def _penalise_stalled(self) -> None:
         for peer, source in self._sources.items():

@@ -131,7 +131,7 @@ class Run(Generic[R]):
         if not isinstance(result, Failure):
             self.progressed_at = self._clock.seconds()
             self._on_result(source, result)
-        elif result.check(SourceError):
+        elif isinstance(result.value, SourceError):
             self._fail(source, result.value)
         elif result.check(P2PError, CancelledError) or not result.check(Exception):
             self.abort(result)

@@ -91,7 +91,7 @@ class SourceTable:
 
     def _update(self, feature: str, peer: str) -> _Record:
         records = self._features.setdefault(feature, {})
-        record = records[peer] = records.pop(peer, None) or _Record()
+        record = records[peer] = records.pop(peer) if peer in records else _Record()
         if len(records) > RECORDS_MAX:
             del records[next(iter(records))]
         return record

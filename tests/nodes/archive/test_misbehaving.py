@@ -1,0 +1,202 @@
+"""The history reader, the backfill and the repair beside misbehaving archives."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+import attrs
+from twisted.internet.defer import Deferred
+
+from tests.nodes.archive.stage import ArchiveCase, dialect_of, gaps_of
+from tests.nodes.pull.misbehaviours import CASES, Misbehaviour
+from twisted_p2p import LAN, AskError, NoAnswer
+from twisted_p2p.nodes.archive.asking import JOB, Asker
+from twisted_p2p.nodes.archive.mending import PERIOD, START_DELAY
+from twisted_p2p.nodes.archive.selection import GRACE, TIMEOUT
+from twisted_p2p.nodes.archive.writer import HEAD_START
+from twisted_p2p.nodes.files.waiting import pause
+
+COUNT = 20
+ALL = [*range(COUNT)]
+
+
+class TableTests(ArchiveCase):
+    """Each job gets all bundles from the healthy archive, whatever the other one does."""
+
+    def run_table(self, check: Callable[[Callable[[], None]], None]) -> None:
+        for behaviour, is_first in CASES:
+            try:
+                self.begin()
+                self.send(COUNT)
+                check(partial(self.add_sources, behaviour, is_first))
+                self.assertTrue(self.faulty.requests or not is_first, "the faulty archive was not asked")
+            except self.failureException as error:
+                self.fail(f"{behaviour.name}, {'first' if is_first else 'last'}: {error}")
+
+    def add_sources(self, behaviour: Misbehaviour, is_first: bool) -> None:
+        faulty = self.archive_node()
+        self.faulty = behaviour.install(self.network, faulty, dialect_of(self.history))
+        healthy = self.mock()
+        # The order of the directory depends on the ids, so a short penalty sets the order instead.
+        self.last = healthy.peer if is_first else faulty.peer
+
+    def test_history_reader(self) -> None:
+        """The messages arrive within seconds, and the reader goes live after one timeout at most."""
+
+        def check(add_sources: Callable[[], None]) -> None:
+            add_sources()
+            node = self.network.node()
+            node.puller.sources.penalise("archive", self.last, 5)
+            reading = self.read(node)
+            self.wait_for(lambda: reading.numbers == ALL, 10)
+            self.wait_for(lambda: reading.reader.is_live, 2 * TIMEOUT)
+            self.assertEqual((reading.order, reading.lost, reading.errors), (ALL, [], []))
+
+        self.run_table(check)
+
+    def test_backfill(self) -> None:
+        """A new archive gets the old messages, and records a new one."""
+
+        def check(add_sources: Callable[[], None]) -> None:
+            add_sources()
+            archive = self.archive()
+            archive.node.puller.sources.penalise("archive", self.last, 5)
+            self.wait_for(lambda: archive.numbers() == ALL, 10)
+            self.send(1)
+            self.wait_for(lambda: archive.numbers() == [*ALL, COUNT], HEAD_START + 1)
+            self.assertEqual(gaps_of(archive), [])
+
+        self.run_table(check)
+
+    def test_repair(self) -> None:
+        """A running archive gets what it lacks at its first comparison."""
+
+        def check(add_sources: Callable[[], None]) -> None:
+            archive = self.archive()
+            self.network.advance(5)
+            self.assertEqual(sorted(archive.numbers() + gaps_of(archive)), ALL)
+            self.assertNotEqual(gaps_of(archive), [])
+            add_sources()
+            archive.node.puller.sources.penalise("archive", self.last, START_DELAY)
+            self.wait_for(lambda: archive.numbers() == ALL, START_DELAY + 5)
+            self.assertEqual(gaps_of(archive), [])
+
+        self.run_table(check)
+
+
+class ReaderTests(ArchiveCase):
+    def setUp(self) -> None:
+        self.begin()
+        self.send(COUNT)
+        self.dialect = dialect_of(self.history)
+
+    def test_busy_archive_beside_an_empty_one_causes_no_gap(self) -> None:
+        """The reader waits, and the status names the busy archive meanwhile."""
+
+        def busy(request: Any) -> Any:
+            if self.network.world.seconds() < free_at:
+                raise AskError("This archive is busy: ask again in a moment.")
+            return self.dialect.honest(request)
+
+        free_at = self.network.world.seconds() + 200
+        holder, _ = self.mock(busy), self.mock(self.dialect.nothing)
+        node = self.network.node()
+        reading = self.read(node)
+        self.network.advance(150)
+        self.assertEqual([[*problem.reasons] for problem in node.puller.health.problems()], [[holder.peer]])
+        self.wait_for(lambda: reading.reader.is_live, 100)
+        self.assertEqual((reading.numbers, reading.lost, reading.reader.skipped), (ALL, [], {}))
+
+    def test_gap_is_reported_only_after_the_grace_period_of_a_silent_archive(self) -> None:
+        """The caller can see which archive was skipped."""
+        silent, _ = self.mock(lambda request: Deferred()), self.mock(self.dialect.nothing)
+        reading = self.read()
+        self.network.advance(GRACE - 1)
+        self.assertEqual(reading.order, [])
+        self.wait_for(lambda: reading.reader.is_live, TIMEOUT)
+        self.assertEqual((reading.lost, [*reading.reader.skipped]), (ALL, [silent.peer]))
+
+    def test_error_names_the_only_archive_if_it_is_silent(self) -> None:
+        """The reader raises instead of reporting gaps."""
+        silent = self.mock(lambda request: Deferred())
+        reading = self.read()
+        self.wait_for(lambda: reading.errors, TIMEOUT + 5)
+        self.assertIsInstance(reading.errors[0], NoAnswer)
+        self.assertIn(silent.peer, str(reading.errors[0]))
+
+    def test_trickle_below_the_hedging_delay_is_abandoned(self) -> None:
+        """An archive that sends one bundle every three seconds does not keep the reader."""
+
+        def trickle(request: Any) -> Any:
+            single = request | {"until": request["after"] + 1} if "after" in request else request
+            return pause(self.network.world, 3).addCallback(lambda _: self.dialect.honest(single))
+
+        self.mock(trickle)
+        node, healthy = self.network.node(), self.mock()
+        node.puller.sources.penalise("archive", healthy.peer, 5)
+        reading = self.read(node)
+        self.wait_for(lambda: reading.numbers == ALL, 15)
+
+    def test_unused_numbers_do_not_end_the_history(self) -> None:
+        """A small page that covers only unused numbers looks like the last page."""
+        self.history._ask("UPDATE p2p_archive SET last = 5000")
+        self.send(COUNT)
+        source = self.sender.puller.source(JOB, self.mock().peer)
+        bundles, _ = self.network.result(Asker(self.sender).page(source, COUNT))
+        self.assertEqual(bundles[0][1].seq, COUNT + 1)
+
+    def test_close_ends_a_waiting_read(self) -> None:
+        """No request outlives the reader."""
+        self.mock(lambda request: Deferred())
+        node = self.network.node()
+        reading = self.read(node)
+        self.network.advance(5)
+        reading.reader.close()
+        self.successResultOf(reading.done)
+        self.assertEqual(node.puller.health.running, {})
+
+
+class WriterTests(ArchiveCase):
+    def test_new_messages_are_recorded_during_a_long_backfill(self) -> None:
+        """The only other archive is very slow."""
+        self.begin()
+        self.send(COUNT)
+        honest = dialect_of(self.history).honest
+        self.mock(lambda request: pause(self.network.world, 20).addCallback(lambda _: honest(request)))
+        archive = self.archive()
+        self.network.advance(HEAD_START + 1)
+        self.send(1)
+        self.assertEqual((archive.writer.is_filling, archive.numbers()[-1]), (True, COUNT))
+        self.wait_for(lambda: not archive.writer.is_filling, 300)
+        self.assertEqual((archive.numbers(), gaps_of(archive)), ([*ALL, COUNT], []))
+
+    def test_archive_that_rejoins_as_a_newcomer_lists_its_gaps_and_repairs_them(self) -> None:
+        """Its log reports no gap in that case."""
+        self.begin(config=attrs.evolve(LAN, retention_age=200.0, departed_keep=400.0))
+        archive = self.archive()
+        self.network.advance(5)
+        self.send(1)
+        archive.kill()
+        self.send(COUNT - 1, interval=80)
+        archive.restart()
+        self.network.advance(100)
+        self.assertNotEqual(gaps_of(archive), [])
+        self.assertEqual(sorted(archive.numbers() + gaps_of(archive)), ALL)
+        self.mock()
+        self.wait_for(lambda: archive.numbers() == ALL, 10)
+        self.assertEqual(gaps_of(archive), [])
+
+    def test_comparison_is_repeated_without_any_event(self) -> None:
+        """The other archive gets the missing bundles only after the first comparison."""
+        self.begin()
+        self.send(COUNT)
+        dialect = dialect_of(self.history)
+        replies = [dialect.nothing]
+        self.mock(lambda request: replies[-1](request))
+        archive = self.archive()
+        self.network.advance(2 * START_DELAY)
+        self.assertNotEqual(archive.numbers(), ALL)
+        replies.append(dialect.honest)
+        self.wait_for(lambda: archive.numbers() == ALL, PERIOD)

@@ -1,0 +1,117 @@
+"""Decides which archives a history reader asks, and how long it waits for them."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Container
+from typing import Any, TypeVar
+
+import attrs
+from twisted.internet.defer import CancelledError, Deferred
+
+from twisted_p2p.errors import P2PError, PeerAway
+from twisted_p2p.nodes.archive.asking import JOB, Asker
+from twisted_p2p.nodes.archive.pages import ARCHIVE, FILLING
+from twisted_p2p.nodes.pull.failures import NotHeld
+from twisted_p2p.nodes.pull.job import Absent, Job, Obtained, Unknown
+from twisted_p2p.nodes.pull.source import HEDGE_RATE, Source
+
+TIMEOUT = 30.0
+"""Seconds without progress after which a reader raises an error, or skips an archive that it can do without."""
+GRACE = 600.0
+"""Seconds for which a reader waits for an unresponsive archive that may have bundles that are known to be missing."""
+BACKFILL = attrs.evolve(JOB, name="backfill", refusals={**JOB.refusals, FILLING: NotHeld})
+"""The job of a new archive. Two new archives must not wait for each other."""
+
+T = TypeVar("T")
+
+
+class NoArchive(PeerAway):
+    __doc__ = "There is no archive in this network that can be reached: p2p archive starts one."
+
+
+class BadArchive(P2PError):
+    __doc__ = "An archive has sent an invalid reply."
+
+
+@attrs.define(eq=False, repr=False)
+class ArchiveSelection:
+    """The archives of one reader.
+
+    Attributes:
+        grace: `GRACE`, or less for a reader that can get missing bundles later.
+        current: the archive that is read page by page, and is asked first; "" before the first page.
+        skipped: the archives that the reader has stopped waiting for, with the reason.
+    """
+
+    asker: Asker
+    job: Job = JOB
+    grace: float = GRACE
+    current: str = ""
+    skipped: dict[str, str] = attrs.field(factory=dict)
+    _away: set[str] = attrs.field(factory=set)
+    """The archives that have stayed unresponsive for the whole grace period."""
+    _current_seen: float = 0.0
+    _credit: float = JOB.hedge
+    """Seconds for which the current archive may still deliver less than `HEDGE_RATE`."""
+    _pending: Deferred[Any] | None = None
+    _is_closed: bool = False
+
+    def candidates(self, excluded: Container[str] = ()) -> list[str]:
+        """Return the live archives, the current one first. It stays for `TIMEOUT` after it left, to let it restart."""
+        live, now = self.asker.archives(), self.asker.node.shell.clock.seconds()
+        if self.current in live:
+            self._current_seen = now
+        first = [self.current] if self.current and now < self._current_seen + TIMEOUT else []
+        return [peer for peer in dict.fromkeys([*first, *live]) if peer not in excluded]
+
+    def choose(self, archive: str) -> None:
+        """Make an archive the current one."""
+        if archive != self.current:
+            self.current, self._credit = archive, self.job.hedge
+        self._current_seen = self.asker.node.shell.clock.seconds()
+
+    def on_page(self, size: int, seconds: float) -> None:
+        """Demote the current archive if it sends a trickle of small pages, each too quick to trigger hedging."""
+        self._credit = min(self.job.hedge, self._credit + size / HEDGE_RATE - seconds)
+        if self._credit < 0:
+            self._credit = self.job.hedge
+            self.asker.node.puller.sources.penalise(ARCHIVE, self.current, self.grace)
+
+    async def first(
+        self, work: Callable[[Source], Awaitable[T]], excluded: Container[str], timeout: float
+    ) -> Obtained[T] | Absent | Unknown:
+        """Run `work` for the best archives, until one of them delivers."""
+        if self._is_closed:
+            raise CancelledError()
+        pending = self._pending = self.asker.node.puller.first(
+            self.job, work, lambda: self.candidates(excluded), timeout
+        )
+        return await pending
+
+    async def first_or_none(self, work: Callable[[Source], Awaitable[T]], denied: frozenset[str]) -> Obtained[T] | None:
+        """Like `first`, for bundles that are known to be missing. None means that they are a gap.
+
+        Raises:
+            NoArchive: all archives have gone, so nothing is known about these bundles.
+        """
+        outcome = await self.first(work, denied | self._away, self.grace)
+        if isinstance(outcome, Obtained):
+            return outcome
+        if not self.asker.archives():
+            raise NoArchive()
+        if isinstance(outcome, Unknown):
+            self.skip(outcome, is_away=True)
+        return None
+
+    def skip(self, outcome: Unknown, is_away: bool) -> None:
+        """Record the archives that the reader goes on without. With `is_away`, it never waits for them again."""
+        self.skipped.update(outcome.reasons)
+        if is_away:
+            self._away.update(outcome.reasons)
+        self.asker.node.puller.health.log(f"Reading the history continues without {outcome}.")
+
+    def close(self) -> None:
+        """Cancel the running request, and all later ones."""
+        self._is_closed = True
+        if self._pending is not None and not self._pending.called:
+            self._pending.cancel()
