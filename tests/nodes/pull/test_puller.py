@@ -111,6 +111,20 @@ class RaceTests(PullerCase):
         self.failureResultOf(self.puller.first(JOB, work, lambda: peers, 30), LogError)
         self.assertFalse(self.puller.sources.is_penalised("toy", peers[0]))
 
+    def test_job_cancelled_from_its_own_work_sends_no_further_request(self) -> None:
+        """An application's callback may run inside the work function, and give up."""
+
+        async def work(source: Source) -> None:
+            await source.ask(0, list[Count])
+            running.cancel()
+            await source.ask(1, list[Count])
+
+        peers = self.peers("healthy")
+        running = self.puller.first(JOB, work, lambda: peers, 30)
+        self.network.advance(1)
+        self.failureResultOf(running, CancelledError)
+        self.assertEqual(self.puller.health.counts["toy", "requests"], 1)
+
     def test_cancel_and_stop_end_a_waiting_job(self) -> None:
         """No job outlives its caller or the node."""
         peers = self.peers("silent")
@@ -120,6 +134,7 @@ class RaceTests(PullerCase):
         self.failureResultOf(cancelled, CancelledError)
         self.failureResultOf(stopped, NotRunning)
         self.failureResultOf(self.first(peers), NotRunning)
+        self.failureResultOf(self.puller.poll(JOB, 0, Any), NotRunning)
         self.assertEqual(self.puller.health.running, {})
 
 

@@ -106,7 +106,9 @@ class Mender:
         elif isinstance(outcome, Unknown) and not outcome.invalid:
             delay = TIMEOUT
         elif isinstance(outcome, Obtained) and outcome.value:
-            _log.info("{n} bundles that were missing here have come from another archive.", n=outcome.value)
+            self.node.puller.health.log(
+                f"{outcome.value} bundles that were missing here have come from another archive."
+            )
         elif isinstance(outcome, Obtained):
             delay = max(PERIOD, IDLE_FACTOR * (now - began))
         if archive in self._due:  # else `compare_again` was called meanwhile

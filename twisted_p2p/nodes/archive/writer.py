@@ -14,6 +14,7 @@ from twisted.python.failure import Failure
 from twisted_p2p.core.actions import CURSOR_BITS, Changed, Gap, Kind, cursor_behind
 from twisted_p2p.core.interfaces import IMessageLog
 from twisted_p2p.errors import LogDamaged, NotRunning, P2PError
+from twisted_p2p.net.boundedlog import Budget
 from twisted_p2p.nodes.archive.census import Census
 from twisted_p2p.nodes.archive.database import Database, DatabaseAway, OtherCopy, WrongDatabase
 from twisted_p2p.nodes.archive.mending import CHECK_INTERVAL, START_DELAY, Mender
@@ -78,6 +79,7 @@ class Writer:
     _told: float = 0.0
     """When it was told last that the database is away."""
     _fill_told: float = 0.0
+    _gap_lines: Budget = attrs.field(factory=lambda: Budget("{n} further gaps were not logged: see p2p_gaps."))
     _is_dropping: bool = False
     """Whether the log file says already that messages are lost because the database can't be used."""
 
@@ -215,7 +217,8 @@ class Writer:
         peer = self.node.peer
         lost = await self._insist(lambda: self.database.write(peer, items, cursor, since))
         if lost and not self.is_filling:
-            _log.warn("{n} bundles could not be had any more, and are not in the archive: see p2p_gaps.", n=lost)
+            if self._gap_lines.take(self.clock.seconds()):
+                _log.warn("{n} bundles could not be had any more, and are not in the archive: see p2p_gaps.", n=lost)
             self._mender.compare_again()
 
     async def _insist(self, function: Callable[[], T]) -> T:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from bisect import insort
+from collections import deque
 
 import attrs
 from twisted.internet.defer import Deferred
@@ -25,56 +26,74 @@ class Slot:
     job: Job
     size: int
     granted: Deferred[None] = attrs.field(factory=Deferred)
+    is_open: bool = False
 
 
 @attrs.define(eq=False, repr=False)
 class Budget:
     """Queues requests until they fit the limits, the smallest expected reply first."""
 
-    _open: dict[str, list[Slot]] = attrs.field(factory=dict)
+    _queued: dict[str, list[Slot]] = attrs.field(factory=dict)
+    """By peer: the requests that wait for that peer's limits."""
+    _admitted: dict[str, list[Slot]] = attrs.field(factory=dict)
+    """By peer: the requests that count towards its limits. They are open, or wait for the byte limit."""
     _waiting: list[Slot] = attrs.field(factory=list)
+    """The admitted requests that wait for the byte limit."""
     _bytes: int = 0
-    _is_granting: bool = False
+    _changed: deque[str] = attrs.field(factory=deque)
+    """The peers whose queues have to be checked. The first one is being checked."""
 
     def reserve(self, peer: str, job: Job, max_bytes: int) -> Slot:
         """Queue a request. The caller must `release` the slot, whether or not it was granted."""
         slot = Slot(peer, job, 0 if job.is_lookup else min(max_bytes, BYTES_MAX))
-        if self._fits(slot):
-            self._grant(slot)
-        else:
-            insort(self._waiting, slot, key=lambda each: each.size)
+        insort(self._queued.setdefault(peer, []), slot, key=_size)
+        self._check(peer)
         return slot
 
     def release(self, slot: Slot) -> None:
         """End a request, and start those that fit now."""
-        slots = self._open.get(slot.peer, [])
-        if slot not in slots:
+        if slot.is_open:
+            self._bytes -= slot.size
+        elif slot in self._waiting:
             self._waiting.remove(slot)
+        _discard(self._queued, slot)
+        _discard(self._admitted, slot)
+        self._check(slot.peer)
+
+    def _check(self, peer: str) -> None:
+        self._changed.append(peer)
+        # A granted request may fail at once and release its slot. The outer call then continues, without recursion.
+        if len(self._changed) > 1:
             return
+        while self._changed:
+            self._admit(self._changed[0])
+            while self._waiting and self._bytes + self._waiting[0].size <= BYTES_MAX:
+                slot = self._waiting.pop(0)
+                self._bytes += slot.size
+                slot.is_open = True
+                slot.granted.callback(None)
+            self._changed.popleft()
+
+    def _admit(self, peer: str) -> None:
+        for slot in [*self._queued.get(peer, ())]:
+            others, job = self._admitted.get(peer, []), slot.job
+            if len(others) >= REQUESTS_MAX:
+                return
+            if not job.is_lookup and sum(not each.job.is_lookup for each in others) >= BULK_MAX:
+                return  # look-ups sort first, so only bulk requests follow
+            if not (job.is_serial and any(each.job.is_serial and each.job.topic == job.topic for each in others)):
+                _discard(self._queued, slot)
+                self._admitted.setdefault(peer, []).append(slot)
+                insort(self._waiting, slot, key=_size)
+
+
+def _size(slot: Slot) -> int:
+    return slot.size
+
+
+def _discard(by_peer: dict[str, list[Slot]], slot: Slot) -> None:
+    slots = by_peer.get(slot.peer, [])
+    if slot in slots:
         slots.remove(slot)
-        self._bytes -= slot.size
         if not slots:
-            del self._open[slot.peer]
-        # A granted request may fail at once and release its slot. The outer loop then continues, without recursion.
-        if self._is_granting:
-            return
-        self._is_granting = True
-        try:
-            while following := next(filter(self._fits, self._waiting), None):
-                self._waiting.remove(following)
-                self._grant(following)
-        finally:
-            self._is_granting = False
-
-    def _fits(self, slot: Slot) -> bool:
-        slots, job = self._open.get(slot.peer, []), slot.job
-        if len(slots) >= REQUESTS_MAX or self._bytes + slot.size > BYTES_MAX:
-            return False
-        if job.is_serial and any(each.job.is_serial and each.job.topic == job.topic for each in slots):
-            return False
-        return job.is_lookup or sum(not each.job.is_lookup for each in slots) < BULK_MAX
-
-    def _grant(self, slot: Slot) -> None:
-        self._open.setdefault(slot.peer, []).append(slot)
-        self._bytes += slot.size
-        slot.granted.callback(None)
+            del by_peer[slot.peer]

@@ -8,7 +8,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 import msgspec
-from twisted.internet.defer import Deferred, maybeDeferred
+from twisted.internet.defer import Deferred, fail, maybeDeferred
 from twisted.python.failure import Failure
 
 from twisted_p2p.core.actions import PollState
@@ -118,6 +118,8 @@ class Puller:
 
         A peer that is missing from the result is unknown: polls do not carry refusals.
         """
+        if self._is_stopped:
+            return fail(NotRunning())
         replies: dict[str, Any] = {}
 
         def on_answer(peer: str, data: bytes) -> None:

@@ -151,7 +151,8 @@ class Run(Generic[R]):
 
     def _settle(self, peer: str) -> None:
         """Stop working with a source."""
-        self._sources.pop(peer, None)
+        if peer in self._sources:
+            self._sources.pop(peer).is_cancelled = True
         self._retry_at.pop(peer, None)
         attempt = self._attempts.pop(peer, None)
         if attempt is not None:

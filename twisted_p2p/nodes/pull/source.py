@@ -7,7 +7,7 @@ from collections.abc import Callable, Hashable
 from typing import Any
 
 import attrs
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import CancelledError, Deferred
 
 from twisted_p2p.core.direct.answering import BUSY
 from twisted_p2p.core.direct.asking import TOO_OLD
@@ -63,6 +63,7 @@ class Source:
         hedge_at, due_at: when the next source starts, and when the progress deadline ends.
         progressed_at: when it last delivered verified data; None: never.
         turn_key, turn: the key of `wait_turn`, and the Deferred while it waits.
+        is_cancelled: the job no longer needs this source.
     """
 
     def __init__(self, context: Context, job: Job, peer: str, on_change: Callable[[], None] = lambda: None) -> None:
@@ -76,6 +77,7 @@ class Source:
         self.progressed_at: float | None = None
         self.turn_key: Hashable = None
         self.turn: Deferred[None] | None = None
+        self.is_cancelled = False
         self._fruitless = 0
         self._retry_delay, self._timeout = RETRY_FIRST, job.request_timeout
 
@@ -113,8 +115,8 @@ class Source:
         if size <= 0:
             return
         now = self.progressed_at = self._context.clock.seconds()
-        self.hedge_at = min(now + self.job.hedge, self.hedge_at + size / HEDGE_RATE)
-        self.due_at = min(now + self.job.deadline, self.due_at + size / DEADLINE_RATE)
+        self.hedge_at = min(now + self.job.hedge, max(now, self.hedge_at) + size / HEDGE_RATE)
+        self.due_at = min(now + self.job.deadline, max(now, self.due_at) + size / DEADLINE_RATE)
         self._fruitless, self._retry_delay = 0, RETRY_FIRST
         self._context.sources.promote(self.job.feature, self.peer)
         self._context.health.count(self.job, "verified_bytes", size)
@@ -152,6 +154,9 @@ class Source:
         return delay * self._context.rng.uniform(0.5, 1.0)
 
     async def _request(self, request: Any, max_bytes: int) -> bytes:
+        if self.is_cancelled:
+            # Twisted can't cancel a coroutine while it runs, as when an application's callback stops the node.
+            raise CancelledError()
         context, job = self._context, self.job
         slot = context.budget.reserve(self.peer, job, max_bytes)
         try:
