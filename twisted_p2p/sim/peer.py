@@ -527,7 +527,8 @@ class SimPeer:
         if self.backlog.is_busy:
             self._is_due = True
         else:
-            self.do(self.core.wake)
+            # A frozen peer makes the call later, and may have a new core by then.
+            self.do(lambda now: self.core.wake(now))
 
     @property
     def is_slow(self) -> bool:
@@ -541,7 +542,7 @@ class SimPeer:
         """Wake the core, if this became due while the peer was reading."""
         if self._is_due:
             self._is_due = False
-            self.do(self.core.wake)
+            self.do(lambda now: self.core.wake(now))
 
     def _perform(self, actions: Actions) -> None:
         for action in actions:

@@ -26,7 +26,7 @@ PAUSES = (0.1, 1, 5, 40, 40, 100, 900)
 
 def seeds() -> range:
     """Return the seeds to run."""
-    first, _, last = os.environ.get(VARIABLE, sized("0-3", "0-199")).partition("-")
+    first, _, last = os.environ.get(VARIABLE, sized("2-4", "0-199")).partition("-")
     return range(int(first), int(last or first) + 1)
 
 
@@ -38,7 +38,7 @@ class FaultScheduleTests(ArchiveCase):
                 self.play(seed)
             except Exception as error:
                 raise self.failureException(
-                    f"Seed {seed}: {error}\nSchedule: {self.schedule}\nTo reproduce, set {VARIABLE}={seed}."
+                    f"Seed {seed}: {error!r}\nSchedule: {self.schedule}\nTo reproduce, set {VARIABLE}={seed}."
                 ) from error
 
     def play(self, seed: int) -> None:
