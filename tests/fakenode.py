@@ -112,6 +112,9 @@ class FakeNode:
     is_refused = False
     network = "p2p"
 
+    def mute_join_warnings(self, is_muted: bool) -> None:
+        """A fake node logs nothing."""
+
     def join_network(self, host: str | None = None, port: int | None = None) -> Deferred[None]:
         assert threading.current_thread() is self.thread
         self.joined = Deferred(lambda _: self.steps.append(("given up", host, port)))

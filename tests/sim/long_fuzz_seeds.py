@@ -25,6 +25,10 @@ class SeedTests(SynchronousTestCase):
         """The honest peer's messages are delivered."""
         self.check(7100095)
 
+    def test_accuser_expires_before_the_peer_that_it_accused(self) -> None:
+        """A newcomer still learns that the accused peer has failed."""
+        self.check(31000126)
+
     def test_question_repeated_after_power_failure(self) -> None:
         """An application whose data was rolled back may receive a question again."""
         self.check(20000001)

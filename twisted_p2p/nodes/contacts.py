@@ -33,6 +33,8 @@ class Contacts:
         self._invited = set[Address]()
         """Addresses of an accepted invitation that are not yet in use. Any other address counts as the user's own."""
         self._retries = RetryLog()
+        self.is_muted = False
+        """Whether failed attempts are not logged, because a caller reports them."""
         self._kept = dict.fromkeys(addresses)
         """The addresses through which the node may join for as long as it runs."""
         self._joining: dict[Deferred[None], Address | None] = {}
@@ -155,7 +157,7 @@ class Contacts:
     def told(self, changed: Changed) -> None:
         """Something has changed. If the node is in a network now, tell all calls that wait."""
         self.search.told(changed)
-        if changed.kind is Kind.RETRY and (why := self.explain(changed)):
+        if changed.kind is Kind.RETRY and not self.is_muted and (why := self.explain(changed)):
             self._retries.failed(why, changed.after, self._shell.clock.seconds())
         elif changed.kind is Kind.READY:
             self._retries.joined()

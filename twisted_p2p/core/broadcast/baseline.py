@@ -40,7 +40,13 @@ def facts(membership: Membership, peers: Iterable[str]) -> NodesInNetwork:
     claims = {peer: held[peer].claim for peer in peers}
     accusers = [claim.accuser for claim in claims.values() if claim is not None and claim.accuser in held]
     records = [held[peer].record for peer in dict.fromkeys((*claims, *accusers))]
-    return NodesInNetwork(records, [claim for claim in claims.values() if claim is not None])
+    found = [claim for claim in claims.values() if claim is not None]
+    for accuser in dict.fromkeys(claim.accuser for claim in found if claim.accuser not in held):
+        if (former := membership.former_accusers.get(accuser)) is not None:
+            # With its own claim, so that the receiver does not take it for alive.
+            records.append(former.record)
+            found += [former.claim] if former.claim is not None else []
+    return NodesInNetwork(records, found)
 
 
 class Phase(enum.Enum):

@@ -60,6 +60,9 @@ class Membership:
     """Where all other living peers are."""
     _departed: dict[str, None] = attrs.field(factory=dict)
     """All others that have left or failed, in the order in which we heard of it."""
+    former_accusers: dict[str, PeerEntry] = attrs.field(factory=dict)
+    """Expired entries of peers whose claims we still hold, which happens if clocks differ. Another peer accepts a claim
+    only together with its accuser's record."""
     _rations: Rations = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -473,7 +476,11 @@ class Membership:
             due, said = entry.since + keep, entry.said - self.turn.ahead
             if due < now or said < entry.since - keep:
                 gone[peer] = min(due, now)
+        dropped = self.former_accusers | {peer: self.entries[peer] for peer in gone}
         for peer in gone:
             self._forget(peer)
+        claims = (self.entries[peer].claim for peer in self._departed) if dropped else ()
+        accusers = (claim.accuser for claim in claims if claim is not None and claim.accuser not in self.entries)
+        self.former_accusers = {peer: dropped[peer] for peer in accusers if peer in dropped}
         self._rations.expire()
         return gone
