@@ -76,6 +76,12 @@ class CarryingTests(CommandCase):
         self.assertIn("-x is taken for an option: write ./-x", self.err.getvalue())
         self.assertRaises(WrongUse, self.run_p2p, "share", "")
 
+    def test_deeply_nested_json_is_a_usage_error(self) -> None:
+        """`p2p fetch` prints an error instead of a traceback, at any depth."""
+        for depth in (1, 950, 100_000):
+            nested = '{"file":' + "[" * depth + "]" * depth + "}"
+            self.assertRaisesRegex(WrongUse, "nested", self.run_p2p, "fetch", nested, str(self.copies / "copy"))
+
     def test_several(self) -> None:
         """`p2p share photos/*` offers all files; what is no file is named, and does not keep back the others."""
         (self.folder / "b").write_bytes(b"b")

@@ -157,6 +157,24 @@ class PieceLinkTests(SynchronousTestCase):
         pair.exchange()
         self.assertEqual(self.successResultOf(asked), b"abc")
 
+    def test_undecodable_lines_are_ignored(self) -> None:
+        """Deep nesting and invalid UTF-8 raise nothing at either end, and the link keeps working."""
+        pair = Pair({0: b"abc"})
+        for end in (pair.asker, pair.giver):
+            end.received(b'{"x":' + b"[" * 1_010 + b"\n")
+            end.received(b'{"title":"#PIECE","file":"\xff","part":0}\n{"title":"\xff"}\n')
+        asked = pair.asker.get(FILE, 0, 3)
+        pair.exchange()
+        self.assertEqual(self.successResultOf(asked), b"abc")
+
+    def test_invalid_hints_are_dropped(self) -> None:
+        """A piece arrives even if the optional fields of its header are out of range or have the wrong type."""
+        for hint in (b"-1", b"9" * 400, b'"none"', b"1.5", b"true", b"[]"):
+            pair = Pair({})
+            asked = pair.asker.get(FILE, 0, 3)
+            pair.asker.received(b'{"title":"#GIVEN","bytes":3,"next":%b,"room":%b}\nabc' % (hint, hint))
+            self.assertEqual((self.successResultOf(asked), pair.asker.proposals), (b"abc", {}), hint)
+
     def test_many_files(self) -> None:
         """Many fetches can share a link: no more is asked at a time than may be, and each hears of its own bytes."""
         parts = {number: b"%02d" % number for number in range(50)}

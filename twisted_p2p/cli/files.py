@@ -24,6 +24,7 @@ DIGITS_LEAST = 4
 _DIGITS = 64
 """Digits of a whole id."""
 _SHOWN = 5
+_NESTED = "the JSON of a file has no nested values: give it as `p2p share --json` prints it"
 _ALL = "/api/files?absent=1"
 """The files that the peer offers, also those whose disk is not there at the moment."""
 
@@ -224,9 +225,15 @@ def _read_file(text: str) -> Any:
     if not text.lstrip().startswith("{"):
         return text.strip()
     try:
-        return json.loads(text)
+        description = json.loads(text)
     except ValueError as error:
         raise WrongUse(f"that is no JSON: {error}") from None
+    except RecursionError:
+        raise WrongUse(_NESTED) from None
+    fields = {name: description[name] for name in ("file", "size", "name") if name in description}
+    if any(isinstance(value, list | dict) for value in fields.values()):
+        raise WrongUse(_NESTED)
+    return fields
 
 
 def _meant(said: Any, peer: Peer, needs_name: bool) -> Any:

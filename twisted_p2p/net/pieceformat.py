@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import msgspec
 from twisted.internet.defer import Deferred
+
+from twisted_p2p.core.files.manifest import PIECES_MAX
 
 Bytes = bytes | bytearray
 Read = Callable[[int, int], Deferred[bytes | None]]
@@ -34,8 +36,16 @@ class Question(msgspec.Struct, frozen=True, tag_field="title", tag="#PIECE"):
 
 class Given(msgspec.Struct, frozen=True, tag_field="title", tag="#GIVEN", omit_defaults=True):
     """The line before the bytes of an answer. `bytes`: how many follow; `next`: the piece that the giver proposes.
-    `room`: how many questions may wait at the giver; 0: as many as at any."""
+    `room`: how many questions may wait at the giver; 0: as many as at any.
+
+    Both are only hints, so they have no type here: an invalid one is dropped, and the answer stays readable.
+    """
 
     bytes: int
-    next: int | None = None
-    room: int = 0
+    next: Any = None
+    room: Any = 0
+
+
+def read_hint(hint: Any) -> int | None:
+    """Return a piece number or a count that a peer has sent as a hint, or None if it is invalid."""
+    return hint if type(hint) is int and 0 <= hint < PIECES_MAX else None

@@ -19,7 +19,7 @@ from twisted_p2p.core.files.frames import Pieces
 from twisted_p2p.core.peer import PeerCore
 from twisted_p2p.core.wire import encode
 from twisted_p2p.errors import AskError, LogError, PeerAway, PeerLost
-from twisted_p2p.net.pieceformat import Bytes, Find, Given, Question, Read
+from twisted_p2p.net.pieceformat import Bytes, Find, Given, Question, Read, read_hint
 from twisted_p2p.net.tlswrites import make_bulky
 
 CHUNK = 2**18
@@ -333,18 +333,19 @@ class PieceLink:
             self._is_ready = True
             self._send()
             return
-        try:
-            if not self._is_ready:
-                self._ignore()
-            elif self._find is None:
-                self._announced(_given(line))
-            else:
-                self._questions.append(_question(line))
-                self._wait(IDLE)
-                if len(self._questions) > QUESTIONS:
-                    self.end()
-        except msgspec.DecodeError:
+        frame: Given | Question | None = None
+        if self._is_ready:
+            with contextlib.suppress(msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+                frame = _given(line) if self._find is None else _question(line)
+        if frame is None:
             self._ignore()
+        elif isinstance(frame, Given):
+            self._announced(frame)
+        else:
+            self._questions.append(frame)
+            self._wait(IDLE)
+            if len(self._questions) > QUESTIONS:
+                self.end()
 
     def _ignore(self) -> None:
         """Ignore a line that was on its way when the link became one for pieces. End the link if there are too many."""
@@ -357,9 +358,9 @@ class PieceLink:
         if not self._sent or not 0 <= size <= self._asked[0].most:
             self.end()
             return
-        self._room = max(QUESTIONS_LEAST, min(given.room, QUESTIONS))
-        if given.next is not None:
-            self.proposals[self._asked[0].question.file] = given.next
+        self._room = max(QUESTIONS_LEAST, min(read_hint(given.room) or 0, QUESTIONS))
+        if (proposal := read_hint(given.next)) is not None:
+            self.proposals[self._asked[0].question.file] = proposal
         if size:
             self._left = size
         else:

@@ -15,7 +15,9 @@ PIECES = 8_192
 """Pieces of a file at most: where there would be more, pieces are twice as long, and twice again, up to `PIECE_MAX`."""
 PIECE_MAX = 2**24
 """Bytes of the longest piece. A piece is kept in memory until it is complete and checked."""
-FILE_MAX = 2**20 * PIECE_MAX
+PIECES_MAX = 2**20
+"""Pieces of the longest file."""
+FILE_MAX = PIECES_MAX * PIECE_MAX
 """Bytes of the longest file. Its list of hashes has 32 MiB."""
 HASH = 32
 
