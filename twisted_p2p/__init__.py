@@ -54,7 +54,7 @@ if TYPE_CHECKING:
     from twisted_p2p.nodes.dictionary.changes import Change
     from twisted_p2p.nodes.dictionary.mapping import NodeDictionary
     from twisted_p2p.nodes.direct import Direct
-    from twisted_p2p.nodes.files.words import Progress
+    from twisted_p2p.nodes.files.words import FileAbsent, Progress
     from twisted_p2p.nodes.messages import Message
     from twisted_p2p.nodes.node import Node
     from twisted_p2p.nodes.reader import MessageReader
@@ -78,6 +78,7 @@ __all__ = [
     "Dictionary",
     "DictionaryFull",
     "Direct",
+    "FileAbsent",
     "FileError",
     "Fork",
     "Gap",
@@ -131,6 +132,7 @@ _HOMES = {
     "History": "core.wire",
     "Change": "nodes.dictionary.changes",
     "Direct": "nodes.direct",
+    "FileAbsent": "nodes.files.words",
     "Progress": "nodes.files.words",
     "Message": "nodes.messages",
     "Node": "nodes.node",

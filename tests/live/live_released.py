@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import subprocess
 import sys
@@ -12,7 +13,7 @@ import pytest
 from tests.live.network import LiveNetwork
 from tests.live.processes import TIMEOUT, Host, wait_until
 from tests.released import BEFORE_1, RELEASES, unpack
-from twisted_p2p import Network
+from twisted_p2p import FileAbsent, Network
 
 
 @pytest.mark.parametrize("release", RELEASES, ids=lambda release: release.name)
@@ -69,6 +70,39 @@ def test_file(tmp_path: Path, release: Path) -> None:
         assert (str(before), str(after)) == ("0 of 1 have it, 1 silent",) * 2
     else:
         assert (got, str(before), str(after)) == (str(tmp_path / "film"), "0 of 1 have it, 1 waiting", "1 of 1 has it")
+
+
+TRADER = """
+import json, sys
+from twisted_p2p import Network
+with Network() as peer:
+    peer.join_network("127.0.0.1", int(sys.argv[1]))
+    sizes = json.loads(sys.argv[2])
+    print(json.dumps([peer.share(b"o" * size)["file"] for size in sizes]), flush=True)
+    assert [peer.fetch(file) for file in json.loads(input())] == [b"n" * size for size in sizes]
+    print("fetched", flush=True)
+    input()
+"""
+"""A program for a release with files. It shares some, and fetches those that it is given."""
+
+
+@pytest.mark.parametrize("release", [each for each in RELEASES if each not in BEFORE_1], ids=lambda each: each.name)
+def test_files_travel_in_both_directions(tmp_path: Path, release: Path) -> None:
+    """A released peer serves and fetches files by requests and on a link for pieces, and its denial is understood."""
+    environment = {**os.environ, "PYTHONPATH": str(unpack(release / "code.tar.xz", tmp_path / "code"))}
+    sizes = [1, 2, 3, 300_000, 5_000_000]
+    with Network() as peer:
+        command = [sys.executable, "-c", TRADER, str(peer.port), json.dumps(sizes)]
+        with subprocess.Popen(
+            command, env=environment, cwd=tmp_path, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+        ) as old:
+            assert old.stdin is not None and old.stdout is not None
+            assert [peer.fetch(file) for file in json.loads(old.stdout.readline())] == [b"o" * size for size in sizes]
+            print(json.dumps([peer.share(b"n" * size)["file"] for size in sizes]), file=old.stdin, flush=True)
+            assert old.stdout.readline() == "fetched\n"
+            with pytest.raises(FileAbsent):
+                peer.fetch("0" * 64, timeout=6)
+            old.communicate("\n")
 
 
 @pytest.mark.parametrize("release", BEFORE_1, ids=lambda release: release.name)

@@ -14,7 +14,7 @@ from twisted.logger import capturedLogs
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.store.test_offers import hashed
-from twisted_p2p import FileError, NoAnswer, NotRunning, Progress
+from twisted_p2p import FileAbsent, FileError, NoAnswer, NotRunning, Progress
 from twisted_p2p.core.files.manifest import PIECE
 from twisted_p2p.nodes.direct import Direct
 from twisted_p2p.nodes.files.files import MEMORY_MAX
@@ -120,7 +120,7 @@ class FetchTests(Case):
     def test_nobody(self) -> None:
         """What nobody has is given up after the time-out, which counts from the last byte."""
         began = self.network.world.now
-        with self.assertRaisesRegex(NoAnswer, "For 20 s nobody had"):
+        with self.assertRaisesRegex(FileAbsent, "for 20 s, and all live peers deny having it"):
             self.network.result(self.others[0].fetch("0" * 64, timeout=20))
         self.assertEqual(round(self.network.world.now - began), 20)
 
@@ -168,7 +168,7 @@ class FetchTests(Case):
     def test_cut_off(self) -> None:
         """If its only holder goes away in the middle of it, the error says that the rest can be fetched later."""
         said = self.share()
-        for place, words in ((self.folder, "of this file. Fetch it again, and it goes on"), (None, "of this file.$")):
+        for place, words in ((self.folder, "The next fetch resumes from the stored pieces.$"), (None, "is running.$")):
             fetching = self.others[0].fetch(said, place, timeout=20)
             self.assertTrue(self.network.world.run_until(lambda: self.has_some(said), 10))
             self.network.partition([self.alice], self.others)

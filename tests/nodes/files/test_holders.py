@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 from typing import Any
 
 from twisted.internet.defer import Deferred, succeed
@@ -30,7 +29,7 @@ class HolderTests(SynchronousTestCase):
         self.holder = Holder(self.clock, "a" * 64, "f" * 64, None, self.ask, self, lambda: None)  # type: ignore[arg-type]
 
     def ask(self, *_: Any) -> Deferred[Any]:
-        return succeed(base64.b64encode(b"q").decode())
+        return succeed(b"q")
 
     def begin(self, peer: str) -> None:
         """As `Connections`."""

@@ -75,6 +75,21 @@ class WhoHasTests(Case):
         receipt = self.network.result(self.alice.who_has(said, timeout=3))
         self.assertEqual((receipt.has, len(receipt.waiting)), ((self.others[0].peer,), 2))
 
+    def test_reply_with_wrong_size_is_no_receipt(self) -> None:
+        """A peer that reports all pieces of a file with another size does not have this file."""
+        said = self.share()
+        for size, held in ((0, 0), (1, 1), (True, True)):
+            self.others[0].directs.answer_own(FILE, lambda _, reply={"size": size, "held": held}: reply)
+            for node, file in ((self.alice, said), (self.alice, said["file"])):
+                receipt = self.network.result(node.who_has(file, timeout=2))
+                self.assertIn(self.others[0].peer, receipt.waiting)
+
+    def test_empty_claim_is_no_receipt_when_size_is_unknown(self) -> None:
+        """A caller that knows only the id can still tell that the file is not the empty one."""
+        self.others[0].directs.answer_own(FILE, lambda _: {"size": 0, "held": 0})
+        receipt = self.network.result(self.others[1].who_has({"file": self.share()["file"]}, timeout=2))
+        self.assertEqual(receipt.has, (self.alice.peer,))
+
     def coming(self, said: dict[str, Any]) -> Any:
         """The film, of which a node has only one piece."""
         whole = self.alice.serving.offers[said["file"]]

@@ -3,41 +3,38 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Collection
 from typing import Any
 
-from twisted.internet.defer import Deferred, fail, succeed
+from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_p2p.errors import AskError, NoAnswer
-from twisted_p2p.nodes.files.seeking import HOLDERS_MAX, RECENT, Seeking
+from tests.nodes.files.peers import files_of, honest_reply, intercept
+from twisted_p2p import Node
+from twisted_p2p.nodes.files import seeking
 from twisted_p2p.testing import MemoryNetwork
 
 
-class FakePeers:
-    """Each peer holds the file that has the peer's name. Records the requests."""
-
-    def __init__(self, silent: Collection[str] = ()) -> None:
-        self.silent = silent
-        self.requests: list[str] = []
-        self.polls = 0
-
-    def ask(self, peer: str, value: Any, topic: str, answer: bool, timeout: float | None) -> Deferred[Any]:
-        self.requests.append(peer)
-        if peer in self.silent:
-            return fail(NoAnswer())
-        return succeed({"size": 1}) if value["file"] == peer else fail(AskError())
-
-    def ask_all(self, value: bytes, topic: str, timeout: float) -> Deferred[dict[str, Any]]:
-        self.polls += 1
-        return succeed({})
+def omit_index(node: Node) -> list[Any]:
+    """Make a node ignore requests for an index, as release 1.1.0 does. Return its request log."""
+    return intercept(node, lambda request: honest_reply(node, request | {"index": None}))
 
 
 class SeekingTests(SynchronousTestCase):
     """Requests to all peers are rate limited, so known holders are asked directly."""
 
-    def seeking(self, peers: Any) -> Seeking:
-        return Seeking(peers.ask, peers, random.Random(0))
+    def create(self, holders: int, files: int) -> list[dict[str, Any]]:
+        """Create a network whose holders share files in turn. Return the files."""
+        self.network = MemoryNetwork()
+        self.holders, self.fetcher = [self.network.node() for _ in range(holders)], self.network.node()
+        self.network.settle()
+        return [self.network.result(self.holders[number % holders].share(b"%d" % number)) for number in range(files)]
+
+    def fetch_all(self, files: list[dict[str, Any]]) -> float:
+        """Fetch files one after the other. Return the virtual seconds."""
+        began = self.network.world.now
+        for file in files:
+            self.network.result(self.fetcher.fetch(file))
+        return float(self.network.world.now - began)
 
     def test_holders_that_take_turns_are_found_without_rate_limit(self) -> None:
         """Sixty files from six peers in turn take seconds, not a second each."""
@@ -50,25 +47,43 @@ class SeekingTests(SynchronousTestCase):
             self.assertEqual(network.result(fetcher.fetch(file)), b"%d" % number)
         self.assertLess(network.world.now - began, 10)
 
-    def test_more_holders_than_remembered_degrade_gradually(self) -> None:
-        """With one holder too many, few searches need a request to all peers, and each search stays bounded."""
-        peers = FakePeers()
-        seeking, names = self.seeking(peers), [str(number) for number in range(HOLDERS_MAX + 1)]
-        for name in names:
-            seeking.remember(name)
-        for name in names * 3:
-            peers.requests.clear()
-            self.successResultOf(seeking.find(name, is_first=True))
-            seeking.remember(name)
-            self.assertLessEqual(len(peers.requests), HOLDERS_MAX)
-        self.assertLess(peers.polls, len(names) // 2)
+    def test_twenty_holders_take_at_most_twice_as_long_as_one(self) -> None:
+        """In any order, 200 files cost neither twice the time nor twice the requests."""
+        costs = []
+        for holders in (1, 20):
+            files = self.create(holders, 200)
+            random.Random(0).shuffle(files)
+            costs.append((self.fetch_all(files), files_of(self.fetcher).puller.health.counts["file", "requests"]))
+        for one, twenty in zip(*costs, strict=True):
+            self.assertLess(twenty, 2 * one)
 
-    def test_silent_holder_is_asked_once(self) -> None:
-        """A holder that has timed out does not delay later searches."""
-        peers = FakePeers(silent=["0"])
-        seeking = self.seeking(peers)
-        for number in range(2 * RECENT):
-            seeking.remember(str(number))
-        for _ in range(3):
-            self.assertEqual(self.successResultOf(seeking.find("unknown", is_first=True)), {})
-        self.assertEqual((peers.requests.count("0"), peers.requests.count("1")), (1, 3))
+    def test_more_holders_than_direct_limit_degrade_gradually(self) -> None:
+        """With one holder too many and no index, few look-ups need a poll, and each look-up stays bounded."""
+        self.patch(seeking, "DIRECT_MAX", 12)
+        files = self.create(13, 4 * 13)
+        logs = [omit_index(node) for node in self.holders]
+        self.fetch_all(files[:13])
+        polls = 0
+        for file in files[13:]:
+            self.fetch_all([file])
+            lookups = [each for log in logs for each in log if each["file"] == file["file"]]
+            lookups = [each for each in lookups if not {"part", "whole"} & {*each}]
+            polls += len(lookups) > 12
+            self.assertLessEqual(len(lookups), 12 + 13)
+        self.assertLess(polls, 13 // 2)
+
+    def test_silent_holder_delays_one_lookup(self) -> None:
+        """A holder that has timed out does not delay the next look-ups."""
+        self.fetch_all(self.create(3, 3)[:1])
+        intercept(self.holders[0], lambda _: Deferred())
+        files = [self.network.result(node.share(node.peer.encode())) for node in self.holders[1:]]
+        self.assertGreater(self.fetch_all(files[:1]), 1)
+        self.assertLess(self.fetch_all(files[1:]), 0.5)
+
+    def test_wrong_index_costs_one_round_trip(self) -> None:
+        """A file is found although the index of a peer that has withdrawn it still lists it."""
+        files = self.create(2, 8)
+        self.fetch_all(files[:6])
+        self.holders[0].unshare(files[6])
+        self.network.result(self.holders[1].share(b"6"))
+        self.assertLess(self.fetch_all(files[6:7]), 0.1)

@@ -12,7 +12,7 @@ import random
 import attrs
 
 LIES = 3
-"""Pieces with a wrong hash after which a holder is asked no more."""
+"""Pieces with a wrong hash after which a holder is rejected."""
 SLOW = 5.0
 """Seconds after which a piece that has not come may be requested from one more holder."""
 
@@ -57,6 +57,7 @@ class Swarm:
     def gone(self, peer: str) -> None:
         """Forget a holder. The pieces that were awaited from it can be requested from others."""
         self.holders.pop(peer, None)
+        self._lies.pop(peer, None)
         for number in [number for number, asked in self._awaited.items() if peer in asked]:
             self._release(peer, number)
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 import attrs
@@ -10,7 +10,6 @@ from twisted.internet.defer import Deferred, DeferredLock
 
 from twisted_p2p.errors import P2PError
 from twisted_p2p.net.pieces import PieceLink, PieceLinks
-from twisted_p2p.nodes.files.serving import FILE
 
 SMALL, FEW = 2**20, 4
 """Up to so many files of at most so many bytes are fetched by questions: a link would take longer to open."""
@@ -20,11 +19,6 @@ OWN_MAX = 2
 """Links to one peer, each for one longer file. It accepts four links of one peer (`transfers.TAKEN_OF`)."""
 LINGER = 2.0
 """Seconds for which the shared link stays open for the next file."""
-PATIENCE = 30.0
-"""Seconds within which a peer that we can't dial has to say whether it dials us."""
-
-Ask = Callable[[str, Any, str, bool, float | None], Deferred[Any]]
-"""Asks a peer something, as `Directs.ask` does."""
 
 
 @attrs.define(eq=False, repr=False)
@@ -52,12 +46,13 @@ class Connections:
     """The links for pieces on which this peer fetches files.
 
     Attributes:
+        ask_to_dial: asks a peer to dial us for a file, and returns whether it will.
         can_dial: whether a peer can be dialled. If not, it is asked to dial us.
     """
 
     clock: Any
     links: PieceLinks
-    ask: Ask
+    ask_to_dial: Callable[[str, str], Awaitable[bool]]
     can_dial: Callable[[str], bool]
     _peers: dict[str, _Peer] = attrs.field(factory=dict)
 
@@ -112,7 +107,7 @@ class Connections:
         is_dialled = self.can_dial(peer)
         opening = self.links.open(peer, is_dialled)
         try:
-            if not is_dialled and not await self.ask(peer, {"file": file, "dial": True}, FILE, True, PATIENCE):
+            if not is_dialled and not await self.ask_to_dial(peer, file):
                 return None
             return await opening
         except P2PError:

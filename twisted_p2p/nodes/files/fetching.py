@@ -1,34 +1,41 @@
-"""Fetches one file from all peers that have parts of it."""
+"""Fetches one file with two pull jobs: the piece list from one holder, and then the pieces from several."""
 
 from __future__ import annotations
 
 import random
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
+from functools import partial
 from math import inf
-from typing import Any
+from typing import Any, TypeVar
 
 import attrs
 from twisted.internet.defer import CancelledError, Deferred
-from twisted.logger import Logger
+from twisted.python.failure import Failure
 
-from twisted_p2p.core.files.manifest import FILE_MAX, HASH, Manifest, count_of
+from twisted_p2p.core.files.manifest import HASH, Manifest, count_of
 from twisted_p2p.core.files.swarm import Swarm
-from twisted_p2p.errors import FileError, NoAnswer, P2PError
+from twisted_p2p.core.shell import IPeerShell
+from twisted_p2p.errors import FileError, NoAnswer
+from twisted_p2p.nodes.files.candidates import Candidates
+from twisted_p2p.nodes.files.jobs import DIRECT_MAX, PIECE_LIST, PIECES, Holding, job_for
+from twisted_p2p.nodes.files.seeking import Seeking, repeat
 from twisted_p2p.nodes.files.serving import LIST
-from twisted_p2p.nodes.files.taking import Keep, Source, Taking, Target
-from twisted_p2p.nodes.files.waiting import Bell, pause
-from twisted_p2p.nodes.files.words import Progress, Wanted
+from twisted_p2p.nodes.files.taking import Keep, PartReader, Taking, Target
+from twisted_p2p.nodes.files.waiting import pause
+from twisted_p2p.nodes.files.words import FileAbsent, Progress, Wanted
+from twisted_p2p.nodes.pull.failures import BadReply
+from twisted_p2p.nodes.pull.job import Absent, Job, Obtained, Unknown, describe
+from twisted_p2p.nodes.pull.puller import Puller
+from twisted_p2p.nodes.pull.source import Source
 
-HOLDERS = 8
-"""Peers from whom one file is taken at a time."""
 SEEK_FIRST, SEEK_MAX = 0.5, 30.0
-"""Seconds until all peers are asked again who has the file: the first time, and at most. They double each time."""
-LIST_SLOW = 2.0
-"""Seconds after which the next holder is asked for the list of pieces, too."""
-HOLDER_SLOW = 10.0
-"""Seconds without a piece after which a holder makes room, where more than `HOLDERS` have the file."""
+"""Seconds between two searches for holders: the first time, and at most. They double each time."""
+CONFIRMATION = 3.0
+"""Seconds before the timeout at which every member is asked directly, if no holder is known."""
 TOLD = 0.25
 """Seconds between two calls of `progress`."""
+
+T = TypeVar("T")
 
 
 @attrs.define(eq=False, repr=False)
@@ -36,202 +43,226 @@ class Fetch:
     """Fetches one file from other peers, the holders.
 
     Attributes:
-        seek: asks others who has it, told whether this is the first time; gives their answers.
-        source: the way to one holder, for this fetch, which is told of each bit that comes.
+        find_own: returns what the local peer offers of the file, if that is all of it.
+        connect, huge_lists: see `Candidates`.
         keep: checks and writes a piece.
         begin: called once it is known what the file is made of; gives where it goes, with what is there already.
         progress: called at times.
     """
 
-    log = Logger()
-
-    clock: Any
+    shell: IPeerShell
+    puller: Puller
+    seeking: Seeking
     rng: random.Random
     wanted: Wanted
     timeout: float | None
-    seek: Callable[[bool], Awaitable[dict[str, Any]]]
-    source: Callable[[str, Callable[[], object]], Source]
+    find_own: Callable[[], Awaitable[Holding | None]]
+    connect: Callable[[str, int, Callable[[], object]], PartReader]
+    huge_lists: set[str]
     keep: Keep
     begin: Callable[[Manifest], Awaitable[Target]]
     progress: Callable[[Progress], object]
-    _swarm: Swarm = attrs.field(factory=lambda: Swarm(0, random.Random(0)))  # noqa: S311  # until there is a list
+    _clock: Any = attrs.field(init=False)
+    _holders: Candidates = attrs.field(init=False)
     _target: Target | None = None
-    _running: dict[str, Deferred[None]] = attrs.field(factory=dict)
-    """By holder: fires when nothing more is taken from it."""
-    _gave: dict[str, float] = attrs.field(factory=dict)
-    """By holder: when it has given its last piece; before the first one, when it was asked."""
-    _has_list: bool = False
-    """Whether the list of hashes is known. `_target` is set later, when the pieces on the disk are checked."""
-    _met: Bell = attrs.field(init=False)
-    """Rings when the list is known, or a holder has ended."""
-    _useless: set[str] = attrs.field(factory=set)
-    """Holders that have given a wrong list."""
     _moved: float = 0.0
     """When the last bytes have arrived."""
-    _told: float = float("-inf")
-    _wait: float = SEEK_FIRST
-    """Seconds from one search for holders to the next one."""
+    _told: float = -inf
+    _is_first_search: bool = True
     _has_gained: bool = False
-    """Whether a piece has arrived since the last search."""
-    _done: Deferred[None] = attrs.field(factory=Deferred)
+    """Whether a piece has arrived since the searches were last restarted."""
+    _searching: Deferred[None] | None = None
+    _pulling: Deferred[Any] | None = None
+    _reported: Deferred[None] | None = None
+    """Fires when a search has reported a holder or has ended, while no job is running."""
+    _done: Deferred[Target] = attrs.field(factory=Deferred)
 
     def __attrs_post_init__(self) -> None:
-        self._met = Bell(self.clock)
+        self._clock = self.shell.clock
+        self._holders = Candidates(
+            self._clock, self.puller, self.shell.peer, self.wanted.size, self.connect, self._note, self.huge_lists
+        )
 
     async def run(self) -> Target:
-        """Fetch the file. Returns once all pieces are stored. Raises NoAnswer, FileError."""
+        """Fetch the file. Returns once all pieces are stored. Raises FileAbsent, NoAnswer, FileError."""
         self._note()
-        seeking = Deferred.fromCoroutine(self._seek())
-        watching = Deferred.fromCoroutine(self._watch())
-        for each in (seeking, watching):
-            each.addErrback(self._fail)
+        tasks = [self._start(self._watch()), self._start(self._transfer())]
         try:
-            await self._done
+            return await self._done
         finally:
-            for running in [seeking, watching, *self._running.values()]:
-                running.cancel()
-        assert self._target is not None
-        return self._target
+            for task in [*tasks, self._searching]:
+                if task is not None and not task.called:
+                    task.cancel()
+            self._holders.close()
+            for job in (PIECE_LIST, PIECES):
+                self.puller.health.clear(job_for(job, self.wanted.file))
 
     @property
     def givers(self) -> list[str]:
         """The peers that were asked for parts of the file."""
-        return [peer for peer in self._gave if peer]
+        return self._holders.used
+
+    def _start(self, task: Coroutine[Any, Any, Any]) -> Deferred[Any]:
+        return Deferred.fromCoroutine(task).addBoth(self._on_task_ended)
+
+    def _on_task_ended(self, result: Target | Failure | None) -> None:
+        """End the fetch with the result of the transfer, or with the error of any task."""
+        if self._done.called or result is None:
+            return
+        if not isinstance(result, Failure):
+            self._done.callback(result)
+        elif not result.check(CancelledError):
+            self._done.errback(result)
+
+    # --- timeout
 
     def _note(self) -> None:
-        self._moved = self.clock.seconds()
-
-    def _fail(self, failure: Any) -> None:
-        """End the fetch with this error."""
-        if not failure.check(CancelledError) and not self._done.called:
-            self._done.errback(failure)
+        self._moved = self._clock.seconds()
 
     async def _watch(self) -> None:
-        """Raise NoAnswer when no bytes have arrived for `timeout` seconds."""
+        """Raise FileAbsent or NoAnswer when no bytes have arrived for `timeout` seconds."""
         while self.timeout is not None:
-            left = self._moved + self.timeout - self.clock.seconds()
-            if left <= 0:
-                if self._target is None:
-                    raise NoAnswer(f"For {self.timeout:g} s nobody had this file: check its id, and who shares it.")
-                kept = " Fetch it again, and it goes on from what has come." if self._target.place else ""
-                raise NoAnswer(f"For {self.timeout:g} s nobody had what is missing of this file.{kept}")
-            await pause(self.clock, min(left, self.timeout))
+            moved, lead = self._moved, min(CONFIRMATION, self.timeout / 2)
+            await pause(self._clock, max(0.0, min(moved - self._clock.seconds(), 0.0) + self.timeout - lead))
+            if moved != self._moved or moved == inf:
+                continue
+            outcome: Obtained[Holding] | Absent | Unknown = Unknown(self._holders.reasons())
+            if not self._holders.reasons() and self._can_ask_all_members():
+                outcome = await self.seeking.ask_members(self.wanted.file, self._on_holder, lead)
+            await pause(self._clock, max(0.0, moved + self.timeout - self._clock.seconds()))
+            if moved == self._moved:
+                raise self._timeout_error(outcome)
 
-    # --- who has it
+    def _can_ask_all_members(self) -> bool:
+        return not self.shell.core.membership.is_sample and len(self.puller.members()) <= DIRECT_MAX
 
-    async def _seek(self) -> None:
-        """Search for holders again and again, as long as the fetch runs."""
-        if self.wanted.size == 0:
-            await self._use(Manifest(0, b""))
-        is_first = True
-        while True:
-            found = [*(await self.seek(is_first)).items()]
-            is_first = False
-            self.rng.shuffle(found)
-            for peer, said in found:
-                if peer in self._running or peer in self._useless or self._swarm.is_liar(peer):
-                    continue
-                if len(self._running) >= HOLDERS and not self._make_room():
-                    break
-                await self._meet(peer, said)
-            self._has_gained, asked = False, self.clock.seconds()
-            while (left := asked + self._wait - self.clock.seconds()) > 0:
-                await pause(self.clock, min(left, SEEK_FIRST))
-            self._wait = min(2 * self._wait, SEEK_MAX)
+    def _timeout_error(self, outcome: Obtained[Holding] | Absent | Unknown) -> NoAnswer:
+        waited = f"No data of file {self.wanted.file[:16]} arrived for {self.timeout:g} s"
+        resume = " The next fetch resumes from the stored pieces." if self._target and self._target.place else ""
+        reasons = self._holders.reasons() or (outcome.reasons if isinstance(outcome, Unknown) else {})
+        if isinstance(outcome, Absent) and outcome.denied and not reasons:
+            advice = "Check the id, and that a peer that shares the file is running."
+            return FileAbsent(f"{waited}, and all live peers deny having it. {advice}{resume}")
+        if reasons:
+            cause = describe(reasons)
+        elif not self.puller.members():
+            cause = "no other peer is connected"
+        elif not self._can_ask_all_members():
+            cause = "no holder replied, and the network is too large to ask each peer"
+        else:
+            cause = "the peers changed during the last look-up"
+        return NoAnswer(f"{waited}, and its availability is unknown: {cause}. Try again later.{resume}")
 
-    def _make_room(self) -> bool:
-        """If one of the holders has given nothing for a long time, end with it. Returns whether there was one."""
-        slowest = min(self._running, key=self._gave.__getitem__)
-        is_slow: bool = self.clock.seconds() - self._gave[slowest] >= HOLDER_SLOW
-        if is_slow:
-            self._running[slowest].cancel()
-        return is_slow
+    # --- holders
 
-    async def _meet(self, peer: str, said: Any) -> None:
-        """Begin to take the file from a holder. Until the list is known, wait a little before the next one is asked."""
-        source = self.source(peer, self._note)
-        self._gave[peer] = self.clock.seconds()
-        taking = Deferred.fromCoroutine(self._take(peer, source, said if isinstance(said, dict) else {}))
-        if not taking.called:
-            self._running[peer] = taking
-        taking.addErrback(self._ended)
-        taking.addBoth(lambda _: self._leave(peer, source))
-        if peer in self._running and not self._has_list:
-            await self._met.wait(LIST_SLOW)
+    def _restart_searches(self) -> None:
+        if self._searching is not None:
+            self._searching.cancel()
+        self._has_gained = False
+        self._searching = self._start(repeat(self._clock, self._search, self._done, SEEK_FIRST, SEEK_MAX))
 
-    async def _take(self, peer: str, source: Source, said: dict[str, Any]) -> None:
-        """Take pieces from a holder, after the list, if no other holder has given it yet."""
-        if not self._has_list:
-            manifest = await self._manifest(peer, source, said.get("size"))
-            if manifest is None:
-                return
-            await self._use(manifest)
-        while self._target is None:
-            await pause(self.clock, SEEK_FIRST)
-        if said.get("held") == self._swarm.count:
-            # It has all pieces, and need not be asked which.
-            self._swarm.has(peer, self._swarm.all)
-        await Taking(self.clock, peer, source, self._swarm, self._target, self.keep, self._gain).run()
+    async def _search(self) -> None:
+        is_first, self._is_first_search = self._is_first_search, False
+        if (own := await self.find_own()) is not None:
+            self._holders.is_polled = True
+            self._on_holder(self.shell.peer, own)
+        elif not (is_first and await self.seeking.find_nearby(self.wanted.file, self._on_holder)):
+            await self.seeking.find_all(self.wanted.file, self._on_holder)
+            self._holders.is_polled = True
+            self._wake()
+        # A job never returns to a holder that it has rejected, so a stalled job is replaced by a new one.
+        if self._pulling is not None and self._holders.has_rejected and self._clock.seconds() - self._moved > SEEK_MAX:
+            pulling, self._pulling = self._pulling, None
+            pulling.cancel()
 
-    def _ended(self, failure: Any) -> None:
-        """Taking from one holder has failed. Only an error of ours, such as a full disk, ends the whole fetch."""
-        if failure.check(FileError) or not failure.check(P2PError, CancelledError):
-            self._fail(failure)
+    def _on_holder(self, peer: str, holding: Holding) -> None:
+        self._holders.add(peer, holding)
+        self._wake()
 
-    def _leave(self, peer: str, source: Source) -> None:
-        source.close()
-        self._met.ring()
-        self._running.pop(peer, None)
-        self._swarm.gone(peer)
-        if not self._running and self._has_gained:
-            # The last holder has gone, though pieces were coming. It may be back soon, or others have the file by now.
-            self._wait = SEEK_FIRST
+    def _wake(self) -> None:
+        reported, self._reported = self._reported, None
+        if reported is not None and not reported.called:
+            reported.callback(None)
 
-    async def _manifest(self, peer: str, source: Source, size: Any) -> Manifest | None:
-        """Get the list of the pieces' hashes from a holder; None if it has no right one."""
-        length = self.wanted.size if self.wanted.size is not None else size
-        if not isinstance(length, int) or not 0 <= length <= FILE_MAX:
-            return None
-        try:
-            manifest = Manifest(length, bytes(await source.get(LIST, HASH * count_of(length))))
-        except P2PError:
-            return None
-        if manifest.id == self.wanted.file:
-            return manifest
-        self._useless.add(peer)
-        return None
+    async def _pull(self, job: Job, work: Callable[[Source, PartReader], Awaitable[T]]) -> T:
+        """Run a job whenever holders are known, until one of them completes it."""
+        job, use = job_for(job, self.wanted.file), partial(self._holders.use, work)
+        while not self._done.called:
+            # If the last holder has gone in the middle of the transfer, other peers may have the file by now.
+            if self._searching is None or self._has_gained:
+                self._restart_searches()
+            while not self._holders.usable():
+                self._reported = Deferred()
+                await self._reported
+                await self._leave_search()
+            self._pulling = self.puller.first(job, use, self._holders.usable, None)
+            try:
+                outcome = await self._pulling
+            except CancelledError:
+                if self._pulling is not None:
+                    raise
+                await self._leave_search()
+                continue
+            finally:
+                self._pulling = None
+            if isinstance(outcome, Obtained):
+                value: T = outcome.value
+                return value
+        raise CancelledError  # by the progress callback
 
-    async def _use(self, manifest: Manifest) -> None:
-        """The right list has come: open the place for the file, and find out which pieces are there already."""
-        if self._has_list:
-            return
+    def _leave_search(self) -> Deferred[None]:
+        """Let the search that has woken the transfer suspend, because only then can it be cancelled."""
+        return pause(self._clock, 0)
+
+    # --- transfer
+
+    async def _transfer(self) -> Target:
+        manifest = Manifest(0, b"") if self.wanted.size == 0 else await self._pull(PIECE_LIST, self._read_list)
         if manifest.id != self.wanted.file:
             raise FileError("There is no such file: its id belongs to another size.")
-        self._has_list = True
-        self._met.ring()
+        self._holders.size = manifest.size
         # Pieces on the disk are checked first. That may take minutes, in which `timeout` does not count.
         self._moved = inf
-        self._target = await self.begin(manifest)
-        self._swarm = Swarm(manifest.count, self.rng, self._target.held)
+        target = self._target = await self.begin(manifest)
+        swarm = Swarm(manifest.count, self.rng, target.held)
         self._note()
-        self._tell()
+        self._tell(swarm, manifest)
+        if not swarm.is_done:
+            await self._pull(PIECES, partial(self._read_pieces, swarm, target))
+        return target
 
-    def _gain(self, peer: str) -> None:
-        """A piece has come."""
-        self._gave[peer] = self.clock.seconds()
-        self._has_gained = True
-        self._tell()
+    async def _read_list(self, source: Source, reader: PartReader) -> Manifest:
+        """Read and verify the piece list. It is no progress: a holder earns its rank with pieces."""
+        size = self._holders.holding(source.peer).size
+        manifest = Manifest(size, bytes(await reader.get(LIST, HASH * count_of(size))))
+        if manifest.id != self.wanted.file:
+            raise BadReply("its piece list does not match the file's id")
+        return manifest
 
-    def _tell(self) -> None:
-        """Report the progress, and end the fetch when no piece is missing."""
-        assert self._target is not None
-        manifest, now = self._target.manifest, self.clock.seconds()
-        is_done = self._swarm.is_done
-        if is_done or now - self._told >= TOLD:
+    async def _read_pieces(self, swarm: Swarm, target: Target, source: Source, reader: PartReader) -> None:
+        """Read pieces from one holder until the file is complete."""
+
+        def on_piece(number: int) -> None:
+            source.progress(target.manifest.extent(number)[1])
+            self._holders.on_piece(source.peer)
+            self._has_gained = True
+            self._note()
+            self._tell(swarm, target.manifest)
+
+        if self._holders.holding(source.peer).is_whole:
+            swarm.has(source.peer, swarm.all)
+        try:
+            await Taking(self._clock, source.peer, reader, swarm, target, self.keep, on_piece).run()
+        finally:
+            swarm.gone(source.peer)
+
+    def _tell(self, swarm: Swarm, manifest: Manifest) -> None:
+        """Report the progress."""
+        now = self._clock.seconds()
+        if swarm.is_done or now - self._told >= TOLD:
             self._told = now
-            done = self._swarm.held.bit_count() * manifest.piece
-            if manifest.count and self._swarm.held >> (manifest.count - 1):
+            done = swarm.held.bit_count() * manifest.piece
+            if manifest.count and swarm.held >> (manifest.count - 1):
                 done -= manifest.count * manifest.piece - manifest.size
-            self.progress(Progress(done, manifest.size, len(self._running)))
-        if is_done and not self._done.called:
-            self._done.callback(None)
+            # Before the first piece is requested, the only sender is the holder that has sent the piece list.
+            self.progress(Progress(done, manifest.size, len(self._holders.active) or min(manifest.count, 1)))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import random
 from collections.abc import Callable, Generator
+from functools import partial
 from typing import Any
 
 import attrs
@@ -18,17 +19,20 @@ from twisted_p2p.errors import FileError, NotRunning, P2PError
 from twisted_p2p.net.pieceformat import Bytes
 from twisted_p2p.net.pieces import PieceLinks
 from twisted_p2p.nodes.direct import Directs
-from twisted_p2p.nodes.files.asking import Asking
-from twisted_p2p.nodes.files.connections import Ask, Connections
+from twisted_p2p.nodes.files.connections import Connections
 from twisted_p2p.nodes.files.disks import Disks
 from twisted_p2p.nodes.files.fetching import Fetch
 from twisted_p2p.nodes.files.holders import Holder, Own
+from twisted_p2p.nodes.files.jobs import DIAL, NOTICE, REQUEST, Holding
+from twisted_p2p.nodes.files.polling import FilePolls
 from twisted_p2p.nodes.files.receipts import FileReceipts
-from twisted_p2p.nodes.files.seeking import PATIENCE, Seeking
-from twisted_p2p.nodes.files.serving import FILE, WHOLE, Serving
-from twisted_p2p.nodes.files.taking import Source, Target
+from twisted_p2p.nodes.files.seeking import Seeking
+from twisted_p2p.nodes.files.serving import WHOLE, Serving
+from twisted_p2p.nodes.files.taking import PartReader, Target
 from twisted_p2p.nodes.files.words import Progress, Wanted, read_wanted
 from twisted_p2p.nodes.inquiries import Inquiries
+from twisted_p2p.nodes.pull.puller import Puller
+from twisted_p2p.nodes.pull.replies import COUNT_MAX
 from twisted_p2p.store.filenames import safe_name
 from twisted_p2p.store.offers import BytesInMemory, FileOnDisk, hash_file
 from twisted_p2p.store.parts import PartFile, check_free, explained
@@ -74,12 +78,13 @@ class Files:
     inquiries: Inquiries
     call: Callable[[Callable[[Any], object], Any], None]
     serving: Serving
+    puller: Puller = attrs.field(init=False)
     _running: set[Deferred[Any]] = attrs.field(factory=set)
     _coming: dict[str, list[Target]] = attrs.field(factory=dict)
     """The fetches that run, by the file's id. One file may be fetched to several places at the same time."""
     _has_ended: bool = False
     _rng: random.Random = attrs.field(factory=random.Random)
-    _ask: Ask = attrs.field(init=False)
+    _huge_lists: set[str] = attrs.field(factory=set)
     _seeking: Seeking = attrs.field(init=False)
     _receipts: FileReceipts = attrs.field(init=False)
     _clock: Any = attrs.field(init=False)
@@ -88,8 +93,8 @@ class Files:
     _connections: Connections | None = None
 
     def __attrs_post_init__(self) -> None:
-        self._ask = Asking(self.directs).ask
-        self._seeking = Seeking(self._ask, self.inquiries, self._rng)
+        self.puller = Puller(self.shell, self.directs, self.inquiries)
+        self._seeking = Seeking(self.shell.clock, self._rng, self.puller, FilePolls(self.puller))
         self._receipts = FileReceipts(self.shell, self._seeking)
         self.serving.tell_of_whole(self._receipts.has_all)
         self._clock, self._disks = self.shell.clock, self.serving.disks
@@ -97,7 +102,7 @@ class Files:
         self._links = getattr(self.shell, "pieces", None)
         if self._links is not None:
             self._links.serve(self.serving.find)
-            self._connections = Connections(self._clock, self._links, self._ask, self._can_dial)
+            self._connections = Connections(self._clock, self._links, self._ask_to_dial, self._can_dial)
             self.serving.dial_by(self._dial)
         self.serving.pause_while(lambda: bool(self.shell.core.transfers.is_full))
 
@@ -111,6 +116,10 @@ class Files:
         if can and self._links is not None:
             self._links.give(peer)
         return can
+
+    async def _ask_to_dial(self, peer: str, file: str) -> bool:
+        will_dial: bool = await self.puller.source(DIAL, peer).ask({"file": file, "dial": True}, bool)
+        return will_dial
 
     def _can_dial(self, peer: str) -> bool:
         can: bool = self.shell.core.transfers.can_dial(peer)
@@ -205,12 +214,15 @@ class Files:
             return target
 
         fetch = Fetch(
-            clock=self._clock,
+            shell=self.shell,
+            puller=self.puller,
+            seeking=self._seeking,
             rng=self._rng,
             wanted=wanted,
             timeout=timeout,
-            seek=lambda is_first: self._seek(wanted, is_first),
-            source=lambda peer, on_bytes: self._source(peer, wanted, on_bytes),
+            find_own=partial(self._find_own, wanted.file),
+            connect=partial(self._connect, wanted.file),
+            huge_lists=self._huge_lists,
             keep=self._keep,
             begin=begin,
             progress=lambda told: None if progress is None else self.call(progress, told),
@@ -233,23 +245,28 @@ class Files:
     def _tell_givers(self, fetch: Fetch) -> None:
         """Say to those that gave parts of a file that all of it is here. Who does not hear it can ask."""
         for peer in fetch.givers:
-            told = self._ask(peer, {"file": fetch.wanted.file, WHOLE: True}, FILE, True, PATIENCE)
+            told = Deferred.fromCoroutine(
+                self.puller.source(NOTICE, peer).ask({"file": fetch.wanted.file, WHOLE: True}, Any)
+            )
             told.addErrback(lambda failure: failure.trap(P2PError, CancelledError))
 
     def who_has(
-        self, file: str, timeout: float | None, progress: Callable[[Receipt], object] | None
+        self, file: Any, timeout: float | None, progress: Callable[[Receipt], object] | None
     ) -> Deferred[Receipt]:
         """Wait until all other peers have all of a file, and say which have it.
 
         Args:
-            file: its id.
+            file: its id, or what `share` has returned.
         """
 
         def tell(receipt: Receipt) -> None:
             if progress is not None:
                 self.call(progress, receipt)
 
-        return self._begin(self._receipts.find(file, timeout, tell))
+        wanted = read_wanted(file)
+        offer = self.serving.offers.get(wanted.file)
+        size = wanted.size if offer is None else offer.manifest.size
+        return self._begin(self._receipts.find(wanted.file, size, timeout, tell))
 
     async def _place(self, path: AnyPath, wanted: Wanted, overwrite: bool) -> str:
         """Where the file is to be, if it may be there. Raises FileError."""
@@ -300,18 +317,20 @@ class Files:
             if coming:
                 self.serving.offer(coming[0])
 
-    async def _seek(self, wanted: Wanted, is_first: bool) -> dict[str, Any]:
-        """Find peers that have the file. If this node offers it itself, it is copied, and the holder's id is ""."""
-        own = self.serving.offers.get(wanted.file)
-        if isinstance(own, BytesInMemory | FileOnDisk) and await self.serving.is_there(wanted.file):
-            return {"": {"size": own.manifest.size}}
-        return await self._seeking.find(wanted.file, is_first)
+    async def _find_own(self, file: str) -> Holding | None:
+        """Return the local peer's claim, if it offers the whole file. Then the file is copied."""
+        own = self.serving.offers.get(file)
+        if isinstance(own, BytesInMemory | FileOnDisk) and await self.serving.is_there(file):
+            return Holding(own.manifest.size, own.manifest.count)
+        return None
 
-    def _source(self, peer: str, wanted: Wanted, on_bytes: Callable[[], object]) -> Source:
-        if not peer:
-            return Own(wanted.file, self.serving)
-        self._seeking.remember(peer)
-        return Holder(self._clock, peer, wanted.file, wanted.size, self._ask, self._connections, on_bytes)
+    def _connect(self, file: str, peer: str, size: int, on_bytes: Callable[[], object]) -> PartReader:
+        if peer == self.shell.peer:
+            return Own(file, self.serving)
+        source = self.puller.source(REQUEST, peer)
+        # A holder that is still fetching is asked for its pieces again and again, and rightly has nothing new.
+        source.fruitless_max = COUNT_MAX
+        return Holder(self._clock, peer, file, size, source.ask, self._connections, on_bytes)
 
     def _begin(self, doing: Any) -> Deferred[Any]:
         running: Deferred[Any] = Deferred.fromCoroutine(doing)
@@ -327,6 +346,7 @@ class Files:
     def end(self) -> None:
         """End all fetches, because the node stops."""
         self._has_ended = True
+        self._seeking.polls.stop()
         for running in [*self._running]:
             running.cancel()
         self._disks.stop()

@@ -2,22 +2,20 @@
 
 from __future__ import annotations
 
-import base64
-import binascii
 import math
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 import attrs
 
-from twisted_p2p.errors import AskError
+from twisted_p2p.errors import AskError, PeerLost
 from twisted_p2p.net.pieceformat import Bytes
 from twisted_p2p.net.pieces import PieceLink
-from twisted_p2p.nodes.files.connections import Ask, Connections
-from twisted_p2p.nodes.files.serving import BLOCK, FILE, HELD, Serving
+from twisted_p2p.nodes.files.connections import Connections
+from twisted_p2p.nodes.files.serving import BLOCK, HELD, Serving
+from twisted_p2p.nodes.pull.failures import BadReply, NotHeld, Unavailable
+from twisted_p2p.nodes.pull.replies import REPLY_MAX
 
-PATIENCE = 30.0
-"""Seconds within which a question has to be answered."""
 LINK_AGAIN = 10.0
 """Seconds until a link that could not be made is tried again; each time twice as long."""
 
@@ -31,11 +29,11 @@ class Own:
     proposal: None = None
 
     async def get(self, part: int | str, size: int) -> Bytes:
-        """Get a part that has so many bytes. Raises AskError."""
+        """Get a part that has so many bytes. Raises NotHeld."""
         found = self.serving.find(self.file, part)
         data = None if found is None else await found.read(0, size)
         if data is None or len(data) != size:
-            raise AskError("It is not here any more.")
+            raise NotHeld("the local copy is gone")
         return data
 
     def close(self) -> None:
@@ -48,6 +46,7 @@ class Holder:
 
     Attributes:
         size: bytes of the file; None: unknown.
+        ask: sends a request to the peer, as `Source.ask` does.
         connections: opens links for pieces; None: our shell has none.
         on_bytes: called when bytes of the file have come. That a holder tells which pieces it has is no progress.
     """
@@ -56,7 +55,7 @@ class Holder:
     peer: str
     file: str
     size: int | None
-    ask: Ask
+    ask: Callable[[Any, Any, int], Awaitable[Any]]
     connections: Connections | None
     on_bytes: Callable[[], object]
     _link: PieceLink | None = None
@@ -69,26 +68,28 @@ class Holder:
             self.connections.begin(self.peer)
 
     async def get(self, part: int | str, size: int) -> Bytes:
-        """Get a part that has so many bytes. Raises P2PError."""
+        """Get a part that has so many bytes. Raises SourceError."""
         if self._link is None and self.connections is not None and self.clock.seconds() >= self._try_at:
             self._try_at = math.inf
             self._link = await self.connections.open(self.peer, self.file, self.size)
             self._try_at, self._wait = self.clock.seconds() + self._wait, 2 * self._wait
         on_bytes = None if part == HELD else self.on_bytes
         if self._link is not None:
-            return await self._link.get(self.file, part, size, on_bytes)
+            try:
+                return await self._link.get(self.file, part, size, on_bytes)
+            except AskError:
+                raise NotHeld("it does not have a part that it has announced") from None
+            except PeerLost:
+                raise Unavailable("the link for pieces was lost") from None
         blocks = [await self._block(part, begin, min(BLOCK, size - begin), on_bytes) for begin in range(0, size, BLOCK)]
         return b"".join(blocks)
 
     async def _block(self, part: int | str, begin: int, size: int, on_bytes: Callable[[], object] | None) -> bytes:
         question = {"file": self.file, "part": part, "from": begin}
-        answer = await self.ask(self.peer, question, FILE, True, PATIENCE)
-        try:
-            block = base64.b64decode(answer, validate=True)
-        except (TypeError, ValueError, binascii.Error):
-            block = b""
+        # The limit leaves room for JSON encoders that escape the slashes of Base64.
+        block: bytes = await self.ask(question, bytes, min(REPLY_MAX, 3 * size + 64))
         if len(block) != size:
-            raise AskError("It has given something else than a part of the file.")
+            raise BadReply(f"invalid reply: a block of {len(block):,} bytes instead of {size:,}")
         if on_bytes is not None:
             on_bytes()
         return block

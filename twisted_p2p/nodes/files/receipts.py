@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import attrs
@@ -11,10 +12,10 @@ from twisted.internet.defer import CancelledError, Deferred
 from twisted_p2p.core.actions import Receipt
 from twisted_p2p.core.directory.entry import ALIVE
 from twisted_p2p.core.directory.standing import TALKS, level_of
-from twisted_p2p.core.files.manifest import FILE_MAX, count_of
+from twisted_p2p.core.files.manifest import Manifest
 from twisted_p2p.core.shell import IPeerShell
-from twisted_p2p.nodes.files.seeking import Found, Seeking
-from twisted_p2p.nodes.files.waiting import pause
+from twisted_p2p.nodes.files.jobs import Holding
+from twisted_p2p.nodes.files.seeking import Seeking, repeat
 
 AGAIN_FIRST, AGAIN_MAX = 1.0, 10.0
 """Seconds until all peers are asked again who has the file: the first time, and at most. They double each time."""
@@ -27,12 +28,14 @@ class _Question:
     """A call of `who_has`.
 
     Attributes:
+        size: the true size of the file in bytes; None: unknown.
         peers: those that were in the network at the time of the call.
         has: those that have, or had, all of the file, in the order in which this became known.
         done: fires when nobody is waited for any more.
     """
 
     file: str
+    size: int | None
     peers: tuple[str, ...]
     progress: Callable[[Receipt], object]
     has: dict[str, None]
@@ -63,35 +66,38 @@ class FileReceipts:
             if question.file == file:
                 self._learn(question, [peer])
 
-    async def find(self, file: str, timeout: float | None, progress: Callable[[Receipt], object]) -> Receipt:
-        """Wait until all peers have a file, or until the time-out. Raises LogError."""
+    async def find(
+        self, file: str, size: int | None, timeout: float | None, progress: Callable[[Receipt], object]
+    ) -> Receipt:
+        """Wait until all peers have a file, or until the timeout. `size` is its true size in bytes, if known."""
         clock = self.shell.clock
         peers = tuple(record.peer for record in self.shell.core.membership.others())
         told = {peer: None for of, peer in self._told if of == file}
-        question = _Question(file, peers, progress, told)
+        question = _Question(file, size, peers, progress, told)
         self._open.append(question)
         # Perhaps all have said that they have it. Then nobody needs to be asked, which may be done once a second only.
         self._learn(question, [])
-        asking = Deferred.fromCoroutine(self._ask_again(question))
+        search = partial(self._search, question)
+        asking = Deferred.fromCoroutine(repeat(clock, search, question.done, AGAIN_FIRST, AGAIN_MAX))
         asking.addErrback(_fail, question)
         late = None if timeout is None else clock.callLater(timeout, _end, question)
         try:
             await question.done
-            return self._receipt(question)
         finally:
             self._open.remove(question)
             asking.cancel()
             if late is not None and late.active():
                 late.cancel()
+        return self._receipt(question)
 
-    async def _ask_again(self, question: _Question) -> None:
-        """Ask all peers again and again."""
-        wait = AGAIN_FIRST
-        while not question.done.called:
-            found = await self.seeking.ask_everybody(question.file)
-            self._learn(question, whole_at(found))
-            await pause(self.shell.clock, wait)
-            wait = min(2 * wait, AGAIN_MAX)
+    async def _search(self, question: _Question) -> None:
+        """Ask all peers once. A receipt takes time linear in the members, so all replies are applied together."""
+        found = dict[str, Holding]()
+        try:
+            await self.seeking.find_all(question.file, found.__setitem__)
+        finally:
+            question.has.update({peer: None for peer, each in found.items() if _is_whole(each, question)})
+        self._learn(question, [])
 
     def _learn(self, question: _Question, peers: list[str]) -> None:
         """These peers have the file. Report what is new, and end the question if nobody is missing."""
@@ -117,13 +123,11 @@ class FileReceipts:
         return Receipt(tuple(question.has), tuple(waiting), tuple(gone), tuple(silent))
 
 
-def whole_at(found: Found) -> list[str]:
-    """The peers that have all pieces of a file, of those that have some."""
-    return [peer for peer, said in found.items() if _is_whole(said.get("size"), said.get("held"))]
-
-
-def _is_whole(size: Any, held: Any) -> bool:
-    return isinstance(size, int) and 0 <= size <= FILE_MAX and held == count_of(size)
+def _is_whole(holding: Holding, question: _Question) -> bool:
+    """Return whether a claim covers all pieces, and fits what is known about the file."""
+    if question.size is not None:
+        return holding.is_whole and holding.size == question.size
+    return holding.is_whole and (holding.size > 0 or question.file == Manifest(0, b"").id)
 
 
 def _end(question: _Question) -> None:

@@ -19,6 +19,7 @@ from twisted_p2p.errors import AskError, DataDirError
 from twisted_p2p.net.pieceformat import Part
 from twisted_p2p.nodes.direct import Direct
 from twisted_p2p.nodes.files.disks import Disks
+from twisted_p2p.nodes.files.index import encode_index
 from twisted_p2p.store.keptoffers import KeptOffers
 from twisted_p2p.store.offers import BytesInMemory, FileOnDisk, Offer, State
 
@@ -30,6 +31,8 @@ LIST, HELD = "list", "held"
 """Parts of a file beside its numbered pieces: the hashes of all pieces, and which pieces this peer has."""
 WHOLE = "whole"
 """The field of a question by which the asker says that it has all of the file."""
+INDEX = "index"
+"""The field of a look-up that requests an index hint, and the field of the reply that carries it."""
 MORE, MORE_MAX = "more", 60
 """The field of a question with the ids of further files, and how many it may have."""
 _ALL = "\0"
@@ -48,8 +51,10 @@ _NAMED = 5
 """Files that a line of the log names at most."""
 _LINES = 10, 60.0
 """Lines of one kind that are logged at once, and the seconds after which there may be one more."""
-_BUSY = "It gives pieces to as many as it can."
-_NONE = "It has no such part of a file."
+BUSY = "It gives pieces to as many as it can."
+NOT_HELD = "It has no such part of a file."
+"""Error texts that are part of the protocol: requesters compare them."""
+_STUCK = "The disk that holds the file does not respond."
 
 _States = dict[str, State | None]
 """By path: the state of the file that is there now; None: there is none, or it can't be read."""
@@ -272,21 +277,24 @@ class Serving:
         if offer is None or not await self.is_there(offer.manifest.id):
             if more:
                 return {MORE: more}
-            raise AskError(_NONE)
+            raise AskError(_STUCK if offer is not None and self.disks.is_stuck(offer.place) else NOT_HELD)
         if question.get(WHOLE) is True:
             self._note_whole(direct.origin, offer.manifest.id)
         if question.get("dial") is True:
             return self._dial(direct.origin)
         if part is None:
-            return {"size": offer.manifest.size, "held": offer.held.bit_count()} | ({MORE: more} if more else {})
+            reply: dict[str, Any] = {"size": offer.manifest.size, "held": offer.held.bit_count()}
+            if question.get(INDEX) is True:
+                reply[INDEX] = encode_index(self.offers, offer.manifest.id)
+            return reply | ({MORE: more} if more else {})
         if isinstance(part, int) and self._is_busy():
-            raise AskError(_BUSY)
+            raise AskError(BUSY)
         found = self.find(offer.manifest.id, part)
         if found is None or not isinstance(begin, int) or not 0 <= begin <= found.size:
-            raise AskError(_NONE)
+            raise AskError(NOT_HELD)
         data = await found.read(begin, min(found.size - begin, BLOCK))
         if data is None:
-            raise AskError(_NONE)
+            raise AskError(NOT_HELD)
         return base64.b64encode(data).decode()
 
     async def _have_of(self, files: Any) -> list[tuple[int, int, int]]:

@@ -11,10 +11,11 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from twisted_p2p.core.files.manifest import bits_from_bytes
-from twisted_p2p.core.files.swarm import Swarm
+from twisted_p2p.core.files.swarm import LIES, Swarm
 from twisted_p2p.net.pieceformat import Bytes
 from twisted_p2p.nodes.files.serving import HELD
 from twisted_p2p.nodes.files.waiting import pause
+from twisted_p2p.nodes.pull.failures import BadReply
 from twisted_p2p.store.offers import Offer
 
 LANES, LANES_MAX = 2, 64
@@ -33,7 +34,7 @@ IDLE = 0.1
 """Seconds until it is checked again whether a holder has a piece that is missing here."""
 
 
-class Source(Protocol):
+class PartReader(Protocol):
     """Gets parts of one file from one holder."""
 
     @property
@@ -41,7 +42,7 @@ class Source(Protocol):
         """The piece that the holder proposes to give next."""
 
     async def get(self, part: int | str, length: int) -> Bytes:
-        """Get a part that has so many bytes. Raises P2PError."""
+        """Get a part that has so many bytes. Raises SourceError."""
 
     def close(self) -> None:
         """End the connection to the holder."""
@@ -64,16 +65,16 @@ class Taking:
 
     Attributes:
         keep: checks and writes a piece.
-        on_piece: called with the holder when a new one is there.
+        on_piece: called with the number of each new piece.
     """
 
     clock: Any
     peer: str
-    source: Source
+    source: PartReader
     swarm: Swarm
     target: Target
     keep: Keep
-    on_piece: Callable[[str], object]
+    on_piece: Callable[[int], object]
     _lanes: dict[int, Deferred[None]] = attrs.field(factory=dict)
     _numbers: int = 0
     _busy: int = 0
@@ -83,12 +84,13 @@ class Taking:
     _trip: float = math.inf
     """Seconds of the quickest answer: about as many as any question and its answer need on their way."""
     _ended: Deferred[None] = attrs.field(factory=Deferred)
+    _is_closed: bool = False
 
     async def run(self) -> None:
         """Take pieces until none is missing.
 
         Raises:
-            P2PError: the holder has failed.
+            SourceError: the holder has failed.
             FileError: a piece can't be stored.
         """
         if self.peer not in self.swarm.holders:
@@ -97,6 +99,7 @@ class Taking:
             self._begin()
             await self._ended
         finally:
+            self._is_closed = True
             for lane in [*self._lanes.values()]:
                 lane.cancel()
 
@@ -111,11 +114,11 @@ class Taking:
     def _left(self, result: Failure | None, number: int) -> None:
         del self._lanes[number]
         self._busy -= 1
-        if self._ended.called:
+        if self._is_closed or self._ended.called:
             return
         if isinstance(result, Failure):
             self._ended.errback(result)
-        elif not self._busy:
+        elif self.swarm.is_done:
             self._ended.callback(None)
 
     async def _ask_held(self) -> None:
@@ -129,7 +132,7 @@ class Taking:
         swarm, manifest = self.swarm, self.target.manifest
         most = min(LANES_MAX, max(LANES, AHEAD // manifest.piece))
         news = NEWS + swarm.count / NEWS_PIECES
-        while not (swarm.is_done or swarm.is_liar(self.peer)):
+        while not (swarm.is_done or self._is_closed):
             began = self.clock.seconds()
             if began - self._asked >= news and swarm.holders[self.peer] != swarm.all:
                 await self._ask_held()
@@ -146,7 +149,11 @@ class Taking:
             self._trip = min(self._trip, took)
             took -= self._trip
             if swarm.came(self.peer, number, await self.keep(self.target, number, data)):
-                self.on_piece(self.peer)
+                self.on_piece(number)
+            if swarm.is_liar(self.peer):
+                raise BadReply(f"{LIES} of its pieces had a wrong hash")
+            if swarm.is_done:
+                return
             if took < QUICK and self._busy < most:
                 self._begin()
             elif took > SLOW and self._busy > LANES:

@@ -8,12 +8,17 @@ from typing import Any
 import msgspec
 
 from twisted_p2p.core.files.manifest import FILE_MAX
+from twisted_p2p.errors import NoAnswer
 from twisted_p2p.nodes.arguments import read_id
 
 _UNITS = ("bytes", "KB", "MB", "GB", "TB")
 _NAME_MAX = 1_024
 """Characters of an announced name that are used: the last ones, since it may be a path. Unicode normalisation can take
 quadratic time."""
+
+
+class FileAbsent(NoAnswer):
+    __doc__ = "Every live peer has denied having the file. A plain NoAnswer means that this is unknown."
 
 
 class Progress(msgspec.Struct, frozen=True):

@@ -1,0 +1,56 @@
+"""Index hints: a holder lists id prefixes of its other files, so that later look-ups go straight to that holder."""
+
+from __future__ import annotations
+
+import base64
+import contextlib
+from collections.abc import Iterable
+from typing import Any
+
+import attrs
+
+PREFIX = 4
+"""Bytes of an id in an index: enough to tell files apart, and far too few to fetch one."""
+ENTRIES = 256
+"""Files in one index."""
+BEFORE = 32
+"""Entries that precede the requested file, if enough follow it. Files tend to be fetched in the order of sharing."""
+PEERS_MAX = 256
+"""Peers whose index is remembered."""
+_TEXT_MAX = 4 * -(-PREFIX * ENTRIES // 3)
+
+
+def encode_index(offered: Iterable[str], file: str) -> str:
+    """Return the index of the files that were offered around `file`, which must be one of `offered`."""
+    ids = [*offered]
+    start = max(0, min(ids.index(file) - BEFORE, len(ids) - ENTRIES))
+    return base64.b64encode(b"".join(map(_prefix_of, ids[start : start + ENTRIES]))).decode()
+
+
+@attrs.define(eq=False, repr=False)
+class Indexes:
+    """The latest index of each holder. An index only decides which peer is asked first."""
+
+    _by_peer: dict[str, bytes] = attrs.field(factory=dict)
+
+    def __contains__(self, peer: str) -> bool:
+        return peer in self._by_peer
+
+    def store(self, peer: str, hint: Any) -> None:
+        """Replace the index of a peer. A missing or invalid hint counts as an empty index."""
+        self._by_peer.pop(peer, None)
+        self._by_peer[peer] = b""
+        if isinstance(hint, str) and len(hint) <= _TEXT_MAX:
+            with contextlib.suppress(ValueError):
+                self._by_peer[peer] = base64.b64decode(hint, validate=True)
+        if len(self._by_peer) > PEERS_MAX:
+            del self._by_peer[next(iter(self._by_peer))]
+
+    def listing(self, file: str, peers: Iterable[str]) -> list[str]:
+        """Return those of `peers` whose index lists a file. A rare match across two entries costs one request."""
+        prefix = _prefix_of(file)
+        return [peer for peer in peers if prefix in self._by_peer.get(peer, b"")]
+
+
+def _prefix_of(file: str) -> bytes:
+    return bytes.fromhex(file[: 2 * PREFIX])

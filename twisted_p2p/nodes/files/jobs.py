@@ -1,0 +1,73 @@
+"""The pull jobs for files, and the types of their replies."""
+
+from __future__ import annotations
+
+from typing import Annotated, Any
+
+import attrs
+import msgspec
+
+from twisted_p2p.core.files.manifest import FILE_MAX, PIECES_MAX, count_of
+from twisted_p2p.core.files.swarm import SLOW
+from twisted_p2p.nodes.files.serving import BUSY, FILE, MORE_MAX, NOT_HELD
+from twisted_p2p.nodes.pull.failures import BadReply, Busy, NotHeld
+from twisted_p2p.nodes.pull.job import Job
+
+FEATURE = "file"
+HOLDERS = 8
+"""Peers from which one file is transferred at a time."""
+DIRECT_MAX = 64
+"""Peers that one look-up asks directly. Each request may need a link."""
+LOOKUP_TIMEOUT = 1.0
+"""Seconds for a direct look-up. A poll finds a holder that replies later."""
+
+REQUEST = Job(FEATURE, "request", FILE, {NOT_HELD: NotHeld, BUSY: Busy}, retries=False)
+"""One request for a part of a file. The job that needs the part does the retries."""
+DIAL = attrs.evolve(REQUEST, is_lookup=True)
+NOTICE = attrs.evolve(REQUEST, is_lookup=True, request_timeout=LOOKUP_TIMEOUT)
+LOOKUP = attrs.evolve(NOTICE, name="look-up", width=DIRECT_MAX, hedge=LOOKUP_TIMEOUT)
+PIECE_LIST = attrs.evolve(REQUEST, name="piece list", retries=True)
+PIECES = attrs.evolve(REQUEST, name="pieces", retries=True, width=HOLDERS, hedge=SLOW)
+
+Size = Annotated[int, msgspec.Meta(ge=0, le=FILE_MAX)]
+PieceCount = Annotated[int, msgspec.Meta(ge=0, le=PIECES_MAX)]
+Position = Annotated[int, msgspec.Meta(ge=0, lt=MORE_MAX)]
+
+
+def job_for(job: Job, file: str) -> Job:
+    """Name a job after a file. Warnings show only a prefix, because the whole id grants access to the file."""
+    return attrs.evolve(job, name=f"{job.name} {file[:16]}")
+
+
+@attrs.frozen
+class Holding:
+    """What a peer claims to have of a file: the file's size in bytes, and a number of pieces."""
+
+    size: int
+    held: int
+
+    @property
+    def is_whole(self) -> bool:
+        """Whether the peer claims to have all pieces."""
+        return self.held == count_of(self.size)
+
+
+class LookupReply(msgspec.Struct, frozen=True):
+    """The reply to a look-up. `index` has no type, because an invalid hint must not invalidate the reply."""
+
+    size: Size | None = None
+    held: PieceCount = 0
+    more: Annotated[list[tuple[Position, Size, PieceCount]], msgspec.Meta(max_length=MORE_MAX)] = []
+    index: Any = None
+
+    def holding(self) -> Holding:
+        """Return the claim in the reply to a look-up of one file. Raises BadReply."""
+        if self.size is None:
+            raise BadReply("invalid reply: no file size")
+        return Holding(self.size, self.held)
+
+    def holdings(self, files: list[str]) -> dict[str, Holding]:
+        """Return the claims by file id, given the ids of the request: first `file`, then those of `more`."""
+        first, *others = files
+        found = {others[at]: Holding(size, held) for at, size, held in self.more if at < len(others)}
+        return found if self.size is None else found | {first: self.holding()}
