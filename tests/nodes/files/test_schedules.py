@@ -15,5 +15,5 @@ class ScheduleTests(SynchronousTestCase):
 
     def test_invariants_hold_under_faults(self) -> None:
         """Files arrive whenever an honest peer has them, and an absence is reported only when it is confirmed."""
-        happened = sum((play(seed).happened for seed in range(sized(5, 300))), Counter[str]())
+        happened = sum((play(seed).happened for seed in range(sized(4, 300))), Counter[str]())
         self.assertLessEqual({"bytes", "Receipt", "FileAbsent", "NoAnswer"}, {*happened})

@@ -80,6 +80,12 @@ class SeekingTests(SynchronousTestCase):
         self.assertGreater(self.fetch_all(files[:1]), 1)
         self.assertLess(self.fetch_all(files[1:]), 0.5)
 
+    def test_peer_that_copied_its_own_file_does_not_ask_itself(self) -> None:
+        """A local copy causes no invalid request in the next look-up."""
+        files = self.create(1, 1)
+        self.fetch_all([self.network.result(self.fetcher.share(b"own")), *files])
+        self.assertEqual(files_of(self.fetcher).puller.health.counts["file", "bad_replies"], 0)
+
     def test_wrong_index_costs_one_round_trip(self) -> None:
         """A file is found although the index of a peer that has withdrawn it still lists it."""
         files = self.create(2, 8)

@@ -94,7 +94,7 @@ class Files:
 
     def __attrs_post_init__(self) -> None:
         self.puller = Puller(self.shell, self.directs, self.inquiries)
-        self._seeking = Seeking(self.shell.clock, self._rng, self.puller, FilePolls(self.puller))
+        self._seeking = Seeking(self.shell, self._rng, self.puller, FilePolls(self.puller))
         self._receipts = FileReceipts(self.shell, self._seeking)
         self.serving.tell_of_whole(self._receipts.has_all)
         self._clock, self._disks = self.shell.clock, self.serving.disks

@@ -10,6 +10,7 @@ import attrs
 from twisted.internet.defer import Deferred
 
 from twisted_p2p.core.buckets import TokenBuckets
+from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.nodes.files.index import Indexes
 from twisted_p2p.nodes.files.jobs import DIRECT_MAX, FEATURE, LOOKUP, LOOKUP_TIMEOUT, Holding, LookupReply, job_for
 from twisted_p2p.nodes.files.polling import FilePolls, OnHolder
@@ -45,7 +46,7 @@ async def repeat(
 class Seeking:
     """The file look-ups of one node."""
 
-    clock: Any
+    shell: IPeerShell
     rng: random.Random
     puller: Puller
     polls: FilePolls
@@ -70,7 +71,7 @@ class Seeking:
                 return True
         finally:
             self._is_widening = False
-        self._poll_rate.try_take("", self.clock.seconds())
+        self._poll_rate.try_take("", self.shell.clock.seconds())
         return False
 
     async def find_all(self, file: str, on_holder: OnHolder) -> None:
@@ -85,14 +86,17 @@ class Seeking:
 
     def _usable(self, peers: list[str]) -> list[str]:
         is_penalised = self.puller.sources.is_penalised
-        return [peer for peer in peers if self.puller.is_live(peer) and not is_penalised(FEATURE, peer)]
+        # The local peer counts as a source when a fetch has copied a file that it offers.
+        others = (peer for peer in peers if peer != self.shell.peer)
+        return [peer for peer in others if self.puller.is_live(peer) and not is_penalised(FEATURE, peer)]
 
     def _likely_holders(self, file: str) -> list[str]:
         proven = self._usable(self.puller.sources.proven(FEATURE))
         return (self._indexes.listing(file, proven) or proven)[:RECENT]
 
     def _plausible_holders(self) -> list[str]:
-        if not self._poll_rate.has("", self.clock.seconds()) and len(members := self.puller.members()) <= DIRECT_MAX:
+        has_polled_often = not self._poll_rate.has("", self.shell.clock.seconds())
+        if has_polled_often and len(members := self.puller.members()) <= DIRECT_MAX:
             return self._usable(members)
         return self._usable(self.puller.sources.proven(FEATURE))
 
