@@ -12,7 +12,7 @@ from tests.nodes.pull.misbehaviours import Dialect
 from twisted_p2p import Direct, Node
 from twisted_p2p.core.files.manifest import FILE_MAX, PIECES_MAX
 from twisted_p2p.nodes.files.files import Files
-from twisted_p2p.nodes.files.serving import BLOCK, FILE
+from twisted_p2p.nodes.files.serving import BLOCK, FILE, WHOLE
 
 HUGE_CLAIM = {"size": FILE_MAX, "held": PIECES_MAX}
 JUNK = base64.b64encode(bytes(BLOCK)).decode()
@@ -26,8 +26,8 @@ def files_of(node: Node) -> Files:
 
 
 def honest_reply(node: Node, request: Any) -> Deferred[Any]:
-    """Return the reply that a node would send."""
-    return Deferred.fromCoroutine(node.serving.answer(Direct(request, "0" * 64, FILE, 0.0, True)))
+    """Return the reply that a node would send. The sender is unknown here, so its receipt is left out."""
+    return Deferred.fromCoroutine(node.serving.answer(Direct(request | {WHOLE: False}, "0" * 64, FILE, 0.0, True)))
 
 
 def intercept(node: Node, reply: Callable[[Any], Any] = lambda request: None) -> list[Any]:

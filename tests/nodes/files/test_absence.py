@@ -64,6 +64,11 @@ class AbsenceTests(Case):
         self.network.advance(1)
         self.assert_unknown(MISSING, "no other peer")
 
+    def test_member_that_joins_after_the_denials_is_unknown(self) -> None:
+        """A member that was never asked prevents FileAbsent."""
+        self.network.world.callLater(3.0, self.network.node)
+        self.assert_unknown(MISSING, "not asked")
+
     def test_large_network_is_unknown(self) -> None:
         """A missing file does not make a peer connect to every member of a large network."""
         self.patch(fetching, "DIRECT_MAX", 2)

@@ -26,6 +26,7 @@ from twisted_p2p.nodes.files.words import FileAbsent, Progress, Wanted
 from twisted_p2p.nodes.pull.failures import BadReply
 from twisted_p2p.nodes.pull.job import Absent, Job, Obtained, Unknown, describe
 from twisted_p2p.nodes.pull.puller import Puller
+from twisted_p2p.nodes.pull.race import NOT_ASKED
 from twisted_p2p.nodes.pull.source import Source
 
 SEEK_FIRST, SEEK_MAX = 0.5, 30.0
@@ -127,11 +128,13 @@ class Fetch:
             if moved != self._moved or moved == inf:
                 continue
             outcome: Obtained[Holding] | Absent | Unknown = Unknown(self._holders.reasons())
+            asked = {*self.puller.members()}
             if not self._holders.reasons() and self._can_ask_all_members():
                 outcome = await self.seeking.ask_members(self.wanted.file, self._on_holder, lead)
             await pause(self._clock, max(0.0, moved + self.timeout - self._clock.seconds()))
             if moved == self._moved:
-                raise self._timeout_error(outcome)
+                joined = {peer: NOT_ASKED for peer in self.puller.members() if peer not in asked}
+                raise self._timeout_error(Unknown(joined) if joined and isinstance(outcome, Absent) else outcome)
 
     def _can_ask_all_members(self) -> bool:
         return not self.shell.core.membership.is_sample and len(self.puller.members()) <= DIRECT_MAX
