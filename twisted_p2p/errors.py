@@ -5,6 +5,9 @@ It is assigned, because `python -OO` removes docstrings.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from types import MappingProxyType
+
 FIND_OWN = "Network.running() finds it"
 """For whoever has lost the name of a peer that runs in their own program, as where a notebook's cell is run again."""
 
@@ -34,6 +37,9 @@ class JoinError(P2PError):
 
 class NotCaughtUp(P2PError, TimeoutError):
     __doc__ = "This peer has not got all messages of the others in time."
+
+    unknown: Mapping[str, str] = MappingProxyType({})
+    """The members whose state was still unknown: the reason, by peer id."""
 
 
 class LogError(P2PError):

@@ -144,7 +144,9 @@ class MemoryNetwork:
     # --- faults
 
     def kill(self, node: Node) -> None:
-        """Kill a node, as by kill -9: it does not leave properly."""
+        """Kill a node, as by kill -9: it does not leave properly, and its timers stop."""
+        if node in self._processes:
+            self._processes[node][0].clock.is_killed = True
         self._peers[node].kill()
 
     def freeze(self, node: Node) -> None:

@@ -2,6 +2,8 @@
 
 import json
 
+from twisted.internet.defer import Deferred
+
 from tests.cli.test_command import CommandCase
 from twisted_p2p.cli.client import Refused
 from twisted_p2p.cli.screen import WrongUse
@@ -44,3 +46,17 @@ class DictionaryTests(CommandCase):
         self.network.advance(3)
         self.assertRaises(KeyboardInterrupt, self.run_p2p, "watch", "scores")
         self.assertEqual(self.printed(), "a[2J: b[2J⏎c\nd: 1\n")
+
+    def test_get_fails_while_a_member_is_unknown(self) -> None:
+        """It prints the local copy only with --partial."""
+        self.bob.directs.answer_own("p2p.dictionary.scores", lambda direct: Deferred())
+        self.ann.dictionary("scores")["ann"] = 3
+        self.assertRaisesRegex(Refused, f"{self.bob.peer}.*--partial", self.run_p2p, "get", "scores")
+        self.assertEqual(self.run_p2p("get", "scores", "--partial"), DONE)
+        self.assertEqual(self.printed(), "ann: 3\n")
+
+    def test_forget_removes_the_local_copy(self) -> None:
+        """A second call finds none."""
+        self.run_p2p("set", "scores", "ann", "3")
+        self.assertEqual(self.run_p2p("forget", "scores"), DONE)
+        self.assertRaisesRegex(Refused, "no copy", self.run_p2p, "forget", "scores")

@@ -15,8 +15,8 @@ from tests.fuzz.choices import Choices
 from tests.fuzz.mutation import mutated
 from twisted_p2p.core.buckets import Bucket
 from twisted_p2p.errors import AskError
-from twisted_p2p.nodes.dictionary.comparing import check_progress
-from twisted_p2p.nodes.dictionary.opening import Opened
+from twisted_p2p.nodes.dictionary.exchange import check_progress
+from twisted_p2p.nodes.dictionary.opened import Opened
 from twisted_p2p.nodes.dictionary.pages import unpack
 from twisted_p2p.nodes.dictionary.replica import row_of
 from twisted_p2p.nodes.direct import Direct

@@ -6,16 +6,20 @@ python -m pytest -s tests/live/live_dictionary.py
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import signal
 import subprocess
 import sys
 import threading
 from pathlib import Path
 
+import pytest
+
 from tests.forked import in_child
 from tests.live.processes import TIMEOUT, wait_until
 from tests.systems import posix_only
 from twisted_p2p import TEST, AsyncNetwork, Change, Dictionary, Network, NotRunning
+from twisted_p2p.store.keptentries import KeptEntries
 
 WRITER = """
 import itertools, sys
@@ -158,3 +162,27 @@ def test_asyncio() -> None:
         here["ann"] = 1
         asyncio.run(main(peer.port))
         wait_until(lambda: dict(here) == {"ann": 4, "bob": 2, "cid": 3}, "what the other one wrote")
+
+
+def test_closed_dictionary_is_stored_and_removed_one_is_not(tmp_path: Path) -> None:
+    """`Network` and `AsyncNetwork` both close and remove, and list no skipped members while alone."""
+
+    async def main() -> None:
+        async with AsyncNetwork(config=TEST, data_dir=tmp_path / "peer") as peer:
+            closed = await peer.dictionary("d")
+            await closed.close()
+            reopened = await peer.dictionary("d")
+            assert (dict(reopened), reopened is closed, peer.catch_up_skipped) == ({"ann": 1}, False, {})
+            await reopened.remove()
+
+    with Network(config=TEST, data_dir=tmp_path / "peer") as peer:
+        here, other = peer.dictionary("d"), peer.dictionary("other")
+        here["ann"] = other["bob"] = 1
+        here.close()
+        other.remove()
+        assert (here.skipped, peer.catch_up_skipped) == ({}, {})
+        with pytest.raises(NotRunning, match="was closed"):
+            here["bob"] = 2
+    asyncio.run(main())
+    with contextlib.closing(KeptEntries(tmp_path / "peer" / "dictionaries.sqlite")) as kept:
+        assert kept.names() == []

@@ -10,7 +10,7 @@ from twisted.internet.defer import CancelledError
 from tests.nodes.test_node import NodeCase
 from tests.test_testing import heard_by
 from twisted_p2p import LAN, History, LogError, Node, NotCaughtUp, NotRunning
-from twisted_p2p.nodes.catchingup import LINKED_WITHIN
+from twisted_p2p.nodes.neighbourwait import LINKED_WITHIN
 from twisted_p2p.nodes.search import GRACE
 from twisted_p2p.sim.peer import SimPeer
 
@@ -142,6 +142,7 @@ class CatchingUpTests(NodeCase):
             has_failed: the peer had noticed that before it was killed itself.
         """
         one, two = self.world.add(address=("127.0.0.1", 4001)), self.world.add(address=(host, 4002))
+        Node(self.world, shell=lambda reactor, settings: two, config=self.world.config)  # it answers requests
         two.start()
         two.join([], genesis=True)
         one.start()

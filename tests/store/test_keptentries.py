@@ -37,7 +37,7 @@ class KeptEntriesTests(SynchronousTestCase):
         )
         self.assertEqual([kept.cursor(name) for name in "def"], [8, 5, 0])
         self.assertEqual([*kept.read("e")], [])
-        self.assertEqual(kept.names(), ["d"])
+        self.assertEqual(kept.names(), ["d", "e"])
 
     def test_all_or_nothing(self) -> None:
         """If an entry can't be stored, the others of its batch are not, and neither is the cursor."""

@@ -3,8 +3,12 @@
 import json
 from typing import Any
 
+from twisted.internet.defer import Deferred
+from twisted.web.server import Request
+
 from tests.web.client import Answer, unchunked
 from tests.web.test_api import ApiCase
+from twisted_p2p.nodes.dictionary.opening import BLANK_MAX
 
 SCORES = "/api/dictionaries/scores"
 
@@ -102,3 +106,46 @@ class DictionaryTests(ApiCase):
         self.network.settle()
         self.assertEqual(watch(last_event_id=event_id)[1], [("milk", None), ("tea", 1)])
         self.assertEqual(watch()[1], [("tea", 1)])
+
+    def test_incomplete_dictionary_is_not_presented_as_whole(self) -> None:
+        """While a member is unknown, reads answer 503 unless the client asks for the local copy. Writes work."""
+        self.bob.directs.answer_own("p2p.dictionary.scores", lambda direct: Deferred())
+        self.assertEqual(self.ask("PUT", SCORES + "/ann", 3, wait=11).status, 200)
+        for method, path in (("GET", SCORES), ("GET", SCORES + "/bob"), ("DELETE", SCORES + "/bob")):
+            answer = self.ask(method, path, wait=11)
+            self.assertEqual((answer.status, [*answer.json["unknown"]]), (503, [self.bob.peer]))
+        self.assertEqual(self.ask("GET", SCORES + "?partial=1").json, {"ann": 3})
+        self.assertEqual(self.ask("GET", "/api/dictionaries").json, [{"name": "scores", "keys": 1, "partial": True}])
+
+    def test_reading_unknown_dictionaries_keeps_a_bounded_number(self) -> None:
+        """A key look-up keeps none; reading the whole dictionary keeps the latest ones."""
+        self.assertEqual(self.ask("GET", "/api/dictionaries/visitor/basket").status, 404)
+        self.assertEqual((self.ann.dictionaries._opened, self.ann.shell.dictionaries.names()), ({}, []))
+        for number in range(BLANK_MAX + 5):
+            self.ask("GET", f"/api/dictionaries/{number:03}", wait=0.2)
+        self.assertEqual(self.ann.shell.dictionaries.names(), [f"{n:03}" for n in range(4, BLANK_MAX + 5)])
+
+    def test_removing_a_replica_leaves_the_keys_at_other_peers(self) -> None:
+        """A second request finds no copy."""
+        self.ask("PUT", SCORES + "/ann", 3)
+        self.assertEqual(self.ask("DELETE", "/api/replicas/scores").json, {"removed": "scores"})
+        self.assertEqual(self.ask("DELETE", "/api/replicas/scores").status, 404)
+        self.assertEqual((self.ask("GET", "/api/dictionaries").json, dict(self.theirs)), ([], {"ann": 3}))
+
+    def test_client_that_does_not_read_gets_one_small_chunk(self) -> None:
+        """The amount is limited in bytes, for a download and for a watch."""
+        self.theirs.update({f"{number}": "x" * 60_000 for number in range(20)})
+        self.ask("GET", SCORES + "/0", wait=5)
+        for path in (SCORES, SCORES + "?watch=1"):
+            sizes: list[int] = []
+
+            def write(request: Any, data: bytes, sizes: list[int] = sizes) -> None:
+                sizes.append(len(data))
+                if len(data) > 100:
+                    request.producer.pauseProducing()
+
+            patch = self.patch(Request, "write", write)
+            self.connect().send("GET", path)
+            self.network.advance(2)
+            patch.restore()
+            self.assertTrue(60_000 < sum(sizes) < 130_000, sizes)

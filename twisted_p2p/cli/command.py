@@ -41,7 +41,7 @@ Task = Callable[[Any, Screen, argparse.Namespace], int]
 
 COMMANDS = (
     *("run", "archive", "status", "peers", "send", "ask", "follow", "share", "unshare", "fetch"),
-    *("get", "set", "unset", "watch", "bans", "reload", "invite", "leave", "doctor"),
+    *("get", "set", "unset", "watch", "forget", "bans", "reload", "invite", "leave", "doctor"),
 )
 _CALLED_ELSEWHERE = {
     "run": ("start", "join", "up", "serve", "connect", "chat"),
@@ -253,7 +253,9 @@ def make_parser(with_run: bool = False) -> _Parser:
     put = add("set", dictionaries.put, "set a key of a dictionary that all peers share")
     unset = add("unset", dictionaries.unset, "delete a key of such a dictionary")
     watch = add("watch", dictionaries.watch, "show such a dictionary, and its changes as they come")
-    for command in (get, put, unset, watch):
+    forget = add("forget", dictionaries.forget, "delete this peer's copy of a dictionary; other peers keep theirs")
+    get.add_argument("--partial", action="store_true", help="show the local copy at once, even if it lacks keys")
+    for command in (get, put, unset, watch, forget):
         command.add_argument("name", type=parse_text, metavar="NAME", help="the name of the dictionary")
     get.add_argument("key", nargs="?", type=parse_text, metavar="KEY", help="only the value of this key")
     for command in (put, unset):

@@ -1,4 +1,4 @@
-"""`p2p get`, `p2p set`, `p2p unset` and `p2p watch`: the dictionaries that all peers share."""
+"""`p2p get`, `p2p set`, `p2p unset`, `p2p watch` and `p2p forget`: the dictionaries that all peers share."""
 
 from __future__ import annotations
 
@@ -11,18 +11,18 @@ from twisted_p2p.cli import sending, streams
 from twisted_p2p.cli.client import AGAIN, NoPeer, Peer
 from twisted_p2p.cli.screen import Screen, WrongUse
 from twisted_p2p.nodes.eventlines import text_of
-from twisted_p2p.nodes.wording import readable, shortened
+from twisted_p2p.nodes.wording import is_same, readable, shortened
 from twisted_p2p.run.exitcodes import DONE, NO
 
 _COMPLETE = 10.0
-"""Seconds that the peer may wait for others before it answers the first request for a dictionary."""
+"""Seconds that the peer may wait for others before it answers a request for a dictionary."""
 
 
-def _path_of(options: Namespace, key: str | None = None) -> str:
+def _path_of(options: Namespace, key: str | None = None, route: str = "dictionaries") -> str:
     """The address of a dictionary, or of a key in it. Raises WrongUse."""
     if not options.name or key == "":
         raise WrongUse("A dictionary and a key have names of at least one character.")
-    return "/api/dictionaries/" + "/".join(quote(word, safe="") for word in (options.name, key) if word is not None)
+    return f"/api/{route}/" + "/".join(quote(word, safe="") for word in (options.name, key) if word is not None)
 
 
 def _text_of(value: Any, screen: Screen) -> str:
@@ -32,14 +32,16 @@ def _text_of(value: Any, screen: Screen) -> str:
 
 def get(peer: Peer, screen: Screen, options: Namespace) -> int:
     """Run `p2p get`. It returns 0 if there is such a key, or any key."""
+    path = _path_of(options, options.key) + ("?partial=1" if options.partial else "")
+    found = peer.ask("GET", path, takes=_COMPLETE)
+    _warn_of_skipped(peer, screen, options.name)
     if options.key is not None:
-        value = peer.ask("GET", _path_of(options, options.key), takes=_COMPLETE)["value"]
+        value = found["value"]
         if options.json:
             screen.print_json([value])
         else:
             screen.print([_text_of(value, screen)])
         return DONE
-    found = peer.ask("GET", _path_of(options), takes=_COMPLETE)
     if options.json:
         screen.print_json([found])
     elif found:
@@ -47,6 +49,13 @@ def get(peer: Peer, screen: Screen, options: Namespace) -> int:
     else:
         screen.complain(f"The dictionary {options.name} has no keys. (p2p fetch gets files.)")
     return DONE if found else NO
+
+
+def _warn_of_skipped(peer: Peer, screen: Screen, name: str) -> None:
+    for each in peer.ask("GET", "/api/dictionaries"):
+        if is_same(each["name"], name) and "skipped" in each:
+            members = ", ".join(f"{member[:8]} ({readable(why)})" for member, why in [*each["skipped"].items()][:5])
+            screen.complain(f"Keys may be missing that only these skipped members have: {members}.")
 
 
 def put(peer: Peer, screen: Screen, options: Namespace) -> int:
@@ -64,6 +73,14 @@ def put(peer: Peer, screen: Screen, options: Namespace) -> int:
 def unset(peer: Peer, screen: Screen, options: Namespace) -> int:
     """Run `p2p unset`. It returns 0 if there was such a key."""
     answer = peer.ask("DELETE", _path_of(options, options.key), takes=_COMPLETE)
+    if options.json:
+        screen.print_json([answer])
+    return DONE
+
+
+def forget(peer: Peer, screen: Screen, options: Namespace) -> int:
+    """Run `p2p forget`. It returns 0 if the peer had a copy of the dictionary."""
+    answer = peer.ask("DELETE", _path_of(options, route="replicas"))
     if options.json:
         screen.print_json([answer])
     return DONE

@@ -147,6 +147,11 @@ class AsyncNetwork:
         patience = read_seconds("timeout", timeout)
         await outcome(self.__life().when_caught_up(patience))
 
+    @property
+    def catch_up_skipped(self) -> dict[str, str]:
+        """The members that the latest successful `when_caught_up` skipped: see `Network.catch_up_skipped`."""
+        return self.__life().node.catch_up_skipped
+
     async def reload(self) -> None:
         """Read the network key file, the allow and deny files and the bans again: see `Network.reload`."""
         await outcome(self.__life().do(lambda node: node.reload()))

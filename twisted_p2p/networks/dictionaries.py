@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from twisted_p2p.networks.nodethread import NodeThread
     from twisted_p2p.networks.reactorthread import Begun
     from twisted_p2p.nodes.dictionary.changes import Change
-    from twisted_p2p.nodes.dictionary.opening import Opened
+    from twisted_p2p.nodes.dictionary.opened import Opened
     from twisted_p2p.nodes.messages import Prepared
     from twisted_p2p.nodes.node import Node
 
@@ -35,6 +35,20 @@ class _ThreadedDictionary(SharedMapping):
         if self._life.thread.is_inherited:
             raise self._life.thread.over()
         return super()._write(key, value, is_deleted, only)
+
+    @property
+    def skipped(self) -> dict[str, str]:
+        """The members whose copies the latest successful round did not merge: the reason, by peer id.
+
+        Read it after `when_complete`. It is empty if the copy includes those of all members.
+        """
+        return {**self._opened.comparing.skipped}
+
+    def _close(self) -> Begun[None]:
+        return self._life.do(lambda node: node.dictionaries.close(self._opened))
+
+    def _remove(self) -> Begun[bool]:
+        return self._life.do(lambda node: node.dictionaries.remove(self.name))
 
     def _when_complete(self, timeout: float | None) -> Begun[None]:
         patience = read_seconds("timeout", timeout)
@@ -73,13 +87,36 @@ class Dictionary(_ThreadedDictionary):
     def when_complete(self, timeout: float | None = 30.0) -> None:
         """Wait until this peer has all that the others had when you call this. A peer that is alone has all.
 
+        Every live member is asked. Once the copy of a complete holder is merged, members that make no progress for
+        10 seconds are skipped, and listed in `skipped`. See [the exact meaning](dictionary.md#complete-and-caught-up).
+
         Args:
             timeout: in seconds; None means no limit.
         Raises:
-            NotCaughtUp: the time is over. This is also a TimeoutError.
+            NotCaughtUp: the time is over. Its `unknown` has the members that were awaited. This is also a TimeoutError.
             NotRunning
         """
         waiting.outcome(self._when_complete(timeout))
+
+    def close(self) -> None:
+        """Store the dictionary, release its memory, and stop updating it. Writes to this object then raise NotRunning.
+
+        The peer still serves the stored copy to other peers. Without a data directory, the copy is discarded.
+        `Network.dictionary` opens it again, as a new object.
+
+        Raises:
+            DataDirError: the changes can't be stored, so the dictionary stays open.
+        """
+        if not self._replica.is_ended():
+            waiting.outcome(self._close())
+
+    def remove(self) -> None:
+        """Close the dictionary, and delete the copy of this peer. Other peers keep theirs; `clear` deletes for all.
+
+        Raises:
+            DataDirError, NotRunning
+        """
+        waiting.outcome(self._remove())
 
     def who_has(self, key: str, timeout: float | None = 10.0) -> Receipt:
         """Wait until all peers have what this peer has last written to a key, and say which have it.
@@ -127,6 +164,15 @@ class AsyncDictionary(_ThreadedDictionary):
     async def when_complete(self, timeout: float | None = 30.0) -> None:
         """Wait until this peer has all that the others had when you call this: see `Dictionary.when_complete`."""
         await awaiting.outcome(self._when_complete(timeout))
+
+    async def close(self) -> None:
+        """Store the dictionary, and release its memory: see `Dictionary.close`."""
+        if not self._replica.is_ended():
+            await awaiting.outcome(self._close())
+
+    async def remove(self) -> None:
+        """Close the dictionary, and delete the copy of this peer: see `Dictionary.remove`."""
+        await awaiting.outcome(self._remove())
 
     async def who_has(self, key: str, timeout: float | None = 10.0) -> Receipt:
         """Wait until all peers have what this peer has last written to a key: see `Dictionary.who_has`."""

@@ -188,14 +188,26 @@ class Network:
         callbacks have had them all, and `messages` finds them in the log. A peer that is alone has caught up. After a
         restart, this may take 20 seconds if the machine of a peer that it knows does not answer.
 
+        Every live member is asked; see [the exact meaning](dictionary.md#complete-and-caught-up), and
+        `catch_up_skipped`.
+
         Args:
             timeout: in seconds; None means no limit.
         Raises:
-            NotCaughtUp: messages are still missing, or the peer has not joined. This is also a TimeoutError.
+            NotCaughtUp: messages are still missing, the peer has not joined, or the state of the members in its
+                `unknown` is not known. This is also a TimeoutError.
             NotRunning
         """
         patience = read_seconds("timeout", timeout)
         outcome(self.__peer.current().when_caught_up(patience))
+
+    @property
+    def catch_up_skipped(self) -> dict[str, str]:
+        """The members that the latest successful `when_caught_up` skipped: the reason, by peer id.
+
+        Messages that only these members have may be missing.
+        """
+        return self.__peer.current().node.catch_up_skipped
 
     def reload(self) -> None:
         """Read the network key file, the allow and deny files and the bans again.

@@ -1,153 +1,121 @@
-"""Finds out when a peer has all messages that the others had at a certain moment, for `when_caught_up`."""
+"""`CatchingUp`: finds out when a peer has the messages that the other members had, for `when_caught_up`."""
 
 from __future__ import annotations
 
-from math import inf
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
-import attrs
 from twisted.internet.defer import Deferred
-from twisted.internet.interfaces import IDelayedCall
 
 from twisted_p2p.core.interfaces import Stream
-from twisted_p2p.core.peer import PeerCore
 from twisted_p2p.core.state import is_told
-from twisted_p2p.errors import LogError, NotCaughtUp, NotRunning
+from twisted_p2p.errors import NotRunning
+from twisted_p2p.nodes.completion import Completion
+from twisted_p2p.nodes.direct import Direct
+from twisted_p2p.nodes.files.waiting import pause
+from twisted_p2p.nodes.logpositions import PAGE_BYTES, TOPIC, PositionsPage, answer_positions, request_positions
+from twisted_p2p.nodes.neighbourwait import PERIOD, NeighbourWait
+from twisted_p2p.nodes.pull.failures import BadReply
+from twisted_p2p.nodes.pull.job import Job
+from twisted_p2p.nodes.pull.round import Round
+from twisted_p2p.nodes.pull.source import Source
 
 if TYPE_CHECKING:
     from twisted_p2p.nodes.parts import Parts
 
-PERIOD = 0.05
-"""Seconds between two looks at the state of the peer, while a call waits."""
-LINKED_WITHIN = 20.0
-"""Seconds within which a peer that was restarted reaches another one, if there is any. If it has reached nobody by
-then, it is alone, and has caught up. It waits for less if it is sure that none of the others runs any more. This is
-less than the default time-out of `when_caught_up`."""
-ANSWERED_WITHIN = 2.0
-"""Seconds within which neighbours say what they have. The peer does not wait for a neighbour that takes longer."""
-
-
-@attrs.define(eq=False, repr=False)
-class _Waiting:
-    """A call of `when_caught_up`.
-
-    Attributes:
-        done: fires when the call is over.
-        timeout: its time-out in seconds, for the error message.
-        until: when the time-out ends; None: never.
-        alone_from: when the peer counts as alone, if it has reached nobody by then. None: it has not joined yet.
-        answers_until: until when the neighbours may say what they have. None: they were not asked yet. Unless they
-            are asked, they tell of new messages a little later.
-        missing: for each stream of which the peer lacks bundles, the last bundle that it must get before the call is
-            over. None: the peer does not know yet what there is.
-    """
-
-    done: Deferred[None]
-    timeout: float | None
-    until: float | None
-    alone_from: float | None = None
-    answers_until: float | None = None
-    missing: dict[Stream, int] | None = None
+JOB = Job("log", "when_caught_up", TOPIC, is_lookup=True, request_timeout=10.0)
+SETTLED_AFTER = 60.0
+"""Seconds after a restart from which a peer counts as a complete holder without a round of its own."""
+_BUNDLE_BYTES = 1_024
+"""The progress that one received bundle counts as."""
 
 
 class CatchingUp:
-    """Looks at the state of one peer again and again, for as long as a call waits.
+    """Asks every member for its stream positions, and waits until the overlay has delivered up to them.
 
-    Messages that are broadcast after the call do not count: in a busy network there are always new ones.
+    Messages that are broadcast after a member has replied do not count: a busy network always has new ones.
+
+    Attributes:
+        neighbours: the first step of every wait, which dictionaries use, too.
     """
 
     def __init__(self, parts: Parts) -> None:
-        self._shell = parts.shell
-        self._is_joining = lambda: parts.is_joining or not parts.is_listening
-        self._is_surely_alone = lambda: parts.contacts.search.is_surely_alone
-        self.skipped: dict[str, str] = {}
-        self._waiting: list[_Waiting] = []
-        self._next: IDelayedCall | None = None
+        self._parts, self._shell = parts, parts.shell
+        self.neighbours = NeighbourWait(parts)
+        self._completion = Completion(parts, self.neighbours, self._start_round)
+        self._settled_at = 0.0
+        parts.directs.answer_own(TOPIC, self._answer)
+        parts.readers.wait().addCallback(self._on_started)  # the readers are first woken when the log is opened
+
+    @property
+    def skipped(self) -> dict[str, str]:
+        """The members that the latest successful call skipped, with the reason."""
+        return self._completion.skipped
 
     def wait(self, timeout: float | None) -> Deferred[None]:
         """Return a Deferred that fires once the peer has caught up.
 
         It fails with NotCaughtUp after `timeout` seconds, and with NotRunning if the peer stops before.
         """
-        done: Deferred[None] = Deferred(lambda _: self._waiting.remove(waiting))
-        waiting = _Waiting(done, timeout, None if timeout is None else self._shell.clock.seconds() + timeout)
-        self._waiting.append(waiting)
-        if self._next is None:
-            # First the callbacks get what has arrived in this turn of the reactor.
-            self._next = self._shell.clock.callLater(0, self._look)
-        return done
+        return self._completion.wait(timeout, f"Not caught up within {timeout or 0:g} s").addCallback(self._on_done)
 
     def end(self) -> None:
         """The peer has stopped. All calls that wait fail."""
-        if self._next is not None:
-            self._next.cancel()
-            self._next = None
-        while self._waiting:
-            self._waiting.pop(0).done.errback(NotRunning())
+        self._completion.end(NotRunning())
+        self.neighbours.end()
 
-    def _look(self) -> None:
-        self._next, now = None, self._shell.clock.seconds()
-        for waiting in [*self._waiting]:
-            if waiting not in self._waiting:
-                continue  # the callback of another call has cancelled this one
-            if self._has_all(waiting):
-                self._waiting.remove(waiting)
-                waiting.done.callback(None)
-            elif waiting.until is not None and now >= waiting.until:
-                self._waiting.remove(waiting)
-                waiting.done.errback(NotCaughtUp(f"Not caught up within {waiting.timeout:g} s: {self._why(waiting)}"))
-        if self._waiting and self._next is None:
-            self._next = self._shell.clock.callLater(PERIOD, self._look)
+    def _on_started(self, _: None) -> None:
+        # Restarted peers may find each other first, and agree although all of them have missed messages.
+        is_restarted = self._shell.core.member_since is not None
+        self._settled_at = self._shell.clock.seconds() + SETTLED_AFTER * is_restarted
 
-    def _has_all(self, waiting: _Waiting) -> bool:
-        core: PeerCore = self._shell.core
-        wants = core.catchup.wants
-        if waiting.missing is None:
-            if self._is_joining() or not self._is_told(waiting):
-                return False
-            if not self._has_asked(waiting):
-                return False
-            waiting.missing = {stream: max(want.ahead.values()) for stream, want in wants.items() if want.ahead}
-        # If a stream is not in `wants` any more, nobody has what was missing, and the application gets a gap.
-        waiting.missing = {
-            stream: position
-            for stream, position in waiting.missing.items()
-            if stream in wants and core.positions.of(stream) < position
+    def _on_done(self, _: None) -> None:
+        self._settled_at = 0.0
+
+    def _answer(self, direct: Direct) -> Any:
+        core = self._shell.core
+        is_complete = self._shell.clock.seconds() >= self._settled_at and is_told(core) and not core.catchup.wants
+        return answer_positions(core.positions, direct.message, is_complete)
+
+    def _start_round(self) -> Round:
+        poll = request_positions(self._shell.core.positions), PositionsPage
+        return self._parts.puller.round(JOB, self._follow_member, poll=poll)
+
+    async def _follow_member(self, source: Source) -> bool:
+        """Wait until this peer has reached the positions of one member. Return whether that is a complete holder."""
+        page: PositionsPage | None = source.poll_reply
+        after: Stream = ("", 0)
+        count = 0
+        while True:
+            if page is None:
+                request = request_positions(self._shell.core.positions, after, is_direct=True)
+                page = await source.ask(request, PositionsPage, PAGE_BYTES)
+            targets = {(origin, epoch): position for origin, epoch, position in page.streams}
+            count += len(targets)
+            if page.has_more and (max(targets, default=after) <= after or count > self._shell.core.config.max_streams):
+                raise BadReply("its list of stream positions does not end")
+            await self._reach(targets, source)
+            if not page.has_more:
+                return page.is_complete
+            page, after = None, max(targets)
+
+    async def _reach(self, targets: dict[Stream, int], source: Source) -> None:
+        missing = self._count_missing(targets)
+        while missing:
+            source.reason = f"it has {sum(missing.values()):,} bundles of messages that have not arrived here"
+            # A position that no neighbour confirms may be invented, so new broadcasts are no progress towards it.
+            confirmed = [stream for stream in missing if stream in self._shell.core.catchup.wants]
+            await pause(self._shell.clock, PERIOD)
+            before, missing = missing, self._count_missing(targets)
+            source.progress(_BUNDLE_BYTES * sum(before[stream] - missing.get(stream, 0) for stream in confirmed))
+
+    def _count_missing(self, targets: dict[Stream, int]) -> dict[Stream, int]:
+        """Return the number of missing bundles by stream, without the streams that this peer refuses or has expired."""
+        core = self._shell.core
+        positions, refusals = core.positions, core.catchup.spread.refusals
+        return {
+            stream: target - ours
+            for stream, target in targets.items()
+            if (ours := positions.of(stream)) < target
+            and not refusals.stops(stream, ours)
+            and stream not in positions.tombstones.positions
         }
-        if waiting.missing or self._is_told(waiting):
-            return not waiting.missing
-        # The last link has ended, so `wants` is empty. Begin again when another neighbour has said what there is.
-        waiting.missing = None
-        return False
-
-    def _has_asked(self, waiting: _Waiting) -> bool:
-        """Whether all neighbours have been asked what they have, and have said so, or there is no time for that."""
-        now, until = self._shell.clock.seconds(), inf if waiting.until is None else waiting.until
-        if waiting.answers_until is None:
-            try:
-                self._shell.run(lambda core, now: core.compare(now))
-            except LogError:
-                # While the log can't be written nobody can be asked, so the next look tries again.
-                return False
-            waiting.answers_until = now + ANSWERED_WITHIN
-            if now < until:
-                return False
-        return not self._shell.core.antientropy.is_comparing or now >= min(waiting.answers_until, until)
-
-    def _is_told(self, waiting: _Waiting) -> bool:
-        """Whether a neighbour has told the peer what there is, or the peer is alone."""
-        core, now = self._shell.core, self._shell.clock.seconds()
-        if waiting.alone_from is None:
-            waiting.alone_from = now + LINKED_WITHIN
-        return is_told(core) or now >= waiting.alone_from or self._is_surely_alone()
-
-    def _why(self, waiting: _Waiting) -> str:
-        if waiting.missing:
-            positions = self._shell.core.positions
-            missing = sum(position - positions.of(stream) for stream, position in waiting.missing.items())
-            return f"others have {missing} bundles of messages that this peer has not got yet."
-        if self._is_joining():
-            return "this peer has not joined a network yet."
-        if waiting.answers_until is None and is_told(self._shell.core):
-            return "the log of this peer can't be written."
-        return "this peer has reached none of the others yet."

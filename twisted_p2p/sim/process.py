@@ -21,7 +21,7 @@ class Timers:
 
     def __init__(self, world: World) -> None:
         self._world = world
-        self.is_over = False
+        self.is_over = self.is_killed = False
 
     def seconds(self) -> float:
         """As IReactorTime has it."""
@@ -31,7 +31,7 @@ class Timers:
         """As IReactorTime has it."""
 
         def call() -> None:
-            if not self.is_over:
+            if not (self.is_over or self.is_killed):
                 function(*args, **kwargs)
 
         return self._world.callLater(delay, call)

@@ -56,13 +56,12 @@ class KeptEntries:
         return self._database
 
     def names(self) -> list[str]:
-        """The dictionaries of which entries are stored. This makes no database. Raises DataDirError."""
+        """The stored dictionaries, including empty ones. This makes no database. Raises DataDirError."""
         if not self._database.exists:
             return []
 
         def query(database: sqlite3.Connection) -> list[str]:
-            names = [verify(row)[0] for row in database.execute("SELECT * FROM cursors ORDER BY name").fetchall()]
-            return [name for name in names if _first_entry(database, name) == name]
+            return [verify(row)[0] for row in database.execute("SELECT * FROM cursors ORDER BY name").fetchall()]
 
         return self._running().run(query)
 
@@ -119,6 +118,12 @@ class KeptEntries:
                 database.execute("DELETE FROM entries WHERE name = ? AND part = ? AND key = ?", (name, part, key))
             database.execute(STORE_CURSOR, seal((name, cursor, fingerprint)))
 
+    def remove(self, name: str) -> None:
+        """Delete a dictionary with all its entries. Raises DataDirError."""
+        with self._running().use() as database, transaction(database):
+            database.execute("DELETE FROM entries WHERE name = ?", (name,))
+            database.execute("DELETE FROM cursors WHERE name = ?", (name,))
+
     def close(self) -> None:
         """Close the database, and store nothing any more."""
         self.is_over = True
@@ -128,9 +133,3 @@ class KeptEntries:
         """What is stored, for the next process of a simulated peer. The last one stores nothing any more."""
         self.is_over = True
         return KeptEntries(self.path, database=self._database)
-
-
-def _first_entry(database: sqlite3.Connection, name: str) -> str | None:
-    """Return the dictionary name of the first entry at or after `name`. Raises DamagedRow."""
-    row = database.execute("SELECT * FROM entries WHERE name >= ? ORDER BY name LIMIT 1", (name,)).fetchone()
-    return None if row is None else str(verify(row)[0])

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
+from itertools import islice
 from typing import Any
+from weakref import WeakSet
 
 import msgspec
 from twisted.internet.defer import Deferred
@@ -13,8 +15,11 @@ from twisted.web.server import Request
 from zope.interface import implementer
 
 from twisted_p2p.errors import NotCaughtUp
+from twisted_p2p.nodes.completion import RETRY_ADVICE
 from twisted_p2p.nodes.dictionary.changes import Change
 from twisted_p2p.nodes.dictionary.mapping import NodeDictionary
+from twisted_p2p.nodes.dictionary.opened import Opened
+from twisted_p2p.nodes.dictionary.replica import Replica
 from twisted_p2p.nodes.events import encode_lines, escaped
 from twisted_p2p.nodes.files.waiting import pause
 from twisted_p2p.nodes.names import NobodyCalled
@@ -23,9 +28,11 @@ from twisted_p2p.web.answers import Answers, WrongRequest, begin_events, flag, r
 from twisted_p2p.web.stream import PULSE
 
 PATIENCE = 10.0
-"""Seconds for which the first request for a dictionary waits for what other peers have."""
-_STEP = 500
-"""Keys that are written at once."""
+"""Seconds for which a request waits for a dictionary to become complete."""
+MEMBERS_MAX = 100
+"""Unknown or skipped members that a response lists."""
+_CHUNK = 65_536
+"""Bytes of a dictionary that are written at once."""
 _encode = msgspec.json.encode
 
 
@@ -33,34 +40,38 @@ def dictionary_routes(node: Node) -> dict[str, Answers]:
     """What answers the requests, by its address below `/api`."""
     routes = _Routes(node)
     methods = {"GET": routes.get, "PUT": routes.set, "DELETE": routes.delete}
-    return {"dictionaries": Answers(methods, has_names=True)}
+    return {"dictionaries": Answers(methods, has_names=True), "replicas": Answers({"DELETE": routes.remove})}
 
 
 class _Routes:
     def __init__(self, node: Node) -> None:
         self._node = node
-        self._asked: set[str] = set()
-        """Dictionaries that had their chance to be complete."""
+        self._awaited = WeakSet[Opened]()
+        """Dictionaries for which a request has waited. Writes and watches do not wait for them again."""
 
     async def get(self, request: Request) -> Any:
         """All keys with their values, one value, or a stream of changes; without a name, the dictionaries."""
         name, key = _names_of(request)
-        is_watch = flag(request, "watch")
+        is_watch, is_partial = flag(request, "watch"), flag(request, "partial")
         if is_watch and (key or not name):
             raise WrongRequest("Only a whole dictionary can be watched: GET /api/dictionaries/NAME?watch=1.")
         if flag(request, "deleted") and not is_watch:
             raise WrongRequest("The query parameter deleted needs watch=1.")
+        if is_partial and (is_watch or not name):
+            raise WrongRequest("The query parameter partial is only for reading a dictionary or one of its keys.")
         if key and not name:
             raise WrongRequest("The name of the dictionary is empty: GET /api/dictionaries/NAME/KEY.")
         if not name:
-            return [{"name": each, "keys": count} for each, count in self._node.dictionaries.counts().items()]
-        there = await self._find(name)
-        if is_watch:
-            return await _watch(self._node, there.name, request)
-        if key:
-            _check_key(there, key)
-            return {"value": there[key]}
-        return await _write_all(self._node, there, request)
+            return _list_dictionaries(self._node)
+        async with self._borrow(name, keep_blank=not key) as opened:
+            if is_watch:
+                await self._wait_once(opened)
+                return await _watch(opened.replica, request)
+            if not is_partial and (error := await self._wait(opened)):
+                return _report_incomplete(request, error)
+            if key:
+                return {"value": _value_of(NodeDictionary(opened), key)}
+            return await _write_all(opened.replica, request)
 
     async def set(self, request: Request) -> dict[str, str]:
         """Set a key. The answer has the id of the message, for `/api/receipts`."""
@@ -68,26 +79,83 @@ class _Routes:
         if not key:
             raise WrongRequest("Say which key: PUT /api/dictionaries/NAME/KEY.")
         value = read_body(request, object)
-        return {"id": await (await self._find(name)).set(key, value)}
+        async with self._borrow(name) as opened:
+            await self._wait_once(opened)
+            return {"id": await NodeDictionary(opened).set(key, value)}
 
-    async def delete(self, request: Request) -> dict[str, str]:
+    async def delete(self, request: Request) -> dict[str, Any]:
         """Delete a key."""
         name, key = _names_of(request)
         if not key:
             raise WrongRequest("Say which key: DELETE /api/dictionaries/NAME/KEY.")
-        there = await self._find(name)
-        _check_key(there, key)
-        del there[key]
-        return {"deleted": key}
+        async with self._borrow(name) as opened:
+            there = NodeDictionary(opened)
+            if key in there:
+                await self._wait_once(opened)
+            elif error := await self._wait(opened):
+                return _report_incomplete(request, error)
+            _value_of(there, key)
+            del there[key]
+            return {"deleted": key}
 
-    async def _find(self, name: str) -> NodeDictionary:
-        opened = await self._node.dictionaries.open_slowly(name)
-        there = self._node.dictionary(name)
-        if opened.replica.name not in self._asked:
-            with contextlib.suppress(NotCaughtUp):  # it also works while this peer is cut off
-                await there.when_complete(PATIENCE)
-            self._asked.add(opened.replica.name)
-        return there
+    def remove(self, request: Request) -> dict[str, str]:
+        """Delete this peer's copy of a dictionary."""
+        name, key = _names_of(request)
+        if key or not name:
+            raise WrongRequest("Name one dictionary: DELETE /api/replicas/NAME.")
+        if not self._node.dictionaries.remove(name):
+            raise NobodyCalled(f"This peer has no copy of the dictionary {name}.")
+        return {"removed": name}
+
+    @contextlib.asynccontextmanager
+    async def _borrow(self, name: str, keep_blank: bool = False) -> AsyncIterator[Opened]:
+        """Load a dictionary, and keep it afterwards if it has entries."""
+        dictionaries = self._node.dictionaries
+        async with dictionaries.borrow(name) as opened:
+            if keep_blank:
+                dictionaries.keep(opened)
+            try:
+                yield opened
+            finally:
+                if not (opened.replica.entries.is_blank or opened.replica.is_ended()):
+                    dictionaries.keep(opened)
+
+    async def _wait(self, opened: Opened) -> NotCaughtUp | None:
+        """Wait for the dictionary to become complete. Return the error if that takes too long."""
+        try:
+            if not opened.comparing.is_current:
+                await opened.when_complete(PATIENCE)
+        except NotCaughtUp as error:
+            self._awaited.add(opened)
+            return error
+        self._awaited.add(opened)
+        return None
+
+    async def _wait_once(self, opened: Opened) -> None:
+        """Give a write the chance to replace the current value. It also works while this peer is cut off."""
+        if opened not in self._awaited:
+            await self._wait(opened)
+
+
+def _report_incomplete(request: Request, error: NotCaughtUp) -> dict[str, Any]:
+    request.setResponseCode(503)
+    request.setHeader(b"Retry-After", b"%d" % PATIENCE)
+    cause = str(error).removesuffix(RETRY_ADVICE)
+    advice = "Retry, or read the local copy, which may lack keys: p2p get --partial, or ?partial=1."
+    return {"error": f"{cause} {advice}", "unknown": dict(islice(error.unknown.items(), MEMBERS_MAX))}
+
+
+def _list_dictionaries(node: Node) -> list[dict[str, Any]]:
+    found = []
+    for opened in sorted(node.dictionaries.list_open(), key=lambda each: each.replica.name):
+        item: dict[str, Any] = {"name": opened.replica.name, "keys": len(opened.replica.entries)}
+        if not opened.comparing.is_current:
+            item["partial"] = True
+        if opened.comparing.skipped:
+            item["skipped"] = dict(islice(opened.comparing.skipped.items(), MEMBERS_MAX))
+        if item["keys"] or "skipped" in item:
+            found.append(item)
+    return found
 
 
 def _names_of(request: Request) -> tuple[str, str]:
@@ -99,9 +167,10 @@ def _names_of(request: Request) -> tuple[str, str]:
     return name, "/".join(key)
 
 
-def _check_key(there: NodeDictionary, key: str) -> None:
+def _value_of(there: NodeDictionary, key: str) -> Any:
     if key not in there:
         raise NobodyCalled(f"The dictionary {there.name} has no key {key}.")
+    return there[key]
 
 
 @implementer(IPushProducer)
@@ -110,12 +179,12 @@ class _Flow:
 
     def __init__(self, request: Request) -> None:
         self._request, self._waiting = request, list[Callable[[], object]]()
-        self._is_paused = False
+        self.is_paused = False
         request.registerProducer(self, True)
 
     def when_ready(self, function: Callable[[], object]) -> None:
         """Call a function once the client can take more."""
-        if self._is_paused:
+        if self.is_paused:
             self._waiting.append(function)
         else:
             function()
@@ -128,11 +197,11 @@ class _Flow:
 
     def pauseProducing(self) -> None:
         """Called when the client reads more slowly than we write."""
-        self._is_paused = True
+        self.is_paused = True
 
     def resumeProducing(self) -> None:
         """Called when the client can take more."""
-        self._is_paused = False
+        self.is_paused = False
         waiting, self._waiting = self._waiting, []
         for function in waiting:
             self.when_ready(function)
@@ -141,33 +210,34 @@ class _Flow:
         """Do nothing: the request is cancelled when its client goes away."""
 
 
-async def _write_all(node: Node, there: NodeDictionary, request: Request) -> bytes:
+async def _write_all(replica: Replica, request: Request) -> bytes:
     """Write all keys with their values as one JSON object, some at a time: there may be hundreds of megabytes."""
     request.setHeader(b"Content-Type", b"application/json")
     request.setHeader(b"Cache-Control", b"no-store")
     request.setHeader(b"X-Content-Type-Options", b"nosniff")
-    flow, keys, entries, comma = _Flow(request), [*there], node.dictionaries.open(there.name).replica.entries, b""
-    request.write(b"{")
-    for begin in range(0, len(keys), _STEP):
-        found = {key: entries.value(key) for key in keys[begin : begin + _STEP]}
-        written = b",".join([b"%b:%b" % (_encode(key), value) for key, value in found.items() if value])
-        if written:
-            request.write(comma + escaped(written))
+    flow, chunk, comma = _Flow(request), bytearray(b"{"), b""
+    for key in replica.entries.keys():  # noqa: SIM118  # this is no dict
+        if value := replica.entries.value(key):
+            chunk += b"%b%b:%b" % (comma, _encode(key), value)
             comma = b","
-        await flow.ready()
-        await pause(node.shell.clock, 0)
+        if len(chunk) >= _CHUNK:
+            request.write(escaped(bytes(chunk)))
+            chunk.clear()
+            await flow.ready()
+            await pause(replica.clock, 0)
+    request.write(escaped(bytes(chunk)))
     request.unregisterProducer()
     return b"}\n"
 
 
-async def _watch(node: Node, name: str, request: Request) -> bytes:
+async def _watch(replica: Replica, request: Request) -> bytes:
     """Send all keys as server-sent events, and then each change, until the client goes away.
 
     A client that reconnects also gets the deleted keys, because it may have missed their deletion.
     """
     is_resumed = request.getHeader("last-event-id") is not None or flag(request, "deleted")
     begin_events(request)
-    replica, clock, flow = node.dictionaries.open(name).replica, node.shell.clock, _Flow(request)
+    clock, flow = replica.clock, _Flow(request)
 
     def tell(change: Change) -> None:
         event = {"key": change.key, "peer": change.writer}
@@ -180,6 +250,7 @@ async def _watch(node: Node, name: str, request: Request) -> bytes:
     # The id makes a browser send Last-Event-ID when it reconnects. Without data, it is not an event.
     request.write(b"id: 0\n\n")
     changes = replica.listen(tell, later, own=True)
+    changes.is_paused = lambda: flow.is_paused
     for key in replica.entries.all_keys() if is_resumed else replica.entries.keys():
         changes.add(key)
     try:

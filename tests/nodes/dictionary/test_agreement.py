@@ -114,7 +114,7 @@ class AgreementTests(SynchronousTestCase):
         play.write(0, "ann", 1)
         play.network.advance(40)
         for number, other in enumerate((1, 0, 3, 2)):
-            play.copy(number).comparing._holders = {play.nodes[other].peer: None}
+            play.copy(number).comparing.holders = {play.nodes[other].peer: None}
         play.drop(2, "ann")
         play.drop(3, "ann")
         self.assertEqual(play.states(), [{"ann": 1}, {"ann": 1}, {}, {}])

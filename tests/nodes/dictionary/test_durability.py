@@ -25,12 +25,13 @@ class DurabilityCase(SynchronousTestCase):
         self.node = self.network.node()
         self.shared = self.node.dictionary("d")
 
-    def restart(self, is_killed=False):
-        """Restart the peer. Return what the dictionary contains as soon as it is opened, before it reads the log."""
+    def restart(self, is_killed=False, downtime=3 * 86_400):
+        """Restart the peer, by default after its log has expired. Return what the dictionary contains at once."""
         if is_killed:
             self.network.kill(self.node)
         else:
             self.network.result(self.node.stopService())
+        self.network.advance(downtime)
         self.node = self.network.restart(self.node)
         self.shared = self.node.dictionary("d")
         return dict(self.shared)
@@ -44,6 +45,12 @@ class StopTests(DurabilityCase):
         for count in range(1, 4):
             self.shared["runs"] = self.shared.get("runs", 0) + 1
             self.assertEqual(self.restart(), {"runs": count})
+
+    def test_confirmed_write_survives_a_crash_in_the_same_turn(self):
+        """A write is stored before its Deferred fires."""
+        self.shared.set("ann", 1).addCallback(lambda _: self.network.kill(self.node))
+        self.network.advance(1)
+        self.assertEqual(self.restart(is_killed=True), {"ann": 1})
 
     def test_failed_save_is_retried_without_another_write(self):
         """Entries are stored soon after the disk has space again."""
@@ -104,8 +111,8 @@ class CursorTests(DurabilityCase):
         """A restart does not replay the log from its beginning."""
         self.shared["ann"] = 1
         self.network.advance(1)
-        self.restart()
-        self.assertGreater(self.node.dictionaries.open("d").replica._reader.cursor, 0)
+        self.restart(downtime=0)
+        self.assertGreater(self.node.dictionaries.open("d").replica._persistence._saved_cursor, 0)
 
 
 class RefusedWriteTests(DurabilityCase):

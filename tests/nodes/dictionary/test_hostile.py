@@ -8,10 +8,11 @@ import msgspec
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.nodes.dictionary.play import Play
-from twisted_p2p import AskError, DictionaryFull, KeyLocked
-from twisted_p2p.nodes.dictionary import answering, comparing
+from twisted_p2p import AskError, DictionaryFull, KeyLocked, NotCaughtUp
+from twisted_p2p.nodes.dictionary import answering, exchange
 from twisted_p2p.nodes.dictionary.entries import LAST, PARTS, Entry, part_of
 from twisted_p2p.nodes.dictionary.pages import PAGE_MAX, Packer, unpack
+from twisted_p2p.nodes.pull.failures import BadReply
 
 TOPIC = "p2p.dictionary.d"
 
@@ -108,7 +109,7 @@ class HostileTests(SynchronousTestCase):
             self.assertEqual(dict(self.play[late]), {"ann": 1})
 
     def test_never_answers(self):
-        """Somebody who says that it is complete, and then does not answer, keeps nobody from being complete."""
+        """Somebody who says that it is complete, and then does not answer, is named by the timeout."""
         asked = []
 
         def answer(question):
@@ -120,7 +121,8 @@ class HostileTests(SynchronousTestCase):
         self.liar.directs.answer_own(TOPIC, answer)
         self.play.kill(0)
         late = self.play.add()
-        self.play.network.result(self.play[late].when_complete())
+        with self.assertRaisesRegex(NotCaughtUp, self.liar.peer):
+            self.play.network.result(self.play[late].when_complete())
         self.play.network.advance(300)
         self.assertLess(len(asked), 40)
 
@@ -155,7 +157,9 @@ class HostileTests(SynchronousTestCase):
                 return [True, sums] if question.message[0] == "sums" else given
 
             self.liar.directs.answer_own(TOPIC, answer)
-            self.assertFalse(self.play.network.result(self.play.copy(0).comparing._try(self.liar.peer)))
+            replica = self.play.copy(0).replica
+            source = self.honest.puller.source(exchange.job_for(replica, "d"), self.liar.peer)
+            self.assertRaises(BadReply, self.play.network.result, exchange.Exchange(replica, source).pull())
             self.assertEqual(asked, ["sums", "give"])
 
     def test_bounded_memory(self):
@@ -175,7 +179,7 @@ class HostileTests(SynchronousTestCase):
         self.play.network.advance(200)
         self.assertEqual((first["key 000"], first["key 002"], len(first)), (1, 2, there - 1))
         self.assertEqual(self.flushLoggedErrors(), [])
-        with mock.patch.object(comparing, "unpack", side_effect=AssertionError):  # it asks for no page in vain
+        with mock.patch.object(exchange, "unpack", side_effect=AssertionError):  # it asks for no page in vain
             self.play.network.result(first.when_complete())
 
     def test_largest_pages(self):

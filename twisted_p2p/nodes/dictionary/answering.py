@@ -10,7 +10,7 @@ import attrs
 from twisted_p2p.core.buckets import Bucket
 from twisted_p2p.errors import AskError
 from twisted_p2p.nodes.dictionary.entries import PARTS
-from twisted_p2p.nodes.dictionary.pages import Packer, unpack
+from twisted_p2p.nodes.dictionary.pages import PAGE_MAX, Packer, unpack
 from twisted_p2p.nodes.dictionary.replica import Replica
 from twisted_p2p.nodes.direct import Direct
 from twisted_p2p.nodes.files.waiting import pause
@@ -19,9 +19,10 @@ AT_ONCE = 8
 """Peers that are answered at the same time. Each of them may ask one question at a time."""
 BURST, RATE = 8_000_000, 8_000_000
 """Bytes of pages that are handled at once, and then in a second: what takes a third of a processor core."""
-_SMALL, _PAGE = 10_000, 180_000
-"""What a question for sums counts, and one for a page."""
+_SMALL, _PAGE_MIN, _PAGE = 10_000, 65_536, 180_000
+"""What a question for sums counts, and one for a page at least and at most."""
 BUSY = "This dictionary is busy: ask again in a moment."
+FULL = "This dictionary is full."
 _WRONG = "That is no question about a dictionary."
 
 
@@ -38,12 +39,16 @@ class Answering:
     _asking: set[str] = attrs.field(factory=set)
     _work: Bucket = attrs.field(factory=lambda: Bucket(BURST, RATE))
 
+    @property
+    def _is_complete_holder(self) -> bool:
+        return self.is_complete and not self.replica.is_full
+
     async def answer(self, direct: Direct) -> Any:
         """Answer a question. Raises AskError."""
         question, peer = direct.message, direct.origin
         if question == "who":
             await self._take_turn(_SMALL)
-            return [self.is_complete, self.replica.entries.root()]
+            return [self._is_complete_holder, self.replica.entries.root()]
         if peer in self._asking or len(self._asking) >= AT_ONCE:
             raise AskError(BUSY)
         self._asking.add(peer)
@@ -55,16 +60,19 @@ class Answering:
     async def _answer(self, question: Any) -> Any:
         entries = self.replica.entries
         match question:
-            case ["sums", str(root), *_]:
+            case ["sums", str(root), *more]:
                 await self._take_turn(_SMALL)
-                return [self.is_complete, "" if root == entries.root() else base64.b64encode(entries.sums()).decode()]
-            case ["give", [*parts], str(after), *_] if _are_parts(parts):
-                await self._take_turn(_PAGE)
-                return self._page(parts, after)
+                sums = "" if root == entries.root() else base64.b64encode(entries.sums()).decode()
+                # Releases up to 1.1.0 send no third field, and reject a reply that has one.
+                return [self._is_complete_holder, sums, True] if more else [self._is_complete_holder, sums]
+            case ["give", [*parts], str(after), *more] if _are_parts(parts):
+                limit = min(more[0], PAGE_MAX) if more and type(more[0]) is int else PAGE_MAX
+                await self._take_turn(max(limit, _PAGE_MIN))
+                return self._page(parts, after, limit)
             case ["take", page, *_]:
                 await self._take_turn(2 * _PAGE)
                 if self.replica.is_full:
-                    raise AskError("This dictionary is full.")
+                    raise AskError(FULL)
                 try:
                     self.replica.learn(unpack(page))
                 except ValueError:
@@ -73,16 +81,16 @@ class Answering:
         raise AskError(_WRONG)
 
     async def _take_turn(self, size: int) -> None:
-        """Wait until there is time for so much work. All that is in the log by then counts."""
+        """Wait until there is time for so much work. Raises NotRunning if the copy is closed meanwhile."""
         clock = self.replica.clock
         wait = self._work.spend(size, clock.seconds())
         if wait:
             await pause(clock, wait)
-        await self.replica.read_rest()
+        self.replica.check_open()
 
-    def _page(self, parts: list[int], after: str) -> list[Any]:
+    def _page(self, parts: list[int], after: str, limit: int) -> list[Any]:
         """A page of entries, and where it ends: how many parts are done, and the last key of the next one."""
-        page = Packer()
+        page = Packer(limit)
         for done, number in enumerate(parts):
             part = self.replica.entries.parts[number].copy()
             for key in sorted(key for key in part if key > after):

@@ -49,6 +49,8 @@ class Changes:
     ) -> None:
         self.callback = callback
         self.is_removed = False
+        self.is_paused: Callable[[], bool] = bool
+        """Returns whether the receiver needs a pause, after which `later` continues."""
         self._current, self._later = current, later
         self._keys: OrderedDict[str, None] = OrderedDict()
         self._is_due = False
@@ -77,6 +79,8 @@ class Changes:
             call(self._call, change)
             if isinstance(self._result, Awaitable):
                 return self._wait(self._result)
+            if self.is_paused():
+                break
         self._tell_later()
         return None
 

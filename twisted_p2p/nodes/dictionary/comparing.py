@@ -1,201 +1,187 @@
-"""Compares a dictionary with those of other peers, until this peer has all that they have."""
+"""Runs the rounds of one dictionary, in which it merges the copies of all live members."""
 
 from __future__ import annotations
 
-import base64
-from typing import Any
+import zlib
+from collections.abc import Mapping
+from functools import partial
+from typing import TYPE_CHECKING, Annotated
 
-from twisted.internet.defer import Deferred, DeferredLock
+import attrs
+import msgspec
+from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.interfaces import IDelayedCall
+from twisted.python.failure import Failure
 
-from twisted_p2p.core.actions import Changed, Kind
-from twisted_p2p.errors import P2PError
+from twisted_p2p.core.actions import PollState
+from twisted_p2p.errors import NotRunning
+from twisted_p2p.nodes.completion import Completion
 from twisted_p2p.nodes.dictionary.answering import Answering
-from twisted_p2p.nodes.dictionary.entries import PARTS, part_of
-from twisted_p2p.nodes.dictionary.pages import Packer, Rows, unpack
+from twisted_p2p.nodes.dictionary.entries import Entries
+from twisted_p2p.nodes.dictionary.exchange import Exchange, job_for
 from twisted_p2p.nodes.dictionary.replica import Replica
-from twisted_p2p.nodes.files.waiting import in_steps, pause
+from twisted_p2p.nodes.pull.failures import NotHeld
+from twisted_p2p.nodes.pull.round import Round
+from twisted_p2p.nodes.pull.source import Source
 
-PERIOD = 60.0
-"""Seconds between two comparisons, on average."""
-ASKED = 20
-"""Peers with which one comparison is tried."""
+if TYPE_CHECKING:
+    from twisted_p2p.nodes.parts import Parts
+
+BACKGROUND_STALL = 30.0
+"""Seconds without progress after which a round that no caller waits for is abandoned. Anti-entropy retries it."""
 HOLDERS_MAX = 100
-"""Peers that have the dictionary and are remembered, the last ones."""
-PATIENCE, POLL = 10.0, 5.0
-"""Seconds for the answer of one peer, and of all."""
-AGAIN, ATTEMPTS = 1.0, 4
-"""Seconds until the second attempt, if no complete peer has answered; the pauses double.
+"""Known holders that are remembered for anti-entropy."""
+LANES = 8
+"""Concurrent exchanges after the first one. While a dictionary is being written, most members have different roots."""
+NO_ROOM = "the local copy is full"
+NOT_SAMPLED = "it holds the dictionary, but is not among the peers that max_known lets this peer know"
+_WHO_BYTES = 1_024
 
-After so many attempts, peers that say that they are complete, and do not answer, count as away.
-"""
+
+class Who(msgspec.Struct, array_like=True):
+    """The reply of a holder to "who". A peer without the dictionary replies `false`."""
+
+    is_complete: bool
+    root: Annotated[str, msgspec.Meta(max_length=32)]
+
+
+@attrs.define
+class _RoundState:
+    """What one round has learned.
+
+    Attributes:
+        included: the roots of states that the local copy includes. Members with one of these need no transfer.
+        has_bulk: a transfer from a complete holder has finished, so the remaining differences are probably small.
+    """
+
+    included: set[str] = attrs.field(factory=set)
+    has_bulk: bool = False
+
+    def includes(self, root: str, entries: Entries) -> bool:
+        self.included.add(entries.root())
+        return root in self.included
 
 
 class Comparing:
-    """Compares one copy of a dictionary: when the peer joins, after a gap in its log, and about once a minute.
+    """Completes one copy: on request, and in the background after it is opened, after a join and after a gap.
 
-    Two peers that have the same need one question for that. Otherwise they compare the sums of all parts, and exchange
-    what only one of them has, in both directions.
+    Attributes:
+        holders: peers that are known to have the dictionary, the latest last.
+        skipped: the members that the latest successful round did not merge, with the reason.
     """
 
-    def __init__(self, replica: Replica, answering: Answering) -> None:
-        self._replica, self._answering = replica, answering
-        self._node, self._random = replica.node, replica.random
-        self._holders: dict[str, None] = {}
-        """Peers that have this dictionary; the last one that we have heard of is at the end."""
-        self._lock = DeferredLock()
-        self._is_wanted = self._is_busy = False
-        """Whether something has happened that is not compared yet, and whether `_compare_soon` runs."""
-        replica.on_gap = self.compare_soon
-        replica.node.on_change(self._changed)
+    def __init__(self, replica: Replica, answering: Answering, parts: Parts) -> None:
+        self._replica, self._answering, self._puller = replica, answering, parts.puller
+        self._job = job_for(replica, replica.name)
+        self._completion = Completion(parts, parts.catching_up.neighbours, self._start_round, self._find_unsampled)
+        self.holders: dict[str, None] = {}
+        self.skipped: dict[str, str] = {}
+        self._unmerged: dict[str, str] = {}
+        self._invalidations, self._completed = 0, -1
+        """How often the copy may have missed writes, and that number when the latest successful call began."""
+        self._calls: list[Deferred[None]] = []
+        self._background: Deferred[None] | None = None
+        self._watchdog: IDelayedCall | None = None
+
+    @property
+    def is_current(self) -> bool:
+        """Whether a round has succeeded since the copy was loaded, and since the latest join or gap."""
+        return self._completed == self._invalidations
+
+    def when_complete(self, timeout: float | None) -> Deferred[None]:
+        """Run a round. The Deferred fails with NotCaughtUp or NotRunning."""
+        self._replica.check_open()
+        subject = f"The dictionary {self._replica.name!r} is not complete within {timeout or 0:g} s"
+        call = self._completion.wait(timeout, subject)
+        self._calls.append(call)
+        return call.addBoth(self._on_ended, call, self._invalidations)
+
+    def invalidate(self) -> None:
+        """Record that the copy may have missed writes."""
+        self._invalidations += 1
+
+    def complete_in_background(self) -> None:
+        """Start a round, unless the copy is current or such a round is running."""
+        if not (self.is_current or self._background is not None or self._replica.is_ended()):
+            self._background = self.when_complete(None)
+            self._watchdog = self._replica.clock.callLater(BACKGROUND_STALL, self._check_background)
+            self._background.addBoth(self._on_background_ended)
+
+    def end(self) -> None:
+        """Fail all calls with NotRunning, because the dictionary is closed."""
+        for call in [*self._calls]:
+            call.cancel()
+        self._puller.health.clear(self._job)
 
     def know(self, peer: str) -> None:
-        """A peer has this dictionary."""
-        self._holders.pop(peer, None)
-        self._holders[peer] = None
-        if len(self._holders) > HOLDERS_MAX:
-            del self._holders[next(iter(self._holders))]
+        """Remember that a peer has the dictionary."""
+        self.holders[peer] = self.holders.pop(peer, None)
+        if len(self.holders) > HOLDERS_MAX:
+            del self.holders[next(iter(self.holders))]
 
-    async def complete(self, attempts: int = ATTEMPTS) -> None:
-        """Return once this peer has all that the others had when this was called; at once if it is alone."""
-        for attempt in range(1, attempts + 1):
-            await self._node.when_caught_up(None)
-            await self._replica.read_rest()
-            is_complete = await self._lock.run(lambda: Deferred.fromCoroutine(self._compare_any()))
-            if self._replica.is_ended():
-                return
-            if is_complete or attempt == attempts:
-                self._answering.is_complete = True
-                return
-            await pause(self._replica.clock, AGAIN * 2 ** (attempt - 1))
+    def _on_ended(self, result: Failure | None, call: Deferred[None], invalidations: int) -> Failure | None:
+        self._calls.remove(call)
+        self._replica.check_open()
+        if result is None:
+            self._completed = max(self._completed, invalidations)
+            self._answering.is_complete = True
+            self.skipped = self._completion.skipped | self._unmerged
+        return result
 
-    async def keep_up(self) -> None:
-        """Compare again and again, until the node stops."""
-        while not self._replica.is_ended():
-            await self.complete(1 if self._answering.is_complete else ATTEMPTS)
-            await pause(self._replica.clock, PERIOD * self._random.uniform(0.5, 1.5))
-            if not self._replica.is_ended():
-                self._replica.save_place()
+    def _check_background(self) -> None:
+        clock, progressed_at = self._replica.clock, self._completion.progressed_at
+        unknown = self._completion.outstanding()
+        if unknown and (progressed_at is None or clock.seconds() >= progressed_at + BACKGROUND_STALL):
+            self._watchdog = None
+            self._puller.health.record_failure(self._job, unknown)
+            assert self._background is not None
+            self._background.cancel()
+        else:
+            self._watchdog = clock.callLater(BACKGROUND_STALL / 6, self._check_background)
 
-    def compare_soon(self) -> None:
-        """Compare in a moment: once for everything that has happened until then."""
-        self._is_wanted = True
-        if not self._is_busy:
-            self._is_busy = True
-            self._replica.begin(self._compare_soon())
+    def _on_background_ended(self, result: Failure | None) -> None:
+        if self._watchdog is not None:
+            self._watchdog.cancel()
+        self._background = self._watchdog = None
+        if result is None:
+            self.complete_in_background()  # there may have been another gap meanwhile
+        elif not result.check(CancelledError, NotRunning):
+            self._replica.failed(result)
 
-    async def _compare_soon(self) -> None:
-        try:
-            while self._is_wanted:
-                await pause(self._replica.clock, 0)
-                self._is_wanted = False
-                await self.complete()
-        finally:
-            self._is_busy = False
+    def _start_round(self) -> Round:
+        self._unmerged = {}
+        return self._puller.round(self._job, partial(self._merge_member, _RoundState()), poll=("who", Who | bool))
 
-    def _changed(self, changed: Changed) -> None:
-        if changed.kind is Kind.READY and not self._replica.is_ended():
-            # A network of one had all that there was. Now there are others.
-            self._answering.is_complete = False
-            self.compare_soon()
-
-    async def _compare_any(self) -> bool:
-        """Compare with others until one is complete. Returns whether this peer is, too."""
-        others = {str(each["peer"]) for each in self._node.nodes_in_network} - {self._node.peer}
-        known = [peer for peer in self._holders if peer in others or not self._node.knows_all]
-        self._random.shuffle(known)
-        # Peers that ask only those they know may be an island, of which nobody else knows. So now and then one of all
-        # asks everybody: about once in each period, however many they are.
-        if self._random.random() * (len(known) + 1) > 1:
-            for peer in known[:ASKED]:
-                if await self._try(peer):
-                    return True
-        if self._replica.is_ended() or not others:
-            return not self._replica.is_ended()
-        return await self._ask_everybody()
-
-    async def _ask_everybody(self) -> bool:
-        answers = [*(await self._node.ask_all("who", self._replica.topic, POLL)).items()]
-        self._random.shuffle(answers)
-        states: dict[str, str] = {}
-        is_complete = is_any_complete = False
-        own = self._replica.entries.root()
-        for peer, answer in answers:
-            match answer:
-                case [bool(complete), str(root), *_]:
-                    self.know(peer)
-                    is_any_complete |= complete
-                    is_complete |= complete and root == own
-                    states[root] = peer
-        states.pop(own, None)
-        for peer in [*states.values()][:ASKED]:  # one for each state that there is
-            is_complete |= await self._try(peer)
-        # If nobody is complete, all are newcomers, and together they have what there is.
-        return (is_complete or not is_any_complete) and not self._replica.is_ended()
-
-    async def _try(self, peer: str) -> bool:
-        """Compare with a peer. Returns whether that one is complete, and has answered."""
-        try:
-            return not self._replica.is_ended() and await self._compare(peer)
-        except (P2PError, ValueError, TypeError):  # it is away or busy, has no such dictionary, or answers nonsense
-            self._holders.pop(peer, None)
-            return False
-
-    def _ask(self, peer: str, *question: Any) -> Deferred[Any]:
-        return self._node.ask(peer, [*question], self._replica.topic, PATIENCE)
-
-    async def _compare(self, peer: str) -> bool:
-        """Exchange with another peer what only one of both has. Returns whether that one is complete."""
+    async def _merge_member(self, state: _RoundState, source: Source) -> bool:
+        """Merge the copy of one member, and return whether it is a complete holder."""
         entries = self._replica.entries
-        is_complete, sums = await self._ask(peer, "sums", entries.root())
-        self.know(peer)
-        if not sums or self._replica.is_full:
-            return bool(is_complete)
-        theirs, ours = base64.b64decode(sums), entries.sums()
-        left = [n for n in range(PARTS) if theirs[8 * n : 8 * n + 8] != ours[8 * n : 8 * n + 8]]
-        after, lacks = "", Packer()
-        while left and not self._replica.is_ended():
-            page, done, last = await self._ask(peer, "give", left, after)
-            rows = unpack(page)
-            check_progress(rows, left, done, after, last)
-            await in_steps(self._replica.clock, self._learn(rows))
-            # Up to here we know what the other peer has. Whatever it lacks of ours is sent.
-            has, reached = dict(rows), left[: done + 1]
-            for place, number in enumerate(reached):
-                for key, entry in sorted(entries.parts[number].copy().items()):
-                    is_before = place == 0 and key <= after
-                    is_behind = place == done and key > last
-                    if is_before or is_behind or (key in has and has[key] >= entry):
-                        continue
-                    if not lacks.add(key, entry):
-                        await self._ask(peer, "take", lacks.pack())
-                        lacks = Packer()
-                        lacks.add(key, entry)
-            left, after = left[done:], last
-            if self._replica.is_full:
-                break
-        if len(lacks):
-            await self._ask(peer, "take", lacks.pack())
-        return bool(is_complete)
+        state.included.add(entries.root())
+        who = source.poll_reply if source.poll_reply is not None else await source.ask("who", Who | bool, _WHO_BYTES)
+        if not isinstance(who, Who):
+            raise NotHeld()
+        self.know(source.peer)
+        if not state.includes(who.root, entries) and not state.has_bulk:
+            await source.wait_turn()
+        if not state.includes(who.root, entries) and state.has_bulk:
+            await source.wait_turn(zlib.crc32(who.root.encode()) % LANES)
+        if state.includes(who.root, entries):
+            return who.is_complete
+        exchange = Exchange(self._replica, source)
+        await exchange.pull()
+        state.has_bulk |= exchange.is_complete
+        if exchange.verified_root is not None:
+            state.included.add(exchange.verified_root)
+        elif self._replica.is_full:
+            self._unmerged[source.peer] = NO_ROOM
+        await exchange.push()
+        return exchange.is_complete
 
-    def _learn(self, rows: Rows) -> Any:
-        """Take a page, a step at a time."""
-        for begin in range(0, len(rows), 500):
-            self._replica.learn(rows[begin : begin + 500])
-            yield
-
-
-def check_progress(rows: Rows, left: list[int], done: object, after: str, last: object) -> None:
-    """Check that a page leads on, so that no peer can keep us for ever. Raises ValueError."""
-    if type(done) is not int or not 0 <= done <= len(left) or type(last) is not str:
-        raise ValueError("That is no page.")
-    places = {number: place for place, number in enumerate(left[: done + 1])}
-    before = 0, after
-    for key, _ in rows:
-        place = places.get(part_of(key), -1), key
-        if place <= before:
-            raise ValueError("That page is not in order.")
-        before = place
-    if last and before != (done, last):
-        raise ValueError("That page does not end where it says.")
-    if not (done or rows):
-        raise ValueError("That page leads nowhere.")
+    async def _find_unsampled(self) -> Mapping[str, str]:
+        """With `max_known`, return the holders of other states. A later sample of members may include one of them."""
+        while not self._replica.node.knows_all:
+            result = await self._puller.poll(self._job, "who", Who | bool)
+            if result.state is not PollState.NOT_SENT:
+                root = self._replica.entries.root()
+                holders = {peer: who for peer, who in result.replies.items() if isinstance(who, Who)}
+                return {peer: NOT_SAMPLED for peer, who in holders.items() if who.is_complete and who.root != root}
+        return {}

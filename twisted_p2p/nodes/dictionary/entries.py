@@ -44,9 +44,15 @@ def part_of(key: str) -> int:
     return zlib.crc32(key.encode()) % PARTS
 
 
-def _sum(key: str, entry: Entry) -> int:
+def sum_of(key: str, entry: Entry) -> int:
+    """The checksum of an entry. The sum of a part is the XOR of these."""
     said = b"%b\0%d\0%b\0%b" % (key.encode(), entry.stamp, entry.writer.encode(), entry.value)
     return int.from_bytes(blake2b(said, digest_size=8).digest(), "big")
+
+
+def root_of(sums: bytes) -> str:
+    """The hash over the sums of all parts."""
+    return blake2b(sums, digest_size=16).hexdigest()
 
 
 def _size(key: str, entry: Entry) -> int:
@@ -79,6 +85,7 @@ class Entries:
         self._sums = [0] * PARTS
         self._live = self._size = 0
         self._is_torn = False
+        self._root: str | None = None
         self._order: list[str] = []
         self._changed: dict[str, None] = {}
         """Keys that were set or deleted since `_order` was made."""
@@ -155,11 +162,11 @@ class Entries:
                 for thread, gone in self._gone.items():
                     if thread != threading.get_ident():
                         gone.add(key, old.value)
-            self._is_torn = True
+            self._is_torn, self._root = True, None
             part[key] = entry
             if was_live != is_live:
                 self._changed[key] = None
-            self._sums[number] ^= _sum(key, entry) ^ (0 if old is None else _sum(key, old))
+            self._sums[number] ^= sum_of(key, entry) ^ (0 if old is None else sum_of(key, old))
             self._live += is_live - was_live
             self._size += growth
             self._is_torn = False
@@ -170,13 +177,13 @@ class Entries:
         with self.lock:
             self._mend()
             number = part_of(key)
-            self._is_torn = True
+            self._is_torn, self._root = True, None
             current = self.parts[number].pop(key) if entry is None else self.parts[number][key]
             if entry is not None:
                 self.parts[number][key] = entry
             for each, sign in ((current, -1), (entry, 1)):
                 if each is not None:
-                    self._sums[number] ^= _sum(key, each)
+                    self._sums[number] ^= sum_of(key, each)
                     self._live += sign * bool(each.value)
                     self._size += sign * _size(key, each)
             self._changed[key] = None
@@ -188,9 +195,9 @@ class Entries:
             entries = [item for part in self.parts for item in part.items()]
             self._live = sum(bool(entry.value) for _, entry in entries)
             self._size = sum(_size(key, entry) for key, entry in entries)
-            self._sums = [0] * PARTS
+            self._sums, self._root = [0] * PARTS, None
             for key, entry in entries:
-                self._sums[part_of(key)] ^= _sum(key, entry)
+                self._sums[part_of(key)] ^= sum_of(key, entry)
             self._order, self._changed = [], dict.fromkeys(key for key, _ in entries)
             self._is_torn = False
 
@@ -198,6 +205,11 @@ class Entries:
         with self.lock:
             self._mend()
             return self._live
+
+    @property
+    def is_blank(self) -> bool:
+        """Whether there are no entries, not even of deleted keys."""
+        return not any(self.parts)
 
     def sums(self) -> bytes:
         """The sums of all parts, of 8 bytes each."""
@@ -207,4 +219,8 @@ class Entries:
 
     def root(self) -> str:
         """The sum of everything. Two peers that have the same entries have the same one."""
-        return blake2b(self.sums(), digest_size=16).hexdigest()
+        with self.lock:
+            self._mend()
+            if self._root is None:
+                self._root = root_of(self.sums())
+            return self._root

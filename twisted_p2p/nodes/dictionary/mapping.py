@@ -18,7 +18,7 @@ from twisted_p2p.nodes.dictionary.replica import Replica
 from twisted_p2p.nodes.messages import Prepared
 
 if TYPE_CHECKING:
-    from twisted_p2p.nodes.dictionary.opening import Opened
+    from twisted_p2p.nodes.dictionary.opened import Opened
 
 _MISSING = object()
 _REFUSALS = LogError, NotRunning
@@ -160,6 +160,20 @@ class NodeDictionary(SharedMapping):
     def when_complete(self, timeout: float | None = 30.0) -> Deferred[None]:
         """Wait until this peer has all that the others had when you call this: see `Dictionary.when_complete`."""
         return self._opened.when_complete(read_seconds("timeout", timeout))
+
+    @property
+    def skipped(self) -> dict[str, str]:
+        """The members that the latest successful round skipped: see `Dictionary.skipped`."""
+        return {**self._opened.comparing.skipped}
+
+    def close(self) -> None:
+        """Store the dictionary, and release its memory: see `Dictionary.close`."""
+        if not self._replica.is_ended():
+            self._replica.node.dictionaries.close(self._opened)
+
+    def remove(self) -> None:
+        """Close the dictionary, and delete the copy of this peer: see `Dictionary.remove`."""
+        self._replica.node.dictionaries.remove(self.name)
 
     def who_has(self, key: str, timeout: float | None = 10.0) -> Deferred[Receipt]:
         """Find out which peers have what this peer has last written to a key: see `Dictionary.who_has`."""

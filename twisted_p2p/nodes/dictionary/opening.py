@@ -1,20 +1,26 @@
-"""Opens the dictionaries of one node: one object for each name."""
+"""Opens, serves, closes and removes the dictionaries of one node: one object for each name."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterable
-from typing import TYPE_CHECKING, Any, TypeVar
+import contextlib
+import random
+from collections.abc import AsyncIterator, Iterable
+from typing import TYPE_CHECKING, Any
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.interfaces import IDelayedCall
 from twisted.logger import Logger
+from twisted.python.failure import Failure
 
+from twisted_p2p.core.actions import Changed, Kind
 from twisted_p2p.core.wire import TOPIC_MAX
-from twisted_p2p.errors import AskError, NotCaughtUp
+from twisted_p2p.errors import AskError, DataDirError, NotRunning
 from twisted_p2p.nodes.callbacks import NOBODY
-from twisted_p2p.nodes.dictionary.answering import Answering
-from twisted_p2p.nodes.dictionary.comparing import Comparing
-from twisted_p2p.nodes.dictionary.replica import Replica
-from twisted_p2p.nodes.files.waiting import in_steps
+from twisted_p2p.nodes.dictionary.answering import BUSY
+from twisted_p2p.nodes.dictionary.antientropy import AntiEntropy, answer_catalogue
+from twisted_p2p.nodes.dictionary.following import LogFollower
+from twisted_p2p.nodes.dictionary.opened import Opened
+from twisted_p2p.nodes.dictionary.replica import CLOSED, STOPPED, Replica
 from twisted_p2p.nodes.messages import DICTIONARY
 from twisted_p2p.nodes.wording import composed
 
@@ -23,7 +29,10 @@ if TYPE_CHECKING:
     from twisted_p2p.nodes.node import Node
     from twisted_p2p.nodes.parts import Parts
 
-T = TypeVar("T")
+PERIOD = 60.0
+"""Seconds between two turns of anti-entropy, on average."""
+BLANK_MAX = 128
+"""Dictionaries without entries that a node keeps for its HTTP clients. Each takes about 100 kB."""
 NAME_MAX = TOPIC_MAX - len(DICTIONARY)
 """Characters of a name."""
 MESSAGE_MIN = 131_072
@@ -40,110 +49,208 @@ def read_name(value: object) -> str:
     return name
 
 
-class Opened:
-    """A dictionary that a node has opened.
-
-    Attributes:
-        replica, answering, comparing: what keeps this peer's copy.
-        is_begun: whether the copy has been read, and follows the log.
-    """
-
-    def __init__(self, replica: Replica) -> None:
-        self.replica, self.answering = replica, Answering(replica)
-        self.comparing = Comparing(replica, self.answering)
-        self.is_begun = False
-        self._faces: dict[type, Any] = {}
-
-    def face(self, kind: type[T], make: Callable[[], T]) -> T:
-        """The one object of a class by which one kind of program uses this dictionary. It is made if needed."""
-        if kind not in self._faces:
-            self._faces[kind] = make()
-        found: T = self._faces[kind]
-        return found
-
-    def begin(self) -> None:
-        """Follow the log, answer other peers, and compare with them."""
-        if self.is_begun:
-            return
-        self.is_begun = True
-        replica, answer = self.replica, self.answering.answer
-        replica.node.directs.answer_own(replica.topic, lambda direct: Deferred.fromCoroutine(answer(direct)))
-        replica.begin(replica.follow())
-        replica.begin(self.comparing.keep_up())
-
-    def when_complete(self, timeout: float | None) -> Deferred[None]:
-        """As `NodeDictionary.when_complete`."""
-        complete = Deferred.fromCoroutine(self.comparing.complete())
-        if timeout is None:
-            return complete
-
-        def late(*_: object) -> None:
-            raise NotCaughtUp(f"The dictionary {self.replica.name!r} is not complete within {timeout:g} s.")
-
-        return complete.addTimeout(timeout, self.replica.clock, late)
-
-
 class Dictionaries:
-    """The dictionaries of one node."""
+    """The dictionaries of one node.
+
+    The node serves every dictionary in its store to other peers. One that is not open is loaded for the request, and
+    unloaded when it has been idle for a turn of anti-entropy.
+    """
 
     _log = Logger()
 
     def __init__(self, node: Node, parts: Parts) -> None:
-        self._node, self._encode, self._date = node, parts.encoder.encode, parts.date
+        self._node, self._parts, self._clock = node, parts, node.shell.clock
         self._opened: dict[str, Opened] = {}
+        self._stored: dict[str, str] | None = None
+        """The names in the store, each with the root that it had when it was last closed, or ""."""
+        self._follower = LogFollower(parts.readers)
+        self._anti_entropy = AntiEntropy(node.peer, parts.puller, self.list_open, self._catalogue)
+        self._random = random.Random(f"{node.peer} dictionaries")  # noqa: S311  # only for jitter
+        self._timer: IDelayedCall | None = None
+        self._turn: Deferred[None] | None = None
+        self._is_over = False
+        node.on_change(self._on_change)
+
+    # --- opening
 
     def open(self, name: object) -> Opened:
-        """The dictionary with this name. What is stored of it is read at once. Raises TypeError, ValueError."""
+        """The dictionary with this name. The store and the log are read at once. Raises TypeError, ValueError."""
         opened = self._find(name)
-        for _ in opened.replica.loading:
-            pass
-        opened.begin()
+        opened.load()
+        opened.keep()
         return opened
 
     async def open_slowly(self, name: object) -> Opened:
-        """Like `open`, but everything else has its turn while much is read. The newest writes are read from the log."""
+        """Like `open`, but everything else has its turn while much is read."""
+        async with self.borrow(name) as opened:
+            opened.keep()
+            return opened
+
+    @contextlib.asynccontextmanager
+    async def borrow(self, name: object) -> AsyncIterator[Opened]:
+        """Load a dictionary for one request. Unless `keep` is called, one without entries leaves nothing behind."""
         opened = self._find(name)
+        opened.borrowers += 1
+        try:
+            await opened.load_slowly()
+            yield opened
+        finally:
+            opened.borrowers -= 1
+            opened.was_borrowed = True
+            if not (opened.is_kept or opened.borrowers) and opened.is_loaded and opened.replica.is_known_blank:
+                self.close(opened)
 
-        def read() -> Generator[None, None, None]:
-            for _ in opened.replica.loading:  # `yield from` would end it if this call is cancelled
-                yield
-
-        if not opened.is_begun:
-            await in_steps(opened.replica.clock, read())
-            opened.begin()
-            await opened.replica.read_rest()
-        return opened
+    def keep(self, opened: Opened) -> None:
+        """Keep a dictionary for other peers. Beyond `BLANK_MAX` dictionaries without entries, remove the oldest."""
+        if opened.is_kept:
+            return
+        opened.keep()
+        unused = [each for each in self.list_open() if not (each.has_faces or each.borrowers)]
+        for each in [each for each in unused if each.replica.is_known_blank][:-BLANK_MAX]:
+            with contextlib.suppress(DataDirError):  # the name then stays in the store
+                self.remove(each.replica.name)
 
     def reopen(self, names: Iterable[str]) -> None:
-        """Open these, one after the other."""
+        """Open these, one after the other. Meanwhile a request for any of them loads it at once."""
 
         async def open_all() -> None:
             for name in names:
-                opened = await self.open_slowly(name)
+                if name not in self._stored_names():
+                    continue  # it was removed meanwhile
+                async with self.borrow(name) as opened:
+                    self.keep(opened)
                 self._log.info("The dictionary {name} has {n} keys.", name=name, n=len(opened.replica.entries))
 
-        Deferred.fromCoroutine(open_all()).addErrback(lambda failure: self._log.failure("Opening failed", failure))
+        Deferred.fromCoroutine(open_all()).addErrback(self._log_failure, "Opening the stored dictionaries failed")
 
-    def answer(self, direct: Direct) -> Any:
-        """Answer a request about a dictionary that is not open."""
-        raise AskError(NOBODY)
+    def list_open(self) -> list[Opened]:
+        """Return the dictionaries that the node keeps up to date."""
+        return [each for each in self._opened.values() if each.is_kept]
 
     def counts(self) -> dict[str, int]:
         """The names of the dictionaries that are open and have keys, and how many."""
-        counts = {name: len(opened.replica.entries) for name, opened in sorted(self._opened.items())}
-        return {name: count for name, count in counts.items() if count}
+        counts = sorted((each.replica.name, len(each.replica.entries)) for each in self.list_open())
+        return {name: count for name, count in counts if count}
+
+    def _find(self, name: object) -> Opened:
+        known, node, parts = read_name(name), self._node, self._parts
+        if self._is_over:
+            raise NotRunning(STOPPED)
+        if known not in self._opened:
+            limit = node.shell.core.config.message_max
+            if limit < MESSAGE_MIN:
+                raise ValueError(f"Dictionaries need a message_max of {MESSAGE_MIN:,} bytes; this peer has {limit:,}.")
+            replica = Replica(node, known, parts.encoder.encode, parts.date, node.shell.dictionaries)
+            self._opened[known] = Opened(replica, parts, self._follower)
+            self._schedule_turn()
+        return self._opened[known]
+
+    # --- closing
+
+    def close(self, opened: Opened) -> None:
+        """Store a dictionary, and release its memory. Does nothing if it is closed already.
+
+        Raises:
+            DataDirError: its changes can't be stored, so it stays open.
+        """
+        replica = opened.replica
+        if self._opened.get(replica.name) is not opened:
+            return
+        replica.flush()
+        del self._opened[replica.name]
+        if self._stored is not None and replica.is_stored:
+            self._stored[replica.name] = replica.entries.root() if opened.is_loaded else ""
+        opened.close(CLOSED)
+
+    def remove(self, name: object) -> bool:
+        """Close a dictionary, and delete the local copy. Return whether there was one. Raises DataDirError."""
+        known, kept = read_name(name), self._node.shell.dictionaries
+        opened, stored = self._opened.get(known), self._stored_names()
+        exists = opened is not None or known in stored
+        if exists and kept is not None:
+            kept.remove(known)
+        stored.pop(known, None)
+        if opened is not None:
+            del self._opened[known]
+            opened.close(CLOSED, save=False)
+        return exists
 
     def end(self) -> None:
         """The node stops: store all changes. Nothing is written, stored or compared afterwards."""
-        for opened in self._opened.values():
-            opened.replica.close()
+        self._is_over = True
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        if self._turn is not None:
+            self._turn.cancel()
+        for opened in [*self._opened.values()]:
+            opened.close(STOPPED)
 
-    def _find(self, name: object) -> Opened:
-        known = read_name(name)
-        if known not in self._opened:
-            limit = self._node.shell.core.config.message_max
-            if limit < MESSAGE_MIN:
-                raise ValueError(f"Dictionaries need a message_max of {MESSAGE_MIN:,} bytes; this peer has {limit:,}.")
+    # --- other peers
+
+    def answer(self, direct: Direct) -> Deferred[Any]:
+        """Answer a request whose topic begins with `DICTIONARY`. The Deferred may fail with AskError."""
+        return Deferred.fromCoroutine(self._answer(direct.topic.removeprefix(DICTIONARY), direct))
+
+    async def _answer(self, name: str, direct: Direct) -> Any:
+        try:
+            if not name:
+                return answer_catalogue(self._catalogue(), direct.message)
+            if name in self._opened or name in self._stored_names():
+                async with self.borrow(name) as opened:
+                    return await opened.answering.answer(direct)
+        except (DataDirError, NotRunning):
+            raise AskError(BUSY) from None  # a denial would count as "has nothing"
+        except ValueError as error:
+            raise AskError(str(error)) from None
+        if direct.message == "who":
+            return False  # unlike a refusal, this is delivered in a poll
+        raise AskError(NOBODY)
+
+    def _stored_names(self) -> dict[str, str]:
+        """Raises DataDirError."""
+        if self._stored is None:
             kept = self._node.shell.dictionaries
-            self._opened[known] = Opened(Replica(self._node, known, self._encode, self._date, kept))
-        return self._opened[known]
+            self._stored = dict.fromkeys(kept.names() if kept is not None else (), "")
+        return self._stored
+
+    def _catalogue(self) -> dict[str, str]:
+        """Return the root of each dictionary, or "" if it is not known without loading. Raises DataDirError."""
+        loaded = {name: each.replica.entries.root() for name, each in self._opened.items() if each.is_loaded}
+        return self._stored_names() | loaded
+
+    def _on_change(self, changed: Changed) -> None:
+        if changed.kind is Kind.READY:
+            for opened in [*self._opened.values()]:
+                # A network of one had all that there was. Now there are others.
+                opened.answering.is_complete = False
+                opened.on_missed_writes()
+
+    # --- the one timer
+
+    def _schedule_turn(self) -> None:
+        if self._timer is None and self._opened and not self._is_over:
+            self._timer = self._clock.callLater(PERIOD * self._random.uniform(0.75, 1.25), self._on_timer)
+
+    def _on_timer(self) -> None:
+        self._timer = None
+        self._follower.save_cursors()
+        for opened in [*self._opened.values()]:
+            if not (opened.is_kept or opened.borrowers or opened.was_borrowed):
+                with contextlib.suppress(DataDirError):  # the next turn tries again
+                    self.close(opened)
+            opened.was_borrowed = False
+        self._schedule_turn()
+        if self._turn is None:
+            turn = self._turn = Deferred.fromCoroutine(self._anti_entropy.run_turn())
+            turn.addErrback(self._log_failure, "Anti-entropy of the dictionaries failed")
+            turn.addCallback(self._on_turn_ended)
+
+    def _on_turn_ended(self, _: None) -> None:
+        self._turn = None
+
+    def _log_failure(self, failure: Failure, text: str) -> None:
+        if failure.check(DataDirError):
+            self._log.error("{text}: {error}", text=text, error=failure.value)
+        elif not failure.check(NotRunning, CancelledError):
+            self._log.failure(text, failure)

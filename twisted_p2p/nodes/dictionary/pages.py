@@ -16,7 +16,7 @@ KEY_MAX, VALUE_MAX = 1_024, 65_536
 """Bytes that a key may have as UTF-8, and a value as JSON."""
 PAGE_MAX = 180_000
 """Bytes of a page before it is packed. In Base64 they are at most 240,000, for which an answer has room."""
-_AROUND = 32
+ROW_BYTES = 32
 """Bytes of a row besides its key and value."""
 
 Rows = list[tuple[str, Entry]]
@@ -58,9 +58,10 @@ def check(key: object, stamp: object, value: bytes) -> str:
 
 
 class Packer:
-    """Collects entries for a page, until it is full."""
+    """Collects entries for a page, until it has `limit` bytes."""
 
-    def __init__(self) -> None:
+    def __init__(self, limit: int = PAGE_MAX) -> None:
+        self._limit = min(limit, PAGE_MAX)
         self._writers: dict[str, int] = {}
         self._rows: list[list[Any]] = []
         self._size = 0
@@ -70,8 +71,8 @@ class Packer:
 
     def add(self, key: str, entry: Entry) -> bool:
         """Add an entry. Returns whether there was room for it; there always is for the first one."""
-        size = len(_encode(key)) + len(entry.value) + _AROUND + (entry.writer not in self._writers) * 67
-        if self._rows and self._size + size > PAGE_MAX:
+        size = len(_encode(key)) + len(entry.value) + ROW_BYTES + (entry.writer not in self._writers) * 67
+        if self._rows and self._size + size > self._limit:
             return False
         self._size += size
         row = [key, entry.stamp, self._writers.setdefault(entry.writer, len(self._writers))]

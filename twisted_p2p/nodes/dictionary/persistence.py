@@ -50,6 +50,8 @@ class Persistence:
         self._dirty: dict[str, None] = {}
         """Keys whose stored entry is out of date. Guarded by the lock of the entries."""
         self._is_loaded = self._is_failing = self._is_closed = False
+        self._is_registered = self.has_name = False
+        """Whether the name is to be stored even without entries, and whether the store has it."""
         self._losses = 0
         """The store's `losses` when it last had all entries that are not dirty."""
         self._retry: IDelayedCall | None = None
@@ -59,6 +61,16 @@ class Persistence:
         if self._kept is not None:
             with self._entries.lock:
                 self._dirty[key] = None
+
+    @property
+    def is_in_step(self) -> bool:
+        """Whether memory and store have the same entries."""
+        return self._kept is None or (self._is_loaded and not self._dirty)
+
+    def register(self) -> None:
+        """Store the name and the cursor from now on, even if there are no entries."""
+        self._is_registered = True
+        self.save()
 
     def load(self) -> Iterator[None]:
         """Read the stored entries, and yield after each batch. After an error, `save` tries again."""
@@ -71,6 +83,7 @@ class Persistence:
         except DataDirError as error:
             self._report(error)
             return
+        self.has_name = self.has_name or cursor > 0 or not self._entries.is_blank
         # The log may have been replaced, restored from a backup, or cut short by a power failure. A replay is safe.
         if fingerprint and fingerprint == self._fingerprint(cursor):
             self.cursor = self._saved_cursor = cursor
@@ -114,8 +127,13 @@ class Persistence:
         if self._retry is None and not self._is_closed:
             self._save()
 
-    def close(self) -> None:
-        """Make a last attempt to save, because the node stops."""
+    def flush(self) -> None:
+        """Store the dirty entries now, even while a retry is pending. Raises DataDirError."""
+        if self._dirty and self._kept is not None and not self._kept.is_over:
+            self._store(self._kept)
+
+    def close(self, save: bool = True) -> None:
+        """Stop retrying, and with `save` make a last attempt."""
         if self._is_closed:
             return
         self._is_closed, self._is_failing = True, False
@@ -123,7 +141,7 @@ class Persistence:
             self._retry.cancel()
             self._retry = None
         # Entries whose loading was cancelled, and that have not changed, need not be read now.
-        if self._is_loaded or self._dirty:
+        if save and (self._is_loaded or self._dirty):
             self._save()
 
     def _save(self) -> None:
@@ -155,11 +173,12 @@ class Persistence:
                 self._on_loaded(keys)
         with entries.lock:
             if kept.losses > self._losses:
-                self._losses = kept.losses
+                self._losses, self.has_name = kept.losses, False
                 self._dirty.update(dict.fromkeys(entries.all_keys()))
             changed = {key: entries.get(key) for key in self._dirty}
             self._dirty = {}
-        if not changed and self.cursor == self._saved_cursor:
+        is_name_due = self.cursor != self._saved_cursor if self.has_name else self._is_registered
+        if not (changed or is_name_due):
             return
         rows = [(part_of(key), key, *entry) for key, entry in changed.items() if entry is not None]
         removed = [(part_of(key), key) for key, entry in changed.items() if entry is None]
@@ -169,7 +188,7 @@ class Persistence:
             with entries.lock:
                 self._dirty.update(dict.fromkeys(changed))
             raise
-        self._saved_cursor = self.cursor
+        self._saved_cursor, self.has_name = self.cursor, True
 
     def _report(self, error: DataDirError) -> None:
         """Log the first of a series of errors, and schedule a retry."""

@@ -1,33 +1,33 @@
-"""The copy of a dictionary that one peer has: follows the log, stores what it reads, and compares with other peers."""
+"""The copy of a dictionary that one peer has: applies local and remote writes, and stores them."""
 
 from __future__ import annotations
 
-import random
 import sys
 import threading
 from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
-from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from twisted_p2p.core.actions import Gap
-from twisted_p2p.errors import DictionaryFull, KeyLocked, LogDamaged, MessageTooBig, NotRunning
+from twisted_p2p.core.wire.depth import is_deep
+from twisted_p2p.errors import DictionaryFull, KeyLocked, MessageTooBig, NotRunning
 from twisted_p2p.nodes.dictionary.changes import Change, Changes, change_of
 from twisted_p2p.nodes.dictionary.entries import LAST, ROOM, Entries, Entry
-from twisted_p2p.nodes.dictionary.pages import KEY_MAX, VALUE_MAX, Rows, canonical, check
+from twisted_p2p.nodes.dictionary.pages import KEY_MAX, ROW_BYTES, VALUE_MAX, Rows, canonical, check
 from twisted_p2p.nodes.dictionary.persistence import Persistence
+from twisted_p2p.nodes.jsonvalues import DEPTH
 from twisted_p2p.nodes.messages import DICTIONARY, Message, Prepared
 
 if TYPE_CHECKING:
     from twisted_p2p.nodes.node import Node
-    from twisted_p2p.nodes.reader import Item, MessageReader
     from twisted_p2p.store.keptentries import KeptEntries
 
 SENT_MAX = 10_000
 """Keys of which we know the message that has set them. Receipts are kept for so many messages."""
+STOPPED = "This peer was stopped. After its next start, ask it for the dictionary again."
+CLOSED = "This dictionary was closed. Ask the peer for it again."
 
 
 class Write(Prepared):
@@ -62,7 +62,7 @@ class Replica:
         date: Callable[[], float],
         kept: KeptEntries | None,
     ) -> None:
-        """Make an empty copy; `loading` reads what is stored, and then `follow` begins.
+        """Make an empty copy; `loading` reads what is stored.
 
         Args:
             encode: converts a value to JSON. Raises NotJSON, MessageTooBig.
@@ -72,7 +72,6 @@ class Replica:
         self.node, self.name, self.topic = node, name, DICTIONARY + name
         self.date, self.room = date, ROOM
         self.clock = node.shell.clock
-        self.random = random.Random(f"{node.peer} {name}")  # noqa: S311  # it spreads work, and guards nothing
         self.entries = Entries()
         self.on_gap: Callable[[], object] = bool
         """Called when the log lacks messages, so that entries may be missing."""
@@ -81,7 +80,7 @@ class Replica:
         self.loading = self._persistence.load()
         """Reads what is stored, a step at a time."""
         self._encode, self._kept = encode, kept
-        self._reader: MessageReader | None = None
+        self._why_over = STOPPED
         self._refused: OrderedDict[tuple[str, Entry | None], Write] = OrderedDict()
         """Refused writes that a later write had already replaced. That one may be refused, too."""
         self._sent: OrderedDict[str, str] = OrderedDict()
@@ -110,7 +109,7 @@ class Replica:
             raise MessageTooBig(len(encoded), VALUE_MAX)
         with self.entries.lock:
             if self.is_over:
-                raise NotRunning("This peer was stopped. After its next start, ask it for the dictionary again.")
+                raise NotRunning(self._why_over)
             old = self.entries.get(key)
             before = b"" if old is None else old.value
             if only is not None and bool(before) is not only:
@@ -191,14 +190,17 @@ class Replica:
 
     # --- entries of others
 
-    def learn(self, rows: Rows) -> None:
-        """Take the entries that are higher than ours, and store them."""
-        seen = []
+    def learn(self, rows: Rows) -> int:
+        """Take the entries that are higher than ours, and store them. Return their size in bytes."""
+        seen, size = [], 0
         for key, entry in rows:
+            if is_deep(entry.value, DEPTH):
+                continue  # other peers may be unable to decode a page with this value
             old = self.entries.get(key)
             try:
                 if self.entries.take(key, entry, 2 * self.room):
                     self._persistence.mark(key)
+                    size += len(key) + len(entry.value) + ROW_BYTES
                     if entry.value or (old is not None and old.value):  # else it was deleted before we knew it
                         seen.append(key)
             except DictionaryFull as error:
@@ -207,47 +209,26 @@ class Replica:
                 self.is_full = True
         self.save()
         self._tell(seen)
+        return size
 
-    def _read(self, items: Sequence[Item]) -> None:
-        """Take what the log has, our own writes included."""
-        rows, was_gap = Rows(), False
-        for item in items:
-            if isinstance(item, Gap):
-                was_gap = True
-            elif (row := row_of(item)) is not None:
-                rows.append(row)
-        if items:
-            self._persistence.cursor = max(self._persistence.cursor, items[-1].cursor)
+    def apply(self, messages: Sequence[Message], cursor: int) -> None:
+        """Apply writes from the log, including this peer's own. `cursor` is how far the log has now been read."""
+        if self.is_ended():
+            return
+        self.cursor = max(self.cursor, cursor)
+        if messages:
+            rows = [row for message in messages if (row := row_of(message)) is not None]
             self.learn(rows)
             # Callbacks hear of our own writes only now, since this is the reactor's thread.
             self._tell([key for key, entry in rows if entry.writer == self.node.peer])
-        if was_gap:
-            self.on_gap()
 
-    async def follow(self) -> None:
-        """Read the log until the node stops."""
-        reader = self._reader = self.node.messages(after=self._persistence.cursor, own=True, topic=self.topic)
-        while not self.is_ended():
-            try:
-                items = await reader.next_batch()
-            except LogDamaged:  # the next batch begins with a gap
-                continue
-            if not items:
-                break
-            if not self.is_ended():
-                self._read(items)
-        self.is_over = True
-
-    async def read_rest(self) -> None:
-        """Read what the log has by now."""
-        if self.is_ended() or self._reader is None:
-            return
-        reader = self.node.messages(after=self._reader.cursor, own=True, topic=self.topic)
-        while not self.is_ended() and (items := await reader.next_batch(0)):
-            self._read(items)
+    def check_open(self) -> None:
+        """Raises NotRunning if the dictionary was closed, or the node has stopped."""
+        if self.is_ended():
+            raise NotRunning(self._why_over)
 
     def is_ended(self) -> bool:
-        """Whether the node has stopped, or its process was killed in a simulation."""
+        """Whether the dictionary was closed, the node has stopped, or its process was killed in a simulation."""
         self.is_over = self.is_over or (self._kept is not None and self._kept.is_over)
         return self.is_over
 
@@ -257,31 +238,43 @@ class Replica:
         """Store the changed entries, and how far the log was read. After an error, a timer retries."""
         self._persistence.save()
 
-    def save_place(self) -> None:
-        """Like `save`, but also skip log entries of other topics, so that the next start does not read them again."""
-        self._advance_cursor()
-        self.save()
+    @property
+    def cursor(self) -> int:
+        """The position in the log up to which the entries include all writes."""
+        return self._persistence.cursor
 
-    def _advance_cursor(self) -> None:
-        if self._reader is not None:
-            self._persistence.cursor = max(self._persistence.cursor, self._reader.cursor)
+    @cursor.setter
+    def cursor(self, cursor: int) -> None:
+        self._persistence.cursor = cursor
 
-    def close(self) -> None:
+    @property
+    def is_known_blank(self) -> bool:
+        """Whether there are no entries, neither in memory nor in a store that could not be read or written."""
+        return self._persistence.is_in_step and self.entries.is_blank
+
+    @property
+    def is_stored(self) -> bool:
+        """Whether the store has the name of the dictionary."""
+        return self._persistence.has_name
+
+    def flush(self) -> None:
+        """Store the changed entries now. Raises DataDirError."""
+        self._persistence.flush()
+
+    def register(self) -> None:
+        """Store the name of the dictionary, even if it has no entries."""
+        self._persistence.register()
+
+    def close(self, reason: str = STOPPED, save: bool = True) -> None:
         """Refuse further writes, and store all earlier ones: the log may have expired by the next start."""
         with self.entries.lock:
-            if not self.is_ended():
-                self._advance_cursor()
-            self.is_over = True
-        self._persistence.close()
+            self.is_over, self._why_over = True, reason
+        self._persistence.close(save)
 
     def failed(self, failure: Failure) -> None:
         """Log the failure of something that runs for as long as the node."""
         if not failure.check(NotRunning) and not self.is_ended():
             self.log.failure("The dictionary {name} fails", failure, name=self.name)
-
-    def begin(self, work: Any) -> None:
-        """Run a coroutine for which nobody waits."""
-        Deferred.fromCoroutine(work).addErrback(self.failed)
 
 
 _Written = tuple[Write | None, bytes]

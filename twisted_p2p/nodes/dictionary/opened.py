@@ -1,0 +1,91 @@
+"""`Opened`: one dictionary that a node has in memory."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from twisted.internet.defer import Deferred
+
+from twisted_p2p.nodes.dictionary.answering import Answering
+from twisted_p2p.nodes.dictionary.comparing import Comparing
+from twisted_p2p.nodes.dictionary.following import LogFollower
+from twisted_p2p.nodes.dictionary.replica import Replica
+from twisted_p2p.nodes.files.waiting import pause
+
+if TYPE_CHECKING:
+    from twisted_p2p.nodes.parts import Parts
+
+T = TypeVar("T")
+
+
+class Opened:
+    """A dictionary in memory.
+
+    Attributes:
+        replica, answering, comparing: what keeps this peer's copy.
+        is_kept: it stays in memory and is compared with other peers. Otherwise it was loaded only for a request.
+        borrowers: the number of requests that are using it.
+        was_borrowed: whether a request has used it since the latest turn of anti-entropy.
+    """
+
+    def __init__(self, replica: Replica, parts: Parts, follower: LogFollower) -> None:
+        self.replica, self.answering, self._follower = replica, Answering(replica), follower
+        self.comparing = Comparing(replica, self.answering, parts)
+        self.is_kept = self.is_loaded = self.was_borrowed = False
+        self.borrowers = 0
+        self._faces: dict[type, Any] = {}
+        self._loading = self._load()
+        replica.on_gap = self.on_missed_writes
+
+    @property
+    def has_faces(self) -> bool:
+        """Whether the program has asked for the dictionary."""
+        return bool(self._faces)
+
+    def face(self, kind: type[T], make: Callable[[], T]) -> T:
+        """The one object of a class by which one kind of program uses this dictionary. It is made if needed."""
+        if kind not in self._faces:
+            self._faces[kind] = make()
+        found: T = self._faces[kind]
+        return found
+
+    def _load(self) -> Generator[None, None, None]:
+        yield from self.replica.loading
+        yield from self._follower.replay(self.replica)
+        self.is_loaded = True
+
+    def load(self) -> None:
+        """Read the stored entries, and replay the log."""
+        for _ in self._loading:
+            pass
+
+    async def load_slowly(self) -> None:
+        """Like `load`, but let the reactor run between the steps. Raises NotRunning if the dictionary is closed."""
+        for _ in self._loading:
+            await pause(self.replica.clock, 0)
+        self.replica.check_open()
+
+    def keep(self) -> None:
+        """Keep the loaded copy in memory and up to date, and store its name."""
+        if not self.is_kept:
+            self.is_kept = True
+            self.replica.register()
+            self.comparing.complete_in_background()
+
+    def on_missed_writes(self) -> None:
+        """Compare with all members, because the log may lack writes."""
+        self.comparing.invalidate()
+        if self.is_kept:
+            self.comparing.complete_in_background()
+
+    def when_complete(self, timeout: float | None) -> Deferred[None]:
+        """As `NodeDictionary.when_complete`."""
+        return self.comparing.when_complete(timeout)
+
+    def close(self, reason: str, save: bool = True) -> None:
+        """Stop all work. Later writes raise NotRunning with the text `reason`."""
+        self._loading.close()
+        self._follower.remove(self.replica)
+        self.replica.close(reason, save)
+        self.comparing.end()

@@ -1,0 +1,159 @@
+"""Waits until a peer has joined and has all messages of its neighbours: the first step of a `Completion`."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import attrs
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IDelayedCall
+
+from twisted_p2p.core.interfaces import Stream
+from twisted_p2p.core.peer import PeerCore
+from twisted_p2p.core.state import is_told
+from twisted_p2p.errors import LogError, NotCaughtUp, NotRunning
+
+if TYPE_CHECKING:
+    from twisted_p2p.nodes.parts import Parts
+
+PERIOD = 0.05
+"""Seconds between two looks at the state of the peer, while a call waits."""
+LINKED_WITHIN = 20.0
+"""Seconds within which a peer that was restarted reaches another one, if there is any. If it has reached nobody by
+then, it is alone, and has caught up. It waits for less if it is sure that none of the others runs any more. This is
+less than the default time-out of `when_caught_up`."""
+ANSWERED_WITHIN = 2.0
+"""Seconds within which neighbours say what they have. The peer does not wait for a neighbour that takes longer."""
+
+
+@attrs.define(eq=False, repr=False)
+class _Waiting:
+    """A call of `NeighbourWait.wait`.
+
+    Attributes:
+        done: fires when the call is over.
+        subject: begins the error message.
+        until: when the time-out ends.
+        linked_within: seconds that the peer waits for its first link.
+        alone_from: when the peer counts as alone, if it has reached nobody by then. None: it has not joined yet.
+        answers_until: until when the neighbours may say what they have. None: they were not asked yet. Unless they
+            are asked, they tell of new messages a little later.
+        missing: for each stream of which the peer lacks bundles, the last bundle that it must get before the call is
+            over. None: the peer does not know yet what there is.
+    """
+
+    done: Deferred[None]
+    subject: str
+    until: float
+    linked_within: float
+    alone_from: float | None = None
+    answers_until: float | None = None
+    missing: dict[Stream, int] | None = None
+
+
+class NeighbourWait:
+    """Looks at the state of one peer again and again, for as long as a call waits.
+
+    Messages that are broadcast after the call do not count: in a busy network there are always new ones.
+    """
+
+    def __init__(self, parts: Parts) -> None:
+        self._shell = parts.shell
+        self._is_joining = lambda: parts.is_joining or not parts.is_listening
+        self._is_surely_alone = lambda: parts.contacts.search.is_surely_alone
+        self._waiting: list[_Waiting] = []
+        self._next: IDelayedCall | None = None
+
+    @property
+    def is_alone(self) -> bool:
+        """Whether no other member is alive, or all that the directory lists as alive are known to have ended."""
+        core: PeerCore = self._shell.core
+        return not core.membership.living or (not core.has_company and self._is_surely_alone())
+
+    def wait(self, until: float, subject: str, linked_within: float) -> Deferred[None]:
+        """Return a Deferred that fires once the peer has the messages of its neighbours, or has found none.
+
+        It fails with NotCaughtUp at the time `until`, and with NotRunning if the peer stops before.
+        """
+        done: Deferred[None] = Deferred(lambda _: self._waiting.remove(waiting))
+        waiting = _Waiting(done, subject, until, linked_within)
+        self._waiting.append(waiting)
+        if self._next is None:
+            # First the callbacks get what has arrived in this turn of the reactor.
+            self._next = self._shell.clock.callLater(0, self._look)
+        return done
+
+    def end(self) -> None:
+        """The peer has stopped. All calls that wait fail."""
+        if self._next is not None:
+            self._next.cancel()
+            self._next = None
+        while self._waiting:
+            self._waiting.pop(0).done.errback(NotRunning())
+
+    def _look(self) -> None:
+        self._next, now = None, self._shell.clock.seconds()
+        for waiting in [*self._waiting]:
+            if waiting not in self._waiting:
+                continue  # the callback of another call has cancelled this one
+            if self._has_all(waiting):
+                self._waiting.remove(waiting)
+                waiting.done.callback(None)
+            elif now >= waiting.until:
+                self._waiting.remove(waiting)
+                waiting.done.errback(NotCaughtUp(f"{waiting.subject}: {self._why(waiting)}"))
+        if self._waiting and self._next is None:
+            self._next = self._shell.clock.callLater(PERIOD, self._look)
+
+    def _has_all(self, waiting: _Waiting) -> bool:
+        core: PeerCore = self._shell.core
+        wants = core.catchup.wants
+        if waiting.missing is None:
+            if self._is_joining() or not self._is_told(waiting):
+                return False
+            if not self._has_asked(waiting):
+                return False
+            waiting.missing = {stream: max(want.ahead.values()) for stream, want in wants.items() if want.ahead}
+        # If a stream is not in `wants` any more, nobody has what was missing, and the application gets a gap.
+        waiting.missing = {
+            stream: position
+            for stream, position in waiting.missing.items()
+            if stream in wants and core.positions.of(stream) < position
+        }
+        if waiting.missing or self._is_told(waiting):
+            return not waiting.missing
+        # The last link has ended, so `wants` is empty. Begin again when another neighbour has said what there is.
+        waiting.missing = None
+        return False
+
+    def _has_asked(self, waiting: _Waiting) -> bool:
+        """Whether all neighbours have been asked what they have, and have said so, or there is no time for that."""
+        now, until = self._shell.clock.seconds(), waiting.until
+        if waiting.answers_until is None:
+            try:
+                self._shell.run(lambda core, now: core.compare(now))
+            except LogError:
+                # While the log can't be written nobody can be asked, so the next look tries again.
+                return False
+            waiting.answers_until = now + ANSWERED_WITHIN
+            if now < until:
+                return False
+        return not self._shell.core.antientropy.is_comparing or now >= min(waiting.answers_until, until)
+
+    def _is_told(self, waiting: _Waiting) -> bool:
+        """Whether a neighbour has told the peer what there is, or the peer is alone."""
+        core, now = self._shell.core, self._shell.clock.seconds()
+        if waiting.alone_from is None:
+            waiting.alone_from = now + waiting.linked_within
+        return is_told(core) or now >= waiting.alone_from or self._is_surely_alone()
+
+    def _why(self, waiting: _Waiting) -> str:
+        if waiting.missing:
+            positions = self._shell.core.positions
+            missing = sum(position - positions.of(stream) for stream, position in waiting.missing.items())
+            return f"others have {missing} bundles of messages that this peer has not got yet."
+        if self._is_joining():
+            return "this peer has not joined a network yet."
+        if waiting.answers_until is None and is_told(self._shell.core):
+            return "the log of this peer can't be written."
+        return "this peer has reached none of the others yet."
