@@ -18,11 +18,12 @@ from twisted_p2p.nodes.pull.failures import BadReply
 from twisted_p2p.nodes.pull.job import Job
 from twisted_p2p.nodes.pull.round import Round
 from twisted_p2p.nodes.pull.source import Source
+from twisted_p2p.nodes.summaries import ask_summary
 
 if TYPE_CHECKING:
     from twisted_p2p.nodes.parts import Parts
 
-JOB = Job("log", "when_caught_up", TOPIC, is_lookup=True, request_timeout=10.0)
+JOB = Job("log", "when_caught_up", TOPIC, is_lookup=True, retries=False)
 SETTLED_AFTER = 60.0
 """Seconds after a restart from which a peer counts as a complete holder without a round of its own."""
 _BUNDLE_BYTES = 1_024
@@ -88,7 +89,7 @@ class CatchingUp:
         while True:
             if page is None:
                 request = request_positions(self._shell.core.positions, after, is_direct=True)
-                page = await source.ask(request, PositionsPage, PAGE_BYTES)
+                page = await ask_summary(source, request, PositionsPage, PAGE_BYTES)
             targets = {(origin, epoch): position for origin, epoch, position in page.streams}
             count += len(targets)
             if page.has_more and (max(targets, default=after) <= after or count > self._shell.core.config.max_streams):

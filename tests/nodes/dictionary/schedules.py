@@ -90,6 +90,7 @@ class Schedule:
         if number in self.down:
             self.down.remove(number)
             node = self.nodes[number] = self.network.restart(self.nodes[number])
+            self.network.advance(self.random.choice([0, 0, 0, 20]))  # the log expires in the background
             if keys := lacking(self.confirmed[number], entries_of(node)):
                 self.violations.append(f"durability: peer {number} has lost {keys} at a restart")
 

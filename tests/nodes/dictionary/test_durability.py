@@ -3,6 +3,7 @@
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.errors import DataDirError, LogError, NotRunning
+from twisted_p2p.nodes.dictionary import following
 from twisted_p2p.nodes.dictionary.mapping import SharedMapping
 from twisted_p2p.store.keptentries import KeptEntries
 from twisted_p2p.testing import MemoryNetwork
@@ -25,15 +26,16 @@ class DurabilityCase(SynchronousTestCase):
         self.node = self.network.node()
         self.shared = self.node.dictionary("d")
 
-    def restart(self, is_killed=False, downtime=3 * 86_400):
-        """Restart the peer, by default after its log has expired. Return what the dictionary contains at once."""
+    def restart(self, is_killed=False):
+        """Restart the peer. Return what the dictionary contains as soon as it is opened, without the log's writes."""
         if is_killed:
             self.network.kill(self.node)
         else:
             self.network.result(self.node.stopService())
-        self.network.advance(downtime)
         self.node = self.network.restart(self.node)
+        expired = self.patch(following, "read_batch", lambda log, after: following.Batch(log.last, False, {}))
         self.shared = self.node.dictionary("d")
+        expired.restore()
         return dict(self.shared)
 
 
@@ -111,7 +113,7 @@ class CursorTests(DurabilityCase):
         """A restart does not replay the log from its beginning."""
         self.shared["ann"] = 1
         self.network.advance(1)
-        self.restart(downtime=0)
+        self.restart()
         self.assertGreater(self.node.dictionaries.open("d").replica._persistence._saved_cursor, 0)
 
 

@@ -6,10 +6,13 @@ import random
 from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
+from tests.nodes.dictionary.test_durability import failing
 from tests.nodes.dictionary.test_hostile import TOPIC, page
 from tests.nodes.pull.misbehaviours import CASES, Dialect
-from twisted_p2p import NotCaughtUp, NotRunning
-from twisted_p2p.nodes import logpositions
+from twisted_p2p import AskError, NotCaughtUp, NotRunning
+from twisted_p2p.core.direct import answering, letters
+from twisted_p2p.nodes import direct, logpositions
+from twisted_p2p.nodes.dictionary.answering import BUSY
 from twisted_p2p.nodes.direct import Direct
 from twisted_p2p.testing import MemoryNetwork
 
@@ -19,7 +22,7 @@ KEYS = {f"key {number}": "x" * 500 for number in range(120)}
 
 def silence(node, topic):
     """Make a live member ignore a topic."""
-    node.directs.answer_own(topic, lambda direct: Deferred())
+    node.directs.answer_own(topic, lambda request: Deferred())
 
 
 def dictionary_dialect(holder):
@@ -153,6 +156,18 @@ class RoundTests(SynchronousTestCase):
         with self.assertRaises(NotCaughtUp) as caught:
             self.network.result(self.node.when_caught_up())
         self.assertEqual({*caught.exception.unknown}, {self.holder.peer, self.other.peer})
+
+    def test_only_a_permanent_refusal_counts_as_a_denial(self):
+        """Another implementation refuses an unknown topic in its own words."""
+        copy = self.node.dictionary("unknown")
+        for text in (BUSY, answering.BUSY, answering._LOST, letters._LEFT_OUT, letters._RESTARTED, direct._FAILED):
+            self.other.directs.answer_own("p2p.dictionary.unknown", failing(AskError(text)))
+            self.assertRaises(NotCaughtUp, self.network.result, copy.when_complete(3))
+        for topic in ("p2p.dictionary.unknown", logpositions.TOPIC):
+            self.other.directs.answer_own(topic, failing(AskError("no such topic")))
+        self.network.result(copy.when_complete(10))
+        self.network.result(self.node.when_caught_up(3))
+        self.assertEqual((copy.skipped, self.node.catch_up_skipped), ({}, {}))
 
     def test_paused_holder_is_awaited(self):
         """The only holder is suspended for 12 seconds, and may be declared failed meanwhile."""

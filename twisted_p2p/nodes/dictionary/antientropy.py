@@ -17,6 +17,7 @@ from twisted_p2p.nodes.pull.failures import BadReply
 from twisted_p2p.nodes.pull.job import Absent, Job, Obtained, Unknown
 from twisted_p2p.nodes.pull.puller import Puller
 from twisted_p2p.nodes.pull.source import Source
+from twisted_p2p.nodes.summaries import ask_summary
 
 if TYPE_CHECKING:
     from twisted_p2p.nodes.dictionary.opened import Opened
@@ -125,7 +126,7 @@ class AntiEntropy:
 
     async def _find_differing(self, ours: str, copies: list[Opened], source: Source) -> tuple[str, list[Opened]]:
         """Return the digest of the source, and the dictionaries of which it has another state."""
-        theirs: str = await source.ask("digest", Annotated[_Hash, msgspec.Meta(min_length=1)], 1_024)
+        theirs: str = await ask_summary(source, "digest", Annotated[_Hash, msgspec.Meta(min_length=1)], 1_024)
         differing: list[Opened] = []
         if theirs in (ours, digest_of({})) or self._reconciled.get(source.peer) == (ours, theirs):
             return theirs, differing

@@ -23,6 +23,7 @@ from twisted_p2p.nodes.dictionary.replica import Replica
 from twisted_p2p.nodes.pull.failures import NotHeld
 from twisted_p2p.nodes.pull.round import Round
 from twisted_p2p.nodes.pull.source import Source
+from twisted_p2p.nodes.summaries import ask_summary
 
 if TYPE_CHECKING:
     from twisted_p2p.nodes.parts import Parts
@@ -156,7 +157,9 @@ class Comparing:
         """Merge the copy of one member, and return whether it is a complete holder."""
         entries = self._replica.entries
         state.included.add(entries.root())
-        who = source.poll_reply if source.poll_reply is not None else await source.ask("who", Who | bool, _WHO_BYTES)
+        who = source.poll_reply
+        if who is None:
+            who = await ask_summary(source, "who", Who | bool, _WHO_BYTES)
         if not isinstance(who, Who):
             raise NotHeld()
         self.know(source.peer)

@@ -1,0 +1,33 @@
+"""Sends the first request of a round, and tells a member's denial from a temporary failure."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from twisted_p2p.errors import AskError
+from twisted_p2p.nodes.pull.failures import Busy, Unavailable, Unsupported
+from twisted_p2p.nodes.pull.source import Source
+
+TEMPORARY = frozenset(
+    {
+        "It has answered, but the answer is lost.",
+        "It does not admit this peer.",
+        "It was restarted before this arrived. Try again in a moment.",
+        "The callback there has failed: the log of that peer says why.",
+        "This peer is stopping.",
+    }
+)
+"""The error texts, apart from "busy", by which twisted_p2p refuses a topic that it may support."""
+
+
+async def ask_summary(source: Source, request: Any, reply_type: Any, max_bytes: int) -> Any:
+    """Like `Source.ask`, for a job without retries, but an unknown error text raises `Unsupported`.
+
+    The protocol has no error codes, so another implementation refuses a topic that it lacks in its own words.
+    """
+    try:
+        return await source.ask(request, reply_type, max_bytes)
+    except Unavailable as error:
+        if isinstance(error.__context__, AskError) and not isinstance(error, Busy) and str(error) not in TEMPORARY:
+            raise Unsupported(str(error)) from None
+        raise
