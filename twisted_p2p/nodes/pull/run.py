@@ -131,7 +131,7 @@ class Run(Generic[R]):
         if not isinstance(result, Failure):
             self.progressed_at = self._clock.seconds()
             self._on_result(source, result)
-        elif result.check(SourceError):
+        elif isinstance(result.value, SourceError):
             self._fail(source, result.value)
         elif result.check(P2PError, CancelledError) or not result.check(Exception):
             self.abort(result)
@@ -151,7 +151,8 @@ class Run(Generic[R]):
 
     def _settle(self, peer: str) -> None:
         """Stop working with a source."""
-        self._sources.pop(peer, None)
+        if peer in self._sources:
+            self._sources.pop(peer).is_cancelled = True
         self._retry_at.pop(peer, None)
         attempt = self._attempts.pop(peer, None)
         if attempt is not None:
