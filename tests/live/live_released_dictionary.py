@@ -17,7 +17,7 @@ from twisted_p2p import Network
 OLD_PEER = """
 import sys, twisted_p2p
 with twisted_p2p.Network() as peer:
-    print(twisted_p2p.__file__, flush=True)
+    print(sys.modules["twisted_p2p"].__file__, flush=True)
     for line in sys.stdin:
         print(eval(line), flush=True)
 """
