@@ -89,7 +89,7 @@ class CatchingUp:
         while True:
             if page is None:
                 request = request_positions(self._shell.core.positions, after, is_direct=True)
-                page = await ask_summary(source, request, PositionsPage, PAGE_BYTES)
+                page = await ask_summary(self._shell, source, request, PositionsPage, PAGE_BYTES)
             targets = {(origin, epoch): position for origin, epoch, position in page.streams}
             count += len(targets)
             if page.has_more and (max(targets, default=after) <= after or count > self._shell.core.config.max_streams):

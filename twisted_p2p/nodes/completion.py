@@ -191,7 +191,7 @@ class Completion:
             self._drop(each)
         for each in settled:
             while each.waiters:
-                each.waiters.pop(0).callback(result)  # type: ignore[arg-type]  # a Failure runs the errbacks
+                each.waiters.pop(0).callback(result)  # a Failure runs the errbacks
 
     def _drop(self, shared: _SharedRound) -> None:
         if shared in self._rounds:

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from twisted_p2p.errors import AskError
+from twisted_p2p.core.directory.standing import standing_of
+from twisted_p2p.core.shell import IPeerShell
+from twisted_p2p.errors import AskError, PeerAway
 from twisted_p2p.nodes.pull.failures import Busy, Unavailable, Unsupported
 from twisted_p2p.nodes.pull.source import Source
 
@@ -20,7 +22,7 @@ TEMPORARY = frozenset(
 """The error texts, apart from "busy", by which twisted_p2p refuses a topic that it may support."""
 
 
-async def ask_summary(source: Source, request: Any, reply_type: Any, max_bytes: int) -> Any:
+async def ask_summary(shell: IPeerShell, source: Source, request: Any, reply_type: Any, max_bytes: int) -> Any:
     """Like `Source.ask`, for a job without retries, but an unknown error text raises `Unsupported`.
 
     The protocol has no error codes, so another implementation refuses a topic that it lacks in its own words.
@@ -30,4 +32,14 @@ async def ask_summary(source: Source, request: Any, reply_type: Any, max_bytes: 
     except Unavailable as error:
         if isinstance(error.__context__, AskError) and not isinstance(error, Busy) and str(error) not in TEMPORARY:
             raise Unsupported(str(error)) from None
+        if isinstance(error.__context__, PeerAway) and shell.clock.seconds() < source.due_at:
+            _redial_soon(shell, source.peer)
         raise
+
+
+def _redial_soon(shell: IPeerShell, peer: str) -> None:
+    """Shorten the dial backoff from an earlier outage. It may outlast the deadline of a member that is back."""
+    entry = shell.core.membership.entries.get(peer)
+    # A hidden peer is reached through a relay for as long as the backoff lasts.
+    if entry is not None and not standing_of(entry.record.more).is_hidden:
+        shell.core.links.dials.shorten_pause(entry.record)

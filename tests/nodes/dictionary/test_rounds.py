@@ -11,9 +11,11 @@ from tests.nodes.dictionary.test_hostile import TOPIC, page
 from tests.nodes.pull.misbehaviours import CASES, Dialect
 from twisted_p2p import AskError, NotCaughtUp, NotRunning
 from twisted_p2p.core.direct import answering, letters
+from twisted_p2p.core.links.dials import _Pause
 from twisted_p2p.nodes import direct, logpositions
 from twisted_p2p.nodes.dictionary.answering import BUSY
 from twisted_p2p.nodes.direct import Direct
+from twisted_p2p.nodes.pull import round as round_module
 from twisted_p2p.testing import MemoryNetwork
 
 KEYS = {f"key {number}": "x" * 500 for number in range(120)}
@@ -168,6 +170,20 @@ class RoundTests(SynchronousTestCase):
         self.network.result(copy.when_complete(10))
         self.network.result(self.node.when_caught_up(3))
         self.assertEqual((copy.skipped, self.node.catch_up_skipped), ({}, {}))
+
+    def test_dial_backoff_from_an_earlier_outage_causes_no_skip(self):
+        """The member is reachable again, so it is dialled within its deadline."""
+        for _ in range(20):
+            self.network.node()
+        self.network.advance(30)
+        core = self.node.shell.core
+        record = next(each for each in core.membership.others() if core.asking.link_with(each.peer) is None)
+        address = record.ip_addr, record.port
+        core.links.dials._pauses[address] = _Pause(core.turn.now + 30, 30, False, core.turn.now)
+        self.patch(round_module, "DIRECT_MAX", 100)
+        copy = self.node.dictionary("d")
+        self.network.result(copy.when_complete())
+        self.assertEqual(copy.skipped, {})
 
     def test_paused_holder_is_awaited(self):
         """The only holder is suspended for 12 seconds, and may be declared failed meanwhile."""

@@ -85,6 +85,7 @@ class _Pause:
     until: float
     seconds: float
     has_answered: bool
+    failed_at: float
 
 
 @attrs.define(eq=False, repr=False)
@@ -147,8 +148,16 @@ class Dials:
         # A dial during which we stood still ourselves proves nothing.
         if not (found or self.turn.health.stood_still_since(attempt.began)):
             seconds = min(2 * before.seconds if before else config.redial_first, config.redial_max)
-            kept[attempt.address] = _Pause(now + seconds, seconds, has_answered)
+            kept[attempt.address] = _Pause(now + seconds, seconds, has_answered, now)
         self._pauses = kept
+
+    def shorten_pause(self, record: Record) -> None:
+        """Reduce the backoff for an unreachable address to its first step. The next failure continues the doubling."""
+        address = record.ip_addr, record.port
+        pause = self._pauses.get(address)
+        if pause is not None and not pause.has_answered:
+            until = pause.failed_at + self.turn.config.redial_first
+            self._pauses[address] = attrs.evolve(pause, until=min(pause.until, until))
 
     def forgive(self) -> None:
         """Forget all pauses, since our rules who may join have changed: any address may be dialled again at once."""

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import msgspec
 
+from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.errors import AskError
 from twisted_p2p.nodes.dictionary.exchange import FEATURE, Exchange, job_for
 from twisted_p2p.nodes.messages import DICTIONARY
@@ -62,11 +63,12 @@ class AntiEntropy:
 
     def __init__(
         self,
-        peer: str,
+        shell: IPeerShell,
         puller: Puller,
         get_open: Callable[[], list[Opened]],
         get_catalogue: Callable[[], Mapping[str, str]],
     ) -> None:
+        self._shell, peer = shell, shell.peer
         self._puller, self._get_open, self._get_catalogue = puller, get_open, get_catalogue
         self._random = random.Random(f"{peer} anti-entropy")  # noqa: S311  # it only spreads work
         self._turns = 0
@@ -126,7 +128,9 @@ class AntiEntropy:
 
     async def _find_differing(self, ours: str, copies: list[Opened], source: Source) -> tuple[str, list[Opened]]:
         """Return the digest of the source, and the dictionaries of which it has another state."""
-        theirs: str = await ask_summary(source, "digest", Annotated[_Hash, msgspec.Meta(min_length=1)], 1_024)
+        theirs: str = await ask_summary(
+            self._shell, source, "digest", Annotated[_Hash, msgspec.Meta(min_length=1)], 1_024
+        )
         differing: list[Opened] = []
         if theirs in (ours, digest_of({})) or self._reconciled.get(source.peer) == (ours, theirs):
             return theirs, differing

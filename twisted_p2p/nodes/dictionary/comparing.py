@@ -159,7 +159,7 @@ class Comparing:
         state.included.add(entries.root())
         who = source.poll_reply
         if who is None:
-            who = await ask_summary(source, "who", Who | bool, _WHO_BYTES)
+            who = await ask_summary(self._replica.node.shell, source, "who", Who | bool, _WHO_BYTES)
         if not isinstance(who, Who):
             raise NotHeld()
         self.know(source.peer)

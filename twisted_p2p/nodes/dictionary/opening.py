@@ -64,7 +64,7 @@ class Dictionaries:
         self._stored: dict[str, str] | None = None
         """The names in the store, each with the root that it had when it was last closed, or ""."""
         self._follower = LogFollower(parts.readers)
-        self._anti_entropy = AntiEntropy(node.peer, parts.puller, self.list_open, self._catalogue)
+        self._anti_entropy = AntiEntropy(node.shell, parts.puller, self.list_open, self._catalogue)
         self._random = random.Random(f"{node.peer} dictionaries")  # noqa: S311  # only for jitter
         self._timer: IDelayedCall | None = None
         self._turn: Deferred[None] | None = None
