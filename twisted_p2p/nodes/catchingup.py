@@ -13,7 +13,7 @@ from twisted_p2p.nodes.completion import Completion
 from twisted_p2p.nodes.direct import Direct
 from twisted_p2p.nodes.files.waiting import pause
 from twisted_p2p.nodes.logpositions import PAGE_BYTES, TOPIC, PositionsPage, answer_positions, request_positions
-from twisted_p2p.nodes.neighbourwait import PERIOD, NeighbourWait
+from twisted_p2p.nodes.neighbourwait import LINKED_WITHIN, PERIOD, NeighbourWait
 from twisted_p2p.nodes.pull.failures import BadReply
 from twisted_p2p.nodes.pull.job import Job
 from twisted_p2p.nodes.pull.round import Round
@@ -22,6 +22,8 @@ from twisted_p2p.nodes.summaries import ask_summary
 
 if TYPE_CHECKING:
     from twisted_p2p.nodes.parts import Parts
+
+__all__ = ["LINKED_WITHIN", "CatchingUp"]
 
 JOB = Job("log", "when_caught_up", TOPIC, is_lookup=True, retries=False)
 SETTLED_AFTER = 60.0
