@@ -142,6 +142,7 @@ class CatchingUpTests(NodeCase):
             has_failed: the peer had noticed that before it was killed itself.
         """
         one, two = self.world.add(address=("127.0.0.1", 4001)), self.world.add(address=(host, 4002))
+        Node(self.world, shell=lambda reactor, settings: two, config=self.world.config)  # it answers requests
         two.start()
         two.join([], genesis=True)
         one.start()

@@ -3,6 +3,7 @@
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.errors import DataDirError, LogError, NotRunning
+from twisted_p2p.nodes.dictionary import following
 from twisted_p2p.nodes.dictionary.mapping import SharedMapping
 from twisted_p2p.store.keptentries import KeptEntries
 from twisted_p2p.testing import MemoryNetwork
@@ -26,13 +27,15 @@ class DurabilityCase(SynchronousTestCase):
         self.shared = self.node.dictionary("d")
 
     def restart(self, is_killed=False):
-        """Restart the peer. Return what the dictionary contains as soon as it is opened, before it reads the log."""
+        """Restart the peer. Return what the dictionary contains as soon as it is opened, without the log's writes."""
         if is_killed:
             self.network.kill(self.node)
         else:
             self.network.result(self.node.stopService())
         self.node = self.network.restart(self.node)
+        expired = self.patch(following, "read_batch", lambda log, after: following.Batch(log.last, False, {}))
         self.shared = self.node.dictionary("d")
+        expired.restore()
         return dict(self.shared)
 
 
@@ -44,6 +47,12 @@ class StopTests(DurabilityCase):
         for count in range(1, 4):
             self.shared["runs"] = self.shared.get("runs", 0) + 1
             self.assertEqual(self.restart(), {"runs": count})
+
+    def test_confirmed_write_survives_a_crash_in_the_same_turn(self):
+        """A write is stored before its Deferred fires."""
+        self.shared.set("ann", 1).addCallback(lambda _: self.network.kill(self.node))
+        self.network.advance(1)
+        self.assertEqual(self.restart(is_killed=True), {"ann": 1})
 
     def test_failed_save_is_retried_without_another_write(self):
         """Entries are stored soon after the disk has space again."""
@@ -105,7 +114,7 @@ class CursorTests(DurabilityCase):
         self.shared["ann"] = 1
         self.network.advance(1)
         self.restart()
-        self.assertGreater(self.node.dictionaries.open("d").replica._reader.cursor, 0)
+        self.assertGreater(self.node.dictionaries.open("d").replica._persistence._saved_cursor, 0)
 
 
 class RefusedWriteTests(DurabilityCase):

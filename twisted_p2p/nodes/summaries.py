@@ -1,0 +1,45 @@
+"""Sends the first request of a round, and tells a member's denial from a temporary failure."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from twisted_p2p.core.directory.standing import standing_of
+from twisted_p2p.core.shell import IPeerShell
+from twisted_p2p.errors import AskError, PeerAway
+from twisted_p2p.nodes.pull.failures import Busy, Unavailable, Unsupported
+from twisted_p2p.nodes.pull.source import Source
+
+TEMPORARY = frozenset(
+    {
+        "It has answered, but the answer is lost.",
+        "It does not admit this peer.",
+        "It was restarted before this arrived. Try again in a moment.",
+        "The callback there has failed: the log of that peer says why.",
+        "This peer is stopping.",
+    }
+)
+"""The error texts, apart from "busy", by which twisted_p2p refuses a topic that it may support."""
+
+
+async def ask_summary(shell: IPeerShell, source: Source, request: Any, reply_type: Any, max_bytes: int) -> Any:
+    """Like `Source.ask`, for a job without retries, but an unknown error text raises `Unsupported`.
+
+    The protocol has no error codes, so another implementation refuses a topic that it lacks in its own words.
+    """
+    try:
+        return await source.ask(request, reply_type, max_bytes)
+    except Unavailable as error:
+        if isinstance(error.__context__, AskError) and not isinstance(error, Busy) and str(error) not in TEMPORARY:
+            raise Unsupported(str(error)) from None
+        if isinstance(error.__context__, PeerAway) and shell.clock.seconds() < source.due_at:
+            _redial_soon(shell, source.peer)
+        raise
+
+
+def _redial_soon(shell: IPeerShell, peer: str) -> None:
+    """Shorten the dial backoff from an earlier outage. It may outlast the deadline of a member that is back."""
+    entry = shell.core.membership.entries.get(peer)
+    # A hidden peer is reached through a relay for as long as the backoff lasts.
+    if entry is not None and not standing_of(entry.record.more).is_hidden:
+        shell.core.links.dials.shorten_pause(entry.record)
