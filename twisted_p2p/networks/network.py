@@ -457,7 +457,8 @@ class Network:
         Returns:
             The path, or the content as bytes.
         Raises:
-            NoAnswer: no peer has sent the missing parts within the timeout.
+            FileAbsent: the timeout has passed, and every live peer denies having the file. This is also a NoAnswer.
+            NoAnswer: the timeout has passed, and it is unknown whether a live peer can deliver the missing parts.
             FileError: the file exists already, or can't be written.
             NotRunning, TypeError, ValueError
         """

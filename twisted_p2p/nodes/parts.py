@@ -61,7 +61,7 @@ class Parts:
         self.directs = Directs(shell, self._answer, self.encoder.encode, self.date, own)
         self.inquiries = Inquiries(shell, call)
         self.puller = Puller(shell, self.directs, self.inquiries)
-        self.files = Files(shell, self.directs, self.inquiries, call, self.serving)
+        self.files = Files(shell, self.puller, call, self.serving)
         self.dictionaries: Dictionaries | None = None
         self.catching_up = CatchingUp(self)
         self.listening, self.ready = Waiters(), Waiters()

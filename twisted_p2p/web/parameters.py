@@ -15,7 +15,7 @@ QUERY_PARAMETERS = {
     "events": ("after", "last", "history", "progress", "topic", "own", "most"),
     "receipts": ("id",),
     "files": ("absent", "known", "topic"),
-    "dictionaries": ("watch", "deleted"),
+    "dictionaries": ("watch", "deleted", "partial"),
 }
 """The query parameters of GET requests, by route below `/api`. Other methods take none."""
 

@@ -80,7 +80,7 @@ class WhoHasTests(Case):
         said = self.share()
         for size, held in ((0, 0), (1, 1), (True, True)):
             self.others[0].directs.answer_own(FILE, lambda _, reply={"size": size, "held": held}: reply)
-            for node, file in ((self.alice, said), (self.alice, said["file"])):
+            for node, file in ((self.alice, said), (self.alice, said["file"]), (self.others[1], said)):
                 receipt = self.network.result(node.who_has(file, timeout=2))
                 self.assertIn(self.others[0].peer, receipt.waiting)
 

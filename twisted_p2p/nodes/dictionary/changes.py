@@ -7,7 +7,9 @@ from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple
 
 import msgspec
+from twisted.logger import Logger
 
+from twisted_p2p.net.boundedlog import RateLimitedLog
 from twisted_p2p.nodes.callbacks import call
 
 AT_ONCE = 100
@@ -56,6 +58,7 @@ class Changes:
         self._is_due = False
         """Whether `_tell` is going to be called."""
         self._result: Any = None
+        self._log = RateLimitedLog(Logger())
 
     def add(self, key: str) -> None:
         """A key has changed."""
@@ -76,7 +79,7 @@ class Changes:
             if change is None:
                 return None
             self._result = None
-            call(self._call, change)
+            call(self._call, change, self._log)
             if isinstance(self._result, Awaitable):
                 return self._wait(self._result)
             if self.is_paused():

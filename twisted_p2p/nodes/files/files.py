@@ -18,7 +18,6 @@ from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.errors import FileError, NotRunning, P2PError
 from twisted_p2p.net.pieceformat import Bytes
 from twisted_p2p.net.pieces import PieceLinks
-from twisted_p2p.nodes.direct import Directs
 from twisted_p2p.nodes.files.connections import Connections
 from twisted_p2p.nodes.files.disks import Disks
 from twisted_p2p.nodes.files.fetching import Fetch
@@ -30,7 +29,6 @@ from twisted_p2p.nodes.files.seeking import Seeking
 from twisted_p2p.nodes.files.serving import WHOLE, Serving
 from twisted_p2p.nodes.files.taking import PartReader, Target
 from twisted_p2p.nodes.files.words import Progress, Wanted, read_wanted
-from twisted_p2p.nodes.inquiries import Inquiries
 from twisted_p2p.nodes.pull.puller import Puller
 from twisted_p2p.nodes.pull.replies import COUNT_MAX
 from twisted_p2p.store.filenames import safe_name
@@ -74,11 +72,9 @@ class Files:
     """
 
     shell: IPeerShell
-    directs: Directs
-    inquiries: Inquiries
+    puller: Puller
     call: Callable[[Callable[[Any], object], Any], None]
     serving: Serving
-    puller: Puller = attrs.field(init=False)
     _running: set[Deferred[Any]] = attrs.field(factory=set)
     _coming: dict[str, list[Target]] = attrs.field(factory=dict)
     """The fetches that run, by the file's id. One file may be fetched to several places at the same time."""
@@ -93,7 +89,6 @@ class Files:
     _connections: Connections | None = None
 
     def __attrs_post_init__(self) -> None:
-        self.puller = Puller(self.shell, self.directs, self.inquiries)
         self._seeking = Seeking(self.shell, self._rng, self.puller, FilePolls(self.puller))
         self._receipts = FileReceipts(self.shell, self._seeking)
         self.serving.tell_of_whole(self._receipts.has_all)
