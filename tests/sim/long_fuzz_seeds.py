@@ -52,3 +52,7 @@ class SeedTests(SynchronousTestCase):
     def test_hostile_peer_stopped_with_long_send_queue(self) -> None:
         """Its neighbours notice that it has stopped."""
         self.check(20000688)
+
+    def test_waves_on_slow_links(self) -> None:
+        """Waves stop circulating, so they do not use up the rate limit of later questions."""
+        self.check(20001067)

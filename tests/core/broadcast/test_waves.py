@@ -48,6 +48,14 @@ class Case(SynchronousTestCase):
 class WaveTests(Case):
     """Down, and up again."""
 
+    def test_wait_decreases_at_each_hop_until_wave_is_dropped(self) -> None:
+        """Rounding does not keep the `wait` constant, which would let a wave circulate for ever on slow links."""
+        waits = [0.1]
+        for hop in range(10):
+            self.ask(name=f"{hop:016x}", wait=waits[-1])
+            waits += [frame.wait for frame in self.taken(self.left) if isinstance(frame, Wave)]
+        self.assertEqual(waits, [0.1, 0.09, 0.08, 0.07, 0.06, 0.05, 0.04])
+
     def test_way(self) -> None:
         """It goes to all others, and when they have answered one echo goes back, with all names."""
         self.up.send_lines(self.asker.bundle(1))

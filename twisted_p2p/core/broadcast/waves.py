@@ -196,7 +196,8 @@ class Waves:
             question = Carried(frame.repeats or frame.wave, frame.question, frame.age)
         if wave is None and self._is_taken(link, frame, question):
             wave = self._add(frame.wave, frame.has, question, link, frame.wait)
-            self._pass_on(wave, frame.wait * SHARE, frame.all)
+            # `wait` is rounded to 0.01 s. Without a minimum decrease, 0.05 would be passed on as 0.05 for ever.
+            self._pass_on(wave, min(frame.wait * SHARE, frame.wait - 0.01), frame.all)
             self._look(wave)
             self._tell(wave)
         elif wave is not None and link.id in wave.awaited:
