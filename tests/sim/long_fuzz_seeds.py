@@ -29,6 +29,10 @@ class SeedTests(SynchronousTestCase):
         """A newcomer still learns that the accused peer has failed."""
         self.check(31000126)
 
+    def test_restarted_peer_replaces_a_link_with_an_open_request(self) -> None:
+        """The request is not sent to the new process."""
+        self.check(31000448)
+
     def test_question_repeated_after_power_failure(self) -> None:
         """An application whose data was rolled back may receive a question again."""
         self.check(20000001)

@@ -52,6 +52,7 @@ class Question:
         answer: whether the application awaits an answer; else only the word that the message has arrived.
         number: its number on the wire, once it was written.
         tries: on how many links it was written.
+        incarnation: the newest incarnation of the peer that we knew when we last wrote it.
         again_at: when it is written again, if it goes through a door.
         pause: seconds between the last two times; the next pause is twice as long.
     """
@@ -62,6 +63,7 @@ class Question:
     answer: bool = True
     number: int = 0
     tries: int = 0
+    incarnation: int = 0
     pause: float = 0.0
     again_at: float = 0.0
     timer: Timer | None = None
@@ -162,6 +164,8 @@ class Asking:
 
     def _say(self, link: Link, question: Question) -> None:
         question.tries += 1
+        entry = self.membership.entries.get(link.peer)
+        question.incarnation = max(_incarnation_on(link), 0 if entry is None else entry.record.incarnation)
         question.pause, question.again_at = _AGAIN, self.turn.now + _AGAIN
         self._write(link, question, again=question.tries > 1)
 
@@ -332,8 +336,11 @@ class Asking:
         talk.link = None
         # A way through a door may serve again.
         link.end_talk(self.turn.now + KEPT)
+        successor = self.link_with(link.peer) if reason is Reason.REPLACED else None
         for question in [*talk.open.values()]:
-            if reason not in KINDLY or question.tries >= _TRIES:
+            # A restarted peer replaces its dead link, too, and would pass the request to its application again.
+            may_have_restarted = _incarnation_on(successor) > question.incarnation
+            if reason not in KINDLY or may_have_restarted or question.tries >= _TRIES:
                 self._close(question)
                 self.turn.tell(Answered(question.key, fault=Fault.LOST, why=reason.value))
         # The other end may have replaced this link by another one, which we may hear of only after this.
@@ -346,3 +353,8 @@ class Asking:
             is_lost = fault is Fault.AWAY and question.tries > 0
             self.turn.tell(Answered(question.key, fault=Fault.LOST if is_lost else fault, why=why))
         self._rest(talk)
+
+
+def _incarnation_on(link: Link | None) -> int:
+    """Return the incarnation in the other end's HELLO; 0 if there is none."""
+    return 0 if link is None or link.record is None else link.record.incarnation
