@@ -33,6 +33,10 @@ class SeedTests(SynchronousTestCase):
         """The request is not sent to the new process."""
         self.check(31000448)
 
+    def test_commit_fails_during_the_final_receipt(self) -> None:
+        """A restart ends the call, which is no incomplete receipt."""
+        self.check(31000675)
+
     def test_question_repeated_after_power_failure(self) -> None:
         """An application whose data was rolled back may receive a question again."""
         self.check(20000001)

@@ -50,8 +50,10 @@ def receipts_complete(world: World, members: Sequence[SimPeer]) -> list[str]:
     This is true only once the network is at rest.
     """
     asked = {peer: peer.ask_who_has(peer.said[-1][1], ANSWERED) for peer in members if peer.said}
+    lives = {peer: peer.lives for peer in asked}
     world.run(ANSWERED)
-    receipts = {peer: peer.seen.get(caller) for peer, caller in asked.items()}
+    # A commit failure that was scheduled earlier can still restart a peer, which ends its open `who_has` calls.
+    receipts = {peer: peer.seen.get(caller) for peer, caller in asked.items() if peer.lives == lives[peer]}
     found = [
         f"receipts: {peer} has {receipt}" for peer, receipt in receipts.items() if receipt and not receipt.complete
     ]
