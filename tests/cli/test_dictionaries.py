@@ -55,6 +55,12 @@ class DictionaryTests(CommandCase):
         self.assertEqual(self.run_p2p("get", "scores", "--partial"), DONE)
         self.assertEqual(self.printed(), "ann: 3\n")
 
+    def test_missing_key_is_reported_with_the_skipped_members(self) -> None:
+        """A skipped member may have the key."""
+        self.run_p2p("set", "scores", "ann", "3")
+        self.ann.dictionaries.open("scores").comparing.skipped = {self.bob.peer: "no reply"}
+        self.assertRaisesRegex(Refused, f"no key bob.*{self.bob.peer[:8]}", self.run_p2p, "get", "scores", "bob")
+
     def test_forget_removes_the_local_copy(self) -> None:
         """A second call finds none."""
         self.run_p2p("set", "scores", "ann", "3")

@@ -35,11 +35,11 @@ class RestoredLogTests(SynchronousTestCase):
         self.start()
         *_, self.lost = self.broadcast("lost 0", "lost 1", "lost 2")
 
-    def start(self) -> None:
+    def start(self, genesis: bool = True) -> None:
         def shell(reactor: Any, settings: Any) -> PeerService:
             return PeerService(reactor, settings, reactor.seconds, Alone())
 
-        self.node = Node(self.net.reactor, port=5050, genesis=True, plaintext=True, data_dir=self.folder, shell=shell)
+        self.node = Node(self.net.reactor, port=5050, genesis=genesis, plaintext=True, data_dir=self.folder, shell=shell)
         self.node.startService()
         self.net.run(1)
 
@@ -126,6 +126,17 @@ class RestoredLogTests(SynchronousTestCase):
         self.start()
         [cursor] = self.broadcast("new")
         self.assertGreater((cursor - self.lost) >> CURSOR_BITS, 16_000_000)
+
+    def test_copy_of_an_unused_directory_stays_unused(self) -> None:
+        """A prepared directory, as in a container image, can still accept an invitation to any network."""
+        self.stop()
+        shutil.rmtree(self.folder)
+        self.start(genesis=False)
+        self.assertTrue(self.node.shell.core.is_unused)
+        self.stop()
+        (self.folder / "marker").unlink()
+        self.start(genesis=False)
+        self.assertTrue(self.node.shell.core.is_unused)
 
     def test_event_stream_resumes_and_finds_the_newest_across_the_jump(self) -> None:
         """A browser that reconnects misses nothing, and a new page shows the messages of the backup."""

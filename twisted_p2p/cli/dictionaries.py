@@ -8,7 +8,7 @@ from typing import Any, NoReturn
 from urllib.parse import quote
 
 from twisted_p2p.cli import sending, streams
-from twisted_p2p.cli.client import AGAIN, NoPeer, Peer
+from twisted_p2p.cli.client import AGAIN, NoPeer, Peer, Refused
 from twisted_p2p.cli.screen import Screen, WrongUse
 from twisted_p2p.nodes.eventlines import text_of
 from twisted_p2p.nodes.wording import is_same, readable, shortened
@@ -33,8 +33,14 @@ def _text_of(value: Any, screen: Screen) -> str:
 def get(peer: Peer, screen: Screen, options: Namespace) -> int:
     """Run `p2p get`. It returns 0 if there is such a key, or any key."""
     path = _path_of(options, options.key) + ("?partial=1" if options.partial else "")
-    found = peer.ask("GET", path, takes=_COMPLETE)
-    _warn_of_skipped(peer, screen, options.name)
+    try:
+        found = peer.ask("GET", path, takes=_COMPLETE)
+    except Refused as error:
+        if warning := _describe_skipped(peer, options.name):
+            raise type(error)(f"{error} {warning}") from None
+        raise
+    if warning := _describe_skipped(peer, options.name):
+        screen.complain(warning)
     if options.key is not None:
         value = found["value"]
         if options.json:
@@ -51,11 +57,13 @@ def get(peer: Peer, screen: Screen, options: Namespace) -> int:
     return DONE if found else NO
 
 
-def _warn_of_skipped(peer: Peer, screen: Screen, name: str) -> None:
+def _describe_skipped(peer: Peer, name: str) -> str:
+    """Return a warning that names the skipped members of a dictionary; "" if there are none."""
     for each in peer.ask("GET", "/api/dictionaries"):
         if is_same(each["name"], name) and "skipped" in each:
             members = ", ".join(f"{member[:8]} ({readable(why)})" for member, why in [*each["skipped"].items()][:5])
-            screen.complain(f"Keys may be missing that only these skipped members have: {members}.")
+            return f"Keys may be missing that only these skipped members have: {members}."
+    return ""
 
 
 def put(peer: Peer, screen: Screen, options: Namespace) -> int:

@@ -13,7 +13,7 @@ from twisted.python.failure import Failure
 
 from twisted_p2p.errors import NotCaughtUp, NotRunning
 from twisted_p2p.nodes.files.waiting import pause
-from twisted_p2p.nodes.neighbourwait import LINKED_WITHIN, NeighbourWait
+from twisted_p2p.nodes.neighbourwait import LINKED_WITHIN, PERIOD, NeighbourWait
 from twisted_p2p.nodes.pull.job import RoundResult, describe
 from twisted_p2p.nodes.pull.round import Round
 
@@ -27,6 +27,7 @@ RELINKED_WITHIN = 10.0
 REPEAT_DELAY = 2.0
 """Seconds before a round is repeated because known holders were not among its members."""
 FAILED = "declared failed during the round"
+CUT_OFF = "not asked, because this peer has no link"
 RETRY_ADVICE = " Retry, or use a longer timeout."
 _CHECK_INTERVAL = 0.25
 
@@ -113,6 +114,9 @@ class Completion:
             if self._neighbours.is_alone:
                 self.skipped = failed
                 return
+            if self._neighbours.is_cut_off:
+                self.skipped = failed | dict.fromkeys(self._parts.puller.members(), CUT_OFF)
+                return
             result = await self._within(self._join(), until, subject)
             core = self._parts.shell.core
             newly_failed = dict.fromkeys(filter(core.membership.has_failed, result.departed), FAILED)
@@ -120,7 +124,7 @@ class Completion:
             if not result.complete_holders:
                 if newly_failed:
                     # The fault may be in this peer's own connection, and then the members return.
-                    linked_within = RELINKED_WITHIN
+                    linked_within = min(RELINKED_WITHIN, until - self._clock.seconds() - PERIOD)
                     continue
                 self._missed = await self._within(Deferred.fromCoroutine(self._find_missed()), until, subject)
                 if self._missed:

@@ -35,7 +35,8 @@ class _Waiting:
         subject: begins the error message.
         until: when the time-out ends.
         linked_within: seconds that the peer waits for its first link.
-        alone_from: when the peer counts as alone, if it has reached nobody by then. None: it has not joined yet.
+        alone_from: when the peer counts as alone, if it has reached nobody by then. None: it has not joined yet, or
+            has a neighbour.
         answers_until: until when the neighbours may say what they have. None: they were not asked yet. Unless they
             are asked, they tell of new messages a little later.
         missing: for each stream of which the peer lacks bundles, the last bundle that it must get before the call is
@@ -69,6 +70,12 @@ class NeighbourWait:
         """Whether no other member is alive, or all that the directory lists as alive are known to have ended."""
         core: PeerCore = self._shell.core
         return not core.membership.living or (not core.has_company and self._is_surely_alone())
+
+    @property
+    def is_cut_off(self) -> bool:
+        """Whether the peer has no neighbour. Such a peer may never declare the other members failed."""
+        core: PeerCore = self._shell.core
+        return not (core.has_company or is_told(core))
 
     def wait(self, until: float, subject: str, linked_within: float) -> Deferred[None]:
         """Return a Deferred that fires once the peer has the messages of its neighbours, or has found none.
@@ -143,9 +150,12 @@ class NeighbourWait:
     def _is_told(self, waiting: _Waiting) -> bool:
         """Whether a neighbour has told the peer what there is, or the peer is alone."""
         core, now = self._shell.core, self._shell.clock.seconds()
+        if is_told(core):
+            waiting.alone_from = None  # if the last link ends later, the wait for a new one begins then
+            return True
         if waiting.alone_from is None:
             waiting.alone_from = now + waiting.linked_within
-        return is_told(core) or now >= waiting.alone_from or self._is_surely_alone()
+        return now >= waiting.alone_from or self._is_surely_alone()
 
     def _why(self, waiting: _Waiting) -> str:
         if waiting.missing:

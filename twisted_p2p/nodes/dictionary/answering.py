@@ -46,6 +46,8 @@ class Answering:
     async def answer(self, direct: Direct) -> Any:
         """Answer a question. Raises AskError."""
         question, peer = direct.message, direct.origin
+        if self.replica.is_unread:
+            raise AskError(BUSY)  # the entries in memory would count as all that this peer has
         if question == "who":
             await self._take_turn(_SMALL)
             return [self._is_complete_holder, self.replica.entries.root()]

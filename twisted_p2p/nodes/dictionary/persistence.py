@@ -63,6 +63,11 @@ class Persistence:
                 self._dirty[key] = None
 
     @property
+    def is_unread(self) -> bool:
+        """Whether the store may have entries that have not been read."""
+        return self._kept is not None and not self._is_loaded
+
+    @property
     def is_in_step(self) -> bool:
         """Whether memory and store have the same entries."""
         return self._kept is None or (self._is_loaded and not self._dirty)

@@ -253,6 +253,11 @@ class Replica:
         return self._persistence.is_in_step and self.entries.is_blank
 
     @property
+    def is_unread(self) -> bool:
+        """Whether the store may have entries that have not been read."""
+        return self._persistence.is_unread
+
+    @property
     def is_stored(self) -> bool:
         """Whether the store has the name of the dictionary."""
         return self._persistence.has_name

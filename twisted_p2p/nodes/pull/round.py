@@ -17,7 +17,7 @@ from twisted_p2p.nodes.pull.run import Run, Work
 from twisted_p2p.nodes.pull.source import Context, Source
 
 DIRECT_MAX = 16
-"""Up to this many members are asked directly, without a poll."""
+"""Up to this many members are asked directly. A poll follows only if one of them does not reply."""
 PARALLEL_MAX = 64
 """Members that are asked directly at a time, apart from stalled ones. With more members than this, a poll that the
 rate limit has held back is repeated, because each direct request may need a new link."""
@@ -46,6 +46,7 @@ class Round(Run[RoundResult]):
         self._until = inf if timeout is None else self._clock.seconds() + timeout
         self._unasked = dict.fromkeys(context.sources.rank(job.feature, members))
         self._polling: Deferred[Any] | None = None
+        self._has_polled = False
         self._merged, self._complete = list[str](), list[str]()
         self._denied, self._departed = list[str](), list[str]()
         self._skipped: dict[str, str] = {}
@@ -71,6 +72,7 @@ class Round(Run[RoundResult]):
 
     def _send_poll(self) -> None:
         if self._poll is not None:
+            self._has_polled = True
             self._polling = self._poll(self._on_poll_reply)
             self._polling.addCallbacks(self._on_poll_ended, self.abort)
 
@@ -78,10 +80,14 @@ class Round(Run[RoundResult]):
         if peer in self._unasked:
             del self._unasked[peer]
             self._begin(peer, reply)
+        elif peer in self._sources and not self._sources[peer].has_replied:
+            self._settle(peer)
+            self._begin(peer, reply)
 
     def _on_poll_ended(self, result: PollResult) -> None:
         self._polling = None
-        if result.state is PollState.NOT_SENT and len(self._unasked) > PARALLEL_MAX:
+        self._has_polled = result.state is not PollState.NOT_SENT
+        if not self._has_polled and len(self._unasked) > PARALLEL_MAX:
             self._send_poll()
         self._wake()
 
@@ -104,6 +110,10 @@ class Round(Run[RoundResult]):
                 del self._unasked[peer]
                 self._begin(peer)
         self._grant_turns(now)
+        # A member that cannot be dialled, as behind a firewall, may still be reached through the overlay.
+        is_any_silent = any(not source.has_replied and source.hedge_at <= now for source in self._sources.values())
+        if is_any_silent and not (self._has_polled or self._is_closed):
+            self._send_poll()
 
     def _grant_turns(self, now: float) -> None:
         groups: dict[Hashable, list[Source]] = {}

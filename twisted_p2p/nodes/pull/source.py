@@ -63,6 +63,7 @@ class Source:
         hedge_at, due_at: when the next source starts, and when the progress deadline ends.
         progressed_at: when it last delivered verified data; None: never.
         turn_key, turn: the key of `wait_turn`, and the Deferred while it waits.
+        has_replied: it has replied to a direct request.
         is_cancelled: the job no longer needs this source.
     """
 
@@ -77,7 +78,7 @@ class Source:
         self.progressed_at: float | None = None
         self.turn_key: Hashable = None
         self.turn: Deferred[None] | None = None
-        self.is_cancelled = False
+        self.has_replied = self.is_cancelled = False
         self._fruitless = 0
         self._retry_delay, self._timeout = RETRY_FIRST, job.request_timeout
 
@@ -107,7 +108,7 @@ class Source:
                 await pause(self._context.clock, self.next_retry_delay())
             else:
                 self._fruitless += 1
-                self.reason = NO_PROGRESS
+                self.has_replied, self.reason = True, NO_PROGRESS
                 return decode(data, reply_type, max_bytes)
 
     def progress(self, size: int) -> None:

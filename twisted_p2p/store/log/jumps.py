@@ -38,9 +38,12 @@ _log = Logger(namespace="p2p")
 
 def jump_if_copied(database: sqlite3.Connection, marker: Path) -> None:
     """Renew the marker, and jump ahead unless the log is the one that was opened last. Raises OSError."""
-    stored, last = read_values(database).get(_MARKER), read_totals(database)[0]
+    values, last = read_values(database), read_totals(database)[0]
+    stored = values.get(_MARKER)
     # A log of release 1.1.0 has no fingerprint, so it may be a backup.
     is_copy = bool(last) if stored is None else stored != _fingerprint(marker)
+    # A jump would make an unused log count as used, which binds it to its network name and key.
+    is_copy = is_copy and bool(last or values.get("member"))
     marker.unlink(missing_ok=True)
     os.close(disk.open_file(marker, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600))
     fingerprint = _fingerprint(marker)
