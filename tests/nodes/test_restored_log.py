@@ -39,7 +39,9 @@ class RestoredLogTests(SynchronousTestCase):
         def shell(reactor: Any, settings: Any) -> PeerService:
             return PeerService(reactor, settings, reactor.seconds, Alone())
 
-        self.node = Node(self.net.reactor, port=5050, genesis=genesis, plaintext=True, data_dir=self.folder, shell=shell)
+        self.node = Node(
+            self.net.reactor, port=5050, genesis=genesis, plaintext=True, data_dir=self.folder, shell=shell
+        )
         self.node.startService()
         self.net.run(1)
 

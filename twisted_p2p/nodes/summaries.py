@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from twisted_p2p.core.directory.standing import standing_of
 from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.errors import AskError, PeerAway
 from twisted_p2p.nodes.pull.failures import Busy, Unavailable, Unsupported
+from twisted_p2p.nodes.pull.puller import redial_soon
 from twisted_p2p.nodes.pull.source import Source
 
 TEMPORARY = frozenset(
@@ -33,13 +33,5 @@ async def ask_summary(shell: IPeerShell, source: Source, request: Any, reply_typ
         if isinstance(error.__context__, AskError) and not isinstance(error, Busy) and str(error) not in TEMPORARY:
             raise Unsupported(str(error)) from None
         if isinstance(error.__context__, PeerAway) and shell.clock.seconds() < source.due_at:
-            _redial_soon(shell, source.peer)
+            redial_soon(shell, source.peer)
         raise
-
-
-def _redial_soon(shell: IPeerShell, peer: str) -> None:
-    """Shorten the dial backoff from an earlier outage. It may outlast the deadline of a member that is back."""
-    entry = shell.core.membership.entries.get(peer)
-    # A hidden peer is reached through a relay for as long as the backoff lasts.
-    if entry is not None and not standing_of(entry.record.more).is_hidden:
-        shell.core.links.dials.shorten_pause(entry.record)

@@ -158,6 +158,15 @@ class WriterTests(SynchronousTestCase):
         self.assertEqual(self.archived(), ["one", "two", "three"])
         self.assertEqual((self.writer.away, self.writer.waiting), ("", 0))
 
+    def test_jump_of_the_log_does_not_count_as_backlog(self) -> None:
+        """After a restore or an upgrade, millions of entry numbers are unused."""
+        self.say("one")
+        self.network.advance(1)
+        log = self.bob.shell.core.log
+        self.patch(log, "jumps", [(log.last, log.last + 17_000_000)])
+        self.patch(log, "last", log.last + 17_000_002)
+        self.assertEqual(self.writer.waiting, 2)
+
     def test_backup_put_back(self) -> None:
         """What came since a backup was made is added again when that is put back, once, while the archive runs, also if
         nobody says anything, and while it does not."""

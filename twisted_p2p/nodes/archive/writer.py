@@ -275,7 +275,8 @@ class Writer:
     @property
     def waiting(self) -> int:
         """How many entries of the log are not archived yet."""
-        return self._log_kept.last - self._archived
+        log, archived = self._log_kept, self._archived
+        return log.last - archived - sum(max(0, after - max(before, archived)) for before, after in log.jumps)
 
     @property
     def _log_kept(self) -> IMessageLog:

@@ -12,6 +12,7 @@ from twisted.internet.defer import Deferred, fail, maybeDeferred
 from twisted.python.failure import Failure
 
 from twisted_p2p.core.actions import PollState
+from twisted_p2p.core.directory.standing import standing_of
 from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.errors import LogError, NotRunning
 from twisted_p2p.nodes.direct import Directs
@@ -34,6 +35,14 @@ POLL_TIMEOUT = 3.0
 T = TypeVar("T")
 
 
+def redial_soon(shell: IPeerShell, peer: str) -> None:
+    """Shorten the dial backoff from an earlier outage. It may outlast the deadline of a member that is back."""
+    entry = shell.core.membership.entries.get(peer)
+    # A hidden peer is reached through a relay for as long as the backoff lasts.
+    if entry is not None and not standing_of(entry.record.more).is_hidden:
+        shell.core.links.dials.shorten_pause(entry.record)
+
+
 class Puller:
     """Runs the jobs of one node.
 
@@ -50,7 +59,8 @@ class Puller:
         self._shell, self._inquiries = shell, inquiries
         rng = random.Random(f"{shell.peer} pull")  # noqa: S311  # only for jitter
         self.sources, self.health = SourceTable(shell.clock, rng), JobHealth(shell.clock)
-        self._context = Context(shell.clock, rng, directs, Budget(), self.sources, self.health)
+        redial = partial(redial_soon, shell)
+        self._context = Context(shell.clock, rng, directs, Budget(), self.sources, self.health, redial)
         self._is_stopped = False
 
     def members(self) -> list[str]:

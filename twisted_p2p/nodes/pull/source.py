@@ -45,6 +45,7 @@ class Context:
     budget: Budget
     sources: SourceTable
     health: JobHealth
+    redial_soon: Callable[[str], None]
 
 
 def reason_of(error: BaseException) -> str:
@@ -177,6 +178,8 @@ class Source:
                 self._timeout = min(2 * waited, _TIMEOUT_GROWTH_MAX * job.request_timeout)
             raise Unavailable(f"no reply within {waited:g} s") from None
         except PeerAway:
+            if job.retries and context.clock.seconds() < self.due_at:
+                context.redial_soon(self.peer)
             raise Unavailable("unreachable") from None
         except LogError:
             raise Unavailable("not asked, because the local log can't be written") from None
