@@ -45,6 +45,7 @@ class Context:
     budget: Budget
     sources: SourceTable
     health: JobHealth
+    redial_soon: Callable[[str], None]
 
 
 def reason_of(error: BaseException) -> str:
@@ -63,6 +64,7 @@ class Source:
         hedge_at, due_at: when the next source starts, and when the progress deadline ends.
         progressed_at: when it last delivered verified data; None: never.
         turn_key, turn: the key of `wait_turn`, and the Deferred while it waits.
+        has_replied: it has replied to a direct request.
         is_cancelled: the job no longer needs this source.
     """
 
@@ -77,7 +79,7 @@ class Source:
         self.progressed_at: float | None = None
         self.turn_key: Hashable = None
         self.turn: Deferred[None] | None = None
-        self.is_cancelled = False
+        self.has_replied = self.is_cancelled = False
         self._fruitless = 0
         self._retry_delay, self._timeout = RETRY_FIRST, job.request_timeout
 
@@ -107,7 +109,7 @@ class Source:
                 await pause(self._context.clock, self.next_retry_delay())
             else:
                 self._fruitless += 1
-                self.reason = NO_PROGRESS
+                self.has_replied, self.reason = True, NO_PROGRESS
                 return decode(data, reply_type, max_bytes)
 
     def progress(self, size: int) -> None:
@@ -176,6 +178,8 @@ class Source:
                 self._timeout = min(2 * waited, _TIMEOUT_GROWTH_MAX * job.request_timeout)
             raise Unavailable(f"no reply within {waited:g} s") from None
         except PeerAway:
+            if job.retries and context.clock.seconds() < self.due_at:
+                context.redial_soon(self.peer)
             raise Unavailable("unreachable") from None
         except LogError:
             raise Unavailable("not asked, because the local log can't be written") from None
