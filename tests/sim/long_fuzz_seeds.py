@@ -37,6 +37,10 @@ class SeedTests(SynchronousTestCase):
         """A restart ends the call, which is no incomplete receipt."""
         self.check(31000675)
 
+    def test_forgotten_genesis_first_meets_another_returning_peer(self) -> None:
+        """It gets all messages that are broadcast after it has met the network."""
+        self.check(31001324)
+
     def test_question_repeated_after_power_failure(self) -> None:
         """An application whose data was rolled back may receive a question again."""
         self.check(20000001)

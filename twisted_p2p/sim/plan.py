@@ -129,6 +129,10 @@ class Play:
             peer.received = [bundle for bundle in peer.received if bundle.origin not in hostile]
             peer.gaps = [gap for gap in peer.gaps if gap.origin not in hostile]
         self.world.run(2)
+        # A forgotten genesis is ready at once, but of older streams it is only promised what its first neighbour has
+        # (guarantee.md, "Two networks merge"). That neighbour may be another returning peer, so let the two meet first.
+        alone = [peer for peer in dead if peer.member_since is not None]
+        self.world.run_until(lambda: all(peer.core.has_company for peer in alone), 60)
 
     def ask_all(self, peer: SimPeer, timeout: float) -> None:
         """Let a peer ask everybody a question."""

@@ -33,8 +33,11 @@ class Timers:
         def call() -> None:
             if not (self.is_over or self.is_killed):
                 function(*args, **kwargs)
+            else:
+                handle.function = call  # its owner was not called, and may still cancel it
 
-        return self._world.callLater(delay, call)
+        handle = self._world.callLater(delay, call)
+        return handle
 
 
 @implementer(IPeerShell)

@@ -1,6 +1,8 @@
 """PostgreSQL URLs: validation without a server, and keeping the password out of every message."""
 
 import traceback
+from importlib.util import find_spec
+from unittest import skipUnless
 
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -15,6 +17,7 @@ def displayed(url: str) -> str:
         return "".join(traceback.format_exception(error))
 
 
+@skipUnless(find_spec("psycopg"), "psycopg is not installed; it is part of the dev extra.")
 class PasswordTests(SynchronousTestCase):
     """Passwords with characters that should have been percent-encoded."""
 

@@ -163,7 +163,7 @@ class NodeDictionary(SharedMapping):
 
     @property
     def skipped(self) -> dict[str, str]:
-        """The members that the latest successful round skipped: see `Dictionary.skipped`."""
+        """The members that the latest successful round skipped: the reason, by peer id."""
         return {**self._opened.comparing.skipped}
 
     def close(self) -> None:
