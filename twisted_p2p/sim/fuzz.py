@@ -154,7 +154,7 @@ def play(plan: Plan) -> Result:
             if peer.mask is not None:
                 peer.kill()
         say(world.honest)
-    found += settles(world, REST)
+    found += _comes_to_rest(world)
     found += everybody_answers(world, world.honest)
     found += receipts_complete(world, world.honest)
     # A question that was asked again, since its link had ended, is answered later than all else.
@@ -163,6 +163,20 @@ def play(plan: Plan) -> Result:
     for name, counted in OUTCOMES.items():
         playing.happened[name] += counted(world)
     return Result(plan, found, playing.happened, world.events)
+
+
+def _comes_to_rest(world: World) -> list[str]:
+    """Wait for `REST` seconds, and up to three times more while peers still report new gaps. Return the violations.
+
+    If a stream has expired everywhere, its gap needs a link to its origin. A peer makes one such link in
+    `bridges_interval`, so a merge with many expired streams takes minutes. The guarantee sets no deadline for that.
+    """
+    gaps = _counted("gaps")
+    for _ in range(4):
+        before, left = gaps(world), settles(world, REST)
+        if not left or gaps(world) == before:
+            break
+    return left
 
 
 def shrink(plan: Plan) -> Plan:

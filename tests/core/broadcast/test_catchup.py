@@ -258,6 +258,18 @@ class GapTests(CatchUpCase):
         self.answer_for(LAN.gap_patience + 20, (carol, 5))
         self.assertEqual(self.stage.gaps, [Gap(*STREAM, 1, 4)])
 
+    def test_origin_confirms_the_gap_and_disconnects_before_the_timeout(self) -> None:
+        """The confirmation still counts, so the peer need not link with the origin again."""
+        self.one.send(wire.JoinedInNetwork(CAROL.record()))
+        carol = self.stage.befriend(CAROL)
+        for line in (carol, self.one):
+            line.send(wire.Frontier([(*STREAM, 5)]))
+        self.answer_for(5, (carol, 5), (self.one, 5))
+        carol.send(wire.Bye("displaced"))
+        self.assertEqual(self.stage.gaps, [])
+        self.answer_for(LAN.gap_patience + 10, (self.one, 5))
+        self.assertEqual(self.stage.gaps, [Gap(*STREAM, 1, 4)])
+
     def test_nothing_left_and_ended(self) -> None:
         """Of a stream whose origin is gone nothing more can come: then one neighbour is enough."""
         self.one.send(wire.Frontier([(*STREAM, 5)]))

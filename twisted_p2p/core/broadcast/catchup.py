@@ -73,6 +73,9 @@ class CatchUp:
     wants: dict[Stream, Want] = attrs.field(factory=dict)
     _missing: dict[Stream, tuple[float, float]] = attrs.field(factory=dict)
     """For streams whose next bundle was found nowhere: since when, and when we looked last."""
+    _origin_floors: dict[Stream, int] = attrs.field(factory=dict)
+    """For wanted streams: the first bundle that the origin has reported to hold. Its link may end before the gap
+    timeout does."""
     _raised: dict[int, dict[Stream, None]] = attrs.field(factory=dict)
     """The wanted streams of which each link was the first to tell."""
     _timer: Timer | None = None
@@ -302,9 +305,9 @@ class CatchUp:
         elif first < want.ahead.get(number, 0):
             want.source, want.resume = number, first
             self.grafts.ask(number, stream, first)
-        elif any(
-            link.peer == stream[0] for _, asked in floors if (link := self.links.by_id.get(asked))
-        ) or self.has_ended(stream, 2 * len(floors) > len(list(self._live()))):
+        elif self._origin_floors.get(stream, 0) >= first or self.has_ended(
+            stream, 2 * len(floors) > len(list(self._live()))
+        ):
             self._skip(stream, first)
         else:
             for _, asked in floors:
@@ -389,6 +392,11 @@ class CatchUp:
             # It holds only later ones. If all say so there is a gap: `_settle`.
             want.asked[link.id] = frame.first
             want.ahead[link.id] = frame.next
+            if link.peer == frame.origin:
+                self._origin_floors.pop(stream, None)
+                self._origin_floors[stream] = frame.first
+                if len(self._origin_floors) > self.turn.config.max_wants:
+                    del self._origin_floors[next(iter(self._origin_floors))]
         self._ask_instead(link, stream, want)
 
     def _refused(self, link: Link, stream: Stream) -> None:
