@@ -41,6 +41,10 @@ class SeedTests(SynchronousTestCase):
         """It gets all messages that are broadcast after it has met the network."""
         self.check(31001324)
 
+    def test_second_history_page_arrives_after_a_delivery(self) -> None:
+        """The stream is not rewound, so no message is delivered twice."""
+        self.check(31001883)
+
     def test_question_repeated_after_power_failure(self) -> None:
         """An application whose data was rolled back may receive a question again."""
         self.check(20000001)

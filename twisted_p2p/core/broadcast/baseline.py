@@ -90,8 +90,8 @@ class Baseline:
     """The neighbour whose pages we are getting."""
     _after: str = ""
     """The last peer of the latest page. If another neighbour has to go on, it begins behind this peer."""
-    _begun: dict[Stream, int] = attrs.field(factory=dict)
-    """The streams that our pages have named, and their positions there."""
+    _begun: dict[Stream, tuple[int, int]] = attrs.field(factory=dict)
+    """For each stream that our pages have named: the bundle at which we have started it, and its position there."""
     _givers: int = 0
     """How many neighbours have given us all their pages."""
     _gathers_until: float | None = None
@@ -241,15 +241,17 @@ class Baseline:
         """Begin a stream of a page at bundle `first`. Bundles from `position` on are broadcast after our join."""
         begun = self._begun.get(stream)
         if begun is not None:
-            # Of another neighbour we have taken it already; nothing of it was handed over yet.
-            if first < self.positions.of(stream):
-                self.spread.begin_replayed(stream, first, begun)
+            # Another neighbour's page has started it. It can start earlier only while nothing of it is delivered, and a
+            # genesis may already receive bundles on a live link.
+            if first < begun[0] == self.positions.of(stream):
+                self.spread.begin_replayed(stream, first, begun[1])
+                self._begun[stream] = first, begun[1]
         elif stream != self.spread.own and not self.positions.knows(stream) and self.spread.may_begin(stream):
             if first < position and self.wanted is not None:
                 self.spread.begin_replayed(stream, first, position)
             else:
                 self.spread.begin_at(stream, first)
-            self._begun[stream] = position
+            self._begun[stream] = first, position
 
     def _given(self, link: Link) -> None:
         """All pages of one neighbour are there. If we want earlier messages, other neighbours are asked, too."""
