@@ -47,6 +47,7 @@ class Puppet:
     frozen: bool = False
     lives: int = 1
     is_slow: bool = False
+    mask: None = None
     connections: dict[int, Connection] = attrs.field(factory=dict)
     traffic: Traffic = attrs.field(factory=Traffic)
     neighbours: int = 0
