@@ -60,7 +60,7 @@ class SeekingTests(SynchronousTestCase):
     def test_more_holders_than_direct_limit_degrade_gradually(self) -> None:
         """With one holder too many and no index, few look-ups need a poll, and each look-up stays bounded."""
         self.patch(seeking, "DIRECT_MAX", 12)
-        files = self.create(13, 4 * 13)
+        files = self.create(13, 21 * 13)
         logs = [omit_index(node) for node in self.holders]
         self.fetch_all(files[:13])
         polls = 0
@@ -70,7 +70,8 @@ class SeekingTests(SynchronousTestCase):
             lookups = [each for each in lookups if not {"part", "whole"} & {*each}]
             polls += len(lookups) > 12
             self.assertLessEqual(len(lookups), 12 + 13)
-        self.assertLess(polls, 13 // 2)
+        # Each of the 260 samples misses with a probability of 1/13, so the mean is 20 and the deviation 4.3.
+        self.assertLess(polls, 40)
 
     def test_silent_holder_delays_one_lookup(self) -> None:
         """A holder that has timed out does not delay the next look-ups."""
