@@ -45,10 +45,6 @@ class SeedTests(SynchronousTestCase):
         """The stream is not rewound, so no message is delivered twice."""
         self.check(31001883)
 
-    def test_neighbours_forget_a_stream_during_the_gap_timeout(self) -> None:
-        """The gap is still reported."""
-        self.check(31001898)
-
     def test_question_repeated_after_power_failure(self) -> None:
         """An application whose data was rolled back may receive a question again."""
         self.check(20000001)

@@ -45,7 +45,6 @@ class Want:
             bundle, too, the value is the first bundle that it has.
         missing_since: when all links had been asked, and none had the next bundle.
         resume: the bundle that must prove that the stream continues behind a gap.
-        end: the highest position of a neighbour that has answered that it lacks the next bundle.
     """
 
     since: float
@@ -56,7 +55,6 @@ class Want:
     asked: dict[int, int | None] = attrs.field(factory=dict)
     missing_since: float | None = None
     resume: int | None = None
-    end: int = 0
     round_began: float = attrs.field(default=attrs.Factory(lambda want: want.since, takes_self=True))
 
 
@@ -218,7 +216,7 @@ class CatchUp:
     def _ask_instead(self, link: Link, stream: Stream, want: Want) -> None:
         """This link will not send what we want: ask another one, if any has told a higher position."""
         if not want.ahead:
-            self._end_search(stream, want)
+            self._give_up(stream)
         elif want.source == link.id:
             self._ask_next(stream, want)
 
@@ -275,16 +273,6 @@ class CatchUp:
             self._resume_after_gap(stream, want, floors)
         else:
             self.turn.counts["given_up"] += 1
-            self._end_search(stream, want)
-
-    def _end_search(self, stream: Stream, want: Want) -> None:
-        """No neighbour is ahead any more. If they have forgotten the stream during the gap timeout, report the gap."""
-        since, membership = want.missing_since, self.membership
-        is_overdue = since is not None and self.turn.now >= since + self.turn.config.gap_patience
-        is_forgotten = not membership.is_sample and stream[0] not in membership.entries
-        if is_overdue and is_forgotten and stream[0] != self.spread.own[0] and want.end > self.positions.of(stream):
-            self._skip(stream, want.end)
-        if stream in self.wants:
             self._give_up(stream)
 
     def _missing_since(self, stream: Stream, is_continuous: bool) -> float:
@@ -403,7 +391,7 @@ class CatchUp:
         elif frame.first > position:
             # It holds only later ones. If all say so there is a gap: `_settle`.
             want.asked[link.id] = frame.first
-            want.ahead[link.id], want.end = frame.next, max(want.end, frame.next)
+            want.ahead[link.id] = frame.next
             if link.peer == frame.origin:
                 self._origin_floors.pop(stream, None)
                 self._origin_floors[stream] = frame.first
