@@ -98,7 +98,6 @@ async def say(overview: Overview, said: Said, pending: PendingBytes) -> Facts:
     if peer is not None:
         timeout = read_seconds("timeout", said.timeout) or 0.0
         sent = pending.hold(size, lambda: Deferred.fromCoroutine(_send_direct(node, peer, values, said.topic)))
-        sent.addErrback(_unread)
         await sent.addTimeout(timeout, node.shell.clock, _no_answer)
         return {"has": 1, "of": 1, "waiting": [], "silent": [], "lost": []}
     # Each peer gets the messages in this order. So a peer that has the last one has all.
@@ -124,7 +123,7 @@ async def _send_direct(node: Node, peer: str, values: Sequence[Any], topic: str)
     for begin in range(0, len(values), _SLICE):
         sending = [node.send(peer, value, topic) for value in values[begin : begin + _SLICE]]
         # FirstError only says that something has failed; the error in it says what.
-        await gatherResults(sending, consumeErrors=True).addErrback(_first_of)
+        await gatherResults(sending, consumeErrors=True).addErrback(_first_of).addErrback(_unread)
 
 
 def _find_recipient(overview: Overview, to: str) -> str:
