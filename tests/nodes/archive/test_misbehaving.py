@@ -56,7 +56,7 @@ class TableTests(ArchiveCase):
 
         self.run_table(check)
 
-    def test_backfill(self) -> None:
+    def test_backfill_completes_beside_a_faulty_archive(self) -> None:
         """A new archive gets the old messages, and records a new one."""
 
         def check(add_sources: Callable[[], None]) -> None:
@@ -70,7 +70,7 @@ class TableTests(ArchiveCase):
 
         self.run_table(check)
 
-    def test_repair(self) -> None:
+    def test_repair_completes_beside_a_faulty_archive(self) -> None:
         """A running archive gets what it lacks at its first comparison."""
 
         def check(add_sources: Callable[[], None]) -> None:
