@@ -21,9 +21,10 @@ SOURCES = [
     if ROOT / "tests" / "released" not in path.parents[1:]
 ]
 FILES = "".join(f"/{path.relative_to(ROOT).as_posix()}\n" for path in SOURCES)
-PAGES = [*sorted(ROOT.glob("*.md")), *sorted((ROOT / "docs").glob("*.md"))]
-MADE = "modules.md"
-"""Names each module below the title of its package."""
+PAGES = [
+    *sorted(ROOT.glob("*.md")),
+    *sorted(page for page in ROOT.glob("docs/**/*.md") if "newsfragments" not in page.parts),
+]
 FOREIGN = ("benchlib.py", "run.py")
 """Programs of the suite that measures other systems."""
 DOTTED = re.compile(r"(?<![\w./@-])([a-z]\w*(?:\.\w+)+)(?![\w/])")
@@ -91,8 +92,6 @@ def missing_in(path: Path) -> Iterator[str]:
     for owner, name in MEMBER.findall(words):
         if owner in members() and name not in members()[owner]:
             yield f"{owner}.{name}"
-    if path.name == MADE:
-        return
     for name in FILE.findall(words):
         if name not in FOREIGN and f"/{name}\n" not in FILES:
             yield name

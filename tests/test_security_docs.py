@@ -9,8 +9,12 @@ from tests.fuzz.targets import TARGETS
 from twisted_p2p.sim.hostile import KINDS
 
 ROOT = Path(__file__).resolve().parents[1]
-SECURITY = ROOT / "docs" / "security.md"
-PAGES = (ROOT / "SECURITY.md", SECURITY, *(ROOT / "docs" / name for name in ("security-tests.md", "operations.md")))
+SECURITY = ROOT / "docs" / "reference/security.md"
+PAGES = (
+    ROOT / "SECURITY.md",
+    SECURITY,
+    *(ROOT / "docs" / name for name in ("internals/security-tests.md", "guides/deployment.md")),
+)
 
 
 class SecurityPageTests(SynchronousTestCase):

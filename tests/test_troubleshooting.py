@@ -13,7 +13,7 @@ class TroubleshootingTests(SynchronousTestCase):
 
     def test_messages(self) -> None:
         """Each message on the page is in the source, but for what it is about."""
-        page = (ROOT / "docs" / "troubleshooting.md").read_text(encoding="utf-8")
+        page = (ROOT / "docs" / "guides/troubleshooting.md").read_text(encoding="utf-8")
         source = "".join(path.read_text(encoding="utf-8") for path in (ROOT / "twisted_p2p").rglob("*.py"))
         # A sentence may be cut into literals, which Python joins.
         source = re.sub(r'"\s*\n\s*f?"', "", source)

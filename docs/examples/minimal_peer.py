@@ -1,4 +1,4 @@
-"""A peer without twisted_p2p: it joins a network, sends a message, and prints those of others. See docs/protocol.md.
+"""A peer without twisted_p2p: it joins a network, sends a message, and prints those of others. See docs/internals/protocol/core.md.
 
     python docs/examples/minimal_peer.py HOST:PORT [TEXT]
 

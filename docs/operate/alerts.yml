@@ -99,7 +99,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} keeps messages for less than an hour"
-          description: "A peer that is away for longer misses some: see retention in docs/configuration.md."
+          description: "A peer that is away for longer misses some: see retention in docs/reference/configuration.md."
 
       - alert: P2PDiskFull
         expr: predict_linear(p2p_disk_free_bytes[6h], 86400) < 0

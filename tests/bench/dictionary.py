@@ -1,6 +1,6 @@
 """What a dictionary costs that peers share, beside plain broadcasts of the same values, in one run.
 
-    python tests/bench/dictionary.py [--rounds 3] [--keys 100000] [--write docs/performance.md:dictionary]
+    python tests/bench/dictionary.py [--rounds 3] [--keys 100000] [--write docs/reference/performance.md:dictionary]
 
 One process writes, and then a second one joins and gets everything: the dictionary from the first one's, and the
 broadcasts as history. Each round has new processes and new data directories. Linux only.

@@ -1,7 +1,7 @@
 """What one peer takes: memory, CPU while nothing happens, and the time until it is there; and what commands take.
 
     python -m tests.bench.footprint [--rounds 3] [--peers 8] [--messages 100000] [--seconds 20]
-                                    [--write docs/performance.md:footprint]
+                                    [--write docs/reference/performance.md:footprint]
 
 Beside ours stand a program that holds one TLS connection by Twisted, and a client of NATS where `nats-server` (a
 package of Debian) and `nats-py` (of PyPI) are installed. All take turns; the figures are medians of the rounds. In

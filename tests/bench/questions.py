@@ -1,6 +1,6 @@
 """A question to a neighbour, beside a PING to it and beside NATS' request and reply, in one run.
 
-    python tests/bench/questions.py [--rounds 5] [--count 2000] [--size 100] [--write docs/performance.md:questions]
+    python tests/bench/questions.py [--rounds 5] [--count 2000] [--size 100] [--write docs/reference/performance.md:questions]
 
 Each of them is asked by one process and answered by another, one question after the other; in each round all take their
 turn. `ping` is the round trip of a sign of life on the same link, and `echo` that of a line over a bare encrypted

@@ -1,7 +1,7 @@
 """Other peer-to-peer systems and a broker, at the same work beside us, in one table.
 
-    python -m tests.bench.rivals --drivers DIR --home DIR [--rounds 3] [--peers 8] [--write docs/performance.md:rivals]
-    python -m tests.bench.rivals --results DIR [--write docs/performance.md:rivals]
+    python -m tests.bench.rivals --drivers DIR --home DIR [--rounds 3] [--peers 8] [--write docs/reference/performance.md:rivals]
+    python -m tests.bench.rivals --results DIR [--write docs/reference/performance.md:rivals]
 
 DRIVERS is the folder with `run.py` and a driver for each system, HOME the one that their `setup.sh` has installed them
 in. Each round plays all systems in turn; the figures are medians of the rounds. `--results` only makes the table again.

@@ -294,7 +294,7 @@ def test_postgresql_released(postgres: Postgres, tmp_path: Path) -> None:
     # A time that PostgreSQL does not know.
     archive.write(US, [bundle(2, "late", topic="orders", time=1e300)], 6, since=5)
     archive.close()
-    manual = (ROOT / "docs" / "archive.md").read_text()
+    manual = (ROOT / "docs" / "guides/archive.md").read_text()
     [query] = re.findall(r"-- PostgreSQL\n(.*?)```", manual, re.DOTALL)
     with psycopg.connect(address) as database:
         assert database.execute(query).fetchall() == [("Ann Lee", 101)]

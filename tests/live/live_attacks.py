@@ -2,7 +2,7 @@
 
 Each attack is played some times against one peer of a small network. With -s each time is printed: what the attacker
 did, the processor time of both sides, how far the peer's memory grew, and how late honest messages came. The table is
-in docs/security-tests.md. What is asserted is several times what was measured, and is counted in what a small message
+in docs/internals/security-tests.md. What is asserted is several times what was measured, and is counted in what a small message
 costs at the same time.
 """
 

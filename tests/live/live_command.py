@@ -1,4 +1,4 @@
-"""The command `p2p` with peers that run, as docs/command-line.md shows it."""
+"""The command `p2p` with peers that run, as docs/reference/cli.md shows it."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from twisted_p2p.web.running import socket_address
 
 pytestmark = pytest.mark.xdist_group("command")
 
-PAGE = (ROOT / "docs" / "command-line.md").read_text(encoding="utf-8")
+PAGE = (ROOT / "docs" / "reference/cli.md").read_text(encoding="utf-8")
 DATA_DIR = Path(".local/state/twisted-p2p", folder_name("p2p", 5050))
 """That of the first peer of the page, in the user's home."""
 P2P = (sys.executable, "-m", "twisted_p2p")

@@ -1,4 +1,4 @@
-"""The dashboard of docs/dashboard.md: its programs as the page shows them, and its web page in a real Chromium."""
+"""The dashboard of docs/guides/dashboard.md: its programs as the page shows them, and its web page in a real Chromium."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.live.browser import PROGRAM, Browser
 from tests.live.live_examples import DOCS, EXAMPLES, page_block
 from tests.live.processes import Peers, Process
 
-PAGE = DOCS / "dashboard.md"
+PAGE = DOCS / "guides/dashboard.md"
 SILENT = "[...document.querySelectorAll('.silent')].some(row => row.cells[0].textContent === 'cellar')"
 """Whether the web page says that the cellar is silent."""
 

@@ -101,9 +101,9 @@ def test_interrupted(heard: "tuple[Network, queue.Queue[Any]]", tmp_path: Path) 
 
 
 def test_terminated(heard: "tuple[Network, queue.Queue[Any]]", tmp_path: Path) -> None:
-    """The line that docs/python.md has for SIGTERM lets a program end as it does by itself."""
+    """The line that docs/guides/python.md has for SIGTERM lets a program end as it does by itself."""
     peer, messages = heard
-    page = Path(__file__).parents[2] / "docs" / "python.md"
+    page = Path(__file__).parents[2] / "docs" / "guides/python.md"
     line = re.search(r"`(signal\.signal\(.*?)`", page.read_text(encoding="utf-8"))
     assert line
     program = run(tmp_path, f"import signal, sys\n{line[1]}\n{HANDLERS}", str(peer.port))

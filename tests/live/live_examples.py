@@ -55,7 +55,7 @@ def test_hello(peers: Peers) -> None:
 
 def test_scenario(peers: Peers) -> None:
     """A scenario of the simulator prints what its page shows, all but what is left out there."""
-    section = (DOCS / "simulator.md").read_text(encoding="utf-8")
+    section = (DOCS / "internals/simulator.md").read_text(encoding="utf-8")
     command = re.findall(r"^    python -m (twisted_p2p\.sim run halves-partitioned .*)$", section, re.MULTILINE)[0]
     played = peers.process(sys.executable, "-m", *command.split(), name="scenario")
     assert played.wait_end() == 0, played.output
@@ -124,7 +124,7 @@ def test_web(peers: Peers) -> None:
 def test_web_reload(peers: Peers) -> None:
     """The command `uvicorn` starts the program, too, and starts it again when it has changed, also while a page is
     open. The options are those of the docs."""
-    options = re.findall(r"`uvicorn --reload`, add `(.+?)`", (DOCS / "python.md").read_text(encoding="utf-8"))[0]
+    options = re.findall(r"`uvicorn --reload`, add `(.+?)`", (DOCS / "guides/python.md").read_text(encoding="utf-8"))[0]
     shutil.copy(EXAMPLES / "web.py", peers.folder)
     port = free_port()
     command = ["uvicorn", "web:app", "--port", str(port), "--reload", *options.split()]
@@ -182,7 +182,7 @@ def test_files(peers: Peers, tmp_path: Path) -> None:
 def test_files_page(peers: Peers, tmp_path: Path) -> None:
     """The page's program gives a film to a friend, and ends once the friend has all of it."""
     (tmp_path / "film.mkv").write_bytes(bytes(1_000_000))
-    (tmp_path / "film.py").write_text(page_block(DOCS / "files.md"))
+    (tmp_path / "film.py").write_text(page_block(DOCS / "guides/files.md"))
     program = peers.process("env", "-C", tmp_path, sys.executable, "film.py", name="film")
     assert program.wait_end() == 0, program.output
     assert program.stdout.splitlines()[-1] == "1 of 1 has it"
@@ -354,7 +354,9 @@ def test_readme(peers: Peers) -> None:
 def test_network_page(peers: Peers) -> None:
     """The page's plain program joins a genesis, is heard, and knows both peers."""
     genesis = peers.genesis(name="genesis")
-    program = page_block(DOCS / "python.md", "## `Network`, for a plain program").replace("start(5051)", "start(0)")
+    program = page_block(DOCS / "guides/python.md", "## `Network`, for a plain program").replace(
+        "start(5051)", "start(0)"
+    )
     program = program.replace("join_network() ", f'join_network("127.0.0.1", {genesis.port}) ')
     plain = peers.process(sys.executable, "-c", program, name="plain")
     genesis.wait_messages("hello")
@@ -367,7 +369,7 @@ def test_network_page(peers: Peers) -> None:
 
 def test_equal_peers_page(peers: Peers) -> None:
     """The page's program is the same peer after a restart, and tells who comes."""
-    program = page_block(DOCS / "python.md", "### Equal peers").replace("lan=True, ", "")
+    program = page_block(DOCS / "guides/python.md", "### Equal peers").replace("lan=True, ", "")
     genesis = peers.genesis(name="genesis")
     program = program.replace("join_network()", f'join_network("127.0.0.1", {genesis.port})')
     joined = []
@@ -385,7 +387,7 @@ def test_equal_peers_page(peers: Peers) -> None:
 
 def test_one_peer_page(peers: Peers) -> None:
     """The page's buyer finds the shop by what that says of itself, and learns its price."""
-    program = peers.process(sys.executable, "-c", page_block(DOCS / "python.md", "### To one peer"), name="shop")
+    program = peers.process(sys.executable, "-c", page_block(DOCS / "guides/python.md", "### To one peer"), name="shop")
     assert program.wait_end() == 0, program.output
     assert program.output.endswith("stdout\n3\n\n--- shop: stderr\n"), program.output
 
@@ -396,7 +398,7 @@ def test_async_network_page(peers: Peers) -> None:
     with Network() as genesis:
         genesis.on_direct(lambda direct: thanks.append(direct.message))
         genesis.on_message(lambda message: genesis.broadcast("and back", topic=message.topic))
-        program = page_block(DOCS / "python.md", "## `AsyncNetwork`").replace("5050", str(genesis.port))
+        program = page_block(DOCS / "guides/python.md", "## `AsyncNetwork`").replace("5050", str(genesis.port))
         task = peers.process(sys.executable, "-u", "-c", program, name="asyncio")
         task.wait_output("and back\n")
         task.wait_for(lambda: thanks, "the thanks")
@@ -407,7 +409,9 @@ def test_async_network_page(peers: Peers) -> None:
 def test_node_page(peers: Peers) -> None:
     """The page's Twisted program joins, is heard, hears, and leaves on Ctrl-C."""
     genesis = peers.genesis(name="genesis")
-    program = page_block(DOCS / "python.md", "## `Node`, for a Twisted program").replace("5050", str(genesis.port))
+    program = page_block(DOCS / "guides/python.md", "## `Node`, for a Twisted program").replace(
+        "5050", str(genesis.port)
+    )
     node = peers.process(sys.executable, "-u", "-c", program, name="node")
     genesis.wait_messages("hello")
     genesis.say("and back")
@@ -419,7 +423,7 @@ def test_node_page(peers: Peers) -> None:
 def test_asyncio_page(peers: Peers) -> None:
     """The page's asyncio program joins, is heard, prints the message's id, and ends."""
     genesis = peers.genesis(name="genesis")
-    program = page_block(DOCS / "python.md", "### From asyncio")
+    program = page_block(DOCS / "guides/python.md", "### From asyncio")
     task = peers.process(sys.executable, "-c", program.replace("5050", str(genesis.port)), name="asyncio")
     (message,) = genesis.wait_for(lambda: genesis.find("message", message="hello"), "the message")
     assert task.wait_end() == 0, task.output
@@ -430,7 +434,7 @@ def test_asyncio_page(peers: Peers) -> None:
 def test_testing_page(peers: Peers) -> None:
     """The page's tests of applications pass, in memory and with real peers."""
     for name, before in (("memory", "## Testing your application"), ("real", "To test a program")):
-        program = peers.process(sys.executable, "-c", page_block(DOCS / "python.md", before), name=name)
+        program = peers.process(sys.executable, "-c", page_block(DOCS / "guides/python.md", before), name=name)
         assert program.wait_end() == 0, program.output
 
 

@@ -1,4 +1,4 @@
-"""The small peer of docs/protocol.md: without twisted_p2p, and a member all the same. And that page's examples."""
+"""The small peer of docs/internals/protocol/core.md: without twisted_p2p, and a member all the same. And that page's examples."""
 
 import hmac
 import json
@@ -15,7 +15,7 @@ from twisted_p2p.core.links.access import Role, admission, derive_key
 from twisted_p2p.store.identity import Ed25519Signer
 
 MINIMAL_PEER = ROOT / "docs" / "examples" / "minimal_peer.py"
-PROTOCOL = ROOT / "docs" / "protocol.md"
+PROTOCOL = ROOT / "docs" / "internals/protocol/core.md"
 
 # Two nodes, of which the second says how far it has counted. Their time-outs are short, so that who does not answer
 # pings or probes is soon gone.
@@ -118,6 +118,6 @@ def test_worked_examples() -> None:
 
 def test_titles() -> None:
     """Every frame of the wire has its place on the pages."""
-    pages = "".join(page.read_text(encoding="utf-8") for page in PROTOCOL.parent.glob("protocol*.md"))
+    pages = "".join(page.read_text(encoding="utf-8") for page in PROTOCOL.parent.glob("*.md"))
     for kind in wire.Frame.__args__:
         assert f"`{kind.__struct_config__.tag}`" in pages

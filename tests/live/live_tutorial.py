@@ -1,4 +1,4 @@
-"""The commands of docs/tutorial.md, typed into two terminals, show what the page shows."""
+"""The commands of docs/guides/quickstart.md, typed into two terminals, show what the page shows."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import pytest
 from tests.live.netlab import Lab, available
 from tests.live.processes import HERE, ROOT, Host, Peers, Process
 
-PAGE = (ROOT / "docs" / "tutorial.md").read_text(encoding="utf-8")
+PAGE = (ROOT / "docs" / "guides/quickstart.md").read_text(encoding="utf-8")
 BLOCKS = re.findall(r"(?:^    .+\n)+", PAGE, re.MULTILINE)
 CTRL_C = "\x03"
 _SAME = (

@@ -18,7 +18,7 @@ from twisted_p2p.settings import PeerSettings
 INTRODUCTION = """\
 # Reference
 
-Every public name of `twisted_p2p`, from its docstrings. [python.md](python.md) shows how they are used.
+Every public name of `twisted_p2p`, from its docstrings. [python.md](../guides/python.md) shows how they are used.
 """
 GROUPS = {
     "A peer": ["Network", "AsyncNetwork", "Node", "MessageReader", "HistoryReader"],

@@ -7,15 +7,13 @@ from pathlib import Path
 
 from tests.pages.api import api_page
 from tests.pages.configuration import configuration_page
-from tests.pages.modules import modules_page
 from tests.pages.wrapping import wrapped
 
 ROOT = Path(__file__).resolve().parents[2]
 DOCS = ROOT / "docs"
 PAGES: dict[str, Callable[[], str]] = {
-    "api.md": api_page,
-    "configuration.md": configuration_page,
-    "modules.md": modules_page,
+    "reference/api.md": api_page,
+    "reference/configuration.md": configuration_page,
 }
 
 
@@ -32,5 +30,8 @@ def write(name: str) -> None:
 
 def unwrapped() -> list[Path]:
     """The pages that have a text with a line that is too long."""
-    pages = [*sorted(ROOT.glob("*.md")), *sorted(DOCS.glob("*.md"))]
+    pages = [
+        *sorted(ROOT.glob("*.md")),
+        *sorted(page for page in DOCS.rglob("*.md") if page.parent.name != "newsfragments"),
+    ]
     return [page for page in pages if (text := page.read_text(encoding="utf-8")) != wrapped(text)]

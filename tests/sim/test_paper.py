@@ -22,7 +22,7 @@ from twisted_p2p.sim.paper.tables import Cell, Table
 needs_matplotlib = skipUnless(find_spec("matplotlib"), "matplotlib is not installed; it is part of the dev extra.")
 
 PEERS = 60
-PAGE = Path(__file__).resolve().parents[2] / "docs" / "simulator.md"
+PAGE = Path(__file__).resolve().parents[2] / "docs" / "internals/simulator.md"
 """It has the tables as they are printed."""
 
 

@@ -90,7 +90,7 @@ VECTORS = (
         False,
     ),
 )
-"""Keys, signatures of `p2p` by them, whether they are good, and whether others may say so, as in docs/protocol.md."""
+"""Keys, signatures of `p2p` by them, whether they are good, and whether others may say so, as in docs/internals/protocol/core.md."""
 
 
 class IdentityTests(SynchronousTestCase):
@@ -130,7 +130,7 @@ class IdentityTests(SynchronousTestCase):
 
     def test_vectors_are_documented(self) -> None:
         """Who writes a peer in another language finds these signatures in the protocol."""
-        page = (Path(__file__).resolve().parents[2] / "docs" / "protocol.md").read_text()
+        page = (Path(__file__).resolve().parents[2] / "docs" / "internals/protocol/core.md").read_text()
         for number, (peer, signature, _, _) in enumerate(VECTORS, 1):
             self.assertIn(f"    {number}  {peer}\n       {signature[:64]}\n       {signature[64:]}\n", page)
 

@@ -81,12 +81,12 @@ class StatusTests(ApiCase):
 
 
 class PageTests(ApiCase):
-    """docs/http-api.md."""
+    """docs/reference/http-api.md."""
 
     def test_complete(self) -> None:
         """The page has every address that there is, and no other; the page of the page has the rest."""
         docs = Path(__file__).resolve().parents[2] / "docs"
-        text = (docs / "http-api.md").read_text() + (docs / "page.md").read_text()
+        text = (docs / "reference/http-api.md").read_text() + (docs / "guides/web-ui.md").read_text()
         named = set(re.findall(r"^\| `(?:GET|POST|DELETE) /api/(\w+)", text, re.MULTILINE))
         self.assertEqual(named, {name.decode() for name in make_api(self.overview, self.owner).listNames()})
 

@@ -1,4 +1,4 @@
-"""An invitation: one line with all that somebody needs to join a network. docs/protocol.md describes its format.
+"""An invitation: one line with all that somebody needs to join a network. docs/internals/protocol/core.md describes its format.
 
 The parser finds an invitation in surrounding text, and ignores letter case, line breaks and punctuation, which mail
 programs add. A checksum detects every other change. No error quotes the input, because it may contain the network key.

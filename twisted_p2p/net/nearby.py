@@ -1,7 +1,7 @@
 """Finds peers of the same network near this machine, by one question to everybody on the local network.
 
 Question and answer prove the network's key. So others on the same Wi-Fi can't lead a peer astray, and learn from nobody
-that a peer is there. docs/protocol.md describes both.
+that a peer is there. docs/internals/protocol/core.md describes both.
 """
 
 from __future__ import annotations

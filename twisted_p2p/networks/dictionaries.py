@@ -88,7 +88,7 @@ class Dictionary(_ThreadedDictionary):
         """Wait until this peer has all that the others had when you call this. A peer that is alone has all.
 
         Every live member is asked. Once the copy of a complete holder is merged, members that make no progress for
-        10 seconds are skipped, and listed in `skipped`. See [the exact meaning](dictionary.md#complete-and-caught-up).
+        10 seconds are skipped, and listed in `skipped`. See [the exact meaning](../guides/dictionary.md#complete-and-caught-up).
 
         Args:
             timeout: in seconds; None means no limit.

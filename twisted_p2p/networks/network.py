@@ -188,7 +188,7 @@ class Network:
         callbacks have had them all, and `messages` finds them in the log. A peer that is alone has caught up. After a
         restart, this may take 20 seconds if the machine of a peer that it knows does not answer.
 
-        Every live member is asked; see [the exact meaning](dictionary.md#complete-and-caught-up), and
+        Every live member is asked; see [the exact meaning](../guides/dictionary.md#complete-and-caught-up), and
         `catch_up_skipped`.
 
         Args:

@@ -1,4 +1,4 @@
-"""`Completion`: the wait behind `when_complete` and `when_caught_up`. docs/dictionary.md defines the guarantee."""
+"""`Completion`: the wait behind `when_complete` and `when_caught_up`. docs/guides/dictionary.md defines the guarantee."""
 
 from __future__ import annotations
 

@@ -88,7 +88,12 @@ class Options(usage.Options):
             "DIR for key, log and list of peers. "
             "[default: $P2P_DATA_DIR, else one for the network and the port; with port 0: --ephemeral]",
         ],
-        ["synchronous", None, "normal", "When to wait for the disk: full, normal or off; see docs/durability.md."],
+        [
+            "synchronous",
+            None,
+            "normal",
+            "When to wait for the disk: full, normal or off; see docs/internals/storage.md.",
+        ],
         ["retention", None, "256M", "SIZE of the messages to keep at most for peers that were away, like 16M or 2G."],
         [
             "relay-rate",

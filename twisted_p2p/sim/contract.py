@@ -1,4 +1,4 @@
-"""Checks the contract of docs/guarantee.md: what the applications of simulated peers were handed, and in which order.
+"""Checks the contract of docs/reference/guarantees.md: what the applications of simulated peers were handed, and in which order.
 
 Each check returns what is wrong, as sentences. `members`: the peers that are checked.
 

@@ -1,7 +1,7 @@
 """The identity of a peer: an Ed25519 key (RFC 8032), from PyNaCl. The public key in hexadecimal is the peer's id.
 
 RFC 8032 leaves open by which of two equations a signature is checked, and says nothing of points of small order. So
-implementations differ in signatures that nobody makes but on purpose. Our rule is the strictest; docs/protocol.md has
+implementations differ in signatures that nobody makes but on purpose. Our rule is the strictest; docs/internals/protocol/core.md has
 it. What we take everybody takes.
 """
 

@@ -89,7 +89,7 @@ class _Nothing(Resource):
     def render(self, request: Request) -> bytes:
         """Answer 404."""
         path = request.path.decode("ascii", "replace")
-        return _refuse(request, 404, f"There is nothing at {path}. docs/http-api.md has all addresses.")
+        return _refuse(request, 404, f"There is nothing at {path}. docs/reference/http-api.md has all addresses.")
 
 
 NOTHING = _Nothing()

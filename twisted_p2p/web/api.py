@@ -1,4 +1,4 @@
-"""The HTTP API: which address gives which answer. docs/http-api.md describes it for users."""
+"""The HTTP API: which address gives which answer. docs/reference/http-api.md describes it for users."""
 
 from __future__ import annotations
 

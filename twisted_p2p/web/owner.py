@@ -68,7 +68,7 @@ class Owner:
         return {"line": line, "addresses": [address_text(*address) for address in addresses]}
 
     def read_again(self) -> Facts:
-        """Read the files again. Return what has come of it: see docs/http-api.md."""
+        """Read the files again. Return what has come of it: see docs/reference/http-api.md."""
         vitals = self.overview.findings.vitals
         before = vitals.state
         self.reload()

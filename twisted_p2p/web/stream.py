@@ -40,7 +40,7 @@ _FORGOTTEN = (
 def stream(overview: Overview, request: Request) -> Any:
     """Answer `GET /api/events` for as long as the client is there. Raises WrongRequest.
 
-    docs/http-api.md lists the parameters. The header Last-Event-ID, by which a browser that comes again says where it
+    docs/reference/http-api.md lists the parameters. The header Last-Event-ID, by which a browser that comes again says where it
     was, counts before all of them that say where to begin.
     """
     last, most, history = _count(request, "last"), _count(request, "most"), argument(request, "history")

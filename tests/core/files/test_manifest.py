@@ -61,7 +61,7 @@ class ManifestTests(SynchronousTestCase):
         self.assertEqual(manifest.id, hashlib.sha256(b"p2p file\n262145\n" + hashes).hexdigest())
         self.assertNotEqual(manifest.id, Manifest(PIECE + 2, hashes).id)
         example = Manifest(1, hashlib.sha256(b"a").digest()).id
-        self.assertIn(f"    {example}\n", (ROOT / "docs" / "protocol-files.md").read_text("utf-8"))
+        self.assertIn(f"    {example}\n", (ROOT / "docs" / "internals/protocol/files.md").read_text("utf-8"))
         self.assertTrue(manifest.is_piece(1, b"y"))
         self.assertFalse(manifest.is_piece(0, b"y"))
 

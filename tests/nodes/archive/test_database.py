@@ -184,7 +184,7 @@ class DatabaseTests(SynchronousTestCase):
         """What the manual shows for SQLite finds what it says."""
         self.database.know({ANN: {"nick": "Ann"}})
         self.database.write(US, [bundle(1, {"price": 99}, {"price": 101}, topic="orders")], 9)
-        manual = (Path(__file__).parents[3] / "docs" / "archive.md").read_text()
+        manual = (Path(__file__).parents[3] / "docs" / "guides/archive.md").read_text()
         [query] = re.findall(r"-- SQLite\n(.*?)```", manual, re.DOTALL)
         self.assertEqual(self.query(query), [("Ann", 101)])
         [sheet] = re.findall(r'query="(.*)"', manual)

@@ -1,4 +1,4 @@
-"""Joins a network in five steps, without making the genesis a hub. docs/protocol.md has a picture.
+"""Joins a network in five steps, without making the genesis a hub. docs/internals/protocol/core.md has a picture.
 
 1. dial a genesis; 2. ask it for a random node; 3. dial that one and ask it for nodes to connect to; 4. become
 neighbours of some of those; 5. take the directory and a baseline of positions from the first neighbour, which is

@@ -1,4 +1,4 @@
-"""The wire format: every frame, its encoding and its limits. docs/protocol.md explains them.
+"""The wire format: every frame, its encoding and its limits. docs/internals/protocol/core.md explains them.
 
 A frame is one JSON object on one line. Its field `title` says which. Unknown fields are ignored, frames with an
 unknown title are counted and ignored, anything else that does not fit ends the link.

@@ -269,7 +269,7 @@ class Serving:
     # --- what others ask
 
     async def answer(self, direct: Direct) -> Any:
-        """Answer a question about a file, as docs/protocol-files.md describes it. Raises AskError."""
+        """Answer a question about a file, as docs/internals/protocol/files.md describes it. Raises AskError."""
         question = direct.message if isinstance(direct.message, dict) else {}
         file, part, begin = question.get("file"), question.get("part"), question.get("from", 0)
         more = await self._have_of(question.get(MORE))

@@ -166,7 +166,7 @@ class Findings:
             yield (
                 "gap",
                 f"Messages were lost for this peer {span_text(lost)} ago.",
-                "It was away for longer than others keep them: have them keep more (docs/configuration.md).",
+                "It was away for longer than others keep them: have them keep more (docs/reference/configuration.md).",
             )
         if state.is_hidden:
             port, address = self.vitals.node.port, address_text(*self.vitals.node.address)
