@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import importlib.util
 import sys
 from collections.abc import Callable
 from pathlib import Path
@@ -39,3 +40,14 @@ def write_secret(path: Path, data: bytes, mode: int = 0o600) -> Path:
     finally:
         os.close(file)
     return path
+
+
+def is_importable_here(module: str) -> bool:
+    """Whether this system can import a module, given by its path below `twisted_p2p`."""
+    if module.startswith("system.win"):
+        return sys.platform == "win32"
+    if module.startswith("system.posix"):
+        return sys.platform != "win32"
+    if module == "sim.paper.plots":
+        return importlib.util.find_spec("matplotlib") is not None
+    return True

@@ -13,7 +13,7 @@ from twisted_p2p.core.actions import Kind
 from twisted_p2p.core.config import LAN
 from twisted_p2p.core.directory.entry import claim_order
 from twisted_p2p.core.health import Health
-from twisted_p2p.core.lives import HOUSEKEEPING
+from twisted_p2p.core.restart import HOUSEKEEPING
 from twisted_p2p.core.timers import Timers
 from twisted_p2p.errors import BadNetworkName, P2PError
 from twisted_p2p.nodes.messages import Encoder
@@ -26,7 +26,7 @@ from twisted_p2p.sim.world import World
 class LinkUpOnceTests(SynchronousTestCase):
     """A neighbour that changes its link is told of once."""
 
-    def test_moved(self) -> None:
+    def test_compat(self) -> None:
         """A neighbour that moves to a new link, its BYE arriving first, is told as up once."""
         stage, puppet = Stage(), Puppet(0x10)
         stage.befriend(puppet).send(wire.Bye("replaced"))

@@ -23,7 +23,7 @@ from twisted_p2p.cli.client import Ended, Peer, Refused, StandsStill, TooBig
 from twisted_p2p.cli.command import COMMANDS, main, make_parser
 from twisted_p2p.cli.screen import Screen, WrongUse
 from twisted_p2p.cli.show import Paint
-from twisted_p2p.cli.tasks import qr_lines
+from twisted_p2p.cli.subcommands import qr_lines
 from twisted_p2p.cli.tryjoin import STEPS, findings_of
 from twisted_p2p.core.actions import Banned, Changed, Kind, Reason
 from twisted_p2p.core.invitation import Invitation, read_invitation

@@ -6,7 +6,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.core.puppet import Stage
 from twisted_p2p.core.config import LAN
-from twisted_p2p.core.lives import HOUSEKEEPING
+from twisted_p2p.core.restart import HOUSEKEEPING
 from twisted_p2p.store.log.streamlog import MemoryLog
 
 

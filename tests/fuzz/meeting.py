@@ -9,7 +9,7 @@ from typing import Any
 from tests.fuzz.choices import Choices
 from twisted_p2p.core.invitation import MARK, _hash, is_invitation, read_invitation
 from twisted_p2p.errors import BadAddress
-from twisted_p2p.net.nearby import LONGEST, MOST, _Asker, _Listener, proof
+from twisted_p2p.net.landiscovery import LONGEST, MOST, _Asker, _Listener, proof
 
 KEY, NONCE = b"k" * 32, "0" * 32
 

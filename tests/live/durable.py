@@ -18,8 +18,8 @@ from twisted_p2p.core.actions import Bundle
 from twisted_p2p.core.interfaces import Stream
 from twisted_p2p.core.wire import read_bundle
 from twisted_p2p.nodes.messages import Message, decode
-from twisted_p2p.store.log.late import placed
 from twisted_p2p.store.log.segments import Segments
+from twisted_p2p.store.log.unindexed import placed
 
 Log = dict[tuple[str, int, int], bytes]
 """Lines by origin, epoch and seq."""

@@ -19,7 +19,7 @@ from tests.forked import in_child
 from tests.live.processes import TIMEOUT, wait_until
 from tests.systems import posix_only
 from twisted_p2p import TEST, AsyncNetwork, Change, Dictionary, Network, NotRunning
-from twisted_p2p.store.keptentries import KeptEntries
+from twisted_p2p.store.dictionarydb import KeptEntries
 
 WRITER = """
 import itertools, sys

@@ -101,12 +101,12 @@ def test_nobody_listens(peer: Network) -> None:
             [face] = [each for each in Network.running() if each.peer == other.peer]
             for sender, to in ((peer, other.peer), (face, peer.peer)):
                 for say in (sender.send, sender.ask):
-                    with pytest.raises(AskError, match="Nobody there answers"):
+                    with pytest.raises(AskError, match="has no handler"):
                         await asyncio.to_thread(say, to, "hello", "orders")
             heard: list[Any] = []
             other.on_direct(heard.append, topic="orders")
             await asyncio.to_thread(peer.send, other.peer, "hello", "orders")
-            with pytest.raises(AskError, match="Nobody there answers"):
+            with pytest.raises(AskError, match="has no handler"):
                 await asyncio.to_thread(peer.send, other.peer, "hello", "prices")
             while not heard:
                 await asyncio.sleep(0)

@@ -15,9 +15,9 @@ from tests.net.memory import Net, Transport, Wire
 from tests.systems import write_secret
 from twisted_p2p import Node
 from twisted_p2p.core.groups import is_public
+from twisted_p2p.net.discovery import Surroundings
 from twisted_p2p.net.lans import Lan
 from twisted_p2p.net.service import PeerService
-from twisted_p2p.net.surroundings import Surroundings
 
 HOME = Lan("192.168.1.0/24", "192.168.1.1", "02:00:00:00:00:01")
 CAFE = Lan("192.168.1.0/24", "192.168.1.1", "02:00:00:00:00:02")

@@ -15,8 +15,8 @@ from twisted.trial.unittest import SynchronousTestCase
 from twisted_p2p.core.actions import Changed, Deliver, Kind
 from twisted_p2p.core.config import LAN, Config
 from twisted_p2p.core.shell import Told
+from twisted_p2p.net.discovery import Surroundings
 from twisted_p2p.net.service import PeerService
-from twisted_p2p.net.surroundings import Surroundings
 from twisted_p2p.settings import Settings
 
 BEGINNING = 1_600_000_000.0

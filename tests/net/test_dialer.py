@@ -15,8 +15,8 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.net.memory import BEGINNING, Transport
 from twisted_p2p.core.actions import Changed, Dial, Kind, Reason
 from twisted_p2p.net.dialer import ADDRESSES_MAX, AT_ONCE, HEAD_START, Dialer
-from twisted_p2p.net.misses import ADDRESSES_MAX as MISSES_MAX
-from twisted_p2p.net.misses import Misses
+from twisted_p2p.net.dialerrors import ADDRESSES_MAX as MISSES_MAX
+from twisted_p2p.net.dialerrors import Misses
 from twisted_p2p.net.resolver import PATIENCE, Resolver
 
 

@@ -4,7 +4,7 @@ import contextlib
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_p2p.net.kept import Kept
+from twisted_p2p.net.storage import Kept
 from twisted_p2p.settings import Settings
 
 

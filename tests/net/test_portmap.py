@@ -193,7 +193,7 @@ class MapperTests(SynchronousTestCase):
         self.assertEqual(self.told, [])
         self.assertIn("its own address is 100.64.0.7, behind another router", self.logged()[-1])
 
-    def test_moved(self) -> None:
+    def test_compat(self) -> None:
         """The address or the port changes, or the router opens it no more."""
         answers = [
             lambda question: pcp(question),

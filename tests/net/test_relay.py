@@ -12,7 +12,7 @@ from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.net.memory import Net, Transport
-from twisted_p2p.core.directory.standing import hidden
+from twisted_p2p.core.directory.reachability import hidden
 from twisted_p2p.core.overlay.reach import Reach
 from twisted_p2p.core.shell import Tally
 from twisted_p2p.net.pieceformat import Part

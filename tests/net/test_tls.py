@@ -16,8 +16,8 @@ from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Deliver, Kind, Reason
 from twisted_p2p.core.config import LAN
 from twisted_p2p.net.service import PeerService
-from twisted_p2p.net.stranger import StrangerLog
 from twisted_p2p.net.tls import ALPN, Credentials, TLSFactory
+from twisted_p2p.net.wrongprotocol import StrangerLog
 from twisted_p2p.store.identity import Ed25519Signer
 
 

@@ -10,8 +10,8 @@ from twisted.internet.defer import CancelledError
 from tests.nodes.test_node import NodeCase
 from tests.test_testing import heard_by
 from twisted_p2p import LAN, History, LogError, Node, NotCaughtUp, NotRunning
+from twisted_p2p.nodes.bootstrap import GRACE
 from twisted_p2p.nodes.catchingup import LINKED_WITHIN
-from twisted_p2p.nodes.search import GRACE
 from twisted_p2p.sim.peer import SimPeer
 
 MANY = 3_000

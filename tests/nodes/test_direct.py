@@ -41,7 +41,7 @@ class AskTests(Case):
         self.bob.on_direct(lambda question: "first", topic="a")
         self.bob.on_direct(lambda question: "second", topic="a")
         self.assertEqual(self.ask(None, "a"), "second")
-        self.assertIn("Nobody there answers", str(self.assertRaises(AskError, self.ask, None, "b")))
+        self.assertIn("has no handler", str(self.assertRaises(AskError, self.ask, None, "b")))
         self.bob.on_direct(lambda question: "any")
         self.assertEqual((self.ask(None, "b"), self.ask(None), self.ask(None, "a")), ("any", "any", "second"))
 

@@ -9,7 +9,7 @@ from twisted.internet.defer import execute
 from tests.nodes.archive.stage import ArchiveCase
 from tests.released import RELEASES
 from tests.released.peers import released
-from twisted_p2p.nodes.archive.mending import START_DELAY
+from twisted_p2p.nodes.archive.backfill import START_DELAY
 from twisted_p2p.nodes.archive.pages import TOPIC
 from twisted_p2p.nodes.direct import Direct
 

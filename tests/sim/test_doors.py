@@ -14,11 +14,11 @@ from tests.released import BEFORE_1
 from tests.released.peers import add_released
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import HandOver, Kind, Write
-from twisted_p2p.core.overlay.appointments import SLOT
-from twisted_p2p.core.overlay.betweenhomes import MOST, TARGET
-from twisted_p2p.core.overlay.doorkeeper import PATIENCE
+from twisted_p2p.core.overlay.directlinks import MOST, TARGET
+from twisted_p2p.core.overlay.relayserver import PATIENCE
+from twisted_p2p.core.overlay.scheduledpunch import SLOT
 from twisted_p2p.core.wire import Frame, Punch
-from twisted_p2p.sim.homes import build, talk
+from twisted_p2p.sim.natscenarios import build, talk
 from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.routers import Ports
 from twisted_p2p.sim.stage import say

@@ -261,7 +261,7 @@ class NameTests(SynchronousTestCase):
         self.assertEqual(settles(self.world, 60), [])
         self.assertEqual([ready(peer) for peer in self.peers], [1] * 4)
 
-    def test_moved(self) -> None:
+    def test_compat(self) -> None:
         """A name that was our own is looked up again, and followed to where it has moved."""
         one, two = self.peers[:2]
         one.start()

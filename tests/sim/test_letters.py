@@ -10,7 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.scale import sized
 from twisted_p2p.core.actions import Asked
 from twisted_p2p.core.config import LAN
-from twisted_p2p.core.direct.outlets import Outlets
+from twisted_p2p.core.direct.sendqueues import Outlets
 from twisted_p2p.sim.answers import questions_ended
 from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.routers import Ports

@@ -11,11 +11,11 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.released import HERE, unpack
 from tests.store.sqlitepages import live_cells
-from tests.store.test_keptsalvage import PAGE, read_all
+from tests.store.test_dbsalvage import PAGE, read_all
 from twisted_p2p.errors import DataDirError
 from twisted_p2p.store import entryrows
-from twisted_p2p.store.keptentries import KeptEntries
-from twisted_p2p.store.keptoffers import KeptOffers
+from twisted_p2p.store.dictionarydb import KeptEntries
+from twisted_p2p.store.sharedfilesdb import KeptOffers
 
 ROWS = [(number, f"key{number:03}", number, "a" * 64, b"%d" % number if number % 9 else b"") for number in range(300)]
 WRITE = """

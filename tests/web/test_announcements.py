@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_p2p.nodes.files.words import read_wanted
+from twisted_p2p.nodes.files.progress import read_wanted
 from twisted_p2p.nodes.messages import Message
 from twisted_p2p.web.announcements import AnnouncementIndex
 

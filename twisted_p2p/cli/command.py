@@ -15,7 +15,7 @@ from collections.abc import Callable, Sequence
 from difflib import get_close_matches
 from typing import Any, NoReturn
 
-from twisted_p2p.cli import dictionaries, files, sending, streams, tasks
+from twisted_p2p.cli import dictionaries, files, sending, streams, subcommands
 from twisted_p2p.cli.client import NoPeer, Refused, find_peer
 from twisted_p2p.cli.screen import Screen, WrongUse
 from twisted_p2p.cli.values import (
@@ -193,8 +193,8 @@ def make_parser(with_run: bool = False) -> _Parser:
         )
         return command
 
-    add("status", tasks.status, "how this peer is; ends with 0 once it is ready")
-    peers = add("peers", tasks.peers, "who is in the network")
+    add("status", subcommands.status, "how this peer is; ends with 0 once it is ready")
+    peers = add("peers", subcommands.peers, "who is in the network")
     peers.add_argument("word", nargs="?", type=parse_text, metavar="WORD", help="only those in whose line this word is")
     send = add("send", sending.send, "say something to all, or to one peer")
     send.add_argument("text", nargs="?", type=parse_text, metavar="TEXT", help="[default: all of standard input]")
@@ -214,7 +214,7 @@ def make_parser(with_run: bool = False) -> _Parser:
         command.add_argument(
             "--timeout", type=parse_seconds, default=seconds, metavar="S", help="wait S seconds [%(default)g]"
         )
-    follow = add("follow", tasks.follow, "show messages and changes as they come")
+    follow = add("follow", subcommands.follow, "show messages and changes as they come")
     follow.add_argument("--topic", type=parse_text, help="messages about this topic only")
     follow.add_argument("--after", type=parse_cursor, metavar="CURSOR", help="from there on; 0: all that is kept")
     follow.add_argument(
@@ -262,14 +262,14 @@ def make_parser(with_run: bool = False) -> _Parser:
         command.add_argument("key", type=parse_text, metavar="KEY")
     put.add_argument("text", nargs="?", type=parse_text, metavar="TEXT", help="[default: all of standard input]")
     put.add_argument("--value", type=parse_text, metavar="JSON", help="any JSON value, in place of a text, such as 3")
-    bans = add("bans", tasks.bans, "who is banned")
+    bans = add("bans", subcommands.bans, "who is banned")
     lift = bans.add_argument("--lift", type=parse_name, metavar="WHOM", help="end the ban of this peer or address")
     lift.completer = lambda **_: []  # type: ignore[attr-defined]  # no names of files
-    add("reload", tasks.reload, "read the network's keys and the lists of peers again")
-    invite = add("invite", tasks.invite, "print one line, and a QR code, with which somebody else can join")
+    add("reload", subcommands.reload, "read the network's keys and the lists of peers again")
+    invite = add("invite", subcommands.invite, "print one line, and a QR code, with which somebody else can join")
     invite.add_argument("--days", type=int, default=7, metavar="N", help="it should be used for N days [%(default)d]")
-    add("leave", tasks.leave, "take leave of the network, and end the peer")
-    doctor = add("doctor", tasks.doctor, "what is wrong, and what to do")
+    add("leave", subcommands.leave, "take leave of the network, and end the peer")
+    doctor = add("doctor", subcommands.doctor, "what is wrong, and what to do")
     doctor.add_argument(
         "--join",
         type=require_value,
@@ -347,12 +347,12 @@ def _obey(words: list[str]) -> int:
     screen = Screen.of(sys.stdout, sys.stderr, sys.stdin, os.environ)
     screen.arguments = _without_payload(words, options)
     if options.version:
-        return tasks.version(screen)
+        return subcommands.version(screen)
     if options.command is None:
         parser.error(_SAY_WHAT)
     try:
         if options.command == "doctor" and options.join is not None:
-            return tasks.try_join(screen, options)
+            return subcommands.try_join(screen, options)
         return int(options.task(find_peer(options.data_dir, options.port), screen, options))
     except NoPeer as error:
         screen.complain(str(error))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from twisted_p2p.core.lives import HOUSEKEEPING
+from twisted_p2p.core.restart import HOUSEKEEPING
 
 if TYPE_CHECKING:
     from twisted_p2p.core.peer import PeerCore

@@ -10,14 +10,14 @@ from twisted_p2p.core.config import Config
 from twisted_p2p.core.peer import PeerCore
 from twisted_p2p.core.shell import Tally
 from twisted_p2p.net.dialer import Dialer
+from twisted_p2p.net.dialerrors import Misses
 from twisted_p2p.net.link import LinkFactory, LinkProtocol
-from twisted_p2p.net.misses import Misses
 from twisted_p2p.net.pieces import PieceLinks
 from twisted_p2p.net.relay import Pace, Tunnel, splice
 from twisted_p2p.net.resolver import Resolver
-from twisted_p2p.net.stranger import StrangerLog
 from twisted_p2p.net.tls import Credentials, TLSFactory
 from twisted_p2p.net.turns import Turns
+from twisted_p2p.net.wrongprotocol import StrangerLog
 
 
 class Connections:

@@ -17,8 +17,8 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from twisted_p2p.net.buffer import Buffer
-from twisted_p2p.net.stranger import what_it_spoke
 from twisted_p2p.net.tls import WholeReads, binding, proven_peer, why_lost
+from twisted_p2p.net.wrongprotocol import what_it_spoke
 
 if TYPE_CHECKING:
     from twisted_p2p.net.connections import Connections

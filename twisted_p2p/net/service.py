@@ -40,13 +40,13 @@ from twisted_p2p.net.banlist import BanList
 from twisted_p2p.net.children import in_children, is_left_behind, keep_for_ever
 from twisted_p2p.net.clocks import PeerClock
 from twisted_p2p.net.connections import Connections
-from twisted_p2p.net.kept import Kept
+from twisted_p2p.net.discovery import Surroundings
+from twisted_p2p.net.listenaddress import Place
 from twisted_p2p.net.pieces import PieceLinks
-from twisted_p2p.net.place import Place
 from twisted_p2p.net.recovery import Recovery
 from twisted_p2p.net.refusals import RefusalLog
 from twisted_p2p.net.sharedports import can_share
-from twisted_p2p.net.surroundings import Surroundings
+from twisted_p2p.net.storage import Kept
 from twisted_p2p.net.tls import Credentials
 from twisted_p2p.net.turns import Turns
 from twisted_p2p.settings import Settings

@@ -26,8 +26,8 @@ from zope.interface import implementer
 
 from twisted_p2p.core.actions import Reason
 from twisted_p2p.core.wire import Bye, encode
-from twisted_p2p.net.stranger import what_it_spoke
 from twisted_p2p.net.tlswrites import Writes
+from twisted_p2p.net.wrongprotocol import what_it_spoke
 from twisted_p2p.store.identity import Ed25519Signer
 
 ALPN = b"p2p/1"

@@ -25,7 +25,7 @@ from twisted_p2p.nodes.arguments import (
     read_seconds,
     read_wanted_topic,
 )
-from twisted_p2p.nodes.files.words import read_sent
+from twisted_p2p.nodes.files.progress import read_sent
 from twisted_p2p.nodes.messages import Message
 from twisted_p2p.settings import PeerSettings, read_flag, takes_settings
 
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from twisted_p2p.networks.nodethread import NodeThread
     from twisted_p2p.nodes.archive.newcomer import HistoryProgress
     from twisted_p2p.nodes.direct import Direct
-    from twisted_p2p.nodes.files.words import Progress
+    from twisted_p2p.nodes.files.progress import Progress
     from twisted_p2p.store.paths import AnyPath
 
 

@@ -18,8 +18,9 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twisted_p2p.errors import AskError
-from twisted_p2p.nodes.callbacks import NOBODY, Callback
+from twisted_p2p.nodes.callbacks import Callback
 from twisted_p2p.nodes.direct import Direct
+from twisted_p2p.nodes.wireerrors import NO_HANDLER
 
 AT_ONCE = 1_000
 """Callbacks that wait for the loop. After that the queue of the peer fills, which drops messages, and reports a gap."""
@@ -268,7 +269,7 @@ class LoopCaller:
         if not question.is_wanted:
             return None
         if question.callback.is_removed:
-            raise AskError(NOBODY)
+            raise AskError(NO_HANDLER)
         answer = question.callback.function(question.direct)
         return await answer if inspect.isawaitable(answer) else answer
 

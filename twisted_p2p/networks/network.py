@@ -24,7 +24,7 @@ from twisted_p2p.nodes.arguments import (
     read_wanted_topic,
 )
 from twisted_p2p.nodes.direct import Direct
-from twisted_p2p.nodes.files.words import read_sent
+from twisted_p2p.nodes.files.progress import read_sent
 from twisted_p2p.nodes.messages import Message
 from twisted_p2p.settings import PeerSettings, read_flag, takes_settings
 
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from twisted_p2p.core.actions import Banned, Receipt
     from twisted_p2p.networks.dictionaries import Dictionary
     from twisted_p2p.nodes.archive.newcomer import HistoryProgress
-    from twisted_p2p.nodes.files.words import Progress
+    from twisted_p2p.nodes.files.progress import Progress
     from twisted_p2p.nodes.reader import Item
     from twisted_p2p.store.paths import AnyPath
 

@@ -12,8 +12,9 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from twisted_p2p.errors import AskError, NotRunning
-from twisted_p2p.nodes.callbacks import NOBODY, Callback
+from twisted_p2p.nodes.callbacks import Callback
 from twisted_p2p.nodes.direct import Direct
+from twisted_p2p.nodes.wireerrors import NO_HANDLER
 
 THREADS = 64
 """Callbacks of `on_direct` that run at the same time."""
@@ -138,7 +139,7 @@ class ThreadCaller:
         result: Any
         try:
             if job.callback.is_removed:
-                raise AskError(NOBODY)
+                raise AskError(NO_HANDLER)
             result = job.callback.function(job.direct)
         except BaseException:  # noqa: BLE001  # it is logged, or told to the peer that asks
             result = Failure()

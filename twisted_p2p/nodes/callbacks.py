@@ -12,9 +12,8 @@ from twisted_p2p.core.directory.facts import OURS
 from twisted_p2p.errors import AskError
 from twisted_p2p.net.boundedlog import RateLimitedLog
 from twisted_p2p.nodes.messages import Message
+from twisted_p2p.nodes.wireerrors import NO_HANDLER
 from twisted_p2p.nodes.wording import composed, is_same
-
-NOBODY = "Nobody there answers this."
 
 _log = Logger()
 
@@ -108,5 +107,5 @@ class Callbacks:
         """The function that answers questions about a topic. Raises AskError if there is none."""
         callback = self._answering.get(composed(topic)) or self._answering.get(None)
         if callback is None:
-            raise AskError(NOBODY)
+            raise AskError(NO_HANDLER)
         return callback

@@ -12,7 +12,7 @@ from twisted_p2p.core.hosts import address_text
 from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.errors import NotRunning
 from twisted_p2p.net.retries import RetryLog
-from twisted_p2p.nodes.search import USUAL, Search
+from twisted_p2p.nodes.bootstrap import USUAL, Search
 from twisted_p2p.nodes.wording import why_not_joined
 
 Address = tuple[str, int]

@@ -22,7 +22,7 @@ from twisted_p2p.core.directory.facts import OURS
 from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.core.wire import ERROR_MAX
 from twisted_p2p.errors import AskError, LogError, NoAnswer, NotRunning, P2PError, PeerAway, PeerLost
-from twisted_p2p.nodes.callbacks import NOBODY
+from twisted_p2p.nodes.wireerrors import NO_HANDLER, from_wire, to_wire
 
 LOGGED = 10, 6.0
 """How many failures of callbacks are logged at once, and the seconds after which one more may be logged."""
@@ -76,7 +76,7 @@ def _error_of(fault: Fault, why: str) -> P2PError:
     """The error for the caller. If the other peer has refused the question, it has exactly the text of that peer."""
     error = _ERRORS[fault]
     if fault is Fault.REFUSED or not why:
-        return error(why)
+        return error(from_wire(why))
     return error(f"{error.__doc__} {why}")
 
 
@@ -231,7 +231,7 @@ class Directs:
         by_prefix = (respond for prefix, respond in self._own_prefixes.items() if asked.topic.startswith(prefix))
         own = self._own.get(asked.topic) or next(by_prefix, None)
         if own is None or not asked.answer:
-            self._say(asked.peer, asked.number, error=NOBODY)
+            self._say(asked.peer, asked.number, error=NO_HANDLER)
         else:
             self._respond(asked.number, direct, own)
 
@@ -295,7 +295,7 @@ class Directs:
         self._drop_idle(peer, queue)
 
     def _say(self, peer: str, number: int, value: bytes = b"null", error: str = "") -> None:
-        text = error[:ERROR_MAX].encode(errors="replace").decode()
+        text = to_wire(error)[:ERROR_MAX].encode(errors="replace").decode()
         # If our log can't be written, we have no links, and the other peer does not wait any more.
         with contextlib.suppress(LogError):
             self._shell.run(lambda core, now: core.answer(peer, number, value, text, now))

@@ -23,9 +23,9 @@ from twisted_p2p.nodes.inquiries import Inquiries
 from twisted_p2p.nodes.listeners import Listeners
 from twisted_p2p.nodes.messages import Encoder
 from twisted_p2p.nodes.outbox import Outbox
-from twisted_p2p.nodes.outline import MAP, Outline
 from twisted_p2p.nodes.pull.puller import Puller
 from twisted_p2p.nodes.reader import LogWaiters
+from twisted_p2p.nodes.topology import MAP, Outline
 from twisted_p2p.nodes.waiters import Waiters
 from twisted_p2p.settings import Settings
 

@@ -33,13 +33,13 @@ from twisted_p2p.net.clocks import date_of, make_steady
 from twisted_p2p.nodes.names import short_name
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.wording import why_not_joined
-from twisted_p2p.run.athome import AtHome, interface_at_home
 from twisted_p2p.run.console import Console, News, Style
 from twisted_p2p.run.eventsfile import BOOKMARK
 from twisted_p2p.run.eventswriter import STDOUT, EventsWriter, Output
 from twisted_p2p.run.greetings import banner, join_options
 from twisted_p2p.run.interrupts import wait_for_reactor
 from twisted_p2p.run.logstream import log_to_stderr as log_to_stderr  # released name, for twistd --logger
+from twisted_p2p.run.natstatus import AtHome, interface_at_home
 from twisted_p2p.run.options import ACCESS, Options
 from twisted_p2p.run.signals import Signals
 from twisted_p2p.run.stdin import Stdin

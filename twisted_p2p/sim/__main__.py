@@ -31,7 +31,7 @@ from pathlib import Path
 import attrs
 
 from twisted_p2p.core.config import LAN
-from twisted_p2p.sim import fuzz, homes  # noqa: F401  # `homes` puts its scenarios on the list
+from twisted_p2p.sim import fuzz, natscenarios  # noqa: F401  # `homes` puts its scenarios on the list
 from twisted_p2p.sim.attacks import ATTACKS
 from twisted_p2p.sim.eclipse import eclipse
 from twisted_p2p.sim.faults import FAULTS

@@ -19,7 +19,7 @@ from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Actions, Write
 from twisted_p2p.core.broadcast.flow import Flow
 from twisted_p2p.core.broadcast.waves import short
-from twisted_p2p.core.directory.standing import hidden
+from twisted_p2p.core.directory.reachability import hidden
 from twisted_p2p.core.interfaces import Stream
 from twisted_p2p.core.wire import Claim, Floor, Frame, Frontier, Graft, Position, Prune, Record
 from twisted_p2p.sim.peer import SimPeer

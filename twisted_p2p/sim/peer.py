@@ -51,7 +51,7 @@ from twisted_p2p.core.wire import GROUP_ID, History, groups_of, read_bundle
 from twisted_p2p.sim.backlog import Backlog
 from twisted_p2p.sim.signing import CountingVerifier
 from twisted_p2p.sim.steadyclock import SteadyClock
-from twisted_p2p.store.keptentries import KeptEntries
+from twisted_p2p.store.dictionarydb import KeptEntries
 from twisted_p2p.store.log.streamlog import MemoryLog
 
 if TYPE_CHECKING:

@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-from twisted_p2p.store.keptsalvage import DamagedDatabase, DamagedRow
+from twisted_p2p.store.dbsalvage import DamagedDatabase, DamagedRow
 
 VERSION = 2
 # Other peers send a dictionary part after part. In this order SQLite writes each page of the file once.

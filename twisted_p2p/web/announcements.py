@@ -6,7 +6,7 @@ from typing import Any
 
 import attrs
 
-from twisted_p2p.nodes.files.words import Wanted
+from twisted_p2p.nodes.files.progress import Wanted
 from twisted_p2p.nodes.messages import Message
 from twisted_p2p.store.filenames import safe_name
 

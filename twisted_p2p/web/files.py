@@ -14,8 +14,8 @@ from twisted_p2p.core.wire import read_bundle
 from twisted_p2p.errors import LogError
 from twisted_p2p.nodes.arguments import read_topic
 from twisted_p2p.nodes.files.files import listed
+from twisted_p2p.nodes.files.progress import Progress, Wanted, read_wanted
 from twisted_p2p.nodes.files.waiting import in_steps
-from twisted_p2p.nodes.files.words import Progress, Wanted, read_wanted
 from twisted_p2p.nodes.messages import Message, decode
 from twisted_p2p.nodes.names import NobodyCalled
 from twisted_p2p.nodes.node import Node

@@ -14,8 +14,8 @@ from twisted.python.failure import Failure
 from twisted_p2p.core.actions import Receipt
 from twisted_p2p.errors import AskError, NoAnswer, NotRunning
 from twisted_p2p.nodes.arguments import read_seconds
-from twisted_p2p.nodes.callbacks import NOBODY
 from twisted_p2p.nodes.node import Node
+from twisted_p2p.nodes.wireerrors import NO_HANDLER
 from twisted_p2p.web.answers import Overloaded, TooLarge, WrongRequest
 from twisted_p2p.web.monitor.overview import Facts, Overview
 
@@ -144,7 +144,7 @@ def _first_of(failure: Failure) -> Failure:
 
 def _unread(failure: Failure) -> Failure:
     """Replace the error of a peer that takes no messages for itself alone by one that says what to do there."""
-    if failure.check(AskError) and str(failure.value) == NOBODY:
+    if failure.check(AskError) and str(failure.value) == NO_HANDLER:
         return Failure(AskError("Nobody reads what is said to this peer alone. p2p follow there would show it."))
     return failure
 

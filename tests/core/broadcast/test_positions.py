@@ -28,7 +28,7 @@ class PositionsTests(SynchronousTestCase):
         self.assertFalse(self.positions.knows(other))
         self.assertEqual(len(self.positions), 2)
 
-    def test_moved(self) -> None:
+    def test_compat(self) -> None:
         """A stream stands where it was moved."""
         self.positions.move(A, 6)
         self.assertEqual((self.positions.of(A), self.positions.of(B)), (6, 2))

@@ -12,7 +12,7 @@ from tests.core.puppet import Line, Puppet, Stage
 from twisted_p2p.core.actions import Answered, Asked, Reason, Withdrawn
 from twisted_p2p.core.direct.answering import BUSY, OPEN, OPEN_ALL
 from twisted_p2p.core.direct.asking import Question
-from twisted_p2p.core.direct.outlets import KEPT
+from twisted_p2p.core.direct.sendqueues import KEPT
 from twisted_p2p.core.wire import Answer, Ask, Bye, Cancel
 
 ONE = msgspec.Raw(b"1")

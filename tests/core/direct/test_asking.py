@@ -9,7 +9,7 @@ from tests.core.puppet import Line, Puppet, Stage, peer_id
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Answered, Dial, Fault, Reason
 from twisted_p2p.core.direct.asking import UNDER_WAY, Question
-from twisted_p2p.core.direct.outlets import KEPT
+from twisted_p2p.core.direct.sendqueues import KEPT
 from twisted_p2p.core.links.access import Access, PeerList
 from twisted_p2p.core.wire import Answer, Ask, Cancel
 

@@ -694,7 +694,7 @@ class ToldTests(SynchronousTestCase):
         self.assertEqual(self.told(record(ALICE, NOW_MS, "left")), [])
         self.assertEqual(self.directory.status(ALICE), LEFT)
 
-    def test_moved(self) -> None:
+    def test_compat(self) -> None:
         """A new address is told, so that lists of nodes show it."""
         self.told(record(ALICE, NOW_MS))
         self.directory.merge(record(ALICE, NOW_MS + 1, address=("10.9.9.9", 9)))
@@ -834,7 +834,7 @@ class RangeTests(SynchronousTestCase):
         self.assertEqual(len(forgotten), 1)
         self.assertNotIn(forgotten[0], directory.members.entries)
 
-    def test_moved(self) -> None:
+    def test_compat(self) -> None:
         """Who was found at one address was not found at another one."""
         directory = Directory()
         directory.merge(record(ALICE, NOW_MS))

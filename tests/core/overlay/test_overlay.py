@@ -503,7 +503,7 @@ class ReplacedTests(OverlayCase):
         self.assertEqual(self.neighbours, [puppet.peer])
         self.assertEqual(self.stage.core.detection.suspicions, {})
 
-    def test_moved(self) -> None:
+    def test_compat(self) -> None:
         """Who says that another link took this one's place, and comes by that one, was never away."""
         puppet = Puppet(0x10)
         self.stage.befriend(puppet).send(wire.Bye("replaced"))
@@ -514,7 +514,7 @@ class ReplacedTests(OverlayCase):
         self.assertEqual(self.stage.told(Kind.LINK_DOWN), [])
         self.assertEqual(self.neighbours, [puppet.peer])
 
-    def test_moved_and_gone(self) -> None:
+    def test_compat_and_gone(self) -> None:
         """Who says that another link took this one's place, but has none, is told as down after a while."""
         puppet = Puppet(0x10)
         line = self.stage.befriend(puppet)

@@ -7,10 +7,10 @@ from tests.core.overlay.test_reach import ROUTER, ReachCase, public
 from tests.core.puppet import Line, Puppet
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import HandOver, Reason, Within
-from twisted_p2p.core.directory.standing import PUNCHES
+from twisted_p2p.core.directory.reachability import PUNCHES
 from twisted_p2p.core.files.frames import Pieces
 from twisted_p2p.core.links.link import Purpose
-from twisted_p2p.core.overlay.doorkeeper import ASKED_BURST, PATIENCE
+from twisted_p2p.core.overlay.relayserver import ASKED_BURST, PATIENCE
 from twisted_p2p.core.wire import Punch
 
 N = "7" * 32

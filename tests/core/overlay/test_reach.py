@@ -13,7 +13,7 @@ from tests.core.puppet import OWN, Line, Puppet, Stage
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Dial, Kind, Reason
 from twisted_p2p.core.config import LAN
-from twisted_p2p.core.directory.standing import OPEN, Standing, hidden, standing_of
+from twisted_p2p.core.directory.reachability import OPEN, Standing, hidden, standing_of
 from twisted_p2p.core.wire import NotReached
 
 ROUTER = "203.0.113.7"
@@ -148,7 +148,7 @@ class HiddenTests(ReachCase):
         own = self.stage.core.membership.own
         self.assertEqual((own.ip_addr, own.port, self.says.is_hidden), ("10.0.0.1", 5050, True))
 
-    def test_moved(self) -> None:
+    def test_compat(self) -> None:
         """A laptop comes into another network: it names its new address at once, hidden or not."""
         for is_hidden in (False, True):
             if is_hidden:

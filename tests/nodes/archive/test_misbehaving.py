@@ -13,7 +13,7 @@ from tests.nodes.archive.stage import ArchiveCase, dialect_of, gaps_of
 from tests.nodes.pull.misbehaviours import CASES, Misbehaviour
 from twisted_p2p import LAN, AskError, NoAnswer
 from twisted_p2p.nodes.archive.asking import JOB, Asker
-from twisted_p2p.nodes.archive.mending import PERIOD, START_DELAY
+from twisted_p2p.nodes.archive.backfill import PERIOD, START_DELAY
 from twisted_p2p.nodes.archive.selection import GRACE, TIMEOUT
 from twisted_p2p.nodes.archive.writer import HEAD_START
 from twisted_p2p.nodes.files.waiting import pause

@@ -78,7 +78,7 @@ class Archive:
 
         def answer(direct: Direct) -> Any:
             if self.is_old and "after" not in direct.message:
-                raise AskError(pages.WRONG)
+                raise AskError(pages.ARCHIVE_BAD_REQUEST)
             return server.answer(direct)
 
         self.node.directs.answer_own(TOPIC, answer)

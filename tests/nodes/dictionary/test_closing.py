@@ -6,7 +6,7 @@ from tests.bench.rounds import measure_idle_traffic
 from tests.nodes.dictionary.play import SHORT
 from tests.nodes.dictionary.test_durability import failing
 from twisted_p2p import DataDirError, NotRunning
-from twisted_p2p.store.keptentries import KeptEntries
+from twisted_p2p.store.dictionarydb import KeptEntries
 from twisted_p2p.testing import MemoryNetwork
 
 

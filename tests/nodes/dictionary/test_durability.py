@@ -5,7 +5,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from twisted_p2p.errors import DataDirError, LogError, NotRunning
 from twisted_p2p.nodes.dictionary import following
 from twisted_p2p.nodes.dictionary.mapping import SharedMapping
-from twisted_p2p.store.keptentries import KeptEntries
+from twisted_p2p.store.dictionarydb import KeptEntries
 from twisted_p2p.testing import MemoryNetwork
 
 

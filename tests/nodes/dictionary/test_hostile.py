@@ -78,7 +78,7 @@ class HostileTests(SynchronousTestCase):
             asked.addBoth(lambda result: answers.append(getattr(result, "value", result)))
         self.play.network.advance(1)
         self.assertEqual(sorted({type(each) for each in answers}, key=str), [list, AskError])
-        self.assertEqual({str(each) for each in answers if isinstance(each, AskError)}, {answering.BUSY})
+        self.assertEqual({str(each) for each in answers if isinstance(each, AskError)}, {answering.DICTIONARY_BUSY})
         begin = self.play.network.world.seconds()
         pages = 3 * answering.RATE // PAGE_MAX
         for _ in range(pages):

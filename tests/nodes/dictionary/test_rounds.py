@@ -10,12 +10,12 @@ from tests.nodes.dictionary.test_durability import failing
 from tests.nodes.dictionary.test_hostile import TOPIC, page
 from tests.nodes.pull.misbehaviours import CASES, Dialect
 from twisted_p2p import AskError, NotCaughtUp, NotRunning
-from twisted_p2p.core.direct import answering, letters
+from twisted_p2p.core.direct import answering, relayed
 from twisted_p2p.core.links.dials import _Pause
 from twisted_p2p.nodes import direct, logpositions
-from twisted_p2p.nodes.dictionary.answering import BUSY
 from twisted_p2p.nodes.direct import Direct
 from twisted_p2p.nodes.pull import round as round_module
+from twisted_p2p.nodes.wireerrors import DICTIONARY_BUSY
 from twisted_p2p.testing import MemoryNetwork
 
 KEYS = {f"key {number}": "x" * 500 for number in range(120)}
@@ -162,7 +162,14 @@ class RoundTests(SynchronousTestCase):
     def test_only_a_permanent_refusal_counts_as_a_denial(self):
         """Another implementation refuses an unknown topic in its own words."""
         copy = self.node.dictionary("unknown")
-        for text in (BUSY, answering.BUSY, answering._LOST, letters._LEFT_OUT, letters._RESTARTED, direct._FAILED):
+        for text in (
+            DICTIONARY_BUSY,
+            answering.BUSY,
+            answering._LOST,
+            relayed._LEFT_OUT,
+            relayed._RESTARTED,
+            direct._FAILED,
+        ):
             self.other.directs.answer_own("p2p.dictionary.unknown", failing(AskError(text)))
             self.assertRaises(NotCaughtUp, self.network.result, copy.when_complete(3))
         for topic in ("p2p.dictionary.unknown", logpositions.TOPIC):

@@ -9,7 +9,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.nodes.dictionary.play import Play
 from twisted_p2p.errors import DataDirError
 from twisted_p2p.nodes.dictionary.entries import part_of
-from twisted_p2p.store.keptentries import KeptEntries
+from twisted_p2p.store.dictionarydb import KeptEntries
 
 
 class StorageTests(SynchronousTestCase):

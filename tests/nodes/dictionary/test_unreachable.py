@@ -5,7 +5,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.nodes.dictionary.play import SHORT
 from tests.nodes.dictionary.test_durability import failing
 from twisted_p2p import DataDirError, NotCaughtUp
-from twisted_p2p.store.keptentries import KeptEntries
+from twisted_p2p.store.dictionarydb import KeptEntries
 from twisted_p2p.testing import MemoryNetwork
 
 

@@ -20,9 +20,9 @@ from twisted_p2p.nodes.direct import Direct
 from twisted_p2p.nodes.files.files import MEMORY_MAX
 from twisted_p2p.nodes.files.serving import FILE
 from twisted_p2p.nodes.node import Node
-from twisted_p2p.store.keptoffers import KeptOffers
 from twisted_p2p.store.offers import State
 from twisted_p2p.store.parts import PartFile
+from twisted_p2p.store.sharedfilesdb import KeptOffers
 from twisted_p2p.testing import MemoryNetwork
 
 

@@ -99,7 +99,7 @@ class RaceTests(PullerCase):
         """The outcome names the busy peer and the reason."""
         peers = self.peers("wrongly nothing", "busy for ever")
         outcome = self.network.result(self.first(peers))
-        self.assertEqual(outcome, Unknown({peers[1]: "It has too many questions at the moment."}))
+        self.assertEqual(outcome, Unknown({peers[1]: "The peer has too many open requests. Try again later."}))
 
     def test_local_error_ends_the_job(self) -> None:
         """A full disk is not blamed on the source."""

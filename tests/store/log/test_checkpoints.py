@@ -59,7 +59,7 @@ class CheckpointTests(SynchronousTestCase):
             self.log.append(A, seq, bytes([seq]) * MIB, 0.0)
             self.log.commit()
 
-    def test_moved(self) -> None:
+    def test_compat(self) -> None:
         """What was committed is soon on the disk, though no commit has waited for it, and reads as before."""
         self.write(1, 7)
         self.assertEqual(self.threads, [])

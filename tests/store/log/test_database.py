@@ -12,8 +12,8 @@ from twisted_p2p.core.config import LAN
 from twisted_p2p.core.interfaces import LogEntry
 from twisted_p2p.core.wire import bundle_line
 from twisted_p2p.errors import LogError
+from twisted_p2p.store.log.cleanshutdown import kernel_boot_id
 from twisted_p2p.store.log.database import JOURNAL_BYTES, PAGE_BYTES, STEPS, connect, migrate
-from twisted_p2p.store.log.life import kernel_boot_id
 from twisted_p2p.store.log.sqlitelog import SqliteLog
 
 LINE = bundle_line(*A, 7, "0" * 128, b"[]")

@@ -9,8 +9,8 @@ from tests.store.log.test_replay import ReplayCase
 from twisted_p2p.core.interfaces import LogEntry, Stream
 from twisted_p2p.errors import LogDamaged
 from twisted_p2p.store.log import holes
+from twisted_p2p.store.log.cleanshutdown import JUMP
 from twisted_p2p.store.log.database import PAGE_BYTES
-from twisted_p2p.store.log.life import JUMP
 from twisted_p2p.store.log.segments import Segments
 from twisted_p2p.store.log.sqlitelog import SqliteLog
 

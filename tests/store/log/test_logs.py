@@ -590,9 +590,9 @@ class SqliteLogTests(LogSuite, SynchronousTestCase):
     def test_small_batches(self, turns: list[Any], count: int, size: int, share: float, max_bytes: int) -> None:
         """So it is where the index takes over a few turns at a time, and a file has some of them."""
         with (
-            patch.multiple("twisted_p2p.store.log.late", BATCH_BYTES=300, ENTRY_BYTES=20, TURN_BYTES=20),
+            patch.multiple("twisted_p2p.store.log.unindexed", BATCH_BYTES=300, ENTRY_BYTES=20, TURN_BYTES=20),
             patch("twisted_p2p.store.log.segments.SEGMENT", 1000),
-            patch("twisted_p2p.store.log.clearing.SPARE", 1),
+            patch("twisted_p2p.store.log.compaction.SPARE", 1),
         ):
             self.like_the_model(turns, count, size, share, max_bytes)
 
@@ -609,7 +609,7 @@ class SqliteLogTests(LogSuite, SynchronousTestCase):
 
         with (
             patch.object(self, "again", again),
-            patch.multiple("twisted_p2p.store.log.late", BATCH_BYTES=600, ENTRY_BYTES=20, TURN_BYTES=20),
+            patch.multiple("twisted_p2p.store.log.unindexed", BATCH_BYTES=600, ENTRY_BYTES=20, TURN_BYTES=20),
             patch("twisted_p2p.store.log.segments.SEGMENT", 2000),
         ):
             self.like_the_model(turns, count, size, share, max_bytes)

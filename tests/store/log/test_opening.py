@@ -9,7 +9,7 @@ from tests.logs import logged, texts
 from tests.store.log.test_logs import MUCH, A, filled, seqs, told
 from tests.store.log.test_replay import ReplayCase
 from twisted_p2p.core.config import LAN
-from twisted_p2p.store.log.life import JUMP
+from twisted_p2p.store.log.cleanshutdown import JUMP
 from twisted_p2p.store.log.sqlitelog import SqliteLog
 from twisted_p2p.system import disk
 

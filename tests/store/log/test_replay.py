@@ -134,7 +134,7 @@ from unittest.mock import patch
 from tests.store.log.test_logs import A, B
 from tests.store.log.test_replay import SMALL
 from twisted_p2p.store.log.sqlitelog import SqliteLog
-patch("twisted_p2p.store.log.late.BATCH_BYTES", 50_000).start()
+patch("twisted_p2p.store.log.unindexed.BATCH_BYTES", 50_000).start()
 patch("twisted_p2p.store.log.segments.SEGMENT", 100_000).start()
 log = SqliteLog(sys.argv[1], SMALL)
 saved = log.load()

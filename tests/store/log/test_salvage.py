@@ -11,7 +11,7 @@ from tests.store.log.test_logs import MUCH, A, B, filled, seqs
 from twisted_p2p.core.config import LAN
 from twisted_p2p.core.interfaces import LogEntry, Saved
 from twisted_p2p.errors import LogDamaged, LogError
-from twisted_p2p.store.log.life import JUMP
+from twisted_p2p.store.log.cleanshutdown import JUMP
 from twisted_p2p.store.log.segments import Segments, segments_of
 from twisted_p2p.store.log.sqlitelog import SqliteLog
 

@@ -19,9 +19,9 @@ from tests.systems import posix_only
 from twisted_p2p.core.config import LAN, Config
 from twisted_p2p.core.interfaces import LogEntry
 from twisted_p2p.errors import LogError
+from twisted_p2p.store.log.cleanshutdown import JUMP
 from twisted_p2p.store.log.database import is_damage
 from twisted_p2p.store.log.expiry import SLICE, SLICE_BYTES
-from twisted_p2p.store.log.life import JUMP
 from twisted_p2p.store.log.segments import Segments
 from twisted_p2p.store.log.sqlitelog import SqliteLog
 from twisted_p2p.store.log.streamlog import ROOM

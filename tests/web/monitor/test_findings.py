@@ -11,7 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.web.client import Answer, connect
 from twisted_p2p.core.actions import Fork, Gap, Objection, Refused
-from twisted_p2p.core.directory.standing import hidden
+from twisted_p2p.core.directory.reachability import hidden
 from twisted_p2p.core.interfaces import LogEntry
 from twisted_p2p.core.links.access import Access
 from twisted_p2p.core.wire import bundle_line

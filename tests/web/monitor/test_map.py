@@ -11,9 +11,9 @@ from twisted.trial.unittest import SynchronousTestCase
 from twisted_p2p import NotRunning
 from twisted_p2p.core.broadcast.waves import short
 from twisted_p2p.nodes.node import Node
-from twisted_p2p.nodes.outline import MAP
 from twisted_p2p.nodes.pull.failures import BadReply
 from twisted_p2p.nodes.pull.replies import decode
+from twisted_p2p.nodes.topology import MAP
 from twisted_p2p.testing import MemoryNetwork
 from twisted_p2p.web.monitor.map import EVERY, Map, Outlined, find_ways, join_links
 

@@ -6,14 +6,14 @@ from collections.abc import Iterable
 
 import attrs
 
-from twisted_p2p.core.broadcast.bringers import Bringers
 from twisted_p2p.core.broadcast.bundleevents import BundleEvents
 from twisted_p2p.core.broadcast.flow import Flow
 from twisted_p2p.core.broadcast.grafts import Grafts
-from twisted_p2p.core.broadcast.lateness import Lateness
+from twisted_p2p.core.broadcast.grafttimeout import Lateness
 from twisted_p2p.core.broadcast.positions import Positions
 from twisted_p2p.core.broadcast.promises import Promises
 from twisted_p2p.core.broadcast.push import EagerPush
+from twisted_p2p.core.broadcast.sources import Bringers
 from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.interfaces import Stream
 from twisted_p2p.core.links.link import Link

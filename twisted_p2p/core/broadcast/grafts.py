@@ -5,7 +5,7 @@ from __future__ import annotations
 import attrs
 
 from twisted_p2p.core.broadcast.flow import Flow
-from twisted_p2p.core.broadcast.lateness import Lateness
+from twisted_p2p.core.broadcast.grafttimeout import Lateness
 from twisted_p2p.core.broadcast.promises import Promises
 from twisted_p2p.core.broadcast.push import EagerPush
 from twisted_p2p.core.interfaces import Stream

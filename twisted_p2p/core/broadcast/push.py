@@ -17,7 +17,7 @@ from twisted_p2p.core.broadcast.early import Early
 from twisted_p2p.core.broadcast.flow import Flow, Sender
 from twisted_p2p.core.broadcast.positions import Positions
 from twisted_p2p.core.broadcast.refusals import Refusals
-from twisted_p2p.core.broadcast.speakers import NewStreamLimit
+from twisted_p2p.core.broadcast.streamlimits import NewStreamLimit
 from twisted_p2p.core.interfaces import IMessageLog, ISigner, IVerifier, Stream
 from twisted_p2p.core.links.link import Link
 from twisted_p2p.core.links.links import Links

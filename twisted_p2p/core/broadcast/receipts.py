@@ -15,7 +15,7 @@ from twisted_p2p.core.broadcast.waves import BURST, RATE, TICK, Waves, short
 from twisted_p2p.core.buckets import Bucket
 from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.directory.presence import Presence
-from twisted_p2p.core.directory.standing import TALKS, level_of
+from twisted_p2p.core.directory.reachability import TALKS, level_of
 from twisted_p2p.core.interfaces import IMessageLog, Stream
 from twisted_p2p.core.links.link import Link
 from twisted_p2p.core.timers import Timer

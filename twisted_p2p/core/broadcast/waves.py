@@ -18,7 +18,7 @@ from twisted_p2p.core.broadcast.delivered_questions import DeliveredQuestions
 from twisted_p2p.core.broadcast.push import EagerPush
 from twisted_p2p.core.buckets import TokenBuckets
 from twisted_p2p.core.directory.membership import Membership
-from twisted_p2p.core.directory.standing import TALKS, level_of
+from twisted_p2p.core.directory.reachability import TALKS, level_of
 from twisted_p2p.core.links.link import Link
 from twisted_p2p.core.timers import Timer
 from twisted_p2p.core.turn import Turn

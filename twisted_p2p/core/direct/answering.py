@@ -10,7 +10,7 @@ import attrs
 import msgspec
 
 from twisted_p2p.core.actions import Asked, Reason, Withdrawn
-from twisted_p2p.core.direct.outlets import KEPT, KINDLY, Outgoing, Outlets
+from twisted_p2p.core.direct.sendqueues import KEPT, KINDLY, Outgoing, Outlets
 from twisted_p2p.core.links.link import Link
 from twisted_p2p.core.links.links import Links
 from twisted_p2p.core.turn import Turn

@@ -13,9 +13,9 @@ import attrs
 import msgspec
 
 from twisted_p2p.core.actions import Answered, Fault, Reason
-from twisted_p2p.core.direct.outlets import KEPT, KINDLY, Outlets
+from twisted_p2p.core.direct.sendqueues import KEPT, KINDLY, Outlets
 from twisted_p2p.core.directory.membership import Membership
-from twisted_p2p.core.directory.standing import level_of, standing_of
+from twisted_p2p.core.directory.reachability import level_of, standing_of
 from twisted_p2p.core.links.link import APART, Link, Purpose
 from twisted_p2p.core.links.links import Links
 from twisted_p2p.core.overlay.overlay import Overlay

@@ -12,7 +12,7 @@ import attrs
 
 from twisted_p2p.core.actions import HandOver, Reason
 from twisted_p2p.core.directory.membership import Membership
-from twisted_p2p.core.directory.standing import TALKS, level_of, standing_of
+from twisted_p2p.core.directory.reachability import TALKS, level_of, standing_of
 from twisted_p2p.core.files.frames import Pieces
 from twisted_p2p.core.links.arrivals import of_largest
 from twisted_p2p.core.links.link import FOR_PIECES, Link, Purpose

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from urllib.parse import parse_qsl, urlencode
 
-from twisted_p2p.core.directory.standing import PROTOCOL_ROOM
+from twisted_p2p.core.directory.reachability import PROTOCOL_ROOM
 from twisted_p2p.core.wire.fields import MORE_MAX
 
 ROOM = MORE_MAX - PROTOCOL_ROOM - len("&")

@@ -16,9 +16,9 @@ from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Changed, Kind
 from twisted_p2p.core.directory.digest import BucketDigest, bucket_of
 from twisted_p2p.core.directory.entry import ALIVE, FAILED, LEFT, Fact, PeerEntry, claim_order, record_order
-from twisted_p2p.core.directory.rations import Rations
-from twisted_p2p.core.directory.standing import OPEN, Standing, more_of, standing_of
-from twisted_p2p.core.directory.whereabouts import Whereabouts
+from twisted_p2p.core.directory.livepeers import Whereabouts
+from twisted_p2p.core.directory.ratelimits import Rations
+from twisted_p2p.core.directory.reachability import OPEN, Standing, more_of, standing_of
 from twisted_p2p.core.groups import is_public, is_this_machine
 from twisted_p2p.core.interfaces import ISigner, IVerifier
 from twisted_p2p.core.turn import Turn

@@ -15,13 +15,13 @@ from twisted_p2p.core.groups import in_zone, is_this_machine, zone_of
 from twisted_p2p.core.interfaces import ISigner, IVerifier
 from twisted_p2p.core.links.access import Access, Role, admission
 from twisted_p2p.core.links.arrivals import Arrivals
-from twisted_p2p.core.links.conduct import Conduct
 from twisted_p2p.core.links.dials import Dials, Ration
-from twisted_p2p.core.links.hints import Hints
 from twisted_p2p.core.links.link import Address, Attempt, Link, Purpose
-from twisted_p2p.core.links.pace import Pace
+from twisted_p2p.core.links.penalties import Conduct
 from twisted_p2p.core.links.pings import Pings
 from twisted_p2p.core.links.screening import Screening
+from twisted_p2p.core.links.seeds import Hints
+from twisted_p2p.core.links.throttle import Pace
 from twisted_p2p.core.turn import Turn
 from twisted_p2p.core.wire import Bye, Frame, Hello, Proof, Record
 

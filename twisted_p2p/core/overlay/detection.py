@@ -14,7 +14,7 @@ import attrs
 
 from twisted_p2p.core.actions import Reason
 from twisted_p2p.core.directory.membership import Membership
-from twisted_p2p.core.directory.standing import standing_of
+from twisted_p2p.core.directory.reachability import standing_of
 from twisted_p2p.core.links.link import Address, Attempt, Link, Purpose
 from twisted_p2p.core.links.links import IS_THERE, Links
 from twisted_p2p.core.overlay.overlay import Overlay

@@ -19,7 +19,7 @@ from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.directory.ranges import range_of
 from twisted_p2p.core.links.link import Link, Purpose
 from twisted_p2p.core.links.links import Links
-from twisted_p2p.core.overlay.guests import Guests
+from twisted_p2p.core.overlay.relayslots import Guests
 from twisted_p2p.core.timers import Timer
 from twisted_p2p.core.turn import Turn
 from twisted_p2p.core.wire import NodeConnAddr, NodeConnAnswer, Record

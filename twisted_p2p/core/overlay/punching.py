@@ -18,10 +18,10 @@ import attrs
 from twisted_p2p.core.actions import Reason
 from twisted_p2p.core.buckets import TokenBuckets
 from twisted_p2p.core.directory.membership import Membership
-from twisted_p2p.core.directory.standing import PUNCHES, level_of, standing_of
+from twisted_p2p.core.directory.reachability import PUNCHES, level_of, standing_of
 from twisted_p2p.core.links.link import FOR_PIECES, Attempt, Link, Purpose
 from twisted_p2p.core.links.links import Links
-from twisted_p2p.core.overlay.doorkeeper import ASKED_BURST, ASKED_INTERVAL, PATIENCE
+from twisted_p2p.core.overlay.relayserver import ASKED_BURST, ASKED_INTERVAL, PATIENCE
 from twisted_p2p.core.turn import Turn
 from twisted_p2p.core.wire import Punch, Record
 

@@ -14,7 +14,7 @@ import attrs
 from twisted_p2p.core.actions import Changed, Kind, Reason
 from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.directory.ranges import range_of
-from twisted_p2p.core.directory.standing import DOORS, OPEN, door_name, hidden
+from twisted_p2p.core.directory.reachability import DOORS, OPEN, door_name, hidden
 from twisted_p2p.core.groups import is_address, is_public, is_this_machine
 from twisted_p2p.core.links.link import Address, Attempt, Link, Purpose
 from twisted_p2p.core.links.links import NOT_TRIED, Links

@@ -16,7 +16,6 @@ from twisted_p2p.nodes.archive.pages import (
     RANGES_MAX,
     ROLES,
     TOPIC,
-    WRONG,
     Answer,
     Held,
     read_answer,
@@ -29,11 +28,12 @@ from twisted_p2p.nodes.pull.failures import BadReply, Unavailable, Unsupported
 from twisted_p2p.nodes.pull.job import Job
 from twisted_p2p.nodes.pull.source import Source
 from twisted_p2p.nodes.pull.sources import PAGE_MAX
+from twisted_p2p.nodes.wireerrors import ARCHIVE_BAD_REQUEST
 
 if TYPE_CHECKING:
     from twisted_p2p.nodes.node import Node
 
-JOB = Job(ARCHIVE, "history", TOPIC, refusals={WRONG: Unsupported}, is_serial=True, hedge=4.0)
+JOB = Job(ARCHIVE, "history", TOPIC, refusals={ARCHIVE_BAD_REQUEST: Unsupported}, is_serial=True, hedge=4.0)
 """Hedging waits for twice the time that a page should take, because another archive has to start at its first page."""
 RANGE_BYTES = 100
 """The size of one range in an inventory, roughly."""

@@ -19,6 +19,7 @@ from twisted_p2p.nodes.archive.ranges import Place, Range
 from twisted_p2p.nodes.archive.worker import Call
 from twisted_p2p.nodes.direct import Direct
 from twisted_p2p.nodes.pull.replies import Count, PeerId
+from twisted_p2p.nodes.wireerrors import ARCHIVE_BAD_REQUEST, ARCHIVE_FILLING
 
 TOPIC = "p2p-archive"
 """The topic of questions for pages."""
@@ -36,10 +37,6 @@ LINES_MAX = 100_000
 """Lines of a page that are taken from an archive. No archive sends more than some thousands."""
 PACKED_MAX = 16 * 1024 * 1024
 """Bytes of a page that are taken from an archive, packed or not."""
-FILLING = "This archive is still being filled from another one."
-"""The answer of an archive that is new, and has only a part of the messages so far."""
-WRONG = "That is no question for a page of an archive."
-"""The answer to any other question. Archives of older versions give it to questions for ranges."""
 _BUSY = "This archive is busy: ask again in a moment."
 
 
@@ -163,9 +160,9 @@ class PageServer:
             asked = direct.message if isinstance(direct.message, dict) else {}
             question = msgspec.convert(asked, next((kinds[name] for name in kinds if name in asked), PageQuestion))
         except msgspec.ValidationError:
-            raise AskError(WRONG) from None
+            raise AskError(ARCHIVE_BAD_REQUEST) from None
         if self.is_filling():
-            raise AskError(FILLING)
+            raise AskError(ARCHIVE_FILLING)
         if direct.origin in self._asking or len(self._asking) >= AT_ONCE:
             raise AskError(_BUSY)
         self._asking.add(direct.origin)

@@ -10,16 +10,17 @@ from twisted.internet.defer import CancelledError, Deferred
 
 from twisted_p2p.errors import P2PError, PeerAway
 from twisted_p2p.nodes.archive.asking import JOB, Asker
-from twisted_p2p.nodes.archive.pages import ARCHIVE, FILLING
+from twisted_p2p.nodes.archive.pages import ARCHIVE
 from twisted_p2p.nodes.pull.failures import NotHeld
 from twisted_p2p.nodes.pull.job import Absent, Job, Obtained, Unknown
 from twisted_p2p.nodes.pull.source import HEDGE_RATE, Source
+from twisted_p2p.nodes.wireerrors import ARCHIVE_FILLING
 
 TIMEOUT = 30.0
 """Seconds without progress after which a reader raises an error, or skips an archive that it can do without."""
 GRACE = 600.0
 """Seconds for which a reader waits for an unresponsive archive that may have bundles that are known to be missing."""
-BACKFILL = attrs.evolve(JOB, name="backfill", refusals={**JOB.refusals, FILLING: NotHeld})
+BACKFILL = attrs.evolve(JOB, name="backfill", refusals={**JOB.refusals, ARCHIVE_FILLING: NotHeld})
 """The job of a new archive. Two new archives must not wait for each other."""
 
 T = TypeVar("T")

@@ -15,10 +15,10 @@ from twisted_p2p.core.actions import CURSOR_BITS, Changed, Gap, Kind, cursor_beh
 from twisted_p2p.core.interfaces import IMessageLog
 from twisted_p2p.errors import LogDamaged, NotRunning, P2PError
 from twisted_p2p.net.boundedlog import Budget
-from twisted_p2p.nodes.archive.census import Census
+from twisted_p2p.nodes.archive.backfill import CHECK_INTERVAL, START_DELAY, Mender
 from twisted_p2p.nodes.archive.database import Database, DatabaseAway, OtherCopy, WrongDatabase
-from twisted_p2p.nodes.archive.mending import CHECK_INTERVAL, START_DELAY, Mender
 from twisted_p2p.nodes.archive.newcomer import HistoryProgress, HistoryReader, NoArchive, before_log
+from twisted_p2p.nodes.archive.peertable import Census
 from twisted_p2p.nodes.archive.worker import Call
 from twisted_p2p.nodes.files.waiting import Bell, pause
 from twisted_p2p.nodes.node import Node

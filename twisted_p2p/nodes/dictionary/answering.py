@@ -14,6 +14,7 @@ from twisted_p2p.nodes.dictionary.pages import PAGE_MAX, Packer, unpack
 from twisted_p2p.nodes.dictionary.replica import Replica
 from twisted_p2p.nodes.direct import Direct
 from twisted_p2p.nodes.files.waiting import pause
+from twisted_p2p.nodes.wireerrors import DICTIONARY_BUSY, DICTIONARY_FULL
 
 AT_ONCE = 8
 """Peers that are answered at the same time. Each of them may ask one question at a time."""
@@ -21,8 +22,6 @@ BURST, RATE = 8_000_000, 8_000_000
 """Bytes of pages that are handled at once, and then in a second: what takes a third of a processor core."""
 _SMALL, _PAGE_MIN, _PAGE = 10_000, 65_536, 180_000
 """What a question for sums counts, and one for a page at least and at most."""
-BUSY = "This dictionary is busy: ask again in a moment."
-FULL = "This dictionary is full."
 _WRONG = "That is no question about a dictionary."
 
 
@@ -47,12 +46,12 @@ class Answering:
         """Answer a question. Raises AskError."""
         question, peer = direct.message, direct.origin
         if self.replica.is_unread:
-            raise AskError(BUSY)  # the entries in memory would count as all that this peer has
+            raise AskError(DICTIONARY_BUSY)  # the entries in memory would count as all that this peer has
         if question == "who":
             await self._take_turn(_SMALL)
             return [self._is_complete_holder, self.replica.entries.root()]
         if peer in self._asking or len(self._asking) >= AT_ONCE:
-            raise AskError(BUSY)
+            raise AskError(DICTIONARY_BUSY)
         self._asking.add(peer)
         try:
             return await self._answer(question)
@@ -74,7 +73,7 @@ class Answering:
             case ["take", page, *_]:
                 await self._take_turn(2 * _PAGE)
                 if self.replica.is_full:
-                    raise AskError(FULL)
+                    raise AskError(DICTIONARY_FULL)
                 try:
                     self.replica.learn(unpack(page))
                 except ValueError:

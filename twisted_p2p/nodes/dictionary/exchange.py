@@ -8,7 +8,6 @@ from typing import Annotated
 
 import msgspec
 
-from twisted_p2p.nodes.dictionary.answering import BUSY, FULL
 from twisted_p2p.nodes.dictionary.entries import PARTS, part_of, root_of, sum_of
 from twisted_p2p.nodes.dictionary.pages import KEY_MAX, Packer, Rows, unpack
 from twisted_p2p.nodes.dictionary.replica import Replica
@@ -16,6 +15,7 @@ from twisted_p2p.nodes.files.waiting import in_steps
 from twisted_p2p.nodes.pull.failures import BadReply, Busy, NotHeld, SourceError
 from twisted_p2p.nodes.pull.job import Job
 from twisted_p2p.nodes.pull.source import Source
+from twisted_p2p.nodes.wireerrors import DICTIONARY_BUSY, DICTIONARY_FULL
 
 FEATURE = "dictionary"
 _SUMS = struct.Struct(f">{PARTS}Q")
@@ -44,7 +44,9 @@ class Page(msgspec.Struct, array_like=True):
 def job_for(replica: Replica, name: str) -> Job:
     """Return the job for exchanges of one dictionary. `name` identifies it in warnings."""
     # After a failure the whole exchange restarts, because a repeated request would not use the reduced page size.
-    return Job(FEATURE, name, replica.topic, {BUSY: Busy, FULL: NotHeld}, is_serial=True, retries=False)
+    return Job(
+        FEATURE, name, replica.topic, {DICTIONARY_BUSY: Busy, DICTIONARY_FULL: NotHeld}, is_serial=True, retries=False
+    )
 
 
 class Exchange:

@@ -15,13 +15,12 @@ from twisted.python.failure import Failure
 from twisted_p2p.core.actions import Changed, Kind
 from twisted_p2p.core.wire import TOPIC_MAX
 from twisted_p2p.errors import AskError, DataDirError, NotRunning
-from twisted_p2p.nodes.callbacks import NOBODY
-from twisted_p2p.nodes.dictionary.answering import BUSY
 from twisted_p2p.nodes.dictionary.antientropy import AntiEntropy, answer_catalogue
 from twisted_p2p.nodes.dictionary.following import LogFollower
 from twisted_p2p.nodes.dictionary.opened import Opened
 from twisted_p2p.nodes.dictionary.replica import CLOSED, STOPPED, Replica
 from twisted_p2p.nodes.messages import DICTIONARY
+from twisted_p2p.nodes.wireerrors import DICTIONARY_BUSY, NO_HANDLER
 from twisted_p2p.nodes.wording import composed
 
 if TYPE_CHECKING:
@@ -200,12 +199,12 @@ class Dictionaries:
                 async with self.borrow(name) as opened:
                     return await opened.answering.answer(direct)
         except (DataDirError, NotRunning):
-            raise AskError(BUSY) from None  # a denial would count as "has nothing"
+            raise AskError(DICTIONARY_BUSY) from None  # a denial would count as "has nothing"
         except ValueError as error:
             raise AskError(str(error)) from None
         if direct.message == "who":
             return False  # unlike a refusal, this is delivered in a poll
-        raise AskError(NOBODY)
+        raise AskError(NO_HANDLER)
 
     def _stored_names(self) -> dict[str, str]:
         """Raises DataDirError."""

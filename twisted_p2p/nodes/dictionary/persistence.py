@@ -16,7 +16,7 @@ from twisted_p2p.nodes.dictionary.entries import ROOM, Entries, Entry, part_of
 
 if TYPE_CHECKING:
     from twisted_p2p.core.shell import IPeerShell
-    from twisted_p2p.store.keptentries import KeptEntries
+    from twisted_p2p.store.dictionarydb import KeptEntries
 
 RETRY_INTERVAL = 5.0
 """Seconds between attempts to load or save after an error, such as a full disk."""

@@ -22,7 +22,7 @@ from twisted_p2p.nodes.messages import DICTIONARY, Message, Prepared
 
 if TYPE_CHECKING:
     from twisted_p2p.nodes.node import Node
-    from twisted_p2p.store.keptentries import KeptEntries
+    from twisted_p2p.store.dictionarydb import KeptEntries
 
 SENT_MAX = 10_000
 """Keys of which we know the message that has set them. Receipts are kept for so many messages."""

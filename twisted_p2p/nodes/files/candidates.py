@@ -11,7 +11,7 @@ from twisted.internet.defer import CancelledError
 from twisted_p2p.core.files.manifest import PIECE_MAX, PIECES
 from twisted_p2p.core.files.swarm import SLOW
 from twisted_p2p.nodes.files.jobs import FEATURE, HOLDERS, Holding
-from twisted_p2p.nodes.files.taking import PartReader
+from twisted_p2p.nodes.files.piecerequests import PartReader
 from twisted_p2p.nodes.pull.failures import NotHeld, Unavailable
 from twisted_p2p.nodes.pull.puller import Puller
 from twisted_p2p.nodes.pull.source import Source, reason_of

@@ -18,11 +18,11 @@ from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.errors import FileError, NoAnswer
 from twisted_p2p.nodes.files.candidates import Candidates
 from twisted_p2p.nodes.files.jobs import DIRECT_MAX, PIECE_LIST, PIECES, Holding, job_for
+from twisted_p2p.nodes.files.piecerequests import Keep, PartReader, Taking, Target
+from twisted_p2p.nodes.files.progress import FileAbsent, Progress, Wanted
 from twisted_p2p.nodes.files.seeking import Seeking, repeat
 from twisted_p2p.nodes.files.serving import LIST
-from twisted_p2p.nodes.files.taking import Keep, PartReader, Taking, Target
 from twisted_p2p.nodes.files.waiting import pause
-from twisted_p2p.nodes.files.words import FileAbsent, Progress, Wanted
 from twisted_p2p.nodes.pull.failures import BadReply
 from twisted_p2p.nodes.pull.job import Absent, Job, Obtained, Unknown, describe
 from twisted_p2p.nodes.pull.puller import Puller

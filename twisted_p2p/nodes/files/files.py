@@ -23,12 +23,12 @@ from twisted_p2p.nodes.files.disks import Disks
 from twisted_p2p.nodes.files.fetching import Fetch
 from twisted_p2p.nodes.files.holders import Holder, Own
 from twisted_p2p.nodes.files.jobs import DIAL, NOTICE, REQUEST, Holding
+from twisted_p2p.nodes.files.piecerequests import PartReader, Target
 from twisted_p2p.nodes.files.polling import FilePolls
+from twisted_p2p.nodes.files.progress import Progress, Wanted, read_wanted
 from twisted_p2p.nodes.files.receipts import FileReceipts
 from twisted_p2p.nodes.files.seeking import Seeking
 from twisted_p2p.nodes.files.serving import WHOLE, Serving
-from twisted_p2p.nodes.files.taking import PartReader, Target
-from twisted_p2p.nodes.files.words import Progress, Wanted, read_wanted
 from twisted_p2p.nodes.pull.puller import Puller
 from twisted_p2p.nodes.pull.replies import COUNT_MAX
 from twisted_p2p.store.filenames import safe_name

@@ -9,9 +9,10 @@ import msgspec
 
 from twisted_p2p.core.files.manifest import FILE_MAX, PIECES_MAX, count_of
 from twisted_p2p.core.files.swarm import SLOW
-from twisted_p2p.nodes.files.serving import BUSY, FILE, MORE_MAX, NOT_HELD
+from twisted_p2p.nodes.files.serving import FILE, MORE_MAX
 from twisted_p2p.nodes.pull.failures import BadReply, Busy, NotHeld
 from twisted_p2p.nodes.pull.job import Job
+from twisted_p2p.nodes.wireerrors import FILE_NOT_HELD, FILE_SERVER_BUSY
 
 FEATURE = "file"
 HOLDERS = 8
@@ -21,7 +22,7 @@ DIRECT_MAX = 64
 LOOKUP_TIMEOUT = 1.0
 """Seconds for a direct look-up. A poll finds a holder that replies later."""
 
-REQUEST = Job(FEATURE, "request", FILE, {NOT_HELD: NotHeld, BUSY: Busy}, retries=False)
+REQUEST = Job(FEATURE, "request", FILE, {FILE_NOT_HELD: NotHeld, FILE_SERVER_BUSY: Busy}, retries=False)
 """One request for a part of a file. The job that needs the part does the retries."""
 DIAL = attrs.evolve(REQUEST, is_lookup=True)
 NOTICE = attrs.evolve(REQUEST, is_lookup=True, request_timeout=LOOKUP_TIMEOUT)

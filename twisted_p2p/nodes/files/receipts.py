@@ -11,7 +11,7 @@ from twisted.internet.defer import CancelledError, Deferred
 
 from twisted_p2p.core.actions import Receipt
 from twisted_p2p.core.directory.entry import ALIVE
-from twisted_p2p.core.directory.standing import TALKS, level_of
+from twisted_p2p.core.directory.reachability import TALKS, level_of
 from twisted_p2p.core.files.manifest import Manifest
 from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.nodes.files.jobs import Holding

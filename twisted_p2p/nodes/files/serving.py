@@ -20,8 +20,9 @@ from twisted_p2p.net.pieceformat import Part
 from twisted_p2p.nodes.direct import Direct
 from twisted_p2p.nodes.files.disks import Disks
 from twisted_p2p.nodes.files.index import encode_index
-from twisted_p2p.store.keptoffers import KeptOffers
+from twisted_p2p.nodes.wireerrors import FILE_NOT_HELD, FILE_SERVER_BUSY
 from twisted_p2p.store.offers import BytesInMemory, FileOnDisk, Offer, State
+from twisted_p2p.store.sharedfilesdb import KeptOffers
 
 FILE = "p2p-file"
 """The topic of questions about files."""
@@ -51,9 +52,6 @@ _NAMED = 5
 """Files that a line of the log names at most."""
 _LINES = 10, 60.0
 """Lines of one kind that are logged at once, and the seconds after which there may be one more."""
-BUSY = "It gives pieces to as many as it can."
-NOT_HELD = "It has no such part of a file."
-"""Error texts that are part of the protocol: requesters compare them."""
 _STUCK = "The disk that holds the file does not respond."
 
 _States = dict[str, State | None]
@@ -277,7 +275,7 @@ class Serving:
         if offer is None or not await self.is_there(offer.manifest.id):
             if more:
                 return {MORE: more}
-            raise AskError(_STUCK if offer is not None and self.disks.is_stuck(offer.place) else NOT_HELD)
+            raise AskError(_STUCK if offer is not None and self.disks.is_stuck(offer.place) else FILE_NOT_HELD)
         if question.get(WHOLE) is True:
             self._note_whole(direct.origin, offer.manifest.id)
         if question.get("dial") is True:
@@ -288,13 +286,13 @@ class Serving:
                 reply[INDEX] = encode_index(self.offers, offer.manifest.id)
             return reply | ({MORE: more} if more else {})
         if isinstance(part, int) and self._is_busy():
-            raise AskError(BUSY)
+            raise AskError(FILE_SERVER_BUSY)
         found = self.find(offer.manifest.id, part)
         if found is None or not isinstance(begin, int) or not 0 <= begin <= found.size:
-            raise AskError(NOT_HELD)
+            raise AskError(FILE_NOT_HELD)
         data = await found.read(begin, min(found.size - begin, BLOCK))
         if data is None:
-            raise AskError(NOT_HELD)
+            raise AskError(FILE_NOT_HELD)
         return base64.b64encode(data).decode()
 
     async def _have_of(self, files: Any) -> list[tuple[int, int, int]]:

@@ -12,7 +12,7 @@ from twisted.internet.defer import Deferred, fail, maybeDeferred
 from twisted.python.failure import Failure
 
 from twisted_p2p.core.actions import PollState
-from twisted_p2p.core.directory.standing import standing_of
+from twisted_p2p.core.directory.reachability import standing_of
 from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.errors import LogError, NotRunning
 from twisted_p2p.nodes.direct import Directs

@@ -9,10 +9,8 @@ from typing import Any
 import attrs
 from twisted.internet.defer import CancelledError, Deferred
 
-from twisted_p2p.core.direct.answering import BUSY
 from twisted_p2p.core.direct.asking import TOO_OLD
 from twisted_p2p.errors import AskError, LogError, NoAnswer, PeerAway, PeerLost
-from twisted_p2p.nodes.callbacks import NOBODY
 from twisted_p2p.nodes.direct import Directs
 from twisted_p2p.nodes.files.waiting import pause
 from twisted_p2p.nodes.pull.budget import Budget
@@ -21,6 +19,7 @@ from twisted_p2p.nodes.pull.health import JobHealth
 from twisted_p2p.nodes.pull.job import Job
 from twisted_p2p.nodes.pull.replies import REPLY_MAX, decode
 from twisted_p2p.nodes.pull.sources import SourceTable
+from twisted_p2p.nodes.wireerrors import NO_HANDLER, TOO_MANY_REQUESTS
 
 HEDGE_RATE, DEADLINE_RATE = 8_192, 512
 """Verified bytes that postpone hedging, and the progress deadline, by one second. A trickle postpones neither."""
@@ -32,7 +31,7 @@ REASON_MAX = 200
 """Characters of a reason that are kept, since a peer may have chosen them."""
 NO_REPLY, NO_PROGRESS = "no reply", "its replies bring too little new data"
 _TIMEOUT_GROWTH_MAX = 8
-_REFUSALS: dict[str, type[SourceError]] = {BUSY: Busy, NOBODY: Unsupported, TOO_OLD: Unsupported}
+_REFUSALS: dict[str, type[SourceError]] = {TOO_MANY_REQUESTS: Busy, NO_HANDLER: Unsupported, TOO_OLD: Unsupported}
 
 
 @attrs.frozen(eq=False, repr=False)

@@ -11,8 +11,8 @@ import attrs
 
 from twisted_p2p.core.config import Config
 from twisted_p2p.core.interfaces import Stream
-from twisted_p2p.store.log import taken
-from twisted_p2p.store.log.clearing import Dropped, drop
+from twisted_p2p.store.log import droppedranges
+from twisted_p2p.store.log.compaction import Dropped, drop
 from twisted_p2p.store.log.forgotten import SLICE, SLICE_BYTES, Forgotten
 from twisted_p2p.store.log.holdings import Holdings
 from twisted_p2p.store.log.shares import Part
@@ -122,7 +122,7 @@ class Expiry:
         if dropped:
             self._delete(dropped)
             with self._writing() as database:
-                taken.add(
+                droppedranges.add(
                     database, sorted(entries), lambda stream: self._holdings.streams[stream].id, self._holdings.name
                 )
             self._pass_runs()
@@ -131,8 +131,8 @@ class Expiry:
     def _pass_runs(self) -> None:
         """What was taken before the first entry that is left is gone like all before it."""
         with self._writing() as database:
-            self._holdings.totals.first = taken.pass_front(database, self._holdings.totals.first)
-            self.has_runs = taken.is_any(database)
+            self._holdings.totals.first = droppedranges.pass_front(database, self._holdings.totals.first)
+            self.has_runs = droppedranges.is_any(database)
 
     def _eldest(self, database: sqlite3.Connection, streams: Iterable[Stream]) -> Generator[_Bundle, None, None]:
         """The bundles of some streams, in the order of their arrival."""

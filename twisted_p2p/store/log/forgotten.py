@@ -6,8 +6,8 @@ import sqlite3
 
 import attrs
 
-from twisted_p2p.store.log import taken
-from twisted_p2p.store.log.clearing import Dropped, drop
+from twisted_p2p.store.log import droppedranges
+from twisted_p2p.store.log.compaction import Dropped, drop
 
 SLICE = 2_000
 """Entries that one turn drops at most."""
@@ -17,7 +17,7 @@ SLICE_BYTES = 1_048_576
 
 def forget(database: sqlite3.Connection, id: int) -> None:
     """Note in the index that the stream with this id is forgotten."""
-    taken.forget(database, id)
+    droppedranges.forget(database, id)
     database.execute("DELETE FROM streams WHERE id = ?", (id,))
     database.execute("INSERT OR IGNORE INTO forgotten VALUES (?)", (id,))
 

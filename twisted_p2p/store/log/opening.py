@@ -6,8 +6,8 @@ import sqlite3
 
 from twisted.logger import Logger
 
-from twisted_p2p.store.log import life
-from twisted_p2p.store.log.clearing import list_files
+from twisted_p2p.store.log import cleanshutdown
+from twisted_p2p.store.log.compaction import list_files
 from twisted_p2p.store.log.index import (
     read_progress,
     read_streams,
@@ -16,8 +16,8 @@ from twisted_p2p.store.log.index import (
     some_peers,
     streams_match_totals,
 )
-from twisted_p2p.store.log.mending import mend_end
 from twisted_p2p.store.log.records import Turn
+from twisted_p2p.store.log.repair import mend_end
 from twisted_p2p.store.log.replay import take_over
 from twisted_p2p.store.log.segments import Segments, place_of, segments_of
 from twisted_p2p.system import disk
@@ -61,10 +61,14 @@ def check_index(database: sqlite3.Connection, segments: Segments) -> None:
 
 def first_open(database: sqlite3.Connection, segments: Segments, boot: str | None, is_synced: bool) -> int | None:
     """Catch up at the start of a run, before `life.begin`. Arguments and result are those of `_catch_up`."""
-    if life.has_survived(database, boot) and not life.is_clean(database) and _is_end_missing(database, segments):
+    if (
+        cleanshutdown.has_survived(database, boot)
+        and not cleanshutdown.is_clean(database)
+        and _is_end_missing(database, segments)
+    ):
         _warn_end_lost(segments)
-        life.doubt(database)
-    return _catch_up(database, segments, life.has_survived(database, boot), is_synced)
+        cleanshutdown.doubt(database)
+    return _catch_up(database, segments, cleanshutdown.has_survived(database, boot), is_synced)
 
 
 def reopen(database: sqlite3.Connection, segments: Segments, last: int, is_synced: bool) -> tuple[int | None, bool]:
@@ -81,7 +85,7 @@ def reopen(database: sqlite3.Connection, segments: Segments, last: int, is_synce
     if is_complete and read_totals(database)[0] >= last:
         return lost, True
     _warn_end_lost(segments)
-    life.skip_lost_end(database, last)
+    cleanshutdown.skip_lost_end(database, last)
     return lost, False
 
 
@@ -105,7 +109,7 @@ def _catch_up(database: sqlite3.Connection, segments: Segments, has_survived: bo
     turn, _, sound = read_progress(database)
     if turn == 0 and segments_of(segments.path):
         # This index is a new one. The last turn in the segments may have been the last one, or not.
-        life.doubt(database)
+        cleanshutdown.doubt(database)
     # Entries of the index may point behind the end of a truncated segment, so nothing may be appended to it.
     is_truncated = _is_end_missing(database, segments)
     if not has_survived:

@@ -12,13 +12,13 @@ from twisted_p2p.core.interfaces import LogEntry, Stream
 from twisted_p2p.store.log.forgotten import Forgotten
 from twisted_p2p.store.log.holdings import Holdings
 from twisted_p2p.store.log.holes import HoleVerifier
-from twisted_p2p.store.log.late import Late, Placed
 from twisted_p2p.store.log.lookup import first_of_newest, first_seq, first_since, lowest_seq
 from twisted_p2p.store.log.newest import Newest
 from twisted_p2p.store.log.records import is_whole, sum_of
 from twisted_p2p.store.log.runs import NOBODY
-from twisted_p2p.store.log.said import Said
 from twisted_p2p.store.log.segments import Segments
+from twisted_p2p.store.log.uncommitted import Said
+from twisted_p2p.store.log.unindexed import Late, Placed
 
 _PAGE = 10_000
 """Entries that are read at once."""

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 
 import attrs
 
-from twisted_p2p.store.log import taken
-from twisted_p2p.store.log.clearing import list_files
+from twisted_p2p.store.log import droppedranges
+from twisted_p2p.store.log.compaction import list_files
 from twisted_p2p.store.log.database import state
 from twisted_p2p.store.log.forgotten import forget
 from twisted_p2p.store.log.index import (
@@ -19,10 +19,10 @@ from twisted_p2p.store.log.index import (
     write_streams,
     write_values,
 )
-from twisted_p2p.store.log.late import insert, placed
-from twisted_p2p.store.log.mending import drop_strays, note_lost, recount
 from twisted_p2p.store.log.records import Record
+from twisted_p2p.store.log.repair import drop_strays, note_lost, recount
 from twisted_p2p.store.log.segments import Segments, segments_of
+from twisted_p2p.store.log.unindexed import insert, placed
 
 
 @attrs.define
@@ -99,7 +99,7 @@ def take_over(database: sqlite3.Connection, segments: Segments) -> int | None:
         drop_strays(database)
         recount(database)
         list_files(database, segments_of(segments.path))
-        database.execute("UPDATE state SET first = ?", (taken.pass_front(database, first),))
+        database.execute("UPDATE state SET first = ?", (droppedranges.pass_front(database, first),))
         if is_holed:
             # What a turn has said of this peer itself may be missing.
             database.execute("UPDATE state SET whole = 0")

@@ -12,8 +12,8 @@ from typing import Any
 import attrs
 import msgspec
 
-from twisted_p2p.store.log import taken
-from twisted_p2p.store.log.clearing import list_files
+from twisted_p2p.store.log import droppedranges
+from twisted_p2p.store.log.compaction import list_files
 from twisted_p2p.store.log.database import connect, is_damage
 from twisted_p2p.store.log.holdings import StreamRow
 from twisted_p2p.store.log.holes import count_bundles, find_holes
@@ -26,10 +26,10 @@ from twisted_p2p.store.log.index import (
     write_streams,
     write_values,
 )
-from twisted_p2p.store.log.late import Placed, placed
-from twisted_p2p.store.log.mending import note_lost, recount
 from twisted_p2p.store.log.records import is_whole, records
+from twisted_p2p.store.log.repair import note_lost, recount
 from twisted_p2p.store.log.segments import Segments, number_at, place_of, segments_of
+from twisted_p2p.store.log.unindexed import Placed, placed
 from twisted_p2p.system import disk
 
 _PAGE = 256
@@ -119,7 +119,7 @@ def _copy(old: sqlite3.Connection, new: sqlite3.Connection, files: Segments) -> 
     lost += _refill_holes(new, files, sum(end - begin + 1 for begin, end in lost))
     recount(new)
     list_files(new, segments_of(files.path))
-    new.execute("UPDATE state SET first = ?", (taken.pass_front(new, first),))
+    new.execute("UPDATE state SET first = ?", (droppedranges.pass_front(new, first),))
     new.execute("COMMIT")
     return sum(end - begin + 1 for begin, end in lost)
 

@@ -1,7 +1,7 @@
 """The lines of a log, written once, in plain files beside the index, which knows where each of them is.
 
 Turns are appended to the last file until it has SEGMENT bytes; then the next one is begun. What was written is never
-changed. A file is removed when the log holds nothing of it any more (`store.log.clearing`).
+changed. A file is removed when the log holds nothing of it any more (`store.log.compaction`).
 """
 
 from __future__ import annotations

@@ -15,9 +15,9 @@ from zope.interface import implementer
 from twisted_p2p.core.config import Config
 from twisted_p2p.core.interfaces import IMessageLog, LogEntry, Saved, Stream
 from twisted_p2p.errors import LogDamaged, LogError
-from twisted_p2p.store.log import life
+from twisted_p2p.store.log import cleanshutdown
 from twisted_p2p.store.log.checkpoints import Checkpoints
-from twisted_p2p.store.log.clearing import Dropped, drop
+from twisted_p2p.store.log.compaction import Dropped, drop
 from twisted_p2p.store.log.database import (
     connect,
     is_disk_full,
@@ -82,7 +82,7 @@ class SqliteLog:
     path: Path = attrs.field(converter=Path)
     config: Config
     synchronous: str = attrs.field(default="NORMAL", validator=attrs.validators.in_(("OFF", "NORMAL", "FULL")))
-    boot_id: Callable[[], str | None] = life.kernel_boot_id
+    boot_id: Callable[[], str | None] = cleanshutdown.kernel_boot_id
     marker: Path | None = None
     jumps: Sequence[tuple[int, int]] = attrs.field(default=(), init=False)
     _database: sqlite3.Connection | None = None
@@ -205,7 +205,7 @@ class SqliteLog:
             if not self._is_open:
                 if self.marker is not None:
                     jump_if_copied(self._database, self.marker)
-                self._is_whole = life.begin(self._database, self.boot_id(), self.synchronous)
+                self._is_whole = cleanshutdown.begin(self._database, self.boot_id(), self.synchronous)
             self._is_open = True
             self._recover(self._database)
             wait_for_disk(self._database, self.synchronous)
@@ -277,7 +277,7 @@ class SqliteLog:
         self._checkpoints.repair(self._segments)
         self._segments.sync(self._checkpoints.sound)
         if self._database is not None:
-            life.end(self._database)
+            cleanshutdown.end(self._database)
 
     def _let_go(self) -> None:
         """Close the files, and forget what was read from them, but for the totals: readers go by `last` meanwhile."""

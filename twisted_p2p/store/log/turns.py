@@ -8,17 +8,17 @@ from collections.abc import Sequence
 
 import attrs
 
-from twisted_p2p.store.log import late as batching
+from twisted_p2p.store.log import unindexed as batching
 from twisted_p2p.store.log.checkpoints import ENTRY_BYTES, INDEX_BYTES, Checkpoints
-from twisted_p2p.store.log.clearing import empty_ones, make_room
+from twisted_p2p.store.log.compaction import empty_ones, make_room
 from twisted_p2p.store.log.forgotten import Forgotten
 from twisted_p2p.store.log.holdings import Holdings, StreamRow
 from twisted_p2p.store.log.index import write_peers, write_state, write_streams, write_values
-from twisted_p2p.store.log.late import Late, insert, placed
 from twisted_p2p.store.log.opening import begin_segment
 from twisted_p2p.store.log.records import Turn
-from twisted_p2p.store.log.said import Said
 from twisted_p2p.store.log.segments import Segments, segment_bytes
+from twisted_p2p.store.log.uncommitted import Said
+from twisted_p2p.store.log.unindexed import Late, insert, placed
 
 
 @attrs.define(eq=False, repr=False)

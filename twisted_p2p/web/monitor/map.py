@@ -18,9 +18,9 @@ from twisted_p2p.core.broadcast.waves import short
 from twisted_p2p.core.state import BEHIND_MAX
 from twisted_p2p.errors import NotRunning
 from twisted_p2p.nodes.node import Node
-from twisted_p2p.nodes.outline import LINKS_MAX, MAP, NAME, WARNINGS_MAX
 from twisted_p2p.nodes.pull.job import Job
 from twisted_p2p.nodes.pull.replies import COUNT_MAX
+from twisted_p2p.nodes.topology import LINKS_MAX, MAP, NAME, WARNINGS_MAX
 
 EVERY = 5.0
 """The shortest time between two questions to all peers, in seconds."""
@@ -38,7 +38,7 @@ Link = tuple[str, str]
 
 
 class Outlined(msgspec.Struct):
-    """The answer of one peer; see `twisted_p2p.nodes.outline`."""
+    """The answer of one peer; see `twisted_p2p.nodes.topology`."""
 
     tree: Annotated[str, msgspec.Meta(max_length=NAME * LINKS_MAX)] = ""
     other: Annotated[str, msgspec.Meta(max_length=NAME * LINKS_MAX)] = ""

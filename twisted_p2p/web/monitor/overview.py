@@ -11,14 +11,14 @@ import attrs
 from twisted_p2p.core.actions import Changed, Kind
 from twisted_p2p.core.directory.entry import ALIVE, FAILED, PeerEntry
 from twisted_p2p.core.directory.facts import read_about
-from twisted_p2p.core.directory.standing import standing_of
+from twisted_p2p.core.directory.reachability import standing_of
 from twisted_p2p.core.hosts import address_text
 from twisted_p2p.core.state import State
 from twisted_p2p.nodes.names import find_peer
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.web.monitor.figures import Figures
 from twisted_p2p.web.monitor.findings import Findings
-from twisted_p2p.web.monitor.letterbox import Letterbox
+from twisted_p2p.web.monitor.inbox import Letterbox
 from twisted_p2p.web.monitor.map import Map
 from twisted_p2p.web.monitor.vitals import Vitals
 

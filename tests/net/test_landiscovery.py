@@ -1,0 +1,289 @@
+"""The question who is near, on networks that are in memory: nothing is sent."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any
+
+from twisted.internet.defer import Deferred, succeed
+from twisted.internet.error import CannotListenError
+from twisted.internet.task import Clock
+from twisted.internet.testing import MemoryReactorClock
+from twisted.trial.unittest import SynchronousTestCase
+
+from twisted_p2p.core.hosts import PORT
+from twisted_p2p.net.discovery import Surroundings
+from twisted_p2p.net.landiscovery import LONGEST, PAUSE, RECONCILE_INTERVAL, TIMES, Nearby, proof
+from twisted_p2p.net.ownaddress import GROUP
+from twisted_p2p.net.service import PeerService
+from twisted_p2p.settings import Settings
+from twisted_p2p.store.localpeers import Here
+
+KEY, OTHER = b"k" * 32, b"o" * 32
+
+
+class Air:
+    """A Wi-Fi: whoever has joined the group hears what is sent to it."""
+
+    def __init__(self) -> None:
+        self.clock = Clock()
+        self.sockets: list[Socket] = []
+        self.lost = 0
+        """How many datagrams to the group are still to be lost."""
+        self.firewalled = False
+        """Whether each machine drops datagrams from other machines unless they are for the discovery port."""
+
+
+class Socket:
+    """A socket for datagrams, as Twisted has it."""
+
+    def __init__(self, air: Air, host: str, port: int, protocol: Any) -> None:
+        self.air, self.address, self.protocol = air, (host, port), protocol
+        self.groups: set[str] = set()
+        protocol.transport = self
+
+    def joinGroup(self, group: str, host: str) -> Deferred[None]:
+        self.groups.add(group)
+        return succeed(None)
+
+    def leaveGroup(self, group: str, host: str) -> Deferred[None]:
+        self.groups.discard(group)
+        return succeed(None)
+
+    def setTTL(self, hops: int) -> None:
+        self.hops = hops
+
+    def setOutgoingInterface(self, host: str) -> Deferred[None]:
+        return succeed(None)
+
+    def write(self, data: bytes, address: tuple[str, int]) -> None:
+        if address[0] == GROUP and self.air.lost:
+            self.air.lost -= 1
+            return
+        if self.air.firewalled and address[1] != PORT and address[0] != self.address[0]:
+            return
+        members = [each for each in self.air.sockets if address[0] in each.groups and each.address[1] == address[1]]
+        # Of the sockets that share a port, only one receives a unicast datagram.
+        for socket in members or [each for each in self.air.sockets if each.address == address][:1]:
+            socket.protocol.datagramReceived(data, self.address)
+
+    def stopListening(self) -> None:
+        self.air.sockets.remove(self)
+
+
+class Machine:
+    """The reactor of a machine on that Wi-Fi."""
+
+    def __init__(self, air: Air, host: str) -> None:
+        self.air, self.host = air, host
+        self.callLater, self.seconds = air.clock.callLater, air.clock.seconds
+
+    def listenMulticast(self, port: int, protocol: Any, listenMultiple: bool = False) -> Socket:
+        socket = Socket(self.air, self.host, port or 40_000 + len(self.air.sockets), protocol)
+        self.air.sockets.append(socket)
+        return socket
+
+
+class UnaskedTests(SynchronousTestCase):
+    """Nothing listens to other machines unless the user has asked for it."""
+
+    def listens(self, **settings: Any) -> tuple[list[str], list[int]]:
+        """Where a peer with these settings listens for connections, and at which ports for questions."""
+        reactor, asked = MemoryReactorClock(), list[int]()
+        reactor.listenMulticast = lambda port, protocol, **_: (asked.append(port), Socket(Air(), "", port, protocol))[1]  # type: ignore[attr-defined]  # a real one has it
+        around = Surroundings(Here(Path(self.mktemp()).absolute()), lambda: ["192.168.7.2"])
+        peer = PeerService(reactor, Settings(port=7, **settings), surroundings=around)
+        peer.start()
+        self.addCleanup(around._here.leave)
+        return [interface for _, _, _, interface in reactor.tcpServers], asked
+
+    def test_listens(self) -> None:
+        """Only `lan`, or the address that means the same, has it hear questions from the local network."""
+        self.assertEqual(self.listens(), (["127.0.0.1"], []))
+        self.assertEqual(self.listens(interface="192.168.7.2"), (["192.168.7.2"], []))
+        self.assertEqual(self.listens(interface="0.0.0.0", advertise="peer.example"), (["0.0.0.0"], []))
+        self.assertEqual(self.listens(lan=True), (["0.0.0.0"], [PORT]))
+        self.assertEqual(self.listens(interface="0.0.0.0"), (["0.0.0.0"], [PORT]))
+
+
+class NearbyTests(SynchronousTestCase):
+    """`Nearby`, on several machines."""
+
+    def setUp(self) -> None:
+        self.air = Air()
+
+    def peer(self, number: int, *keys: bytes, port: int = 7) -> Nearby:
+        """A peer on a machine of its own."""
+        host = f"192.168.7.{number}"
+        peer = Nearby(Machine(self.air, host), lambda: keys or (KEY,), port)
+        peer.be_at([host])
+        self.addCleanup(peer.stop)
+        return peer
+
+    def test_found(self) -> None:
+        """All with a key in common answer, and the first answer ends the wait; the peer itself is not among them."""
+        one = self.peer(2)
+        for number, keys in ((3, (KEY,)), (4, (OTHER, KEY)), (5, (OTHER,))):
+            self.peer(number, *keys)
+        found = one.find()
+        self.assertNoResult(found)
+        self.air.clock.pump([PAUSE, PAUSE])
+        self.assertEqual(sorted(self.successResultOf(found)), [("192.168.7.3", 7), ("192.168.7.4", 7)])
+        self.assertEqual(len(self.air.sockets), 5)
+
+    def test_nobody(self) -> None:
+        """Without an answer the question is put once more, since Wi-Fi loses some, and then that is all."""
+        one = self.peer(2)
+        found = one.find()
+        self.air.clock.pump([PAUSE] * TIMES)
+        self.assertEqual(self.successResultOf(found), [])
+        self.peer(3)
+        self.air.lost = 2
+        found = one.find()
+        self.air.clock.pump([PAUSE] * TIMES)
+        self.assertEqual(self.successResultOf(found), [("192.168.7.3", 7)])
+        # One socket serves all questions: Twisted logs each new one.
+        self.assertEqual(len(self.air.sockets), 3)
+
+    def test_strangers(self) -> None:
+        """Who has no key learns nothing, and leads nobody astray; nor does anything else that is sent there."""
+        self.peer(3)
+        heard: list[bytes] = []
+
+        class Stranger:
+            transport: Any
+
+            def datagramReceived(self, data: bytes, address: tuple[str, int]) -> None:
+                heard.append(data)
+
+        stranger = Machine(self.air, "192.168.7.66").listenMulticast(PORT, Stranger())
+        stranger.joinGroup(GROUP, "")
+        nonce = "0" * 32
+        right = json.dumps([nonce, proof(KEY, "who", nonce)]).encode()
+        wrong = json.dumps([nonce, proof(OTHER, "who", nonce)]).encode()
+        others = (b"", b"\xff", b"{}", b"[1]", b"[1,2]", b"[" * LONGEST, b'["x","\xc3\xa9"]', right + b" " * LONGEST)
+        for data in (wrong, *others):
+            stranger.write(data, ("192.168.7.3", PORT))
+        self.assertEqual(heard, [])
+        stranger.write(right, ("192.168.7.3", PORT))
+        # The query came from the discovery port, so the reply is sent by multicast and by unicast.
+        self.assertEqual([json.loads(data) for data in heard], [[7, proof(KEY, "here", nonce, "7")]] * 2)
+
+        found = self.peer(2).find()
+        asked = self.air.sockets[-1]
+        for data in (right, wrong, b'["7","x"]', b"[7,7]", b'[70000000,"x"]', *others):
+            stranger.write(data, asked.address)
+            stranger.write(data, ("192.168.7.2", PORT))
+        self.air.clock.pump([PAUSE] * TIMES)
+        self.assertEqual(self.successResultOf(found), [("192.168.7.3", 7)])
+
+    def test_outside(self) -> None:
+        """A question from the Internet is not answered."""
+        self.peer(3)
+        nonce = "0" * 32
+        self.air.sockets[0].protocol.datagramReceived(
+            json.dumps([nonce, proof(KEY, "who", nonce)]).encode(), ("198.51.100.7", 9)
+        )
+        self.assertEqual(len(self.air.sockets), 1)
+
+    def test_flood(self) -> None:
+        """Somebody with the key who asks without end is answered now and then."""
+        self.peer(3)
+        answers: list[bytes] = []
+        self.air.sockets[0].write = lambda data, address: answers.append(data)  # type: ignore[method-assign]
+        nonce = "0" * 32
+        question = json.dumps([nonce, proof(KEY, "who", nonce)]).encode()
+        for _ in range(1000):
+            self.air.sockets[0].protocol.datagramReceived(question, ("192.168.7.66", 9))
+        self.assertLess(len(answers), 100)
+
+    def test_cannot_ask(self) -> None:
+        """Where no socket can be had, those on this machine are found nevertheless."""
+        machine, here = Machine(self.air, "192.168.7.2"), Here(Path(self.mktemp()).absolute())
+        around, other = Surroundings(here), Here(here._folder)
+        around.enter("p2p", lambda: (KEY,), ("127.0.0.1", 7))
+        other.enter("p2p", proof(KEY, "mark")[:16], ("127.0.0.1", 8))
+        around.open(machine, 7)
+        self.addCleanup(around.leave)
+        self.addCleanup(other.leave)
+
+        def refuse(port: int, protocol: Any, listenMultiple: bool = False) -> Socket:
+            raise CannotListenError("", port, OSError("too many open files"))
+
+        machine.listenMulticast = refuse  # type: ignore[method-assign]
+        self.assertEqual(self.successResultOf(around.look_around()), [("127.0.0.1", 8)])
+
+    def test_port_taken(self) -> None:
+        """Where another program has the port, the peer can't be found, and finds others nevertheless."""
+        self.peer(3)
+        machine = Machine(self.air, "192.168.7.2")
+        listen = machine.listenMulticast
+
+        def refuse(port: int, protocol: Any, listenMultiple: bool = False) -> Socket:
+            if port:
+                raise CannotListenError("", port, OSError("taken"))
+            return listen(port, protocol)
+
+        machine.listenMulticast = refuse  # type: ignore[method-assign]
+        one = Nearby(machine, lambda: (KEY,), 7)
+        one.be_at(["192.168.7.2"])
+        found = one.find()
+        self.air.clock.pump([PAUSE, PAUSE])
+        self.assertEqual(self.successResultOf(found), [("192.168.7.3", 7)])
+        one.stop()
+
+    def test_firewalls_that_open_only_the_discovery_port_allow_discovery(self) -> None:
+        """Replies pass the firewall, also to a peer that shares the port with a peer of another network."""
+        self.air.firewalled = True
+        self.peer(2, OTHER, port=8)
+        self.peer(3)
+        found = self.peer(2).find()
+        self.air.clock.pump([PAUSE, PAUSE])
+        self.assertEqual(self.successResultOf(found), [("192.168.7.3", 7)])
+
+    def test_peer_that_replies_only_by_unicast_is_found_from_a_shared_machine(self) -> None:
+        """Version 1.1.0 replies to the query's source port, which another local peer may share."""
+
+        class Released:
+            transport: Any
+
+            def datagramReceived(self, data: bytes, address: tuple[str, int]) -> None:
+                nonce = json.loads(data)[0]
+                if isinstance(nonce, str):
+                    self.transport.write(json.dumps([7, proof(KEY, "here", nonce, "7")]).encode(), address)
+
+        Machine(self.air, "192.168.7.3").listenMulticast(PORT, Released()).joinGroup(GROUP, "")
+        self.peer(2, OTHER, port=8)
+        found = self.peer(2).find()
+        self.air.clock.pump([PAUSE, PAUSE])
+        self.assertEqual(self.successResultOf(found), [("192.168.7.3", 7)])
+
+    def test_lost_membership_is_renewed_without_an_address_change(self) -> None:
+        """A peer is found again after its interface was recreated with the same address."""
+        self.peer(3)
+        self.air.sockets[0].groups.clear()
+        self.air.clock.advance(RECONCILE_INTERVAL)
+        found = self.peer(2).find()
+        self.air.clock.pump([PAUSE] * TIMES)
+        self.assertEqual(self.successResultOf(found), [("192.168.7.3", 7)])
+
+    def test_discovery_port_is_opened_once_it_is_free(self) -> None:
+        """A peer becomes discoverable when the program that held the port has ended."""
+        machine = Machine(self.air, "192.168.7.3")
+
+        def refuse(port: int, protocol: Any, listenMultiple: bool = False) -> Socket:
+            raise CannotListenError("", port, OSError("taken"))
+
+        machine.listenMulticast = refuse  # type: ignore[method-assign]
+        Nearby(machine, lambda: (KEY,), 7).be_at([machine.host])
+        del machine.listenMulticast
+        self.air.clock.advance(RECONCILE_INTERVAL)
+        found = self.peer(2).find()
+        self.air.clock.pump([PAUSE] * TIMES)
+        self.assertEqual(self.successResultOf(found), [("192.168.7.3", 7)])
+
+    def test_stop_leaves_no_timer_or_socket(self) -> None:
+        """A stopped peer does not keep the reactor busy."""
+        self.peer(2).stop()
+        self.assertEqual((self.air.clock.getDelayedCalls(), self.air.sockets), ([], []))

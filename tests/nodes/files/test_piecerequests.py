@@ -1,0 +1,61 @@
+"""How pieces are asked for of one holder."""
+
+from __future__ import annotations
+
+import random
+from typing import Any
+
+from twisted.internet.defer import Deferred, succeed
+from twisted.internet.task import Clock
+from twisted.trial.unittest import SynchronousTestCase
+
+from twisted_p2p.core.files.manifest import PIECE, bits_to_bytes
+from twisted_p2p.core.files.swarm import Swarm
+from twisted_p2p.nodes.files.files import BytesComing
+from twisted_p2p.nodes.files.piecerequests import LANES_MAX, Taking
+from twisted_p2p.nodes.files.serving import HELD
+from twisted_p2p.store.offers import BytesInMemory
+
+
+class Far:
+    """A holder that is fast, and far away. `most`: how many questions were open at a time."""
+
+    proposal = None
+
+    def __init__(self, clock: Clock, trip: float, file: BytesInMemory) -> None:
+        self.clock, self.trip, self.file = clock, trip, file
+        self.open = self.most = 0
+
+    async def get(self, part: int | str, size: int) -> bytes:
+        """A part, after the way there and back."""
+        self.open += 1
+        self.most = max(self.most, self.open)
+        waiter: Deferred[None] = Deferred()
+        self.clock.callLater(self.trip, waiter.callback, None)
+        await waiter
+        self.open -= 1
+        manifest = self.file.manifest
+        return bits_to_bytes(manifest.all, manifest.count) if part == HELD else self.file.data[:size]
+
+    def close(self) -> None:
+        """Nothing is to be done."""
+
+
+class TakingTests(SynchronousTestCase):
+    """A file of three hundred pieces."""
+
+    def test_far_away(self) -> None:
+        """A long way is filled with questions: it is no reason to ask for less at a time."""
+        clock, file = Clock(), BytesInMemory.of(bytes(300 * PIECE))
+        swarm, target, far = Swarm(300, random.Random(1)), BytesComing(file.manifest), Far(clock, 0.3, file)
+
+        def keep(_: Any, number: int, data: Any) -> Deferred[bool]:
+            return succeed(True)
+
+        taking = Taking(clock, "a", far, swarm, target, keep, lambda peer: None)
+        running = Deferred.fromCoroutine(taking.run())
+        while not running.called:
+            clock.advance(0.1)
+        self.successResultOf(running)
+        self.assertEqual(far.most, LANES_MAX)
+        self.assertLess(clock.seconds(), 5)

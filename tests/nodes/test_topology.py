@@ -1,0 +1,81 @@
+"""What peers tell of their links, and that no application is asked for it."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from twisted.trial.unittest import SynchronousTestCase
+
+from twisted_p2p import AskError, Direct
+from twisted_p2p.core.broadcast.waves import short
+from twisted_p2p.core.wire import REPLY_MAX
+from twisted_p2p.nodes.topology import LINKS_MAX, MAP, NAME, WARNINGS_MAX
+from twisted_p2p.testing import MemoryNetwork
+
+
+def names(text: str) -> list[str]:
+    return [text[at : at + NAME] for at in range(0, len(text), NAME)]
+
+
+class OutlineTests(SynchronousTestCase):
+    """Eight nodes in virtual time."""
+
+    def setUp(self) -> None:
+        self.network = MemoryNetwork(4)
+        self.nodes = [self.network.node() for _ in range(8)]
+        self.network.settle()
+
+    def ask(self) -> dict[str, Any]:
+        answers: dict[str, Any] = self.network.result(self.nodes[0].ask_all(None, topic=MAP))
+        return answers
+
+    def test_links(self) -> None:
+        """Everybody names its neighbours, each once, and how long a word takes there and back."""
+        for _ in range(20):
+            for node in self.nodes:
+                node.broadcast("hello")
+            self.network.advance(1)
+        answers = self.ask()
+        self.assertEqual({*answers}, {node.peer for node in self.nodes[1:]})
+        tree = 0
+        for node in self.nodes[1:]:
+            answer = answers[node.peer]
+            told = names(answer["tree"] + answer["other"])
+            self.assertEqual(sorted(told), sorted(short(str(entry["peer"])) for entry in node.connections))
+            self.assertEqual(len(answer["trips"]), len(told))
+            # There and back is twice 0.5 to 5 ms in this network.
+            self.assertTrue(all(1 <= trip <= 10 for trip in answer["trips"]), answer)
+            self.assertEqual((answer["behind"], answer["warn"]), (0, []))
+            tree += len(names(answer["tree"]))
+        # A tree of eight has seven links, each told of by both ends, but for those of the one who asks.
+        self.assertLess(tree, 2 * 7 + 3)
+
+    def test_not_the_application(self) -> None:
+        """No callback gets the protocol's own questions, and none can be made for them."""
+        heard: list[Direct] = []
+        for node in self.nodes:
+            node.on_direct(heard.append)
+        self.assertEqual(len(self.ask()), 7)
+        first, second = self.nodes[:2]
+        self.assertEqual({*self.network.result(first.ask(second.peer, None, MAP))}, {*self.ask()[second.peer]})
+        self.assertRaises(AskError, self.network.result, first.ask(second.peer, None, "p2p-else"))
+        self.assertRaises(AskError, self.network.result, first.send(second.peer, None, MAP))
+        self.assertEqual(heard, [])
+        self.assertRaises(ValueError, second.on_direct, heard.append, MAP)
+
+    def test_bounds(self) -> None:
+        """The longest answer still travels."""
+        node = self.nodes[1]
+        node.outline.warnings = lambda: ["a-long-word"] * 100
+        answer = self.ask()[node.peer]
+        self.assertEqual(answer["warn"], ["a-long-word"] * WARNINGS_MAX)
+        longest = {"tree": "x" * NAME * LINKS_MAX, "other": "", "trips": [99_999] * LINKS_MAX, "behind": 10**9}
+        self.assertLess(len(node.prepare({**longest, **answer}).value), REPLY_MAX)
+
+    def test_no_trip_yet(self) -> None:
+        """Before the first answer to a ping nothing is known of how long one takes."""
+        node = self.nodes[1]
+        for trip, told in ((float("inf"), -1), (0.0126, 13)):
+            for link in node.shell.core.overlay.active.values():
+                link.timing.trip = trip
+            self.assertEqual({*node.outline.answer()["trips"]}, {told})

@@ -1,0 +1,104 @@
+"""Files that a peer offers, from one life to the next."""
+
+from __future__ import annotations
+
+import os
+import sqlite3
+from pathlib import Path
+
+import attrs
+from twisted.trial.unittest import SynchronousTestCase
+
+from tests.store.test_offers import hashed
+from tests.systems import IS_WINDOWS
+from twisted_p2p.errors import DataDirError
+from twisted_p2p.store.offers import FileOnDisk
+from twisted_p2p.store.sharedfilesdb import KeptOffers
+
+
+class KeptOffersTests(SynchronousTestCase):
+    """Three files, and a data directory."""
+
+    def setUp(self) -> None:
+        self.folder = Path(self.mktemp())
+        self.folder.mkdir()
+        self.path = self.folder / "files.sqlite"
+        self.kept = KeptOffers(self.path)
+        self.files = [self.offer(f"{number}") for number in range(3)]
+
+    def offer(self, name: str) -> FileOnDisk:
+        path = self.folder / name
+        path.write_text(name)
+        return hashed(path)
+
+    def names(self) -> list[str]:
+        """Those that the next life finds."""
+        self.kept.close()
+        later = KeptOffers(self.path)
+        found = [offer.name for offer in later.read()]
+        later.close()
+        return found
+
+    def test_kept(self) -> None:
+        """Each comes back as it was, whatever it is called; what was removed does not. Nobody else can read them."""
+        self.assertEqual(self.kept.read(), [])
+        self.assertFalse(self.path.exists())
+        odd = hashed(os.fsencode(self.folder / "1") + b"\xff") if self.write_odd() else self.offer("odd")
+        for offer in (*self.files, odd):
+            self.kept.add(offer)
+        self.kept.add(self.files[0])
+        self.kept.remove(self.files[2].manifest.id)
+        self.kept.close()
+        found = KeptOffers(self.path).read()
+        expected = [
+            attrs.evolve(each, state=attrs.evolve(each.state, inode=0)) for each in (self.files[1], odd, self.files[0])
+        ]
+        self.assertEqual(found, expected)
+        if not IS_WINDOWS:  # which has access lists
+            self.assertEqual(self.path.stat().st_mode & 0o777, 0o600)
+
+    def write_odd(self) -> bool:
+        """Whether this disk takes a name that is no text."""
+        if IS_WINDOWS:  # where names are text
+            return False
+        try:
+            Path(os.fsdecode(os.fsencode(self.folder / "1") + b"\xff")).write_text("odd")
+        except OSError:
+            return False
+        return True
+
+    def test_full(self) -> None:
+        """The eldest are forgotten where there are too many, or their lists take too much."""
+        for bound in ({"files_max": 2}, {"lists_max": 64}):
+            self.kept = KeptOffers(self.path, **bound)
+            for offer in self.files:
+                self.kept.add(offer)
+            self.assertEqual(self.names(), ["1", "2"])
+
+    def test_damaged(self) -> None:
+        """A file that is no database is replaced, and a damaged row is dropped."""
+        self.path.write_bytes(b"no table" * 1_000)
+        self.assertEqual(self.kept.read(), [])
+        self.kept.add(self.files[0])
+        self.kept.add(self.files[1])
+        self.kept.close()
+        with sqlite3.connect(self.path) as database:
+            database.execute("UPDATE files SET size = 'much' WHERE name = '0'")
+        database.close()
+        self.assertEqual(self.names(), ["1"])
+
+    def test_far_future(self) -> None:
+        """A date that the table can't hold does no harm to the others."""
+        self.kept.add(self.files[0])
+        state = attrs.evolve(self.files[1].state, modified=2**63)
+        self.assertRaises(DataDirError, self.kept.add, attrs.evolve(self.files[1], state=state))
+        self.assertEqual(self.names(), ["0"])
+
+    def test_newer(self) -> None:
+        """What a newer version has written stays as it is."""
+        with sqlite3.connect(self.path) as database:
+            database.execute("PRAGMA user_version = 99")
+        database.close()
+        self.assertRaisesRegex(DataDirError, "newer version", self.kept.read)
+        self.assertRaisesRegex(DataDirError, "newer version", self.kept.add, self.files[0])
+        self.assertTrue(self.path.exists())

@@ -1,0 +1,60 @@
+"""Texts that read like prose, but are part of the wire format or of a disk format, and must never be reworded."""
+
+from pathlib import Path
+
+from twisted.trial.unittest import SynchronousTestCase
+
+import twisted_p2p
+from twisted_p2p.nodes import wireerrors
+
+PACKAGE = Path(twisted_p2p.__file__).parent
+
+WIRE_ERRORS = {
+    wireerrors.NO_HANDLER: "Nobody there answers this.",
+    wireerrors.TOO_MANY_REQUESTS: "It has too many questions at the moment.",
+    wireerrors.ARCHIVE_FILLING: "This archive is still being filled from another one.",
+    wireerrors.ARCHIVE_BAD_REQUEST: "That is no question for a page of an archive.",
+    wireerrors.DICTIONARY_BUSY: "This dictionary is busy: ask again in a moment.",
+    wireerrors.DICTIONARY_FULL: "This dictionary is full.",
+    wireerrors.FILE_SERVER_BUSY: "It gives pieces to as many as it can.",
+    wireerrors.FILE_NOT_HELD: "It has no such part of a file.",
+}
+LITERALS = {
+    # Keys of values in the message log.
+    "core/restart.py": ['"rests "', '"anchor "', '"had a key"', '"begun"', '"network "'],
+    "core/downtime.py": ['"seen"', '"dated"', '"met"', '"boot"', '"uptime"'],
+    "store/log/cleanshutdown.py": ['"clean"', '"whole"', '"last"'],
+    # Keys in a peer's signed record.
+    "core/directory/reachability.py": ['"p2p-doors"', '"p2p-at"'],
+    # Inputs of hashes, signatures and derived secrets.
+    "core/wire/signed.py": [
+        f'"p2p {kind}"' for kind in ("record", "claim", "proof", "question", "answer", "bundle", "letter")
+    ],
+    "core/overlay/scheduledpunch.py": ['f"p2p slot {', 'f"p2p date\\n{'],
+    "core/links/access.py": ['f"p2p network key\\n{', '"p2p admission"'],
+    "core/files/manifest.py": ['f"p2p file\\n{'],
+    "core/invitation.py": ['b"p2p invitation\\n"'],
+    "net/landiscovery.py": ['"p2p nearby"'],
+    "store/networkstate.py": ['b"p2p key fingerprint"'],
+    "store/parts.py": ['"p2p part {}\\n"'],
+    "run/natstatus.py": ['.secret(f"port {', '} of the router")'],
+}
+
+
+class FrozenTextTests(SynchronousTestCase):
+    """Rewording any of these texts would break released peers or stored data."""
+
+    def test_errors_that_peers_compare_keep_their_bytes_on_the_wire(self):
+        """Each error is sent as the released text, and the released text is translated back for display."""
+        for shown, sent in WIRE_ERRORS.items():
+            self.assertEqual((wireerrors.to_wire(shown), wireerrors.from_wire(sent)), (sent, shown))
+
+    def test_application_errors_are_sent_unchanged(self):
+        """Only the listed texts are translated."""
+        self.assertEqual((wireerrors.to_wire("Sold out."), wireerrors.from_wire("Sold out.")), ("Sold out.",) * 2)
+
+    def test_stored_keys_and_hash_inputs_are_unchanged(self):
+        """Each literal is still in its module. If the code moves, move the entry, but never edit the literal."""
+        for module, literals in LITERALS.items():
+            source = (PACKAGE / module).read_text(encoding="utf-8")
+            self.assertEqual([literal for literal in literals if literal not in source], [], module)

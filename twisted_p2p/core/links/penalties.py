@@ -1,0 +1,125 @@
+"""Conduct: a peer that breaks the rules gets penalty points, which decay; one that does so repeatedly is banned.
+
+A penalty is held against the key that the other end has proven to have, and a smaller one against the address from
+which it has come. An address may be many people's: our own is never banned, nor one at which a peer is said to be.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+
+import attrs
+
+from twisted_p2p.core.actions import Banned, Reason
+from twisted_p2p.core.directory.membership import Membership
+from twisted_p2p.core.directory.reachability import standing_of
+from twisted_p2p.core.links.link import Link, Purpose
+from twisted_p2p.core.turn import Turn
+
+OFFENCES = {
+    Reason.BAD_FRAME: 40.0,
+    Reason.BAD_SIGNATURE: 40.0,
+    Reason.LINE_TOO_LONG: 40.0,
+    Reason.FLOODING: 40.0,
+    Reason.ASKS_AGAIN: 40.0,
+    Reason.BROKEN_PROMISE: 10.0,
+    Reason.HANDSHAKE_TIMEOUT: 4.0,
+    Reason.NO_TLS: 4.0,
+}
+"""Penalty points for each reason for which we end a link. At 100 points a peer is banned: usually by its third offence
+within some minutes."""
+_ENOUGH = 100.0
+_OF_ADDRESS = 10
+"""An address is banned at so many times as many points as a peer, since many peers may share it."""
+
+
+@attrs.define(eq=False, repr=False)
+class Conduct:
+    """The points and bans of peers and addresses, by peer id or IP address."""
+
+    turn: Turn
+    membership: Membership
+    banned: dict[str, float] = attrs.field(factory=dict)
+    """When the ban of each peer or address ends, in steady seconds: setting the machine's clock does not change it."""
+    _points: dict[str, tuple[float, float]] = attrs.field(factory=dict)
+    """The penalty points of each peer or address, and when they were counted. The oldest entry comes first."""
+    _terms: dict[str, tuple[float, float]] = attrs.field(factory=dict)
+    """The length of the last ban of each peer or address, and its end: the next ban is twice as long. The oldest entry
+    comes first."""
+
+    def is_banned(self, subject: str) -> bool:
+        """Whether this peer, or this address, is banned now."""
+        return self.banned.get(subject, 0.0) > self.turn.now
+
+    def points(self, subject: str) -> float:
+        """The penalty points of a peer or an address now. They halve with each half-life."""
+        points, at = self._points.get(subject, (0.0, 0.0))
+        halvings = max(0.0, self.turn.now - at) / self.turn.config.penalty_half_life
+        return points * float(0.5**halvings)
+
+    def held(self) -> Iterator[str]:
+        """All peers and addresses that have penalty points."""
+        yield from self._points
+
+    def ended(self, link: Link, reason: Reason) -> None:
+        """We have ended a link for this reason. A peer that we dialled owes us nothing before the link is open.
+
+        What is there may be no peer at all: anybody may have told us of it.
+        """
+        is_inbound = link.purpose is Purpose.INBOUND and not link.attempt.is_arranged
+        points = OFFENCES.get(reason, 0.0)
+        if not points or not (link.is_open or is_inbound):
+            return
+        peer = link.peer if link.is_open else link.proven
+        if peer:
+            self._add(peer, points, reason)
+        if is_inbound and not self.membership.is_local(link.host):
+            self._add(link.host, points / _OF_ADDRESS, reason)
+
+    def _add(self, subject: str, points: float, reason: Reason) -> None:
+        total = self.points(subject) + points
+        self._points.pop(subject, None)
+        if total < _ENOUGH or self._is_known(subject):
+            if len(self._points) >= self.turn.config.penalties_max:
+                del self._points[next(iter(self._points))]
+            self._points[subject] = min(total, _ENOUGH), self.turn.now
+        else:
+            self._ban(subject, reason)
+
+    def _is_known(self, host: str) -> bool:
+        """Whether a peer is said to be at this host, and nothing is held against it."""
+        blamed = {*self.held(), *self.banned}
+        others = (record for record in self.membership.others() if record.peer not in blamed)
+        return any(host in (record.ip_addr, standing_of(record.more).at) for record in others)
+
+    def _ban(self, subject: str, reason: Reason) -> None:
+        now, config = self.turn.now, self.turn.config
+        last, until = self._terms.get(subject, (0.0, 0.0))
+        is_again = now < until + config.ban_max
+        term = min(2 * last, config.ban_max) if is_again else config.ban_time
+        if len(self.banned) >= config.bans_max and subject not in self.banned:
+            del self.banned[min(self.banned, key=self.banned.__getitem__)]
+        self._terms.pop(subject, None)
+        if len(self._terms) >= config.penalties_max:
+            del self._terms[next(iter(self._terms))]
+        self._terms[subject] = term, now + term
+        self.banned[subject] = now + term
+        self.turn.counts["bans"] += 1
+        self.turn.tell(Banned(subject, self.turn.date + term, reason.value))
+
+    def set_bans(self, bans: Mapping[str, float]) -> None:
+        """Ban these until the dates given, and nobody else.
+
+        A peer whose ban is lifted by that starts without a penalty.
+        """
+        for subject in [subject for subject in self.banned if subject not in bans]:
+            self._points.pop(subject, None)
+            self._terms.pop(subject, None)
+        self.banned = {subject: until - self.turn.ahead for subject, until in bans.items()}
+
+    def expire(self) -> None:
+        """Forget points that have decayed, and bans that have ended."""
+        now, config = self.turn.now, self.turn.config
+        self.banned = {subject: until for subject, until in self.banned.items() if until > now}
+        self._terms = {subject: term for subject, term in self._terms.items() if now < term[1] + config.ban_max}
+        self._points = {subject: held for subject, held in self._points.items() if self.points(subject) >= 1.0}

@@ -1,0 +1,188 @@
+"""`Place`: where a peer listens, at which address others reach it, and how those near it find it."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any
+
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IListeningPort
+from twisted.logger import Logger
+
+from twisted_p2p.core.groups import address_in, is_this_machine
+from twisted_p2p.errors import CannotListen
+from twisted_p2p.net.discovery import Address, Surroundings
+from twisted_p2p.net.listening import listen
+from twisted_p2p.net.ownaddress import NOWHERE, OwnAddress
+from twisted_p2p.net.trustedlans import TrustedLans
+from twisted_p2p.settings import ALL, Settings
+from twisted_p2p.store.networkstate import NetworkStateFile
+
+MAX_LAN_ADDRESSES = 3
+"""How many of the machine's addresses an invitation has. A newcomer may wait a dial timeout for each."""
+
+
+class Place:
+    """The place of one peer in its networks: a port, an address, and the peers nearby.
+
+    Args:
+        reactor: for packets.
+        clock: the reactor, with steady timers.
+        surroundings: finds other peers near this one, and lets them find it.
+        links: returns the transports of all connections with other peers.
+        moved: called when others reach the peer at another address than before.
+        state: remembers a randomly chosen port and the trusted LANs.
+
+    Attributes:
+        address: (host, port) at which others reach the peer.
+        port: the port on which it listens.
+        lans: the LANs on which unknown peers of an open network are accepted.
+    """
+
+    log = Logger()
+
+    def __init__(
+        self,
+        reactor: Any,
+        clock: Any,
+        settings: Settings,
+        surroundings: Surroundings,
+        links: Callable[[], Iterable[Any]],
+        moved: Callable[[], object],
+        state: NetworkStateFile | None = None,
+    ) -> None:
+        self._state = state or NetworkStateFile(None)
+        self.lans = TrustedLans(self._state, surroundings.find_lans, lambda: clock.seconds())
+        self._reactor, self._clock, self._settings, self._surroundings = reactor, clock, settings, surroundings
+        self._links, self._tell_moved = links, moved
+        self.address = (settings.interface, settings.port)
+        self.port = settings.port
+        self._bound_host = ""
+        self._listening: IListeningPort | None = None
+        self._own: OwnAddress | None = None
+        """Follows the addresses of this machine, if the peer listens on all of them and uses LAN discovery."""
+
+    @property
+    def is_open(self) -> bool:
+        """Whether the peer listens on its port."""
+        return self._listening is not None
+
+    def open(self, factory: Any) -> None:
+        """Listen, and find out the address. Raises CannotListen.
+
+        Args:
+            factory: for the connections that others make.
+        """
+        settings = self._settings
+        self._listening = self._listen(factory)
+        bound: Any = self._listening.getHost()
+        self.port, self._bound_host = bound.port, bound.host
+        if not settings.port:
+            self._state.update(port=self.port)
+        host, advertised = settings.advertise or (settings.interface, None)
+        if settings.discovers and settings.interface in ("", ALL):
+            self._own = OwnAddress(self._clock, self._links, self._moved, self._surroundings.find_own)
+            self._own.start()
+            host = self._own.host if settings.finds_address else host
+        elif settings.discovers and not self._lan_hosts():
+            self.log.warn("LAN discovery is off: --lan needs an IPv4 --interface, not {host}.", host=settings.interface)
+        self.address = (host, advertised or self.port)
+        if settings.trust_lan:
+            self.lans.trust_attached()
+
+    def _listen(self, factory: Any) -> IListeningPort:
+        """For port 0, prefer the port of the previous start, which invitations and other peers still have."""
+        port, interface, previous = self._settings.port, self._settings.interface, self._state.state.port
+        if previous and not port:
+            with contextlib.suppress(CannotListen):
+                return listen(self._clock, previous, interface, factory)
+        return listen(self._clock, port, interface, factory)
+
+    def _lan_hosts(self) -> list[str]:
+        """Return the addresses at which the peer takes part in LAN discovery."""
+        if self._own is not None:
+            return self._own.all
+        address = address_in(self._bound_host)
+        is_usable = address is not None and address.version == 4 and not is_this_machine(self._bound_host)
+        return [self._bound_host] if self._settings.discovers and is_usable else []
+
+    def lan_addresses(self) -> list[Address]:
+        """Return the addresses at which machines on the attached LANs reach the peer, for an invitation."""
+        return [(host, self.port) for host in self._lan_hosts()[:MAX_LAN_ADDRESSES]]
+
+    def is_on_link(self, host: str) -> bool:
+        """Return whether the host is another machine on an attached LAN."""
+        return host not in (self._bound_host, *self._lan_hosts()) and bool(self.lans.containing(host))
+
+    def on_link_open(self, host: str) -> None:
+        """Trust the attached LANs if this is the peer's first meeting."""
+        self.lans.trust_first("" if host in self._lan_hosts() else host)
+
+    def is_foreign(self, host: str) -> bool:
+        """Return whether the host is another machine on an attached LAN that is not trusted."""
+        return host not in self._lan_hosts() and self.lans.is_foreign(host)
+
+    def _moved(self) -> None:
+        """This machine has other addresses."""
+        if self._own is None:
+            return
+        self.lans.invalidate()
+        self._surroundings.be_at(self._own.all)
+        if self._settings.finds_address and self.address != (self._own.host, self.port):
+            self.address = self._own.host, self.port
+            self.log.info("Others reach this peer at {host} from now on.", host=self._own.host)
+            self._tell_moved()
+
+    def look(self) -> None:
+        """Find the address now, if there was none: a connection shows that a network has come up."""
+        if self._own is not None and self._own.host == NOWHERE:
+            self._own.look()
+
+    def appear(self, network: str, keys: Callable[[], Sequence[bytes]]) -> None:
+        """Make the peer discoverable on this machine, and with `lan` on the LAN. Call again if the name or key changes.
+
+        Args:
+            keys: returns the keys of the network; none if it is open.
+        """
+        host = NOWHERE if self._own is not None else self._settings.interface or NOWHERE
+        self._surroundings.enter(network, keys, (host, self.port))
+        if self._is_on_lan:
+            self._surroundings.open(self._reactor, self.port)
+            self._surroundings.be_at(self._lan_hosts())
+
+    @property
+    def _is_on_lan(self) -> bool:
+        return self._own is not None or bool(self._lan_hosts())
+
+    def look_around(self, queries_lan: bool = False) -> Deferred[list[Address]]:
+        """Discover addresses at which peers of the network may listen, on this machine and with `lan` on the LAN.
+
+        Args:
+            queries_lan: query the LAN this time even without `lan`. The peer still answers no queries.
+        """
+        self.lans.complete()
+        if not self._is_on_lan:
+            if queries_lan:
+                self._surroundings.open(self._reactor, None)
+            self._surroundings.be_at(self._surroundings.find_own() if queries_lan else ())
+        return self._surroundings.look_around()
+
+    def disappear(self) -> None:
+        """Let nobody near this peer find it any more."""
+        self._surroundings.leave()
+
+    def close(self) -> Deferred[None] | None:
+        """Stop listening. Returns a Deferred if that takes a while."""
+        self._surroundings.leave()
+        if self._own is not None:
+            self._own.stop()
+        port, self._listening = self._listening, None
+        return None if port is None else port.stopListening()
+
+    def forsake(self) -> None:
+        """This process was forked from that of the peer, which goes on there: close our copy of the port."""
+        port: Any = self._listening
+        if hasattr(port, "socket"):
+            port.socket.close()
+        self._surroundings.forsake()

@@ -1,0 +1,40 @@
+"""The error texts that peers compare, and their translation to and from the wire.
+
+An ANSWER frame has no error code, so released peers recognise some conditions by the exact text of the error. Those
+bytes can never change. Our code and our users see the clearer texts that are defined here instead.
+"""
+
+from __future__ import annotations
+
+from twisted_p2p.core.direct.answering import BUSY
+
+NO_HANDLER = "The peer has no handler for this message or request."
+TOO_MANY_REQUESTS = "The peer has too many open requests. Try again later."
+ARCHIVE_FILLING = "The archive is still copying the history from another archive. Try again later."
+ARCHIVE_BAD_REQUEST = "The archive does not support this request."
+DICTIONARY_BUSY = "The dictionary is busy. Try again in a moment."
+DICTIONARY_FULL = "The dictionary is full."
+FILE_SERVER_BUSY = "The peer has reached its limit of concurrent file transfers."
+FILE_NOT_HELD = "The peer does not have this part of the file."
+
+_TO_WIRE = {
+    NO_HANDLER: "Nobody there answers this.",
+    TOO_MANY_REQUESTS: BUSY,
+    ARCHIVE_FILLING: "This archive is still being filled from another one.",
+    ARCHIVE_BAD_REQUEST: "That is no question for a page of an archive.",
+    DICTIONARY_BUSY: "This dictionary is busy: ask again in a moment.",
+    DICTIONARY_FULL: "This dictionary is full.",
+    FILE_SERVER_BUSY: "It gives pieces to as many as it can.",
+    FILE_NOT_HELD: "It has no such part of a file.",
+}
+_FROM_WIRE = {wire: text for text, wire in _TO_WIRE.items()}
+
+
+def to_wire(text: str) -> str:
+    """Return the text to send for an error. Texts that no peer compares are sent unchanged."""
+    return _TO_WIRE.get(text, text)
+
+
+def from_wire(text: str) -> str:
+    """Return the text to show for an error that a peer has sent."""
+    return _FROM_WIRE.get(text, text)

@@ -1,0 +1,112 @@
+"""Removes segments of which the log holds nothing any more, or little."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Iterable, Sequence
+
+from twisted_p2p.store.log import unindexed
+from twisted_p2p.store.log.records import is_whole
+from twisted_p2p.store.log.segments import Segments, number_at
+
+SPARE = 4
+"""Files of the usual size that there may be, whatever is held of them."""
+_MOVED = 1_048_576
+"""Bytes of lines that one turn moves, or so."""
+
+
+Dropped = tuple[int, int | None, int | None]
+"""An entry that is dropped: its number, the place of its line in the segments, if it is there, and its length."""
+
+
+def drop(database: sqlite3.Connection, entries: Sequence[Dropped]) -> None:
+    """Drop entries, and note that their files hold less."""
+    database.executemany("DELETE FROM entries WHERE number = ?", [(number,) for number, _, _ in entries])
+    sizes = dict[int, int]()
+    for _, place, length in entries:
+        if place is not None:
+            sizes[number_at(place)] = sizes.get(number_at(place), 0) + (length or 0)
+    database.executemany(
+        "UPDATE segments SET held = held - ? WHERE number = ?", [(size, number) for number, size in sizes.items()]
+    )
+
+
+def list_files(database: sqlite3.Connection, numbers: Iterable[int]) -> None:
+    """Tell an index that was mended how much it holds of these files."""
+    database.execute("DELETE FROM segments")
+    database.execute(
+        "INSERT INTO segments SELECT place >> 32, min(number), sum(length) FROM entries"
+        " WHERE place IS NOT NULL GROUP BY 1"
+    )
+    database.executemany(
+        "INSERT OR IGNORE INTO segments VALUES"
+        " (?1, coalesce((SELECT min(first) FROM segments WHERE number > ?1), (SELECT last + 1 FROM state)), 0)",
+        [(number,) for number in numbers],
+    )
+
+
+def empty_ones(database: sqlite3.Connection, current: int) -> list[int]:
+    """Files before the current one of which nothing is held. The index forgets them, and they can be removed."""
+    found = list[int]()
+    for (number,) in database.execute(
+        "SELECT number FROM segments WHERE held <= 0 AND number < ?", (current,)
+    ).fetchall():
+        # To count is one thing, to remove messages another: nothing may be there.
+        first, end = _entries_of(database, number)
+        wanted = "SELECT sum(length) FROM entries WHERE number >= ? AND number < ? AND place IS NOT NULL"
+        (held,) = database.execute(wanted, (first, end)).fetchone()
+        if held is None:
+            database.execute("DELETE FROM segments WHERE number = ?", (number,))
+            found.append(number)
+        else:
+            database.execute("UPDATE segments SET held = ? WHERE number = ?", (held, number))
+    return found
+
+
+def _entries_of(database: sqlite3.Connection, number: int) -> tuple[int, int]:
+    """The first entry whose line may be in a file, and the one behind the last. Another one is written by now."""
+    (first,) = database.execute("SELECT first FROM segments WHERE number = ?", (number,)).fetchone()
+    (end,) = database.execute("SELECT min(first) FROM segments WHERE number > ?", (number,)).fetchone()
+    return first, end
+
+
+def make_room(database: sqlite3.Connection, files: Segments, file_bytes: int) -> bool:
+    """If the files take more than twice what is held of them, move some lines of the emptiest one into the index.
+
+    In such a file a few lines are held among many that were dropped: those of others, where one origin has flooded the
+    log, and the newest of streams that rest. Files that were written with a higher limit are larger than others.
+
+    Args:
+        file_bytes: from which on a file is not appended to.
+    Returns:
+        Whether one was found.
+    """
+    found = database.execute("SELECT number, held FROM segments WHERE number < ?", (files.number,)).fetchall()
+    sizes = {number: files.size_of(number) for number, _ in found}
+    if sum(sizes.values()) <= max(SPARE * file_bytes, unindexed.BATCH_BYTES) + 2 * sum(held for _, held in found):
+        return False
+    number, _ = min(found, key=lambda each: each[1] / max(1, sizes[each[0]]))
+    first, end = _entries_of(database, number)
+    wanted = (
+        "SELECT number, place, length, sum FROM entries WHERE number >= ? AND number < ? AND place IS NOT NULL"
+        " ORDER BY number"
+    )
+    moved, size = list[tuple[int, int, int, int]](), 0
+    for row in database.execute(wanted, (first, end)):
+        moved.append(row)
+        size += row[2]
+        if size >= _MOVED:
+            first = row[0] + 1
+            break
+    else:
+        first = end
+    lines = files.read([(place, length) for _, place, length, _ in moved])
+    for row, line in zip(moved, lines, strict=True):
+        if not is_whole(line, row[3]):
+            raise sqlite3.DatabaseError("malformed: a line is not what was kept")
+        database.execute("UPDATE entries SET line = ?, place = NULL, length = NULL WHERE number = ?", (line, row[0]))
+    database.execute(
+        "UPDATE segments SET first = ?, held = CASE WHEN ? THEN 0 ELSE held - ? END WHERE number = ?",
+        (first, first == end, size, number),
+    )
+    return True

@@ -1,0 +1,174 @@
+"""A small database of a data directory, beside the log: one has the shared files, one the dictionaries."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import sqlite3
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import TypeVar
+
+import attrs
+from twisted.logger import Logger
+
+from twisted_p2p.errors import DataDirError
+from twisted_p2p.store.dbsalvage import DamagedDatabase, is_damaged, keep_damaged, move_database, open_damaged
+from twisted_p2p.store.log.database import wait_for_disk
+
+T = TypeVar("T")
+
+_log = Logger(namespace="p2p")
+
+
+@contextlib.contextmanager
+def transaction(database: sqlite3.Connection) -> Iterator[None]:
+    """Commit the enclosed statements together, or roll them back."""
+    database.execute("BEGIN")
+    try:
+        yield
+        database.execute("COMMIT")
+    except BaseException:
+        if database.in_transaction:
+            database.execute("ROLLBACK")
+        raise
+
+
+@attrs.define(eq=False, repr=False)
+class KeptDatabase:
+    """An SQLite database that only this process uses. It is made when it is first used.
+
+    It may be the only copy of its data. So a damaged file is renamed to `.salvaging`, the next use copies its intact
+    rows into a new file, and then it is kept as `.damaged`. A salvage that is interrupted starts again.
+
+    Attributes:
+        path: the file; None: it is in memory.
+        tables: SQL statements that make the tables, if they are not there yet.
+        version: the version of the tables.
+        losses: how often the file was found damaged.
+        synchronous: "FULL": each commit waits for fsync. Otherwise a power failure may lose the last commits.
+        migrate: converts the tables of an older version, within a transaction.
+        salvage: copies the intact rows of a damaged database into the new one, within a transaction.
+    """
+
+    path: Path | None
+    tables: str
+    version: int
+    losses: int = 0
+    _database: sqlite3.Connection | None = None
+    synchronous: str = "NORMAL"
+    migrate: Callable[[sqlite3.Connection], None] | None = None
+    salvage: Callable[[DamagedDatabase, sqlite3.Connection], None] | None = None
+
+    @property
+    def exists(self) -> bool:
+        """Whether the database was made already."""
+        if self._database is not None:
+            return True
+        return self.path is not None and (self.path.exists() or self._salvaging.exists())
+
+    @property
+    def _salvaging(self) -> Path:
+        return Path(f"{self.path}.salvaging")
+
+    @contextlib.contextmanager
+    def use(self) -> Iterator[sqlite3.Connection]:
+        """Open the database if need be, and raise a DataDirError for any error of it.
+
+        Raises:
+            DataDirError: if the file is damaged, `losses` has grown, and the next use has the salvaged rows. Also
+                raised if a newer version of this program has written the file, which then stays as it is.
+        """
+        try:
+            if self._database is None:
+                self._database = self._open()
+            yield self._database
+        except (sqlite3.Error, OSError, ValueError, TypeError, OverflowError) as error:
+            # The sqlite3 module fails to decode an error message that quotes a damaged table definition.
+            if self.path is not None and (is_damaged(error) or isinstance(error, UnicodeDecodeError)):
+                self._set_aside(self.path)
+                raise DataDirError(f"{self.path} is damaged ({error}).") from error
+            raise DataDirError(f"{self.path} can't be used ({error}).") from error
+
+    def run(self, query: Callable[[sqlite3.Connection], T]) -> T:
+        """Return the result of `query`. If it finds damage, repeat it on the salvaged rows. Raises DataDirError."""
+        losses = self.losses
+        try:
+            with self.use() as database:
+                return query(database)
+        except DataDirError:
+            if self.losses == losses:
+                raise
+        with self.use() as database:
+            return query(database)
+
+    def _set_aside(self, path: Path) -> None:
+        """Rename a damaged file, so that the next use salvages it. Raises DataDirError."""
+        self.close()
+        try:
+            if self._salvaging.exists():
+                # The damaged file is the target of an unfinished salvage, and has no rows of its own.
+                for suffix in ("-wal", ""):
+                    Path(f"{path}{suffix}").unlink(missing_ok=True)
+            else:
+                move_database(path, self._salvaging)
+        except OSError as error:
+            raise DataDirError(f"{path} is damaged, and can't be renamed ({error}). Check its disk.") from error
+        self.losses += 1
+
+    def _open(self) -> sqlite3.Connection:
+        if self.path is not None:
+            os.close(os.open(self.path, os.O_RDWR | os.O_CREAT, 0o600))
+        database = sqlite3.connect(self.path or ":memory:", isolation_level=None)
+        try:
+            # In another locking mode WAL needs shared memory, which some disks lack.
+            database.execute("PRAGMA locking_mode = EXCLUSIVE")
+            version = database.execute("PRAGMA user_version").fetchone()[0]
+            if version > self.version:
+                raise DataDirError(f"{self.path} was written by a newer version of this program.")
+            database.execute("PRAGMA journal_mode = WAL")
+            database.execute("PRAGMA cell_size_check = ON")
+            self._wait_for_disk(database)
+            if version < self.version:
+                self._upgrade(database)
+            if self.path is not None and self._salvaging.exists():
+                self._salvage(self.path, database)
+        except BaseException:
+            database.close()
+            raise
+        return database
+
+    def _wait_for_disk(self, database: sqlite3.Connection) -> None:
+        # With OFF, a power failure could damage the file, and unlike the log's index it can't be rebuilt.
+        wait_for_disk(database, "FULL" if self.synchronous == "FULL" else "NORMAL")
+
+    def _upgrade(self, database: sqlite3.Connection) -> None:
+        """Create the tables, or migrate them, in one transaction."""
+        # A release may have been killed between creating its tables and setting the version.
+        has_tables = database.execute("SELECT count(*) FROM sqlite_master").fetchone()[0] > 0
+        with transaction(database):
+            if has_tables and self.migrate is not None:
+                self.migrate(database)
+            for statement in self.tables.split(";"):
+                database.execute(statement)
+            database.execute(f"PRAGMA user_version = {self.version}")
+
+    def _salvage(self, path: Path, database: sqlite3.Connection) -> None:
+        # The new rows must be on the disk before the rename marks the salvage as finished.
+        wait_for_disk(database, "FULL")
+        if self.salvage is not None:
+            with open_damaged(self._salvaging) as damaged, transaction(database):
+                self.salvage(damaged, database)
+        self._wait_for_disk(database)
+        _log.error(
+            "{path} was damaged. Its intact rows were salvaged; the damaged file is kept as {kept}. Check the disk.",
+            path=path,
+            kept=keep_damaged(self._salvaging, path).name,
+        )
+
+    def close(self) -> None:
+        """Close the database. The next use opens it again."""
+        database, self._database = self._database, None
+        if database is not None:
+            with contextlib.suppress(sqlite3.Error):
+                database.close()
