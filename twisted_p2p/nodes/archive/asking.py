@@ -24,7 +24,7 @@ from twisted_p2p.nodes.archive.pages import (
     unpack,
 )
 from twisted_p2p.nodes.archive.ranges import HELD_BUNDLES, HELD_RANGES, Place, Range, are_within, split
-from twisted_p2p.nodes.files.waiting import in_steps
+from twisted_p2p.nodes.files.waiting import in_steps, pause
 from twisted_p2p.nodes.pull.failures import BadReply, Unavailable, Unsupported
 from twisted_p2p.nodes.pull.job import Job
 from twisted_p2p.nodes.pull.source import Source
@@ -37,6 +37,8 @@ JOB = Job(ARCHIVE, "history", TOPIC, refusals={WRONG: Unsupported}, is_serial=Tr
 """Hedging waits for twice the time that a page should take, because another archive has to start at its first page."""
 RANGE_BYTES = 100
 """The size of one range in an inventory, roughly."""
+CHANGES_MAX = 3
+"""How often a page may change during its transfer before its blocks no longer count as progress."""
 _STEP = 50
 """Signatures that are checked in one turn of the event loop."""
 
@@ -98,7 +100,8 @@ class Asker:
         bundles, answer = await self._bundles(source, {"ranges": msgspec.to_builtins(asked)})
         places = [place_of(each) for each in bundles]
         left = list(asked[answer.last :])
-        if not are_within(places, asked) or (left and not places):
+        # The first range that is left is the last one of which the page may have bundles.
+        if not are_within(places, asked[: answer.last + 1]) or (left and not places):
             raise BadReply("other bundles than the requested ones")
         if left and places[-1] >= left[0][:3]:
             left[0] = left[0]._replace(first=places[-1][2] + 1)
@@ -124,19 +127,31 @@ class Asker:
 
     async def _bundles(self, source: Source, question: dict[str, Any]) -> tuple[list[Signed], Answer]:
         """A page, which may take several answers, with each bundle's signature checked."""
+        changes = 0
+        # The work function is not restarted, because it would report the same progress again.
+        while (page := await self._try_bundles(source, question, changes < CHANGES_MAX)) is None:
+            changes += 1
+            source.on_failure(Unavailable("the page changed during the transfer"))
+            await pause(self.node.shell.clock, source.next_retry_delay())
+        return page
+
+    async def _try_bundles(
+        self, source: Source, question: dict[str, Any], counts_blocks: bool
+    ) -> tuple[list[Signed], Answer] | None:
+        """Transfer a page once. Return None if it has changed meanwhile."""
         try:
             answer, data = read_answer(await source.ask(question, Answer))
             packed = bytearray(data)
             if "after" in question:
                 question = question | {"until": answer.last}
             while len(packed) < answer.size:
-                if len(data) >= BLOCK:
+                if counts_blocks and len(data) >= BLOCK:
                     # A block can't be verified alone. This keeps a slow link from timing out within a long page, and
                     # is too little to postpone hedging.
                     source.progress(1)
                 more, data = read_answer(await source.ask(question | {"begin": len(packed)}, Answer))
                 if more.size != answer.size:
-                    raise Unavailable("the page changed during the transfer")
+                    return None
                 if not data:
                     raise ValueError("a page without its end")
                 packed += data

@@ -72,8 +72,12 @@ class Merger:
                 yield part
 
     async def _part(self, ranges: Sequence[Range], source: Source) -> tuple[list[Signed], list[Range]]:
+        clock = self._archives.asker.node.shell.clock
+        began = clock.seconds()
         found, left = await self._archives.asker.part(source, ranges)
         source.progress(size_of(found))
+        if left:
+            self._archives.on_page(source.peer, size_of(found), clock.seconds() - began)
         return found, left
 
     async def _merged(

@@ -269,7 +269,7 @@ class HistoryReader:
         is_same_archive = outcome.peer == archives.current
         archives.choose(outcome.peer)
         if is_same_archive and answer.last < answer.total:
-            archives.on_page(size_of(bundles), clock.seconds() - began)
+            archives.on_page(outcome.peer, size_of(bundles), clock.seconds() - began)
         self._progress(HistoryProgress(answer.last, max(answer.last, answer.total)))
         return bundles, answer
 

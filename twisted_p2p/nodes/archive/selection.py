@@ -51,8 +51,8 @@ class ArchiveSelection:
     _away: set[str] = attrs.field(factory=set)
     """The archives that have stayed unresponsive for the whole grace period."""
     _current_seen: float = 0.0
-    _credit: float = JOB.hedge
-    """Seconds for which the current archive may still deliver less than `HEDGE_RATE`."""
+    _credits: dict[str, float] = attrs.field(factory=dict)
+    """Seconds for which each archive may still deliver less than `HEDGE_RATE`."""
     _pending: Deferred[Any] | None = None
     _is_closed: bool = False
 
@@ -66,16 +66,16 @@ class ArchiveSelection:
 
     def choose(self, archive: str) -> None:
         """Make an archive the current one."""
-        if archive != self.current:
-            self.current, self._credit = archive, self.job.hedge
+        self.current = archive
         self._current_seen = self.asker.node.shell.clock.seconds()
 
-    def on_page(self, size: int, seconds: float) -> None:
-        """Demote the current archive if it sends a trickle of small pages, each too quick to trigger hedging."""
-        self._credit = min(self.job.hedge, self._credit + size / HEDGE_RATE - seconds)
-        if self._credit < 0:
-            self._credit = self.job.hedge
-            self.asker.node.puller.sources.penalise(ARCHIVE, self.current, self.grace)
+    def on_page(self, archive: str, size: int, seconds: float) -> None:
+        """Demote an archive if it sends a trickle of small pages, each too quick to trigger hedging."""
+        credit = self._credits.pop(archive, self.job.hedge) + size / HEDGE_RATE - seconds
+        if credit < 0:
+            self.asker.node.puller.sources.penalise(ARCHIVE, archive, self.grace)
+        elif credit < self.job.hedge:
+            self._credits[archive] = credit
 
     async def first(
         self, work: Callable[[Source], Awaitable[T]], excluded: Container[str], timeout: float
