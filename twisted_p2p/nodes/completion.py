@@ -117,7 +117,10 @@ class Completion:
             if self._neighbours.is_cut_off:
                 self.skipped = failed | dict.fromkeys(self._parts.puller.members(), CUT_OFF)
                 return
-            result = await self._within(self._join(), until, subject)
+            result = await self._within(Deferred.fromCoroutine(self._join_while_linked()), until, subject)
+            if result is None:
+                linked_within = 0.0
+                continue
             core = self._parts.shell.core
             newly_failed = dict.fromkeys(filter(core.membership.has_failed, result.departed), FAILED)
             failed = {peer: FAILED for peer in failed if peer not in result.merged} | newly_failed
@@ -133,6 +136,31 @@ class Completion:
             self._missed = {}
             self.skipped = failed | {**result.skipped}
             return
+
+    async def _join_while_linked(self) -> RoundResult | None:
+        """Return the result of a new round; None once this peer has had no link and no progress for `LINKED_WITHIN`."""
+        waiter, linked_at, is_abandoned = self._join(), self._clock.seconds(), False
+
+        def check() -> None:
+            nonlocal timer, linked_at, is_abandoned
+            now = self._clock.seconds()
+            linked_at = linked_at if self._neighbours.is_cut_off else now
+            if now < max(linked_at, self.progressed_at or linked_at) + LINKED_WITHIN:
+                timer = self._clock.callLater(_CHECK_INTERVAL, check)
+            else:
+                is_abandoned = True
+                waiter.cancel()
+
+        timer = self._clock.callLater(_CHECK_INTERVAL, check)
+        try:
+            return await waiter
+        except CancelledError:
+            if is_abandoned:
+                return None
+            raise
+        finally:
+            if timer.active():
+                timer.cancel()
 
     async def _within(self, waiting: Deferred[T], until: float, subject: str) -> T:
         if until == inf:

@@ -9,7 +9,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.nodes.dictionary.test_durability import failing
 from tests.nodes.dictionary.test_hostile import TOPIC, page
 from tests.nodes.pull.misbehaviours import CASES, Dialect
-from twisted_p2p import AskError, NotCaughtUp, NotRunning
+from twisted_p2p import LAN, WAN, AskError, NotCaughtUp, NotRunning
 from twisted_p2p.core.direct import answering, letters
 from twisted_p2p.core.links.dials import _Pause
 from twisted_p2p.nodes import direct, logpositions
@@ -241,6 +241,19 @@ class RoundTests(SynchronousTestCase):
         copy = self.network.node().dictionary("large")
         self.network.result(copy.when_complete(None), 120)
         self.assertEqual(len(copy), 2_000)
+
+    def test_largest_values_arrive_over_a_slow_link(self):
+        """At 64 kbit/s one value takes 9 seconds. That exceeds the ping timeout of LAN, whose link is then lost."""
+        chance = random.Random(1)
+        values = {key: base64.b85encode(chance.randbytes(52_400)).decode() for key in "abc"}
+        for config, limit in ((WAN, 40), (LAN, 600)):
+            network = MemoryNetwork(config=config)
+            network.node().dictionary("large").update(values)
+            network.advance(5)
+            network.world.bandwidth = 8_000
+            copy = network.node().dictionary("large")
+            network.result(copy.when_complete(None), limit)
+            self.assertEqual((dict(copy), copy.skipped), (values, {}))
 
     def test_group_restart_catches_up_with_the_member_that_stayed(self):
         """Restarted peers that find each other first do not count as caught up."""

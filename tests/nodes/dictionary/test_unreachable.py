@@ -4,7 +4,8 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.nodes.dictionary.play import SHORT
 from tests.nodes.dictionary.test_durability import failing
-from twisted_p2p import DataDirError, NotCaughtUp
+from twisted_p2p import AskError, DataDirError, NotCaughtUp
+from twisted_p2p.nodes.dictionary.answering import BUSY
 from twisted_p2p.store.keptentries import KeptEntries
 from twisted_p2p.testing import MemoryNetwork
 
@@ -31,6 +32,30 @@ class OfflineTests(SynchronousTestCase):
         network.result(copy.when_complete())
         network.result(node.when_caught_up())
         self.assertEqual(({*copy.skipped}, {*node.catch_up_skipped}), (alive, alive))
+
+    def test_call_that_begins_as_the_links_die_continues_alone(self):
+        """Its round has begun before the peer notices the outage, and would never end."""
+        network, node, *others = network_of(6)
+        network.partition([node], others)
+        copy = node.dictionary("d")
+        calls = copy.when_complete(None), node.when_caught_up(None)
+        for call in calls:
+            network.result(call)
+        peers = {other.peer for other in others}
+        self.assertEqual(({*copy.skipped}, {*node.catch_up_skipped}), (peers, peers))
+
+    def test_outage_shorter_than_the_wait_for_a_link_does_not_end_the_call(self):
+        """The round continues when the links return."""
+        network, node, *others = network_of(6)
+        network.partition([node], others)
+        others[0].dictionary("d")["ann"] = 1
+        copy = node.dictionary("d")
+        done = copy.when_complete(None)
+        network.advance(20)
+        self.assertNoResult(done)
+        network.heal()
+        network.result(done)
+        self.assertEqual(dict(copy), {"ann": 1})
 
     def test_peer_that_restarts_offline_continues_alone(self):
         """The machines of the other members do not answer."""
@@ -63,6 +88,17 @@ class IndirectMemberTests(SynchronousTestCase):
         self.network.result(self.node.when_caught_up(5))
         self.assertEqual((copy.skipped, self.node.catch_up_skipped), ({}, {}))
 
+    def test_member_that_misses_the_first_poll_is_polled_again(self):
+        """A direct request can never reach it."""
+        self.network.advance(100)
+        self.far.directs.answer_own("p2p.dictionary.new", failing(AskError(BUSY)))
+        copy = self.node.dictionary("new")
+        done = copy.when_complete()
+        self.network.advance(4)
+        self.far.directs.remove_own("p2p.dictionary.new")
+        self.network.result(done)
+        self.assertEqual(copy.skipped, {})
+
     def test_member_with_other_entries_stays_unknown(self):
         """A poll does not carry entries."""
         self.network.advance(100)
@@ -70,6 +106,22 @@ class IndirectMemberTests(SynchronousTestCase):
         with self.assertRaises(NotCaughtUp) as caught:
             self.network.result(self.node.dictionary("d").when_complete(15))
         self.assertEqual([*caught.exception.unknown], [self.far.peer])
+
+
+class NatTests(SynchronousTestCase):
+    """All members but one are behind NAT."""
+
+    def test_entries_of_an_incomplete_holder_arrive_through_a_relay(self):
+        """The entry was never broadcast, so only the round can fetch it."""
+        network = MemoryNetwork()
+        network.node()
+        network.world.at_home = 1.0
+        holder, node = network.node(), network.node()
+        network.advance(40)
+        holder.dictionaries.open("d").replica.write("unsent", 1)
+        copy = node.dictionary("d")
+        network.result(copy.when_complete(5))
+        self.assertEqual((dict(copy), copy.skipped), ({"unsent": 1}, {}))
 
 
 class UnreadableStoreTests(SynchronousTestCase):

@@ -17,6 +17,10 @@ class Busy(Unavailable):
     __doc__ = "The peer is busy."
 
 
+class Unreachable(Unavailable):
+    __doc__ = "No link to the peer can be opened."
+
+
 class NotHeld(SourceError):
     __doc__ = "The peer reports that it does not have the data."
 

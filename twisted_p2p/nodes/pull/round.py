@@ -23,6 +23,8 @@ PARALLEL_MAX = 64
 rate limit has held back is repeated, because each direct request may need a new link."""
 BAD_REPLY_RETRY = 10.0
 """Seconds until a member is asked again after an invalid reply."""
+REPOLL_FIRST, REPOLL_MAX = 5.0, 60.0
+"""Seconds until a poll is repeated for a member that can't be dialled, the first time and at most. The time doubles."""
 
 Poll = Callable[[Callable[[str, Any], None]], Deferred[PollResult]]
 """Sends a poll, and calls its argument with each peer and reply."""
@@ -47,6 +49,7 @@ class Round(Run[RoundResult]):
         self._unasked = dict.fromkeys(context.sources.rank(job.feature, members))
         self._polling: Deferred[Any] | None = None
         self._has_polled = False
+        self._repoll_at, self._repoll_delay = inf, REPOLL_FIRST
         self._merged, self._complete = list[str](), list[str]()
         self._denied, self._departed = list[str](), list[str]()
         self._skipped: dict[str, str] = {}
@@ -72,7 +75,7 @@ class Round(Run[RoundResult]):
 
     def _send_poll(self) -> None:
         if self._poll is not None:
-            self._has_polled = True
+            self._has_polled, self._repoll_at = True, inf
             self._polling = self._poll(self._on_poll_reply)
             self._polling.addCallbacks(self._on_poll_ended, self.abort)
 
@@ -87,6 +90,9 @@ class Round(Run[RoundResult]):
     def _on_poll_ended(self, result: PollResult) -> None:
         self._polling = None
         self._has_polled = result.state is not PollState.NOT_SENT
+        if self._has_polled:
+            self._repoll_at = self._clock.seconds() + self._repoll_delay
+            self._repoll_delay = min(2 * self._repoll_delay, REPOLL_MAX)
         if not self._has_polled and len(self._unasked) > PARALLEL_MAX:
             self._send_poll()
         self._wake()
@@ -110,10 +116,16 @@ class Round(Run[RoundResult]):
                 del self._unasked[peer]
                 self._begin(peer)
         self._grant_turns(now)
-        # A member that cannot be dialled, as behind a firewall, may still be reached through the overlay.
-        is_any_silent = any(not source.has_replied and source.hedge_at <= now for source in self._sources.values())
-        if is_any_silent and not (self._has_polled or self._is_closed):
+        if not self._is_closed and self._needs_poll(now):
             self._send_poll()
+
+    def _needs_poll(self, now: float) -> bool:
+        """A member that cannot be dialled, as behind a firewall, may still be reached through the overlay."""
+        silent = [source for source in self._sources.values() if not source.has_replied and source.hedge_at <= now]
+        if not self._has_polled:
+            return bool(silent)
+        # Beside a complete holder the member is skipped soon, which is cheaper than a request to all peers.
+        return now >= self._repoll_at and not self._complete and any(source.is_unreachable for source in silent)
 
     def _grant_turns(self, now: float) -> None:
         groups: dict[Hashable, list[Source]] = {}

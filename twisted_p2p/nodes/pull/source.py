@@ -16,7 +16,7 @@ from twisted_p2p.nodes.callbacks import NOBODY
 from twisted_p2p.nodes.direct import Directs
 from twisted_p2p.nodes.files.waiting import pause
 from twisted_p2p.nodes.pull.budget import Budget
-from twisted_p2p.nodes.pull.failures import BadReply, Busy, SourceError, Unavailable, Unsupported
+from twisted_p2p.nodes.pull.failures import BadReply, Busy, SourceError, Unavailable, Unreachable, Unsupported
 from twisted_p2p.nodes.pull.health import JobHealth
 from twisted_p2p.nodes.pull.job import Job
 from twisted_p2p.nodes.pull.replies import REPLY_MAX, decode
@@ -65,6 +65,7 @@ class Source:
         progressed_at: when it last delivered verified data; None: never.
         turn_key, turn: the key of `wait_turn`, and the Deferred while it waits.
         has_replied: it has replied to a direct request.
+        is_unreachable: its latest failure was that no link could be opened.
         is_cancelled: the job no longer needs this source.
     """
 
@@ -79,7 +80,7 @@ class Source:
         self.progressed_at: float | None = None
         self.turn_key: Hashable = None
         self.turn: Deferred[None] | None = None
-        self.has_replied = self.is_cancelled = False
+        self.has_replied = self.is_unreachable = self.is_cancelled = False
         self._fruitless = 0
         self._retry_delay, self._timeout = RETRY_FIRST, job.request_timeout
 
@@ -103,7 +104,7 @@ class Source:
             try:
                 data = await self._request(request, max_bytes)
             except Unavailable as error:
-                if not self.job.retries or type(error) not in (Unavailable, Busy):
+                if not self.job.retries or type(error) not in (Unavailable, Busy, Unreachable):
                     raise
                 self.on_failure(error)
                 await pause(self._context.clock, self.next_retry_delay())
@@ -144,7 +145,9 @@ class Source:
 
     def on_failure(self, error: BaseException) -> None:
         """Record a failure, so that the next source starts at once."""
-        self.reason = reason_of(error)
+        self.reason, self.is_unreachable = reason_of(error), isinstance(error, Unreachable)
+        if self.is_unreachable and self.job.retries and self._context.clock.seconds() < self.due_at:
+            self._context.redial_soon(self.peer)
         self.hedge_at = min(self.hedge_at, self._context.clock.seconds())
         self._context.sources.penalise(self.job.feature, self.peer)
         self._on_change()
@@ -178,9 +181,7 @@ class Source:
                 self._timeout = min(2 * waited, _TIMEOUT_GROWTH_MAX * job.request_timeout)
             raise Unavailable(f"no reply within {waited:g} s") from None
         except PeerAway:
-            if job.retries and context.clock.seconds() < self.due_at:
-                context.redial_soon(self.peer)
-            raise Unavailable("unreachable") from None
+            raise Unreachable("unreachable") from None
         except LogError:
             raise Unavailable("not asked, because the local log can't be written") from None
         finally:
