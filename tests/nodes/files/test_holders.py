@@ -26,7 +26,7 @@ class HolderTests(SynchronousTestCase):
     def setUp(self) -> None:
         self.clock, self.tries = Clock(), 0
         self.is_there = False
-        self.holder = Holder(self.clock, "a" * 64, "f" * 64, None, self.ask, self, lambda: None)  # type: ignore[arg-type]
+        self.holder = Holder(self.clock, "a" * 64, "f" * 64, None, self.ask, self, lambda: None, lambda: 4_096)  # type: ignore[arg-type]
 
     def ask(self, *_: Any) -> Deferred[Any]:
         return succeed(b"q")

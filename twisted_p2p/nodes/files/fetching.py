@@ -131,6 +131,9 @@ class Fetch:
             asked = {*self.puller.members()}
             if not self._holders.reasons() and self._can_ask_all_members():
                 outcome = await self.seeking.ask_members(self.wanted.file, self._on_holder, lead)
+            elif self._holders.reasons():
+                # The known holders have stalled, and the next search may be due only after the timeout.
+                self._restart_searches()
             await pause(self._clock, max(0.0, moved + self.timeout - self._clock.seconds()))
             if moved == self._moved:
                 joined = {peer: NOT_ASKED for peer in self.puller.members() if peer not in asked}

@@ -325,7 +325,7 @@ class Files:
         source = self.puller.source(REQUEST, peer)
         # A holder that is still fetching is asked for its pieces again and again, and rightly has nothing new.
         source.fruitless_max = COUNT_MAX
-        return Holder(self._clock, peer, file, size, source.ask, self._connections, on_bytes)
+        return Holder(self._clock, peer, file, size, source.ask, self._connections, on_bytes, lambda: source.page_size)
 
     def _begin(self, doing: Any) -> Deferred[Any]:
         running: Deferred[Any] = Deferred.fromCoroutine(doing)

@@ -49,6 +49,7 @@ class Holder:
         ask: sends a request to the peer, as `Source.ask` does.
         connections: opens links for pieces; None: our shell has none.
         on_bytes: called when bytes of the file have come. That a holder tells which pieces it has is no progress.
+        page_size: returns the bytes of a reply that suit the speed of the link.
     """
 
     clock: Any
@@ -58,6 +59,7 @@ class Holder:
     ask: Callable[[Any, Any, int], Awaitable[Any]]
     connections: Connections | None
     on_bytes: Callable[[], object]
+    page_size: Callable[[], int]
     _link: PieceLink | None = None
     _try_at: float = -math.inf
     """When to try again to open a link. The first attempt may fail only because the holder has just started."""
@@ -81,15 +83,20 @@ class Holder:
                 raise NotHeld("it does not have a part that it has announced") from None
             except PeerLost:
                 raise Unavailable("the link for pieces was lost") from None
-        blocks = [await self._block(part, begin, min(BLOCK, size - begin), on_bytes) for begin in range(0, size, BLOCK)]
+        blocks, begin = list[bytes](), 0
+        while begin < size:
+            blocks.append(await self._block(part, begin, min(BLOCK, size - begin), on_bytes))
+            begin += len(blocks[-1])
         return b"".join(blocks)
 
     async def _block(self, part: int | str, begin: int, size: int, on_bytes: Callable[[], object] | None) -> bytes:
-        question = {"file": self.file, "part": part, "from": begin}
+        """Get `size` bytes, or fewer on a slow link. Releases up to 1.1.0 ignore the request for fewer."""
+        length = min(size, self.page_size() * 3 // 4)  # in Base64
+        question = {"file": self.file, "part": part, "from": begin} | ({"length": length} if length < size else {})
         # The limit leaves room for JSON encoders that escape the slashes of Base64.
         block: bytes = await self.ask(question, bytes, min(REPLY_MAX, 3 * size + 64))
-        if len(block) != size:
-            raise BadReply(f"invalid reply: a block of {len(block):,} bytes instead of {size:,}")
+        if len(block) not in (length, size):
+            raise BadReply(f"invalid reply: a block of {len(block):,} bytes instead of {length:,}")
         if on_bytes is not None:
             on_bytes()
         return block

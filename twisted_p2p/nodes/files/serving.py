@@ -292,7 +292,9 @@ class Serving:
         found = self.find(offer.manifest.id, part)
         if found is None or not isinstance(begin, int) or not 0 <= begin <= found.size:
             raise AskError(NOT_HELD)
-        data = await found.read(begin, min(found.size - begin, BLOCK))
+        length = question.get("length")
+        limit = length if type(length) is int and 0 < length < BLOCK else BLOCK
+        data = await found.read(begin, min(found.size - begin, limit))
         if data is None:
             raise AskError(NOT_HELD)
         return base64.b64encode(data).decode()

@@ -26,6 +26,8 @@ _SMALL_REPLY = 1_024
 class _Record:
     page_size: int = PAGE_FIRST
     round_trip: float = inf
+    delay: float = 0.0
+    """Seconds that even a page of the smallest size has taken, as from a source with a slow disk."""
     penalty: float = 0.0
     penalised_until: float = -inf
     delivered_at: float = -inf
@@ -75,8 +77,12 @@ class SourceTable:
         record = self._update(feature, peer)
         if size <= _SMALL_REPLY:
             record.round_trip = min(record.round_trip, seconds)
+        elif record.page_size == PAGE_MIN and size < 2 * PAGE_MIN and seconds > PAGE_SECONDS:
+            record.delay = seconds
+        else:
+            record.delay = min(record.delay, seconds)
         # Smaller pages do not help against latency.
-        target = PAGE_SECONDS if record.round_trip == inf else max(PAGE_SECONDS, 2 * record.round_trip)
+        target = max(PAGE_SECONDS, 2 * record.delay, 0.0 if record.round_trip == inf else 2 * record.round_trip)
         fitting = size * target / max(seconds, 1e-6)
         if seconds > target or (fitting > record.page_size and size > _SMALL_REPLY):
             record.page_size = int(max(PAGE_MIN, min(fitting, _GROWTH * record.page_size, PAGE_MAX)))
@@ -84,7 +90,7 @@ class SourceTable:
     def on_timeout(self, feature: str, peer: str) -> None:
         """Shrink the page size after a request has timed out or lost its link."""
         record = self._update(feature, peer)
-        record.page_size = max(PAGE_MIN, record.page_size // _GROWTH)
+        record.page_size, record.delay = max(PAGE_MIN, record.page_size // _GROWTH), 0.0
 
     def _get(self, feature: str, peer: str) -> _Record:
         return self._features.get(feature, {}).get(peer) or _Record()
