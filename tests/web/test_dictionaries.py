@@ -9,6 +9,7 @@ from twisted.web.server import Request
 from tests.web.client import Answer, unchunked
 from tests.web.test_api import ApiCase
 from twisted_p2p.nodes.dictionary.opening import BLANK_MAX
+from twisted_p2p.web.dictionaries import PATIENCE
 
 SCORES = "/api/dictionaries/scores"
 
@@ -112,10 +113,20 @@ class DictionaryTests(ApiCase):
         self.bob.directs.answer_own("p2p.dictionary.scores", lambda direct: Deferred())
         self.assertEqual(self.ask("PUT", SCORES + "/ann", 3, wait=11).status, 200)
         for method, path in (("GET", SCORES), ("GET", SCORES + "/bob"), ("DELETE", SCORES + "/bob")):
-            answer = self.ask(method, path, wait=11)
+            answer = self.ask(method, path, wait=PATIENCE + 1)
             self.assertEqual((answer.status, [*answer.json["unknown"]]), (503, [self.bob.peer]))
         self.assertEqual(self.ask("GET", SCORES + "?partial=1").json, {"ann": 3})
         self.assertEqual(self.ask("GET", "/api/dictionaries").json, [{"name": "scores", "keys": 1, "partial": True}])
+
+    def test_first_read_beside_a_silent_member_succeeds(self) -> None:
+        """The request waits for longer than the round needs to skip that member."""
+        silent = self.network.node()
+        self.theirs["bob"] = 1
+        self.network.advance(5)
+        silent.directs.answer_own("p2p.dictionary.scores", lambda direct: Deferred())
+        answer = self.ask("GET", SCORES, wait=PATIENCE + 1)
+        self.assertEqual((answer.status, answer.json), (200, {"bob": 1}))
+        self.assertEqual([*self.ask("GET", "/api/dictionaries").json[0]["skipped"]], [silent.peer])
 
     def test_reading_unknown_dictionaries_keeps_a_bounded_number(self) -> None:
         """A key look-up keeps none; reading the whole dictionary keeps the latest ones."""

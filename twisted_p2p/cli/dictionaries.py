@@ -14,7 +14,7 @@ from twisted_p2p.nodes.eventlines import text_of
 from twisted_p2p.nodes.wording import is_same, readable, shortened
 from twisted_p2p.run.exitcodes import DONE, NO
 
-_COMPLETE = 10.0
+_COMPLETE = 18.0
 """Seconds that the peer may wait for others before it answers a request for a dictionary."""
 
 

@@ -27,8 +27,11 @@ from twisted_p2p.nodes.node import Node
 from twisted_p2p.web.answers import Answers, WrongRequest, begin_events, flag, read_body
 from twisted_p2p.web.stream import PULSE
 
-PATIENCE = 10.0
-"""Seconds for which a request waits for a dictionary to become complete."""
+PATIENCE = 18.0
+"""Seconds for which a read waits for a dictionary to become complete. A round skips a silent member after 10 seconds.
+Before these, it may wait for the neighbours (2), for an earlier round (2), and for a poll (3)."""
+WRITE_TIMEOUT = 10.0
+"""The same for a write or a watch, which then continues with the incomplete copy."""
 MEMBERS_MAX = 100
 """Unknown or skipped members that a response lists."""
 _CHUNK = 65_536
@@ -120,11 +123,11 @@ class _Routes:
                 if not (opened.replica.entries.is_blank or opened.replica.is_ended()):
                     dictionaries.keep(opened)
 
-    async def _wait(self, opened: Opened) -> NotCaughtUp | None:
+    async def _wait(self, opened: Opened, timeout: float = PATIENCE) -> NotCaughtUp | None:
         """Wait for the dictionary to become complete. Return the error if that takes too long."""
         try:
             if not opened.comparing.is_current:
-                await opened.when_complete(PATIENCE)
+                await opened.when_complete(timeout)
         except NotCaughtUp as error:
             self._awaited.add(opened)
             return error
@@ -134,7 +137,7 @@ class _Routes:
     async def _wait_once(self, opened: Opened) -> None:
         """Give a write the chance to replace the current value. It also works while this peer is cut off."""
         if opened not in self._awaited:
-            await self._wait(opened)
+            await self._wait(opened, WRITE_TIMEOUT)
 
 
 def _report_incomplete(request: Request, error: NotCaughtUp) -> dict[str, Any]:
