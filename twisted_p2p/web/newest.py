@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
+from typing import NamedTuple
+
+import attrs
 
 from twisted_p2p.core.actions import CURSOR_BITS, cursor_behind
 from twisted_p2p.core.interfaces import IMessageLog
@@ -27,8 +30,70 @@ def count_back(log: IMessageLog, count: int) -> int:
     return number
 
 
-async def find_newest(node: Node, read: Callable[[int], MessageReader], count: int, after: int = 0) -> list[int]:
-    """The cursors of the newest messages, the oldest of them first. There may be fewer than `count`.
+class _Batch(NamedTuple):
+    """The cursors of the first and the last message of one batch of a reader, and the number of its messages."""
+
+    first: int
+    last: int
+    size: int
+
+
+@attrs.define(eq=False, repr=False)
+class Newest:
+    """Up to `limit` of the newest messages. Only batches are recorded, because the client chooses the limit."""
+
+    _read: Callable[[int], MessageReader]
+    _limit: int
+    _batches: deque[_Batch] = attrs.field(factory=deque)
+    _size: int = 0
+
+    def __len__(self) -> int:
+        return min(self._size, self._limit)
+
+    def add(self, cursors: list[int]) -> None:
+        """Record the next batch, and forget those that have only older messages than the wanted ones."""
+        self._batches.append(_Batch(cursors[0], cursors[-1], len(cursors)))
+        self._size += len(cursors)
+        while self._batches and self._size - self._batches[0].size >= self._limit:
+            self._size -= self._batches.popleft().size
+
+    async def cursor_before(self, count: int) -> int | None:
+        """Return the cursor after which the newest `count` messages begin; None if there are none."""
+        skip = self._size - min(count, len(self))
+        for batch in self._batches:
+            if skip < batch.size:
+                return await self._skip(batch, skip) - 1
+            skip -= batch.size
+        return None
+
+    async def _skip(self, batch: _Batch, count: int) -> int:
+        """Return the cursor of the message that follows the first `count` of a batch."""
+        found = list[int]()
+        if count:
+            async for cursors in _read_cursors(self._read(batch.first - 1)):
+                found += [cursor for cursor in cursors if cursor <= batch.last]
+                if cursors[-1] >= batch.last:
+                    break
+        # The log may have dropped the oldest messages meanwhile, so they are counted from the end.
+        return found[max(0, len(found) - batch.size + count)] if found else batch.first
+
+
+async def _read_cursors(reader: MessageReader) -> AsyncIterator[list[int]]:
+    """Yield the cursors of the messages of each batch that has any, up to the end of the log."""
+    while True:
+        try:
+            items = await reader.next_batch(0)
+        except LogDamaged:
+            # The next batch begins with a Gap for the damaged part.
+            continue
+        if not items:
+            return
+        if cursors := [item.cursor for item in items if isinstance(item, Message)]:
+            yield cursors
+
+
+async def find_newest(node: Node, read: Callable[[int], MessageReader], count: int, after: int = 0) -> Newest:
+    """Find the newest messages. There may be fewer than `count`.
 
     A log can only be read forwards. So this reads the newest entries, and if they have too few of the messages, it
     begins again with ten times as many. The reactor does other things in between.
@@ -42,17 +107,9 @@ async def find_newest(node: Node, read: Callable[[int], MessageReader], count: i
         log = node.shell.core.log
         first = max(log.first - 1, after >> CURSOR_BITS)
         begin = max(count_back(log, look), first)
-        found = deque[int](maxlen=count)
-        reader = read(max(after, cursor_behind(begin) if begin else 0))
-        while True:
-            try:
-                items = await reader.next_batch(0)
-            except LogDamaged:
-                # The next batch begins with a Gap for the damaged part.
-                continue
-            if not items:
-                break
-            found.extend(item.cursor for item in items if isinstance(item, Message))
+        found = Newest(read, count)
+        async for cursors in _read_cursors(read(max(after, cursor_behind(begin) if begin else 0))):
+            found.add(cursors)
         if len(found) == count or begin == first or look == LOOK_MAX:
-            return [*found]
+            return found
         look = min(10 * look, LOOK_MAX)

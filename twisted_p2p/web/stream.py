@@ -171,7 +171,8 @@ class EventStream:
 
     async def _read(self) -> None:
         if self._last is not None:
-            self._go_to(await find_newest(self._node, self._read_after, self._last))
+            found = await find_newest(self._node, self._read_after, self._last)
+            self._reader = self._read_after(await found.cursor_before(self._last))
             self._tell_begin()
         while not self._is_over:
             await self._keep_up()
@@ -208,11 +209,7 @@ class EventStream:
             found = await find_newest(self._node, self._read_after, self._most + 1, after)
             self._counted = self._node.shell.core.log.last
             if len(found) > self._most:
-                self._go_to(found[len(found) - self._most // 2 :])
-
-    def _go_to(self, messages: list[int]) -> None:
-        """Go on with the first of these messages, given by their cursors; if there are none, with what comes next."""
-        self._reader = self._read_after(messages[0] - 1 if messages else None)
+                self._reader = self._read_after(await found.cursor_before(self._most // 2))
 
     def _failed(self, failure: Failure) -> None:
         if not failure.check(CancelledError):
