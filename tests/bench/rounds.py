@@ -2,13 +2,16 @@
 
     python tests/bench/rounds.py [--dictionaries 250] [--peers 1000]
 
-The results depend only on the code, not on the machine or its load.
+The results depend only on the code, not on the machine or its load. Nearly all of the real time and memory go into
+building the network, and both grow with the square of `--peers`: every peer receives and stores every member's record.
 """
 
 from __future__ import annotations
 
 import argparse
 import gc
+import sys
+import time
 from collections.abc import Sequence
 
 from twisted_p2p.sim.world import GARBAGE_THRESHOLD
@@ -32,21 +35,29 @@ def measure_idle_traffic(first: int, second: int) -> float:
     return (sum(peer.traffic.bytes_out for peer in network.world.peers) - before) / 2 / IDLE_SECONDS
 
 
+def report_progress(stage: str) -> None:
+    """Print a finished stage and the CPU time so far, because a large network takes minutes."""
+    print(f"  {stage} after {time.process_time():.0f} CPU s", file=sys.stderr, flush=True)
+
+
 def measure_rounds(peers: int) -> tuple[float, float]:
     """Return the virtual seconds of a newcomer's `when_complete` and `when_caught_up`, at 10 to 50 ms of latency."""
     network = MemoryNetwork(latency=(0.01, 0.05))
     nodes = [network.node() for _ in range(peers - 1)]
     network.settle(120)
+    report_progress(f"{len(nodes):,} peers have joined")
     holders = nodes[:: max(1, len(nodes) // HOLDERS)][:HOLDERS]
     for number, holder in enumerate(holders):
         holder.dictionary("d")[f"key {number}"] = number
     network.advance(4)
     newcomer, clock = network.node(), network.world
     network.result(newcomer.when_ready())
+    report_progress("the newcomer has joined")
     began, copy = clock.seconds(), newcomer.dictionary("d")
     network.result(copy.when_complete())
     complete = clock.seconds()
     network.result(newcomer.when_caught_up())
+    report_progress("both rounds have ended")
     assert (len(copy), copy.skipped, newcomer.catch_up_skipped) == (len(holders), {}, {})
     assert len(newcomer.nodes_in_network) == peers
     return complete - began, clock.seconds() - complete
