@@ -140,6 +140,7 @@ class Completion:
     async def _join_while_linked(self) -> RoundResult | None:
         """Return the result of a new round; None once this peer has had no link and no progress for `LINKED_WITHIN`."""
         waiter, linked_at, is_abandoned = self._join(), self._clock.seconds(), False
+        timer: IDelayedCall
 
         def check() -> None:
             nonlocal timer, linked_at, is_abandoned
