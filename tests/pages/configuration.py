@@ -1,4 +1,4 @@
-"""The page of settings, from `core/config.py`: its sections, fields and docstrings."""
+"""Generates the settings reference from the sections, fields and docstrings of `core/config.py`."""
 
 from __future__ import annotations
 
@@ -17,24 +17,23 @@ from twisted_p2p.core.config import LAN, TEST, WAN, Config
 INTRODUCTION = """\
 # Settings
 
-`Network` and `Node` take `config=`, a profile of settings: `LAN`, the default; `WAN`, for peers across the Internet; or
-`TEST`, for quick tests on one machine. To change single ones:
+`Network` and `Node` accept a profile of settings as `config=`: `LAN` (the default), `WAN` for peers that communicate
+over the Internet, or `TEST` for fast tests on one machine. To override individual settings:
 
     import attrs
     from twisted_p2p import LAN, Network
 
     peer = Network(config=attrs.evolve(LAN, retention_age=3600.0))
 
-Settings are not on the wire, and peers of one network may differ in them, except where it says otherwise. But their
-time-outs should be of one profile, or the impatient peers suspect the others.
+Settings are not sent to other peers, and peers of one network may use different values unless noted otherwise. All
+peers should use the timeouts of the same profile, or those with shorter timeouts will suspect the rest of failing.
 
-Durations are seconds, sizes are bytes. Where `WAN` or `TEST` shows nothing, it has the value of `LAN`. A pair of
-`…_burst` and `…_interval`, or `…_rate`, bounds how often something may happen: so many times at once, then once each
-interval, or so many times a second."""
+Durations are in seconds and sizes in bytes. An empty `WAN` or `TEST` cell means the value of `LAN`. Each rate limit is
+a token bucket: `…_burst` events are allowed at once, followed by one per `…_interval` or by `…_rate` per second."""
 
 
 class Settings(NamedTuple):
-    """Settings that share a docstring."""
+    """A group of settings that share a docstring."""
 
     section: str
     names: list[str]
@@ -42,7 +41,7 @@ class Settings(NamedTuple):
 
 
 def settings() -> Iterator[Settings]:
-    """All of them, in the order of the source."""
+    """Yield all groups of settings in source order."""
     source = inspect.getsource(config)
     sections = {
         token.start[0]: token.string.removeprefix("# --- ")
@@ -62,18 +61,18 @@ def settings() -> Iterator[Settings]:
 
 
 def value(number: float) -> str:
-    """As a person writes it."""
+    """Format a number with thousands separators and without trailing zeros."""
     return f"{number:,}" if isinstance(number, int) or number >= 1000 else f"{number:g}"
 
 
 def values(profile: Config, names: list[str]) -> str:
-    """The profile's values; nothing, where they are those of LAN."""
+    """Format the profile's values, or return "" if they equal those of LAN."""
     theirs, usual = ([getattr(each, name) for name in names] for each in (profile, LAN))
     return ", ".join(map(value, theirs)) if profile is LAN or theirs != usual else ""
 
 
 def configuration_page() -> str:
-    """The whole page."""
+    """Return the page as Markdown."""
     parts = [INTRODUCTION]
     for section, group in groupby(settings(), lambda one: one.section):
         rows = [
@@ -84,7 +83,7 @@ def configuration_page() -> str:
         title = section[:1].upper() + section[1:]
         parts += [
             f"\n## {title}\n",
-            "| setting | `LAN` | `WAN` | `TEST` | what |",
+            "| Setting | `LAN` | `WAN` | `TEST` | Description |",
             "| --- | --- | --- | --- | --- |",
             *rows,
         ]

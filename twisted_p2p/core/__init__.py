@@ -1,3 +1,1 @@
-"""The protocol, without input or output. All decisions are made here, from the time and random numbers that it is
-given.
-"""
+"""The sans-I/O protocol core. It makes all protocol decisions, using injected time and randomness."""

@@ -1,4 +1,4 @@
-"""What the core tells its shell to do, in the order in which the shell does it."""
+"""The actions that the core returns to its shell, including the events for the application, in execution order."""
 
 from __future__ import annotations
 
@@ -9,20 +9,20 @@ import attrs
 import msgspec
 
 CURSOR_BITS = 20
-"""A cursor is the number of an entry in the log, and in so many bits the place of a message in it, from 1."""
+"""A cursor is a log entry's number, followed by this many bits for a message's 1-based index in that entry."""
 ENTRY_END = (1 << CURSOR_BITS) - 1
-"""The place of what ends an entry; no bundle has so many messages."""
+"""The index that marks the end of an entry. No bundle holds this many messages."""
 
 
 def cursor_behind(number: int) -> int:
-    """The cursor of whoever needs nothing more of this entry of the log."""
+    """Return the cursor that points after the last message of log entry `number`."""
     return (number << CURSOR_BITS) + ENTRY_END
 
 
 class Reason(str, enum.Enum):
-    """Why a link ended. The value is what users, logs and the wire's #BYE say."""
+    """Why a link ended or a dial failed. The value appears in events, in logs and in the `#BYE` frame."""
 
-    CLOSED = "closed"  # the other end closed the connection without a word
+    CLOSED = "closed"  # the remote end closed the connection without giving a reason
     BAD_FRAME = "bad-frame"
     BAD_SIGNATURE = "bad-signature"
     LINE_TOO_LONG = "line-too-long"
@@ -33,54 +33,54 @@ class Reason(str, enum.Enum):
     PING_TIMEOUT = "ping-timeout"
     STUCK = "stuck"
     UNREACHABLE = "unreachable"
-    NO_RESOURCES = "no-resources"  # we could not even try: no descriptor, memory or port is left
-    UNKNOWN_HOST = "unknown-host"  # nobody has this name
-    NO_NAME_SERVER = "no-name-server"  # nobody could be asked who has it
-    NO_OTHER_ADDRESS = "no-other-address"  # than those that the core wants no more; what was wrong with them is told
-    DONE = "done"  # a short dial that served its purpose
+    NO_RESOURCES = "no-resources"  # the dial was not attempted: out of descriptors, memory or local ports
+    UNKNOWN_HOST = "unknown-host"  # the host name does not exist
+    NO_NAME_SERVER = "no-name-server"  # no DNS server could be reached
+    NO_OTHER_ADDRESS = "no-other-address"  # the name resolves only to addresses in `Dial.excluded`
+    DONE = "done"  # a short-lived link has served its purpose
     DISPLACED = "displaced"
-    REPLACED = "replaced"  # another link of the same pair took its place
+    REPLACED = "replaced"  # another link between the same two peers replaced it
     LEAVING = "leaving"
-    OTHER_DIRECTORY = "other-directory"  # one of the two knows everybody, the other one a sample
-    WRONG_CLOCK = "wrong-clock"  # the other end's clock is far ahead of ours
-    NOT_READY = "not-joined-yet"  # a newcomer was asked for help by another one
+    OTHER_DIRECTORY = "other-directory"  # one peer has a full directory and the other a sample
+    WRONG_CLOCK = "wrong-clock"  # the remote clock is far ahead of the local clock
+    NOT_READY = "not-joined-yet"  # the peer that was asked for help with joining has not joined yet
     TOO_MANY = "too-many-links"
-    NOT_ADMITTED = "not-admitted"  # it lacks the network's key, or the lists of one of the two leave the other out
-    NO_TLS = "no-tls"  # the other end speaks no TLS 1.3, or has a key of another kind
-    BROKEN_PROMISE = "broken-promise"  # it told of bundles, and sent none when asked, again and again
-    ASKS_AGAIN = "asks-again"  # for what it was sent already, without end
-    LOG_FAILED = "log-failed"  # we can't keep what comes, so we take nothing
-    FLOODING = "flooding"  # more frames of its own than any peer needs to send
-    BANNED = "banned"  # it has broken the rules again and again, and is not let in for a while
+    NOT_ADMITTED = "not-admitted"  # the network key is missing or wrong, or an allow or deny list excludes a peer
+    NO_TLS = "no-tls"  # the remote end does not support TLS 1.3, or uses another key type
+    BROKEN_PROMISE = "broken-promise"  # the peer repeatedly announced bundles and failed to send them
+    ASKS_AGAIN = "asks-again"  # the peer kept requesting bundles that it had already been sent
+    LOG_FAILED = "log-failed"  # the log cannot be written, so no more data is accepted
+    FLOODING = "flooding"  # the peer exceeded the rate limit for request frames
+    BANNED = "banned"  # the peer is temporarily banned for repeated protocol violations
     FOREIGN_LAN = "foreign-lan"  # an unknown peer of an open network, on a LAN that one of the two does not trust
     NOT_INVITER = "not-inviter"  # an unknown peer answers at a private address from an open network's invitation
     UNVERIFIED_KEY = "unverified-key"  # an unknown peer uses a key that no known member has proven yet
 
     @classmethod
     def of(cls, word: str) -> Reason:
-        """What another peer gives as a reason; one that we do not know says no more than that the link is closed."""
+        """Parse a reason received from a peer. An unknown reason is treated as `CLOSED`."""
         return cls(word) if word in {reason.value for reason in cls} else cls.CLOSED
 
 
 class Met(str, enum.Enum):
-    """What a dial has met that was UNREACHABLE, as far as the operating system tells."""
+    """The cause of an `UNREACHABLE` dial, as reported by the operating system."""
 
-    REFUSED = "refused"  # a machine is there, and nothing listens at the port
-    SILENCE = "silence"  # nothing has come back
-    NO_WAY = "no-way"  # no machine with this address was found, or somebody on the way says that there is none
-    NO_NETWORK = "no-network"  # this machine has no network that leads there
+    REFUSED = "refused"  # the host is up, but nothing listens on the port
+    SILENCE = "silence"  # the connection attempt received no reply
+    NO_WAY = "no-way"  # the host was not found, or a router reported it unreachable
+    NO_NETWORK = "no-network"  # this machine has no route to the destination network
 
 
 class Objection(str, enum.Enum):
-    """Why two peers are not linked, in words for our own user. A peer that we refuse is told only that we do."""
+    """Why two peers were not linked, as shown in the local log. The refused peer is not sent this detail."""
 
-    NO_KEY = "it has no network key, and this peer has one"
-    WRONG_KEY = "its network key is none of ours"
-    KEY_UNWANTED = "it has a network key, and this peer has none"
-    KEY_RETIRED = "its network key is not valid any more"
+    NO_KEY = "it has no network key, but this peer requires one"
+    WRONG_KEY = "its network key does not match any of this peer's keys"
+    KEY_UNWANTED = "it uses a network key, but this peer has none"
+    KEY_RETIRED = "its network key is no longer valid"
     DENIED = "it is on the deny list"
     NOT_ALLOWED = "it is not on the allow list"
-    REFUSES_US = "it does not admit this peer; check the network key of both, and its allow and deny lists"
+    REFUSES_US = "it does not admit this peer; check the network key of both peers, and its allow and deny lists"
     FOREIGN_LAN = (
         "it is unknown, and this is not the LAN on which this peer first met its network. To merge with that peer's "
         "network, use --join HOST:PORT; if this is your own LAN, for example with a new router, start once with "
@@ -99,9 +99,11 @@ class Objection(str, enum.Enum):
 
 @attrs.frozen
 class Write:
-    """Write `lines` to the link, each to be ended by a newline.
+    """Write `lines` to the link, each followed by a newline.
 
-    `passed_on`: they are bundles of others, and say nothing of what we hold, so they need not wait for the commit.
+    Attributes:
+        forwarded: Whether the lines are bundles from other origins. These imply nothing about what this peer has
+            stored, so they need not wait for the commit.
     """
 
     link: int
@@ -111,13 +113,14 @@ class Write:
 
 @attrs.frozen
 class Dial:
-    """Connect to (host, port), then call `link_up` with this `dial`, or `dial_failed`.
+    """Connect to (host, port), then call `link_up` or `dial_failed` with this `dial`.
 
     Attributes:
-        host: an address, or a name, which is looked up each time and stands for all its addresses.
-        besides: addresses that will not do; if there are no others: NO_OTHER_ADDRESS.
-        source: the local port, which other dials may have, too; 0: any that they may have; None: any.
-        answers: whether we play the part of the one who was dialled: the other one dials us at this moment.
+        host: An IP address, or a name. A name is resolved on every dial and stands for all its addresses.
+        excluded: Addresses to skip. If no other address remains, the dial fails with NO_OTHER_ADDRESS.
+        source: The local port, which other dials may share. 0 selects any shareable port, and None any port.
+        as_server: Whether to take the server role in the handshake, because the peer is dialling us simultaneously (TCP
+            hole punching).
     """
 
     dial: int
@@ -131,7 +134,7 @@ class Dial:
 
 @attrs.frozen
 class Hangup:
-    """Close the link once what was written to it has gone out. `abort`: at once."""
+    """Close the link after flushing pending writes, or immediately if `abort` is true."""
 
     link: int
     reason: Reason
@@ -140,7 +143,7 @@ class Hangup:
 
 @attrs.frozen
 class Pause:
-    """Read nothing more from the link for so many seconds."""
+    """Pause reading from the link for `seconds`, to apply backpressure."""
 
     link: int
     seconds: float
@@ -148,7 +151,7 @@ class Pause:
 
 @attrs.frozen
 class Relay:
-    """From now on all that comes on one of these two links goes out on the other one. The core writes to neither."""
+    """Join two links into a relay circuit, forwarding all bytes between them. The core no longer writes to either."""
 
     link: int
     other: int
@@ -156,11 +159,11 @@ class Relay:
 
 @attrs.frozen
 class Within:
-    """The link carries another link from now on: call `link_up` for that with this `dial`, or `dial_failed`.
+    """Tunnel a new link through an existing link, then call `link_up` or `dial_failed` with this `dial`.
 
     Attributes:
-        link: ours with a door, which has joined it to that of another peer. The core has forgotten it.
-        answers: whether we play the part of the one who was dialled.
+        link: Our link to a relay, which has joined it into a circuit with another peer. The core no longer tracks it.
+        as_server: Whether to take the server role in the handshake.
     """
 
     link: int
@@ -170,12 +173,12 @@ class Within:
 
 @attrs.frozen
 class HandOver:
-    """The link is for pieces of files from now on, and the core has nothing more to say or to hear on it.
+    """Hand the link over to the shell for transferring file pieces. The core no longer reads or writes it.
 
     Attributes:
-        link: 0: none could be made with this peer.
-        give: whether we give pieces on it, or ask for them.
-        is_ours: whether we have dialled.
+        link: The link's id, or 0 if no link to the peer could be established.
+        give: Whether we serve pieces on the link, rather than request them.
+        is_ours: Whether we dialled the link.
     """
 
     link: int
@@ -186,12 +189,12 @@ class HandOver:
 
 @attrs.frozen
 class Bundle:
-    """What a peer broadcast in one turn.
+    """The messages that a peer broadcast in one turn.
 
     Attributes:
-        messages: a JSON array, undecoded until somebody listens.
-        number: of its entry in our log.
-        replayed: whether it was broadcast before we joined.
+        messages: A JSON array, which is decoded only if there is a subscriber.
+        number: The number of the bundle's entry in the local log.
+        replayed: Whether the bundle was broadcast before this peer joined.
     """
 
     origin: str
@@ -204,17 +207,17 @@ class Bundle:
 
 @attrs.frozen
 class Deliver:
-    """Hand these to the application, in this order."""
+    """Deliver these bundles to the application, in order."""
 
     bundles: list[Bundle]
 
 
 @attrs.frozen
 class Gap:
-    """No peer has the bundles `first` to `last` of a stream any more.
+    """The bundles `first` to `last` of a stream cannot be delivered, because no peer retains them any longer.
 
-    If the stream is not known any more, `origin` is "", `epoch` is 0, and `first` and `last` are the numbers of entries
-    in this peer's log. `number` is the place of the gap in this log.
+    If the stream is no longer known, `origin` is "", `epoch` is 0, and `first` and `last` are entry numbers in this
+    peer's log. `number` is the entry number of the gap itself in this peer's log.
     """
 
     origin: str
@@ -225,19 +228,21 @@ class Gap:
 
     @property
     def cursor(self) -> int:
-        """The place of the gap in this peer's log: `messages(after=gap.cursor)` continues behind it."""
+        """The position of the gap in this peer's log. `messages(after=gap.cursor)` resumes after the gap."""
         return cursor_behind(self.number)
 
 
 @attrs.frozen
 class Fork:
-    """A peer has signed two bundles with the same number: two processes use its key, or it lies. The first one is kept.
+    """A peer has signed two different bundles with the same sequence number.
+
+    Either two processes use its key, or the peer is malicious. The bundle that was received first is kept.
 
     Attributes:
-        kept, other: the two lines with their signatures, which prove the fork. `kept` is b"" if `other` is from this
-            peer's own stream, and newer than its log: the log is an old copy, or another process uses the same key.
-            Both are b"" if this peer has only seen a record with its own signature that it has not made; `seq` is then
-            its own next number.
+        kept, other: The two signed lines, which prove the fork. `kept` is b"" if `other` belongs to this peer's own
+            stream and is newer than its log: either the log is an old copy, or another process uses the same key. Both
+            are b"" if this peer has only seen a record with its own signature that it did not create; `seq` is then its
+            next sequence number.
     """
 
     origin: str
@@ -248,7 +253,7 @@ class Fork:
 
 
 class Kind(str, enum.Enum):
-    """What has changed."""
+    """The type of a `Changed` event."""
 
     JOINED = "joined"
     LEFT = "left"
@@ -264,22 +269,22 @@ class Kind(str, enum.Enum):
 
 @attrs.frozen
 class Changed:
-    """The directory, the neighbours, or this peer's own state in the network has changed.
+    """An event that reports a change in the directory, the neighbours or this peer's own state.
 
-    The kind says what has happened, and which other fields are set:
+    `kind` identifies the event and determines which other fields are set:
 
         JOINED      a peer has joined, or has a new address: `peer`, `ip_addr`, `port`
         LEFT        a peer has left: `peer`
         FAILED      a peer has failed: `peer`
-        FORGOTTEN   the directory has no room for a peer any more, which may still be running: `peer`
+        FORGOTTEN   a peer was evicted from the directory, but may still be running: `peer`
         LINK_UP     a peer has become a neighbour: `peer`
-        LINK_DOWN   a peer has stopped being a neighbour: `peer`, `reason`
+        LINK_DOWN   a peer is no longer a neighbour: `peer`, `reason`
         READY       this peer has joined
-        RETRY       this peer could not join: `ip_addr`, `port`, `reason`; it tries again in `after` seconds. If the
-                    reason is "unreachable", `met` is "refused", "silence", "no-way", "no-network", or "" if that is
-                    not known
-        HIDDEN      nobody outside can connect to this peer; `ip_addr` is its public address as others see it, if any
-        REACHABLE   others can connect to this peer again, at `ip_addr` and `port`
+        RETRY       this peer could not join: `ip_addr`, `port`, `reason`; it retries in `after` seconds. If the
+                    reason is "unreachable", `met` gives the dial error: "refused", "silence", "no-way",
+                    "no-network", or "" if it is unknown
+        HIDDEN      this peer is not publicly reachable; `ip_addr` is its public address as peers observe it, if any
+        REACHABLE   this peer is reachable again, at `ip_addr` and `port`
     """
 
     kind: Kind
@@ -292,22 +297,22 @@ class Changed:
 
 
 class Fault(enum.Enum):
-    """Why a question of ours, or a message to one peer, has come to nothing."""
+    """Why a request or a direct message failed."""
 
-    AWAY = enum.auto()  # the peer can't be reached, and nothing was sent to it
-    LOST = enum.auto()  # the link has broken: it may have arrived, or not
-    LATE = enum.auto()  # there was no answer in time
-    REFUSED = enum.auto()  # the peer has said why it has no answer
+    AWAY = enum.auto()  # the peer is unreachable, and nothing was sent
+    LOST = enum.auto()  # the link was lost, so the request may or may not have arrived
+    LATE = enum.auto()  # the request timed out
+    REFUSED = enum.auto()  # the peer responded with an error
 
 
 @attrs.frozen
 class Answered:
-    """A question of ours has its answer, or a message has arrived.
+    """The outcome of a request or a direct message: its response, its acknowledgement or its failure.
 
     Attributes:
-        key: what our application calls it.
-        value: JSON, undecoded.
-        why: in words, of a fault.
+        key: The application's identifier for the request.
+        value: The response as encoded JSON.
+        why: A description of the failure, if `fault` is set.
     """
 
     key: int
@@ -318,7 +323,7 @@ class Answered:
 
 @attrs.frozen
 class Asked:
-    """A peer has said something to us alone; it waits for the word that it is there, or for an `answer`."""
+    """An incoming direct message or request. The sender awaits a response if `answer` is true, else an acknowledgement."""
 
     peer: str
     number: int
@@ -329,7 +334,7 @@ class Asked:
 
 @attrs.frozen
 class Withdrawn:
-    """That peer does not wait for this answer any more."""
+    """The sender has cancelled a request and no longer awaits the response."""
 
     peer: str
     number: int
@@ -337,22 +342,22 @@ class Withdrawn:
 
 @attrs.frozen
 class Receipt:
-    """Which of the other peers have a message, or all of a file.
+    """A delivery receipt: which other peers have a message, or a complete file.
 
-    Each field has the ids of peers that were running when the message was sent, or when somebody asked for the file's
-    receipt.
+    The fields hold the ids of peers that were running when the message was sent, or when the file's receipt was
+    requested.
 
-    It says that a message has arrived, not that an application has acted on it. The peers do not sign it, so a member
-    can lie about it.
+    A receipt confirms that a message has arrived, not that an application has processed it. Confirmations are not
+    signed, so a member can forge them.
 
     Attributes:
-        has: they have stored the message in their logs. Their applications have it, or will get it. Of a file: they
-            have, or had, all of it.
-        waiting: they have not confirmed it yet. A peer that fails is moved to `gone` within 30 seconds.
-        gone: they left or failed before they confirmed it.
-        silent: their version is too old to confirm messages.
-        lost: they will never get it: they were told of a gap, or their log has dropped it.
-        others: how many more peers have it, if this peer knows only a sample of the network.
+        has: Peers that have stored the message in their logs. Their applications have received it, or will. For a file:
+            peers that have, or had, the complete file.
+        waiting: Peers that have not confirmed it yet. A peer that fails is moved to `gone` within 30 seconds.
+        gone: Peers that left or failed before confirming it.
+        silent: Peers whose version is too old to confirm messages.
+        lost: Peers that will never deliver it, because they reported a gap or their log has dropped it.
+        others: The number of further peers that have it, if this peer knows only a sample of the network.
     """
 
     has: tuple[str, ...] = ()
@@ -368,11 +373,11 @@ class Receipt:
         return not self.waiting
 
     def __str__(self) -> str:
-        """As "47 of 48 have it, 1 gone"."""
+        """Return a summary such as "47 of 48 have it, 1 gone"."""
         rest = {"waiting": self.waiting, "gone": self.gone, "silent": self.silent, "lost it": self.lost}
         count = len(self.has) + sum(map(len, rest.values()))
         if not count:
-            return "nobody else was there"
+            return "no other peers were running"
         words = [f"{len(self.has)} of {count} {'has' if len(self.has) == 1 else 'have'} it"]
         words += [f"{len(peers)} {word}" for word, peers in rest.items() if peers]
         return ", ".join([*words, *([f"{self.others} others have it"] if self.others else [])])
@@ -380,28 +385,28 @@ class Receipt:
 
 @attrs.frozen
 class Seen:
-    """What is known of who has a message, for the `caller` who has asked. `receipt`: None: it is none of ours."""
+    """The current receipt for the query `caller`. `receipt` is None if this peer did not send the message."""
 
     caller: int
     receipt: Receipt | None
 
 
 class PollState(enum.Enum):
-    """How far a request to all peers has come. Even a finished one may have missed peers."""
+    """The progress of a request to all peers. Even a finished poll may have missed peers."""
 
     RUNNING = "running"
     NOT_SENT = "not sent"
-    """The rate limit held it back until its timeout."""
+    """The rate limit delayed the request until it timed out."""
     UNFINISHED = "unfinished"
-    """It was sent, but a link was lost, or the echoes took so long that some peers may have timed out."""
+    """The request was sent, but a link was lost, or the echoes took so long that some peers may have timed out."""
     FINISHED = "finished"
 
 
 @attrs.frozen
 class Polled:
-    """What others have answered to a question of the `caller` to everybody: by peer, JSON, undecoded.
+    """The responses to the scatter-gather poll `caller`, as encoded JSON by peer id.
 
-    While the state is RUNNING, `answers` has only the new ones. The last `Polled` has them all.
+    While the state is RUNNING, `answers` holds only the new responses. The final `PollResult` holds all of them.
     """
 
     caller: int
@@ -411,12 +416,12 @@ class Polled:
 
 @attrs.frozen
 class Banned:
-    """A peer or an address that is not admitted for a while, because it has repeatedly broken the rules.
+    """A peer or an IP address that is temporarily banned for repeated protocol violations.
 
     Attributes:
-        subject: the id of a peer, or an IP address.
-        until: when the ban ends, in seconds since 1970.
-        reason: why the last link was ended.
+        subject: A peer id or an IP address.
+        until: When the ban ends, in seconds since 1970.
+        reason: Why the last link was closed.
     """
 
     subject: str
@@ -426,11 +431,11 @@ class Banned:
 
 @attrs.frozen
 class Refused:
-    """We have not admitted somebody, or been admitted: for the log of the shell, which may be told so again and again.
+    """Admission was refused by either end of a link. The shell logs this, and must expect frequent repeats.
 
     Attributes:
-        peer: who it is, or says it is; "" where it was too early to know.
-        host: the address at its end; "" if the shell does not know it.
+        peer: The proven or claimed peer id; "" if it was not known yet.
+        host: The remote address; "" if the shell does not know it.
     """
 
     peer: str
@@ -440,25 +445,25 @@ class Refused:
 
 @attrs.frozen
 class Finished:
-    """We have left; the shell may close everything."""
+    """The peer has left the network, and the shell may close everything."""
 
 
 @attrs.frozen
 class Renew:
-    """Drop this core with all its connections, and go on by a new one with the same log. It comes last."""
+    """Replace this core and all its connections with a new core on the same log. This is the last action of its turn."""
 
 
 Talked = Answered | Asked | Withdrawn
 Last = Deliver | Gap | Fork | Changed | Seen | Polled | Talked | Banned | Refused | Finished | Renew
-"""What is performed last in a turn."""
+"""The actions that are performed last in a turn."""
 Connect = Dial | Hangup | Pause | HandOver | Relay | Within
-"""What is performed after the writes of a turn."""
+"""The actions that are performed after a turn's writes."""
 Action = Write | Connect | Last
 Actions = Sequence[Action]
 
 
 def around_commit(actions: Actions) -> tuple[Actions, Actions]:
-    """What a shell performs before it commits the log, and what after that."""
+    """Split a turn's actions into those that precede the commit of the log and those that follow it."""
     before = 0
     for action in actions:
         if not (isinstance(action, Write) and action.passed_on):

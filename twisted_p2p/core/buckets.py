@@ -1,4 +1,4 @@
-"""Token buckets: they allow something a number of times at once, and then at a rate."""
+"""Token buckets, which allow an initial burst and then a sustained rate."""
 
 from __future__ import annotations
 
@@ -9,41 +9,40 @@ import attrs
 
 @attrs.define(eq=False, repr=False)
 class TokenBuckets:
-    """A token bucket for each key: `burst` tokens at first, and one more each `interval` seconds, up to `burst`."""
+    """One token bucket per key. Each starts with `burst` tokens and gains one every `interval` seconds, up to `burst`."""
 
     burst: int
     interval: float
     _full_at: dict[Hashable, float] = attrs.field(factory=dict)
-    """When a bucket will be full again; one that is full is not kept."""
+    """When each bucket will be full again. Full buckets need no entry."""
 
     def has(self, key: Hashable, now: float) -> bool:
-        """Whether a token is left."""
+        """Return whether a token is available."""
         return self._full_at.get(key, now) - now <= (self.burst - 1) * self.interval
 
     def take(self, key: Hashable, now: float) -> None:
-        """Take a token."""
         self._full_at[key] = max(self._full_at.get(key, now), now) + self.interval
 
     def try_take(self, key: Hashable, now: float) -> bool:
-        """Take a token, if one is left; whether there was one."""
+        """Take a token if one is available, and return whether it was taken."""
         has = self.has(key, now)
         if has:
             self.take(key, now)
         return has
 
     def give_back(self, key: Hashable) -> None:
-        """Put a token back that was taken for nothing."""
+        """Refund a token."""
         if key in self._full_at:
             self._full_at[key] -= self.interval
 
     def expire(self, now: float) -> None:
-        """Forget the buckets that are full."""
+        """Drop the entries of full buckets."""
         self._full_at = {key: full_at for key, full_at in self._full_at.items() if full_at > now}
 
 
 @attrs.define(eq=False, repr=False)
 class Bucket:
-    """A token bucket that may be overdrawn: `burst` tokens at first, and `rate` more a second, up to `burst`."""
+    """A token bucket that can be overdrawn. It starts with `burst` tokens and gains `rate` per second, up to `burst`."""
 
     burst: float
     rate: float
@@ -54,16 +53,15 @@ class Bucket:
         self.tokens = self.burst
 
     def spend(self, tokens: float, now: float) -> float:
-        """Take tokens; the seconds until what is missing is there again, 0.0 if nothing is."""
+        """Take `tokens`, and return the seconds until any overdraft is repaid (0.0 if there is none)."""
         self.tokens, self._at = self._now(now) - tokens, now
         return -self.tokens / self.rate if self.tokens < 0 else 0.0
 
     def missing(self, now: float) -> float:
-        """The seconds until nothing is missing."""
+        """Return the seconds until any overdraft is repaid."""
         return max(0.0, -self._now(now) / self.rate)
 
     def is_full(self, now: float) -> bool:
-        """Whether it is as a new one."""
         return self._now(now) >= self.burst
 
     def _now(self, now: float) -> float:

@@ -1,6 +1,6 @@
-"""All settings, each with its unit and reason, and the profiles `LAN`, `WAN` and `TEST`.
+"""The protocol settings, each with its rationale, and the profiles `LAN`, `WAN` and `TEST`.
 
-The profiles differ in time-outs alone: LAN is the default, WAN waits longer, TEST is for tests in real time.
+The profiles differ only in timeouts and intervals. LAN is the default, WAN waits longer, and TEST suits live tests.
 """
 
 from __future__ import annotations
@@ -10,287 +10,407 @@ import attrs
 
 @attrs.frozen(kw_only=True)
 class Config:
-    """How one peer behaves. Durations are seconds, sizes are bytes."""
+    """The protocol settings of one peer. Durations are in seconds and sizes in bytes."""
 
     # --- overlay: HyParView (Leitao et al., DSN 2007), with the directory as passive view
     active_target: int = 4
-    """Neighbours that a peer looks for in a network of up to 1,000 peers; one more for each tenfold of that. The
-    paper's section 5.1 has log10(N) + 1."""
+    """The number of neighbours that a peer seeks in a network of up to 1,000 peers.
+
+    It grows by one for each further tenfold increase in size. Section 5.1 of the paper uses log10(N) + 1.
+    """
     active_max: int = 8
-    """Neighbours that a peer accepts; two more for each tenfold. Newcomers find the room above the target."""
+    """The maximum number of neighbours.
+
+    It grows by two for each tenfold increase beyond 1,000 peers. The slots above the target leave room for new peers.
+    """
     active_drawn: int = 3
-    """Of these, the neighbours that a peer has chosen itself, in different address ranges, as long as it knows more
-    than one range; one more for each tenfold. An attacker that fills all other places still leaves each peer three ways
-    out, and three each connect any number of peers. 0: ranges do not count."""
+    """How many of its neighbours a peer selects itself, from different address ranges, to resist eclipse attacks.
+
+    It applies if the peer knows more than one range, and grows by one for each tenfold increase beyond 1,000 peers. An
+    attacker who fills all other slots still leaves each peer three links of its own choice, and three per peer keep a
+    network of any size connected. 0 ignores address ranges.
+    """
     displacements_burst: int = 20
     displacements_interval: float = 1.0
-    """Urgent requests to be our neighbour, from one foreign /16 of IPv4 or /32 of IPv6 that has most of our neighbours
-    already: for each, one of those neighbours has to go. Each costs both peers some milliseconds."""
+    """Rate limit for high-priority neighbour requests that displace an existing neighbour.
+
+    It applies to a foreign IPv4 /16 or IPv6 /32 that already holds the largest share of the peer's neighbours, one of
+    which each request displaces. Each displacement costs both peers a few milliseconds.
+    """
     refill_interval: float = 1.0
-    """Between attempts to reach the target number of neighbours. A guess: a few round trips."""
+    """The interval between attempts to reach the target number of neighbours. A guess: a few round trips."""
     refused_pause: float = 5.0
-    """Before a peer that refused, or could not be reached, is asked again."""
+    """The delay before retrying a peer that refused a neighbour request or was unreachable."""
     fault_pause: float = 15.0
-    """The same for a peer that broke the rules of the protocol. Long enough to make a loop cheap, short enough for two
-    peers that have only each other."""
+    """The delay before retrying a peer that violated the protocol.
+
+    It is long enough to make a retry loop cheap, and short enough for two peers that have no other neighbours.
+    """
 
     bridges_burst: int = 3
     bridges_interval: float = 10.0
-    """Requests to become the neighbour of a peer in another part of a network that was split. A few heal any split,
-    since every peer makes them; each costs some peer a neighbour."""
+    """Rate limit for neighbour requests to peers on the other side of a partition.
 
-    # --- peers that nobody can dial, at home behind a router
+    A few heal any partition, because every peer sends them. Each request costs some peer a neighbour.
+    """
+
+    # --- peers behind NAT
     doors_target: int = 3
-    """Neighbours that such a peer looks for: two of them may die at once."""
+    """The number of relays that a peer behind NAT seeks as neighbours. With 3, two can fail at once."""
     guests_max: int = 128
-    """Neighbours of that kind that a peer accepts beside the others. Bitcoin Core has 114 places for them. Each costs a
-    copy of all that is said, and 0.03 % of a core while nothing is."""
-    outside_keep: float = 30.0
-    """A peer that was dialled from outside within so many seconds believes no other that says it could not do so."""
-    back_interval: float = 50.0
-    """Between dials to a guest that can't be dialled: a port that is opened for it is noticed within a minute."""
-    alone_interval: float = 4.0
-    """Between dials to what its user has told it, of a peer that has lost all its neighbours."""
+    """The maximum number of relay clients (neighbours behind NAT) that a peer accepts in addition to other neighbours.
 
-    # --- a sample of the network, in place of all of it
+    Bitcoin Core has 114 slots for such peers. Each client costs a copy of every broadcast, and 0.03 % of a CPU core
+    while the network is idle.
+    """
+    outside_keep: float = 30.0
+    """For how long after an inbound connection from outside a peer ignores reports that it is unreachable."""
+    back_interval: float = 50.0
+    """The interval between dial-backs to an unreachable relay client. A newly opened port is noticed within a minute.
+    """
+    alone_interval: float = 4.0
+    """The interval at which a peer that has lost all its neighbours redials the addresses given by the user."""
+
+    # --- partial directory (sampling)
     max_known: int = 0
-    """How many other peers a peer knows at a time; its directory is then a sample of the network. 0: everybody. Either
-    all peers of a network have a sample, or none."""
+    """The maximum number of other peers that a peer knows at a time, which makes its directory a sample of the network.
+
+    0 keeps a full directory. Either all peers of a network use a sample, or none does.
+    """
     shuffle_interval: float = 10.0
-    """Between exchanges of samples. HyParView's cycle."""
+    """The interval between shuffles, in which two peers exchange samples. This is HyParView's cycle."""
     shuffle_active: int = 3
     shuffle_passive: int = 4
-    """Neighbours, and other peers, named in such an exchange. Paper, section 5.1: ka and kp."""
+    """The number of neighbours and of other peers in a shuffle: ka and kp in section 5.1 of the HyParView paper."""
     shuffle_hops: int = 6
-    """Length of the random walk that finds the peer to exchange samples with. Paper, section 5.1."""
+    """The length of the random walk that selects the partner for a shuffle. See section 5.1 of the HyParView paper."""
     walks_burst: int = 20
     walks_interval: float = 1.0
-    """Walks that one neighbour may send us. One in eight seconds is usual: each peer's walk has six hops, and a peer
-    has four neighbours."""
+    """Rate limit for the random walks that one neighbour may forward to a peer.
+
+    One every eight seconds is typical, because each peer's walk has six hops and a peer has four neighbours.
+    """
 
     # --- links
     handshake_timeout: float = 5.0
-    """From the connection until the other end has proven its key. A stopped process must be told from a slow one."""
+    """The time allowed from connecting until the remote end has proven its key.
+
+    It has to distinguish a stopped process from a slow one.
+    """
     dial_timeout: float = 4.0
-    """For a connection to be made; the operating system's own limit is minutes."""
+    """The time allowed for establishing a connection. The operating system's own timeout is several minutes."""
     redial_first: float = 2.0
     redial_max: float = 30.0
-    """Before an address that other peers named is dialled again, if nobody was found there: doubles from first to max.
-    Two tries fit into `suspicion_timeout`, since a peer without neighbours needs two to declare another one failed."""
+    """The backoff after a failed dial to an address learned from other peers. It doubles from the first to the maximum.
+
+    Two attempts fit into `suspicion_timeout`, because a peer without neighbours needs two to declare a peer failed.
+    """
     vain_dials_burst: int = 20
     vain_dials_interval: float = 5.0
-    """Dials in vain to addresses that other peers named, in one /24 of IPv4 or /64 of IPv6 other than our own. Probing
-    makes fewer, even where a third of the network has died."""
+    """Rate limit for failed dials to addresses learned from other peers, per IPv4 /24 or IPv6 /64.
+
+    The peer's own range is exempt. Probing stays below this limit even when a third of the network has failed.
+    """
     vain_dials_total_burst: int = 200
     vain_dials_total_interval: float = 0.1
-    """The same for all such ranges together. A peer that has lost all others dials twenty a second."""
+    """Rate limit for such failed dials across all ranges. A peer that has lost all other peers dials 20 per second."""
     linger: float = 15.0
-    """How long an open link stays that serves no purpose any more. A join asks a few questions on one."""
+    """How long an unused link stays open. A joining peer sends several requests over the same link."""
     ping_interval: float = 2.0
     ping_timeout: float = 6.0
-    """Between pings on a link that carries much, and how long their answer may take before the link is dead. Three
-    times SWIM's period, so that one lost round is no death. Of its idle links a peer pings a quarter in each interval.
+    """The ping interval on a busy link, and the timeout after which an unanswered ping closes a link.
+
+    The timeout is three SWIM periods, so that one lost round does not count as a failure. A peer pings a quarter of its
+    idle links in each interval.
     """
     paused_timeout: float = 120.0
-    """How long a neighbour may read nothing while it still talks; then the link ends."""
+    """How long a neighbour may keep sending without reading before its link is closed."""
     max_links: int = 1000
-    """Connections of all kinds at once. For each further one that others make to us, one of theirs ends."""
+    """The maximum number of connections of all kinds. Each further inbound connection evicts an inbound connection."""
     max_links_host: int = 64
     max_links_group: int = 256
-    """The same from one IP address, and from one /24 of IPv4 or /64 of IPv6, other than this machine. Many peers may
-    share one address, as in an office, and each has a few links."""
+    """The maximum number of inbound connections from one IP address, and from one IPv4 /24 or IPv6 /64.
+
+    The local machine is exempt. Many peers can share one address, as in an office, and each needs a few links.
+    """
     max_handshakes: int = 128
-    """Connections of others that have not proven their key yet, which takes milliseconds. Over it the eldest ends."""
+    """The maximum number of inbound connections that have not proven their key yet, which takes milliseconds.
+
+    Beyond the limit, the oldest is closed.
+    """
     arrivals_burst: int = 1_000
     arrivals_interval: float = 0.1
-    """Connections that one address, other than this machine's, may make to us. Hundreds of peers may start at once
-    behind one router, and a peer that is sent away takes us for dead. Ten handshakes a second take some hundredths of a
-    core."""
+    """Rate limit for inbound connections from one IP address. The local machine is exempt.
 
-    # --- what a link may send
+    Hundreds of peers can start at once behind one router, and a rejected peer assumes that this peer has failed. Ten
+    handshakes per second use a few percent of a CPU core.
+    """
+
+    # --- rate limits per link
     lines_burst: int = 20_000
     lines_rate: float = 10_000.0
     bytes_burst: int = 134_217_728
     bytes_rate: float = 67_108_864.0
-    """Lines and bytes that are read from one link; a link that brings more is read more slowly. So much a core can
-    check in a second."""
+    """Rate limits for the lines and bytes read from one link. A link that exceeds them is read more slowly.
+
+    The rates are about what one CPU core can verify.
+    """
     control_burst: int = 20_000
     control_rate: float = 1_000.0
     control_bytes_burst: int = 16_777_216
     control_bytes_rate: float = 262_144.0
-    """The same for all lines that are not bundles of messages; each takes some 10 µs. 50 peers send at most 60 in a
-    second, but when 1,000 peers join at once each of them is one, and 100,000 positions take 9 MB."""
+    """Rate limits for control lines (all lines other than bundles) read from one link, and for their bytes.
+
+    Each line takes about 10 µs to process. A network of 50 peers sends at most 60 per second, but 1,000 peers that join
+    at once cause one line each, and 100,000 stream positions take 9 MB.
+    """
     stranger_weight: int = 10
-    """As how many such lines each one counts that comes from a peer which is no neighbour."""
+    """How many times each control line from a non-neighbour counts towards the rate limits."""
     requests_burst: int = 2_000
     requests_rate: float = 20.0
-    """Questions and requests on one link; over it the link ends. A peer that suspects hundreds at once asks about
-    each."""
+    """Rate limit for protocol requests on one link. A link that exceeds it is closed.
+
+    A peer that suspects hundreds of peers at once sends a request about each.
+    """
     served_burst: int = 2_000_000
     served_rate: float = 1_000.0
-    """Bundles that one peer may ask for: twice what a log holds, so that a peer that needs everything may begin anew in
-    the middle of it."""
+    """Rate limit for the bundles that one peer may request.
 
-    # --- those who break the rules
+    The burst is twice the capacity of a log, so that a peer that needs the whole log can restart its transfer once.
+    """
+
+    # --- penalties and bans
     penalty_half_life: float = 600.0
-    """After so long an offence counts half as much. A guess: the third in a few minutes is no accident."""
+    """The half-life of penalty points. A guess: a third violation within a few minutes is no accident."""
     ban_time: float = 600.0
     ban_max: float = 86_400.0
-    """How long the first ban lasts, and the longest. Each is twice as long as the one before, unless that is longer ago
-    than the longest lasts."""
+    """The duration of a first ban, and the maximum duration.
+
+    Each ban lasts twice as long as the previous ban, unless that ended more than `ban_max` ago.
+    """
     bans_max: int = 1_000
     penalties_max: int = 10_000
-    """Peers and addresses that are banned, or have a penalty, at the same time. Over it the ban that ends first is
-    dropped, and the eldest penalty."""
+    """The maximum number of peers and addresses that are banned, and that have penalty points.
 
-    # --- failure detection: SWIM (DSN 2002) with Lifeguard's restraint
+    Beyond the limits, the ban that ends first and the oldest penalty are dropped.
+    """
+
+    # --- failure detection: SWIM (DSN 2002) with Lifeguard
     probe_interval: float = 2.0
-    """How often a peer dials another one, drawn from its directory, to see whether it is alive. Each is then probed
-    about once an interval. While nothing goes wrong, all this happens only in every fifth interval."""
+    """The interval at which a peer dials a random peer from its directory to check that it is alive.
+
+    Each peer is therefore probed about once per interval. While there are no failures, only every fifth interval is
+    used.
+    """
     departed_probe_interval: float = 10.0
-    """The same for peers that have departed, and for genesis addresses at which no peer is known."""
+    """The probe interval for departed peers, and for genesis addresses at which no peer is known."""
     departed_keep: float = 86_400.0
-    """How long a departed peer is remembered: a day, so that a long partition heals by itself."""
+    """How long a departed peer stays in the directory. One day lets a long partition heal automatically."""
     probe_timeout: float = 1.0
-    """After so long without an answer the neighbours are asked about the peer that is probed. Hundreds of round trips
-    on a LAN."""
+    """How long a probe may go unanswered before neighbours are asked to probe the peer indirectly.
+
+    This is hundreds of round trips on a LAN.
+    """
     suspicion_timeout: float = 6.0
-    """From a suspicion until the peer is declared failed: time for the neighbours' own dials to fail, and for the
-    suspect to answer."""
+    """The time from suspecting a peer to declaring it failed.
+
+    It lets the neighbours' own dials fail, and gives the suspect time to respond.
+    """
     witnesses: int = 3
-    """Neighbours that are asked about a suspect: SWIM's k. With 3, one that can't reach it does no harm."""
+    """The number of neighbours that probe a suspect indirectly: SWIM's k.
+
+    With 3, a single neighbour that cannot reach the suspect does no harm.
+    """
     stall: float = 1.0
-    """If a timer fires later than this, the process stood still, and no other peer is judged by that time."""
+    """A timer that fires later than this indicates that the process stalled. That time is not held against other peers.
+    """
     health_max: int = 8
-    """A peer that is slow itself judges others by time-outs that are up to so many times longer. Lifeguard's S, which
-    makes false positives fifty times rarer."""
+    """The maximum local health score. A peer that is slow itself extends its failure timeouts by this many times.
+
+    This is Lifeguard's S, which reduces false positives fifty-fold.
+    """
 
     clock_ahead: float = 86_400.0
-    """How far ahead of our clock the times in other peers' records and claims may be. Two clocks that differ by a day
-    were never set, or set wrongly, and what comes from such a future would count more than the truth until then."""
+    """How far the timestamps in other peers' records and failure claims may be ahead of the local clock.
+
+    If two clocks differ by a day, one was never set or is set wrongly. An update dated in the future would override
+    correct updates until that date.
+    """
 
     # --- joining
     retry_first: float = 0.5
     retry_max: float = 5.0
-    """Back-off between attempts to join: doubles from first to max, times a random factor from 0.5 to 1.5."""
+    """The backoff between join attempts. It doubles from the first to the maximum, times a random factor of 0.5 to 1.5.
+    """
 
     # --- broadcast
     bundle_bytes: int = attrs.field(default=32_768, validator=attrs.validators.le(32_768))
-    """Up to this size, messages that are broadcast in one turn of the event loop share a bundle and its signature. Not
-    more than the default, since a bundle has a greatest number of messages."""
+    """Up to this size, messages that are broadcast in one turn of the event loop share a bundle and its signature.
+
+    It cannot exceed the default, because the number of messages in a bundle is limited.
+    """
     line_max: int = 1_048_576
-    """The longest line on the wire, without its newline. It must be the same in all peers of a network."""
+    """The maximum length of a line on the wire, excluding the newline. All peers of a network must use the same value.
+    """
     hello_max: int = 4_096
-    """How much is kept of an unfinished line before the other end has introduced itself. Three times the longest
-    `#HELLO`."""
+    """The maximum size of a buffered partial line until the remote end has sent its `#HELLO`.
+
+    This is three times the longest `#HELLO`.
+    """
     message_max: int = 262_144
-    """The longest message, as JSON, with 120 bytes for what travels with it. It must be the same in all peers of a
-    network."""
+    """The maximum size of a message as JSON, including 120 bytes for its envelope.
+
+    All peers of a network must use the same value.
+    """
     burst: int = 65_536
-    """Messages written to one link in one turn; the rest follows in the next turn, so that pings get through."""
+    """The bytes of messages written to one link per turn. The rest follows in the next turn, so that pings get through.
+    """
     prune_interval: float = 1.0
-    """From one bundle that shapes the broadcast tree to the next."""
+    """The interval between reference bundles, whose paths shape the Plumtree broadcast tree."""
     prune_delay: float = 0.2
-    """From such a bundle to the `#PRUNE` frames that follow from it: by then it has reached everybody."""
+    """The delay from a reference bundle to the resulting `#PRUNE` frames. By then the bundle has reached every peer."""
     reference_keep: float = 3.0
-    """How long the bundles of a peer that says nothing more go on to shape the tree. A few times `prune_interval`."""
+    """How long an origin that has stopped broadcasting remains the reference for the tree. A few `prune_interval`s."""
     frontier_interval: float = 0.1
-    """How often neighbours that are not pushed messages are told what there is. Below `graft_timeout`, or repair would
-    start late."""
+    """The interval at which a peer announces new bundles to its lazy neighbours.
+
+    It must be below `graft_timeout`, or repair starts late.
+    """
     graft_timeout: float = 1.0
-    """A peer that lacks a message for so long asks another neighbour for it. Once the real delay is measured, from a
-    quarter to eight times as long."""
+    """How long a peer waits for a missing message before requesting it from another neighbour.
+
+    Once the real delay has been measured, the timeout adapts to between a quarter and eight times this value.
+    """
     gap_patience: float = 20.0
-    """How long further peers are asked, the origin first, before a message that no neighbour holds is told as a gap."""
+    """How long a peer searches for a message that no neighbour holds before it reports a gap.
+
+    It asks the origin first, and then other peers.
+    """
     grafts_again: int = 3
     grafts_again_interval: float = 30.0
-    """How often a neighbour may ask again for messages of one stream that it was sent already. GossipSub allows 3
-    retransmissions."""
+    """Rate limit for a neighbour's repeated requests for messages of one stream that it has already been sent.
+
+    GossipSub allows 3 retransmissions.
+    """
     grafts_refused: int = 100
-    """Further requests of that kind, so many at once, then one each `grafts_again_interval`; one more ends the link."""
+    """How many repeated requests beyond that rate limit are tolerated before the link is closed.
+
+    The allowance grows back by one every `grafts_again_interval`.
+    """
     promises_max: float = 5.0
     promises_decay: float = 60.0
-    """A neighbour that announces bundles and sends none within `ping_timeout` of being asked has broken a promise. At
-    so many its link ends. Each promise that it keeps makes up for one, and so do so many seconds. A guess: half a
-    minute of nothing but broken promises; a neighbour that is only slow keeps some."""
+    """The number of broken promises at which a link is closed, and the time after which one is forgiven.
+
+    A neighbour breaks a promise if it announces bundles but sends none within `ping_timeout` of a request. Each kept
+    promise also cancels a broken one. A guess: the limit is half a minute of nothing but broken promises, whereas a
+    neighbour that is merely slow keeps some.
+    """
     sync_interval: float = 5.0
-    """Between comparisons of what two neighbours know and have. It bounds the delay after a mass failure."""
+    """The interval between anti-entropy exchanges with a neighbour. It bounds the delay after a mass failure."""
     early_max: int = 1_000
     early_bytes: int = 8_388_608
-    """Bundles, and their bytes, that are held back because earlier ones of their stream are still missing. When they
-    are full, the link that has brought most of them gives way."""
+    """The maximum number and total size of out-of-order bundles that are buffered until their predecessors arrive.
+
+    When the buffer is full, bundles are evicted from the link that has contributed the most.
+    """
     max_streams: int = 100_000
-    """Streams known. Over it, bundles of unknown streams are dropped and counted."""
+    """The maximum number of known streams. Beyond it, bundles of unknown streams are dropped and counted."""
     max_epochs: int = 100
-    """Streams of one peer, which begins one each time it loses its log, or the end of it. Over it they are dropped and
-    counted. Those before the newest half are forgotten once nothing has come for twice `retention_age`."""
+    """The maximum number of streams per peer. Further streams are dropped and counted.
+
+    A peer starts a new stream whenever it loses its log or the end of it. Streams older than the newest `max_epochs` /
+    2 are forgotten after being idle for twice `retention_age`.
+    """
     max_wants: int = 10_000
-    """Streams that are asked for at the same time; the others wait for the next comparison."""
+    """The maximum number of streams that are requested at a time. The rest wait for the next anti-entropy exchange."""
     max_peers: int = 20_000
-    """Peers in the directory. Over it unknown peers are not admitted, and counted."""
+    """The maximum number of peers in the directory. Unknown peers that do not fit are rejected and counted."""
     facts_burst: int = 100
     facts_interval: float = 1.0
-    """Claims by one peer that others have failed, and new records of one peer. After a mass failure of hundreds each
-    survivor finds a few of the dead, and a peer that probes every two seconds accuses no more often."""
+    """Rate limit for each peer's failure claims, and separately for its new records.
+
+    After hundreds of peers fail at once, each survivor detects only a few of them. A peer that probes every two seconds
+    makes at most one claim per probe.
+    """
     own_records_burst: int = 3
     own_records_interval: float = 60.0
-    """Answers to records of ours that we have not made: another process has our key, and answers each of ours. A guess:
-    a restart with a clock that was wrong needs one answer, and two processes must not tell everybody for ever."""
+    """Rate limit for refuting records of this peer that it did not create.
+
+    Another process with the same key refutes each refutation in turn. A guess: a restart after a wrong clock needs one
+    refutation, and two processes must not flood the network indefinitely.
+    """
     introductions_burst: int = 1_000
     introductions_interval: float = 1.0
-    """Unknown peers that one neighbour may introduce, and streams of such peers that it brings, or that we ask for on
-    its word. Bitcoin's burst; a thousand may join at once."""
+    """Rate limit for the unknown peers that one neighbour may introduce.
+
+    It also applies to the streams of unknown peers that the neighbour sends or announces. The burst is that of Bitcoin,
+    and lets a thousand peers join at once.
+    """
     histories_burst: int = 5
     histories_interval: float = 2.0
-    """Newcomers for whom we look up where their history begins, which may take half a second in a log of a million
-    bundles."""
+    """Rate limit for looking up where a joining peer's history starts.
+
+    One lookup can take half a second in a log of a million bundles.
+    """
     page: int = 300
-    """Peers or positions in one frame: some 100 KiB, and below `line_max` whatever they hold."""
+    """The maximum number of peers or stream positions in one frame.
+
+    A full frame takes about 100 KiB, and stays below `line_max` whatever the entries contain.
+    """
     control_max: int = 33_554_432
-    """Bytes of answers and facts written to a link since it last answered a ping; over it the other end does not read,
-    and the link ends as `stuck`."""
+    """The maximum bytes of responses and membership updates written to a link since it last answered a ping.
+
+    Beyond the limit, the remote end is assumed not to read, and the link is closed as `stuck`.
+    """
     control_total: int = 134_217_728
-    """The same for all links together that take no more at the moment; over it the one with the most ends as
-    `stuck`."""
+    """The limit for such bytes across all congested links. Beyond it, the link with the most is closed as `stuck`."""
     leave_timeout: float = 3.0
-    """How long a peer that leaves waits until one neighbour has everything."""
+    """How long a leaving peer waits for a neighbour to confirm that it has all of the peer's broadcasts."""
     leave_linger: float = 0.1
-    """How long it still answers after that, while the news spreads."""
+    """How long a leaving peer keeps responding after that, while the news of its departure spreads."""
 
     # --- files
     pieces_rate: int = 0
-    """Bytes a second that go out on links for pieces of files, on all of them together, so that something is left of a
-    slow uplink. 0: as many as they take."""
+    """The total upload rate for file pieces, in bytes per second. 0 means unlimited.
+
+    A limit keeps file transfers from saturating a slow uplink.
+    """
     relay_rate: int = 4_000_000
-    """Bytes a second that a peer carries between others that nobody can dial, for all of them together. 0: as many as
-    they send."""
+    """The total rate at which a peer relays data between peers behind NAT, in bytes per second. 0 means unlimited."""
 
     # --- the log
     retention_age: float = 43_200.0
     retention_count: int = 1_000_000
     retention_bytes: int = 268_435_456
-    """Bundles kept for peers that come back: by age since arrival, number, and size, of all streams together. Positions
-    of streams are kept for twice the age after their origin has left the directory."""
+    """Retention limits for the bundles stored for returning peers: age since arrival, count and total size.
+
+    They apply to all streams together. A stream's position is retained for twice the age after its origin has left the
+    directory.
+    """
     retention_share: float = 0.5
-    """The part of number and size that one origin may have while the log is full. Bundles of an origin with more go
-    first, so nobody can push out what all others have said. Half: no two can be over it at once."""
+    """The share of the count and size limits that one origin may use while the log is full.
+
+    Bundles of an origin above its share are evicted first, so that one peer cannot push out the messages of all other
+    peers. With one half, no two origins can exceed their share at once.
+    """
 
     def __attrs_post_init__(self) -> None:
-        """See that each setting is a number: with a text it would be compared only later, and then fail.
+        """Validate all settings now, because a wrong type would otherwise fail only in a later comparison.
 
         Raises:
-            TypeError, ValueError
+            TypeError: A setting is not a number, or not an integer where one is required.
+            ValueError: A setting is negative or NaN.
         """
         for field in attrs.fields(Config):
             value, is_whole = getattr(self, field.name), isinstance(field.default, int)
             if isinstance(value, bool) or not isinstance(value, int if is_whole else int | float):
-                raise TypeError(f"{field.name} is a {'whole ' * is_whole}number, and not {value!r}.")
+                raise TypeError(f"{field.name} must be a {'whole ' * is_whole}number, not {value!r}.")
             if not value >= 0:
-                raise ValueError(f"{field.name} is a number from 0 on, and not {value!r}.")
+                raise ValueError(f"{field.name} must be 0 or greater, not {value!r}.")
 
 
 LAN = Config()
-"""For peers within a few milliseconds; a dead peer is declared failed within 30 s."""
+"""The default profile, for peers a few milliseconds apart. A dead peer is declared failed within 30 seconds."""
 
 WAN = Config(
     ping_interval=5.0,
@@ -309,7 +429,7 @@ WAN = Config(
     gap_patience=60.0,
     leave_linger=0.5,
 )
-"""For peers across the Internet."""
+"""The profile for peers that communicate over the Internet."""
 
 TEST = Config(
     refill_interval=0.1,
@@ -336,4 +456,4 @@ TEST = Config(
     sync_interval=0.5,
     leave_linger=0.05,
 )
-"""For live tests on one machine: everything happens within a second or two."""
+"""The profile for live tests on one machine, in which everything happens within a second or two."""

@@ -1,14 +1,14 @@
-"""Estimates how long a peer was not running, as far as its clock can be trusted.
+"""Estimates how long a peer was down, allowing for a wrong wall clock.
 
-While the machine runs there is a steady clock, also from one start of the peer to the next. If the machine was started
-anew there is only the date, which may be wrong until somebody corrects it. So a long absence has no effect until we
-have a link with another peer: only peers with nearly the same date have links with each other. If our clock is set
-before that, the peer starts again from its log.
+While the machine stays up, its monotonic clock spans restarts of the peer. After a reboot only the wall clock is
+available, and it may be wrong until it is corrected. A long downtime therefore has no effect until a link to another
+peer opens, because only peers with similar wall clocks link. If the clock is set before then, the peer restarts from
+its log.
 
-A clock may also be corrected between two starts. So the log keeps two dates of the time when we were last up: one by
-our last clock, and one by a clock with which we have met another peer. Of several such clocks it takes the one that was
-furthest ahead: nobody links with a peer whose clock is far ahead, but a clock that is behind may go unnoticed. The
-absence is measured from both dates, and the shorter one counts.
+The clock may also be corrected between two runs, so the log stores two dates for the moment when the peer was last up:
+one by the most recent clock, and one by a clock that was confirmed by a link to another peer. Among confirmed clocks it
+uses the one furthest ahead, because peers reject a clock that is far ahead but may not notice one that is behind. The
+downtime is measured from both dates, and the shorter result counts.
 """
 
 from __future__ import annotations
@@ -21,27 +21,25 @@ from twisted_p2p.core.interfaces import IMessageLog
 from twisted_p2p.core.turn import Turn
 
 _SEEN = "seen"
-"""The name under which the log keeps when we were last up, in steady seconds, which continue from life to life."""
+"""Log key: when the peer was last up, in monotonic seconds that continue across restarts."""
 _DATED = "dated"
-"""The name under which the log keeps the date of that moment, in ms since 1970. Without it the date is equal to the
-steady seconds."""
+"""Log key: the wall-clock date of that moment, in ms since 1970. If absent, it equals the monotonic time."""
 _MET = "met"
-"""The name under which the log keeps the date of that moment by a clock with which we have met another peer."""
+"""Log key: the date of that moment by a clock that a link to another peer has confirmed."""
 _BOOT, _UPTIME = "boot", "uptime"
-"""The names under which the log keeps from which start of the machine the shell counts its seconds, and how many there
-were at that moment, in ms."""
+"""Log keys: the id of the boot from which the shell's clock counts, and its reading at that moment in ms."""
 _TOLERANCE = 60.0
-"""Errors of so many seconds do not matter: old streams are forgotten at about this precision."""
+"""The clock error to ignore, in seconds. Old streams expire with about this precision."""
 
 
 @attrs.define(eq=False, repr=False)
 class Absence:
-    """Lets the time of a life continue where the last life ended, after the time for which we were away.
+    """Continues monotonic time from the end of the previous run, adding the estimated downtime.
 
     Attributes:
-        is_believed: whether the absence is certain, so that old streams may be forgotten.
-        has_begun: whether this life has begun.
-        has_met: whether we have had a link with another peer in this life.
+        is_confirmed: Whether the downtime is certain, so that old streams may be expired.
+        has_started: Whether `start` has been called.
+        has_linked: Whether a link to another peer has opened in this run.
     """
 
     turn: Turn
@@ -51,21 +49,21 @@ class Absence:
     has_met: bool = False
     _boot: int = 0
     _up: float = 0.0
-    """When we last noted that we are up."""
+    """When the last heartbeat was written to the log."""
     _away: float = 0.0
-    """For how many seconds we were away, as long as that is not certain."""
+    """The estimated downtime in seconds, while it is unconfirmed."""
     _was_ahead: float = 0.0
-    """By how much the date was ahead of the steady seconds in the last life."""
+    """The offset of the wall clock from monotonic time in the previous run."""
     _met_ahead: float | None = None
-    """By how much the date was ahead of the steady seconds when we met another peer; the highest value of all lives."""
+    """The highest wall-clock offset that a link to another peer has confirmed, over all runs."""
     _began_ahead: float = 0.0
-    """By how much the date was ahead of the steady seconds when this life began."""
+    """The wall-clock offset at the start of this run."""
 
     def begin(self, values: Mapping[str, int], boot: int = 0) -> float:
-        """Begin a life with the values of the log; for how many seconds we were away.
+        """Start a run from the values in the log, and return the downtime in seconds.
 
         Args:
-            boot: identifies the start of the machine from which the shell counts its seconds; 0: unknown.
+            boot: Identifies the boot from which the shell's clock counts; 0 if unknown.
         """
         seconds, date = self.turn.now, self.turn.date
         seen, uptime = values.get(_SEEN, 0), values.get(_UPTIME, 0) / 1000
@@ -85,34 +83,33 @@ class Absence:
         return now - seen if seen else 0.0
 
     def _measure(self, ahead: float) -> float:
-        """For how many seconds we were away. `ahead`: by how much the date is ahead of the moment when we were last
-        up."""
+        """Return the downtime in seconds, given how far the date is `ahead` of the last heartbeat's monotonic time."""
         clocks = [self._was_ahead] if self._met_ahead is None else [self._was_ahead, self._met_ahead]
-        # A clock that was set back says nothing of how long it was.
+        # A clock that was set back gives no information about the downtime.
         found = [ahead - clock for clock in clocks if ahead - clock > -_TOLERANCE]
         return max(0.0, min(found, default=0.0))
 
     def clock_set(self, ahead: float) -> None:
-        """From now on the date is ahead of the shell's seconds by so much."""
+        """Record that the wall clock is now `ahead` seconds ahead of the shell's monotonic clock."""
         self.turn.set_ahead(ahead - self.turn.timers.offset)
 
     @property
     def is_misjudged(self) -> bool:
-        """Whether the clock was set, so that we were away for longer or shorter than we had thought."""
+        """Whether the wall clock has been set since the start, which invalidates the unconfirmed estimate."""
         return not self.is_believed and abs(self.turn.ahead - self._began_ahead) > _TOLERANCE
 
     def stands_still(self, now: float) -> float:
-        """For how many seconds we have not noted that we are up. `now`: the shell's seconds."""
+        """Return the seconds since the last heartbeat. `now` is the shell's monotonic time."""
         return self.has_begun * (now + self.turn.timers.offset - self._up)
 
     def believe(self) -> None:
-        """We have a link with another peer, so our date is right."""
+        """Accept the wall clock as correct, because a link to another peer has opened."""
         self.is_believed, self.has_met, self._away = True, True, 0.0
         self._met_ahead = self.turn.ahead if self._met_ahead is None else max(self._met_ahead, self.turn.ahead)
         self.note_up()
 
     def note_up(self) -> None:
-        """Note in the log that we are still up."""
+        """Record in the log that the peer is still up."""
         self._up = self.turn.now
         seen = int(self._up - self._away)
         ahead = self.turn.ahead if self.is_believed else self._was_ahead

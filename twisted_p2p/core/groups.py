@@ -1,4 +1,4 @@
-"""Address ranges that usually belong to one party, so that its connections are counted together."""
+"""Classifies IP addresses, and groups them into ranges that usually belong to one operator and share its limits."""
 
 from __future__ import annotations
 
@@ -7,24 +7,24 @@ import re
 from functools import lru_cache
 
 NUMBERS = re.compile(r"(?:0[xX][0-9A-Fa-f]*|[0-9]+)(?:\.(?:0[xX][0-9A-Fa-f]*|[0-9]+))*\.?")
-"""What C libraries take for an IPv4 address in one of its old spellings, and never for a name: 0x7f.1 is 127.0.0.1."""
+"""Legacy IPv4 notations, which C libraries parse as addresses and never as names: 0x7f.1 is 127.0.0.1."""
 NEAR = (24, 64)
-"""Bits of an IPv4 and of an IPv6 address that make the smallest range which is given to one party."""
+"""The IPv4 and IPv6 prefix lengths of the smallest range that is assigned to one operator."""
 WIDE = (16, 32)
-"""The same for a range that is usually routed as one. Bitcoin Core's groups (netgroup.cpp)."""
+"""The prefix lengths of a range that is usually routed as a unit, as in Bitcoin Core's netgroup.cpp."""
 
 
 _EXAMPLES = tuple(
     map(ipaddress.ip_network, ("192.0.2.0/24", "198.51.100.0/24", "203.0.113.0/24", "2001:db8::/32", "3fff::/20"))
 )
-"""Ranges that stand for public ones in documents and laboratories (RFC 5737, 3849, 9637), and are used for no other."""
+"""Documentation ranges (RFC 5737, 3849, 9637), which are used only to stand in for public addresses."""
 
 Address = ipaddress.IPv4Address | ipaddress.IPv6Address
 
 
 @lru_cache(maxsize=4096)
 def address_in(host: str) -> Address | None:
-    """The address that this is, an IPv4 one in IPv6's spelling as such; None: it is a name."""
+    """Parse `host` as an IP address, unwrapping an IPv4-mapped address. Return None for a name."""
     try:
         address = ipaddress.ip_address(host.partition("%")[0])
     except ValueError:
@@ -34,7 +34,7 @@ def address_in(host: str) -> Address | None:
 
 @lru_cache(maxsize=4096)
 def group_of(host: str, bits: tuple[int, int] = NEAR) -> str:
-    """The group of a host, as text. Names, which say nothing about where a host is, are groups of their own."""
+    """Return the host's address range as text. A name reveals no location, so it forms its own group."""
     address = address_in(host)
     if address is None:
         return host
@@ -42,14 +42,14 @@ def group_of(host: str, bits: tuple[int, int] = NEAR) -> str:
 
 
 def zone_of(host: str) -> str:
-    """The network card by which a link-local IPv6 address is reached, as this machine names it; "" if there is none."""
+    """Return the zone (local interface) of a link-local IPv6 address, or "" if it has none."""
     return host.partition("%")[2] if _is_link_local(host) else ""
 
 
 def in_zone(host: str, zone: str) -> str:
-    """The link-local address of another machine as it is reached from here, by the card `zone`; else the host itself.
+    """Replace the zone of a link-local address with the local interface `zone`. Return any other host unchanged.
 
-    Which card the other machine names in its address says nothing here: RFC 4007, section 6.
+    The zone that a remote machine gives in its own address is meaningless locally (RFC 4007, section 6).
     """
     return f"{host.partition('%')[0]}%{zone}" if zone and _is_link_local(host) else host
 
@@ -60,27 +60,27 @@ def _is_link_local(host: str) -> bool:
 
 
 def is_address(host: str) -> bool:
-    """Whether this is an address and no name."""
+    """Return whether `host` is an IP address rather than a name."""
     return address_in(host) is not None
 
 
 def is_this_machine(host: str) -> bool:
-    """Whether only programs on this machine can have this address, which then says nothing about who it is."""
+    """Return whether `host` is a loopback address or empty, and so does not identify a remote party."""
     address = address_in(host)
     return host == "" if address is None else address.is_loopback
 
 
 @lru_cache(maxsize=4096)
 def is_public(host: str) -> bool:
-    """Whether this is an address in the Internet. Of a name it is not known."""
+    """Return whether `host` is a public IP address. A name is not considered public."""
     address = address_in(host)
     return address is not None and (address.is_global or any(address in examples for examples in _EXAMPLES))
 
 
 def is_nobodys(host: str) -> bool:
-    """Whether no single host can have this address: 0.0.0.0 and ::, multicast, broadcast, and what is reserved.
+    """Return whether `host` cannot identify a single machine: unspecified, multicast, broadcast or reserved.
 
-    Nor does a peer say that it is at an address in an old spelling, which could be any of these, or one of our own.
+    Legacy IPv4 notations count too. Peers never advertise them, and they could hide such an address or a local one.
     """
     address = address_in(host)
     if address is None:

@@ -1,8 +1,11 @@
-"""Local health: a peer that is slow itself waits longer before it judges others.
+"""Local health awareness: a peer that is slow itself waits longer before suspecting other peers.
 
-Lifeguard (arXiv 1707.00788), section IV: the local health multiplier. Differs: it multiplies every time-out by which
-others are judged, and not the pause between probes; that we stood still counts; an attempt to reach somebody during
-which we did is no evidence at all; and how late we notice deadlines tells how long what has arrived waits to be read.
+Implements the local health multiplier of Lifeguard (arXiv 1707.00788), section IV, with these differences:
+
+- The multiplier scales every failure timeout, but not the probe interval.
+- A stall of the local process raises the score.
+- A connection attempt that overlaps a stall is not evidence of failure.
+- Timer lag serves as an estimate of how long received data waits to be read.
 """
 
 from __future__ import annotations
@@ -12,53 +15,53 @@ import math
 import attrs
 
 _FADES = 1.0
-"""Seconds in which half of a lag is forgotten."""
+"""The half-life of the measured lag, in seconds."""
 
 
 @attrs.define(eq=False, repr=False)
 class Health:
-    """Measures whether we ourselves are slow.
+    """Tracks whether the local process is slow.
 
     Attributes:
-        most: the highest score.
-        score: 0 where nothing says so.
+        max_score: The upper bound of `score`.
+        score: Lifeguard's local health score; 0 means healthy.
     """
 
     most: int = 0
     score: int = 0
     _went_on: float = -math.inf
-    """When we last noticed that we had stood still."""
+    """When the most recent stall ended."""
     _lag: float = 0.0
     _lagged: float = 0.0
-    """The last great lag, and when that was."""
+    """The most recent peak lag, and when it was measured."""
 
     @property
     def factor(self) -> int:
-        """By how much our time-outs are longer than those of a healthy peer."""
+        """The multiplier for failure timeouts."""
         return 1 + self.score
 
     def woke(self, late: float, now: float) -> None:
-        """We noticed a deadline, so many seconds after it."""
+        """Record that a timer fired `late` seconds after its deadline."""
         if late > self.lag(now):
             self._lag, self._lagged = late, now
 
     def lag(self, now: float) -> float:
-        """By how many seconds we have lately noticed deadlines too late: with too little CPU a turn takes so long."""
+        """Return the recent timer lag in seconds, which approximates the duration of a turn when CPU is scarce."""
         return self._lag * 0.5 ** ((now - self._lagged) / _FADES) if self._lag else 0.0
 
     def worse(self) -> None:
-        """Something says that we are slow."""
+        """Raise the score after evidence that the local process is slow."""
         self.score = min(self.score + 1, self.most)
 
     def better(self) -> None:
-        """Something says that we are not: we have reached somebody in time."""
+        """Lower the score after a peer has been reached in time."""
         self.score = max(self.score - 1, 0)
 
     def stood_still(self, now: float) -> None:
-        """We were stopped until `now`."""
+        """Record a stall of the local process that ended at `now`."""
         self._went_on = now
         self.worse()
 
     def stood_still_since(self, when: float) -> bool:
-        """Whether what began at `when` failed, or was late, perhaps just because we stood still."""
+        """Return whether the process has stalled since `when`, which could explain a failed or late operation."""
         return self._went_on > when

@@ -1,6 +1,6 @@
-"""Hosts and ports, in programs, on the command line and on the wire: one rule for all.
+"""Parses and validates hosts and ports, with the same rules for the API, the command line and the wire.
 
-What is written gets its one plain spelling, which every peer takes; a BadAddress says what is wrong with anything else.
+Valid input is converted to a canonical form that every peer accepts. Invalid input raises BadAddress with the cause.
 """
 
 from __future__ import annotations
@@ -14,100 +14,101 @@ from twisted_p2p.core.redaction import redact
 from twisted_p2p.errors import BadAddress
 
 PORT = 5050
-"""Where a genesis listens, unless it is told otherwise."""
+"""The default port of a genesis peer."""
 PORT_MAX = 65535
 HOST_PATTERN = r"^[0-9A-Za-z._:%-]{1,253}\Z"
-"""What travels as a host. Peers hang up on anything else."""
+"""The syntax of a host on the wire. Peers close a link that carries any other host."""
 _PEER = re.compile("[0-9A-Fa-f]{64}")
 _PORT = re.compile("[0-9]{1,5}")
 _LABEL = re.compile("[0-9A-Za-z_][0-9A-Za-z_-]{0,62}")
-"""A part of a name: RFC 1123, 2.1, and the underscore, which the names of containers have."""
+"""A host name label (RFC 1123, section 2.1). Underscores are allowed too, because container names use them."""
 
 
 def address_text(host: str, port: int) -> str:
-    """HOST:PORT, with brackets around an IPv6 host."""
+    """Format HOST:PORT, with brackets around an IPv6 host."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def read_port(value: object, least: int = 1) -> int:
-    """A port, from a number or its digits.
+    """Parse a port from an integer or a string of digits.
 
     Args:
-        least: 0 where any free port may be asked for.
+        least: The lowest valid port. Pass 0 to allow a request for any free port.
+
     Raises:
-        BadAddress: it is none.
+        BadAddress: The value is not a valid port.
     """
     number = int(value) if isinstance(value, str) and _PORT.fullmatch(value) else value
     if not isinstance(number, int) or isinstance(number, bool) or not least <= number <= PORT_MAX:
-        raise BadAddress(f"{redact(value)} is no port: a port is a number from {least} to {PORT_MAX}.")
+        raise BadAddress(f"{redact(value)} is not a valid port: use a number from {least} to {PORT_MAX}.")
     return number
 
 
 def read_host(value: object) -> str:
-    """The plain spelling of a host: an address as RFC 5952 has it, a name in ASCII (IDNA).
+    """Return the canonical form of a host: RFC 5952 for an address, and ASCII (IDNA) for a name.
 
-    Brackets around an IPv6 address may be there. An IPv4 address in IPv6's spelling is that IPv4 one.
+    Brackets around an IPv6 address are optional. An IPv4-mapped address becomes the IPv4 address.
 
     Raises:
-        BadAddress: it is none.
+        BadAddress: The value is not a valid host.
     """
     if isinstance(value, ipaddress.IPv4Address | ipaddress.IPv6Address):
         value = str(value)
     if not isinstance(value, str):
-        raise BadAddress(f"{redact(value)} is no host: a host is a text, like '192.0.2.7' or 'peer.example'.")
+        raise BadAddress(f"{redact(value)} is not a valid host: use a string, such as '192.0.2.7' or 'peer.example'.")
     try:
         return _plain(value)
     except ValueError as error:
-        raise BadAddress(f"{redact(value)} is no host: {error}.") from None
+        raise BadAddress(f"{redact(value)} is not a valid host: {error}.") from None
 
 
 def read_address(text: str, port_needed: bool = True) -> tuple[str, int | None]:
-    """Read HOST:PORT, where an IPv6 host is in brackets; without a port it is None.
+    """Parse HOST:PORT, with an IPv6 host in brackets. If the port is optional and absent, it is returned as None.
 
     Raises:
-        BadAddress: it is no address.
+        BadAddress: The text is not a valid address.
     """
     host, colon, port = text.rpartition(":")
     if not port_needed and (not colon or text.endswith("]")):
         host, port = text, ""
     elif not _PORT.fullmatch(port) or not 1 <= int(port) <= PORT_MAX:
-        raise BadAddress(f"{redact(text)} is no address: {BadAddress()}")
+        raise BadAddress(f"{redact(text)} is not a valid address: {BadAddress()}")
     if not host or (":" in host) != (host.startswith("[") and host.endswith("]")):
-        raise BadAddress(f"{redact(text)} is no address: {BadAddress()}")
+        raise BadAddress(f"{redact(text)} is not a valid address: {BadAddress()}")
     try:
         return _plain(host), int(port) if port else None
     except ValueError as error:
-        raise BadAddress(f"{redact(text)} is no address: {error}.") from None
+        raise BadAddress(f"{redact(text)} is not a valid address: {error}.") from None
 
 
 def as_address(value: object) -> tuple[str, int | None]:
-    """An address that a program gives: (host, port), where the port may be None, or the text HOST[:PORT].
+    """Parse an address given as (host, port), where the port may be None, or as the string HOST[:PORT].
 
     Raises:
-        BadAddress: it is none.
+        BadAddress: The value is not a valid address.
     """
     if isinstance(value, str):
         return read_address(value, port_needed=False)
     if isinstance(value, tuple | list) and len(value) == 2:
         host, port = value
         return read_host(host), None if port is None else read_port(port)
-    raise BadAddress(f"{redact(value)} is no address: give (host, port), or 'HOST:PORT'.")
+    raise BadAddress(f"{redact(value)} is not a valid address: use (host, port) or 'HOST:PORT'.")
 
 
 def read_contact(host: object, port: object = None, advice: str = "") -> tuple[str, int]:
-    """The address through which a program wants to join.
-
-    It is given as a host and a port, or HOST:PORT, or a host alone, which has the usual port.
+    """Parse an address to join through: a host and a port, HOST:PORT, or a host alone, which gets the default port.
 
     Args:
-        advice: for whoever gives two ports, and may have meant something else by the second one.
+        advice: Appended to the error about two ports, because the caller may have meant the second as something else.
+
     Raises:
-        BadAddress: that is no address.
+        BadAddress: The arguments are not a valid address.
     """
     if port is not None:
         if _has_port(host):
             raise BadAddress(
-                f"{redact(host)} has a port already, and {redact(port)} is a second one: give only one.{advice}"
+                f"{redact(host)} already includes a port, but port {redact(port)} was also given. Give only "
+                f"one.{advice}"
             )
         return read_host(host), read_port(port)
     if (isinstance(host, str) and host.count(":") < 2) or str(host).startswith("["):
@@ -117,7 +118,7 @@ def read_contact(host: object, port: object = None, advice: str = "") -> tuple[s
 
 
 def _has_port(host: object) -> bool:
-    """Whether what should be a host alone is a whole address."""
+    """Return whether a value that should be a bare host includes a port."""
     try:
         return as_address(host)[1] is not None
     except BadAddress:
@@ -125,7 +126,7 @@ def _has_port(host: object) -> bool:
 
 
 def read_contacts(addresses: object) -> list[tuple[str, int]]:
-    """The same for several addresses, each as (host, port) or HOST:PORT; one alone may be without its list."""
+    """Parse a single address or an iterable of addresses, each given as (host, port) or HOST:PORT."""
     is_pair = isinstance(addresses, tuple) and len(addresses) == 2 and isinstance(addresses[1], int)
     if is_pair or isinstance(addresses, str) or not isinstance(addresses, Iterable):
         addresses = [addresses]
@@ -133,13 +134,13 @@ def read_contacts(addresses: object) -> list[tuple[str, int]]:
     for address in addresses:
         host, port = as_address(address)
         if port is None:
-            raise BadAddress(f"{redact(address)} is no address: {BadAddress()}")
+            raise BadAddress(f"{redact(address)} is not a valid address: {BadAddress()}")
         contacts.append((host, port))
     return contacts
 
 
 def plain_subject(text: str) -> str:
-    """The one spelling of what a ban names, a peer's id or an address; anything else stays as it is."""
+    """Return the canonical form of a ban's subject, a peer id or an address. Other text is returned unchanged."""
     if _PEER.fullmatch(text):
         return text.lower()
     try:
@@ -149,20 +150,20 @@ def plain_subject(text: str) -> str:
 
 
 def check_reachable(host: str) -> None:
-    """Raises BadAddress where no other peer can reach us at this host, in its plain spelling."""
+    """Raise BadAddress if other peers cannot connect to `host`, which must be in canonical form."""
     if is_nobodys(host):
-        raise BadAddress(f"{host} is no address at which others reach this peer.")
+        raise BadAddress(f"{host} is not an address at which other peers can reach this peer.")
 
 
 def _plain(host: str) -> str:
-    """Raises ValueError, which says what a host is like."""
+    """Return the canonical form of a host, or raise a ValueError that describes the valid syntax."""
     if ":" in host or host.startswith("["):
         plain = _ipv6(host.removeprefix("[").removesuffix("]") if host.endswith("]") else host)
     else:
         written = host if host.isascii() else _ascii(host)
         plain = _ipv4(written) if NUMBERS.fullmatch(written) else _name(written)
     if not re.match(HOST_PATTERN, plain):
-        raise ValueError("a host has at most 253 letters, digits, dots, hyphens and underscores")
+        raise ValueError("a host must consist of at most 253 letters, digits, dots, hyphens and underscores")
     return plain
 
 
@@ -170,36 +171,40 @@ def _ipv6(host: str) -> str:
     try:
         address = ipaddress.IPv6Address(host)
     except ValueError:
-        raise ValueError("a host is a name, an IPv4 address, or an IPv6 address like ::1, without a port") from None
+        raise ValueError(
+            "a host must be a name, an IPv4 address or an IPv6 address such as ::1, without a port"
+        ) from None
     return str(address.ipv4_mapped or address)
 
 
 def _ipv4(host: str) -> str:
-    """Of the old spellings those are taken that mean the same to everybody: 127.1 is 127.0.0.1, and 0 is 0.0.0.0."""
+    """Parse an IPv4 address, accepting only unambiguous legacy notations: 127.1 is 127.0.0.1, and 0 is 0.0.0.0."""
     parts = host.split(".")
     is_plain = all(part.isdigit() and len(part) <= 10 and str(int(part)) == part for part in parts)
     if is_plain and (len(parts) > 1 or host == "0") and len(parts) <= 4:
         *heads, last = map(int, parts)
         if max(heads, default=0) <= 255 and last < 256 ** (4 - len(heads)):
             return str(ipaddress.IPv4Address(bytes(heads) + last.to_bytes(4 - len(heads), "big")))
-    raise ValueError("an IPv4 address has four numbers from 0 to 255, without zeros before them")
+    raise ValueError("an IPv4 address must have four numbers from 0 to 255, without leading zeros")
 
 
 def _name(host: str) -> str:
     if not all(_LABEL.fullmatch(label) for label in host.removesuffix(".").split(".")):
-        raise ValueError("a name has letters, digits, hyphens and underscores, in parts with a dot between them")
+        raise ValueError(
+            "a host name must consist of labels of letters, digits, hyphens and underscores, separated by dots"
+        )
     return host
 
 
 def _ascii(name: str) -> str:
-    """A name as name servers know it (IDNA 2008), with underscores, which that forbids."""
-    import idna  # its tables take some milliseconds to load, and few need them
+    """Encode a name for DNS with IDNA 2008. ASCII labels may contain underscores, which IDNA forbids."""
+    import idna  # imported lazily, because it takes a few milliseconds and is rarely needed
 
-    labels = re.split("[.。．｡]", name)  # noqa: RUF001  # as UTS 46 has them
+    labels = re.split("[.。．｡]", name)  # noqa: RUF001  # the label separators of UTS 46
     if "local" in [label.lower() for label in labels if label][-1:]:
-        # RFC 6762, 16: such names are asked for in UTF-8, which does not travel here.
-        raise ValueError("a name in .local that is not all ASCII is not found by every peer; give an IP address")
+        # mDNS queries such names in UTF-8 (RFC 6762, section 16), but hosts on our wire are ASCII.
+        raise ValueError("not every peer can resolve a non-ASCII name in .local; use an IP address")
     try:
         return ".".join(part if part.isascii() else idna.encode(part, uts46=True).decode() for part in labels)
     except idna.IDNAError:
-        raise ValueError("it has a character that no name of a host has") from None
+        raise ValueError("it contains a character that is not allowed in host names") from None

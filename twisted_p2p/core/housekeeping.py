@@ -1,4 +1,4 @@
-"""What a `PeerCore` forgets after a time: old bundles, peers that left long ago, and penalties."""
+"""Periodically expires old state in a `PeerCore`: bundles, departed peers, penalties and rate limits."""
 
 from __future__ import annotations
 
@@ -14,15 +14,15 @@ _EXPIRE_PAUSE = 0.05
 
 
 class Housekeeping:
-    """Has each machine drop what it needs no more."""
+    """Runs the expiry of each component of the core."""
 
     def __init__(self, core: PeerCore) -> None:
         self._core = core
         self._expiring: Timer | None = None
-        """When the next part of the log is due; None: all is done."""
+        """The timer for the next batch of log expiry; None if no batch is pending."""
 
     def run(self) -> None:
-        """Do it now, and again every so often."""
+        """Expire old state now, and schedule the next run."""
         core = self._core
         core.turn.timers.after(HOUSEKEEPING, self.run)
         if self._expiring is None:
@@ -46,7 +46,7 @@ class Housekeeping:
                 core.lives.forget(stream)
 
     def _expire(self) -> None:
-        """A part of what retention no longer keeps at a time, so that nobody waits for it."""
+        """Expire one batch of log entries. Small batches keep the event loop responsive."""
         core, self._expiring = self._core, None
         if core.lives.absence.is_believed and core.log.expire(core.turn.now):
             self._expiring = core.turn.timers.after(_EXPIRE_PAUSE, self._expire)

@@ -1,4 +1,4 @@
-"""The interfaces between the layers."""
+"""Interfaces for the services that the core depends on: signing, verification and the message log."""
 
 from __future__ import annotations
 
@@ -8,42 +8,42 @@ import attrs
 from zope.interface import Attribute, Interface
 
 Stream = tuple[str, int]
-"""(origin, epoch): all that one peer broadcasts in one life of its log."""
+"""(origin, epoch): identifies all bundles that one peer broadcasts during the lifetime of its log."""
 
 
 class ISigner(Interface):
-    """Signs for one peer."""
+    """Signs and encrypts with one peer's private key."""
 
-    peer: str = Attribute("The peer's id: its public key, 64 hex digits.")
+    peer: str = Attribute("The peer id: its public key as 64 hex digits.")
 
     def sign(data: bytes) -> str:
-        """Sign `data`; 128 hex digits."""
+        """Return the signature of `data` as 128 hex digits."""
 
     def seal(peer: str, data: bytes) -> bytes | None:
-        """What only `peer` can read, and only we can have written; None: that is no key. Never raises."""
+        """Encrypt and authenticate `data` for `peer`. Return None if `peer` is not a valid key. Never raises."""
 
     def unseal(peer: str, box: bytes) -> bytes | None:
-        """What `peer` has sealed for us; None: it has not. Never raises."""
+        """Decrypt a box that `peer` sealed for us. Return None if authentication fails. Never raises."""
 
 
 class IVerifier(Interface):
-    """Checks signatures of any peer."""
+    """Verifies the signatures of any peer."""
 
     def verify(peer: str, data: bytes, signature: str) -> bool:
-        """Whether `signature` over `data` was made by `peer`. Never raises."""
+        """Return whether `signature` is `peer`'s signature of `data`. Never raises."""
 
     def is_disputed(peer: str, data: bytes, signature: str) -> bool:
-        """Whether a signature that `verify` refuses is good by laxer rules, as others may have them. Never raises."""
+        """Return whether a signature that `verify` rejects is valid under other peers' laxer rules. Never raises."""
 
 
 @attrs.frozen
 class LogEntry:
-    """One entry of a log: a bundle, as the line that travelled, or in its place what is not there.
+    """A log entry: a bundle as its original wire line, or a placeholder for missing bundles.
 
     Attributes:
-        number: its place in the order of arrival; what comes later has a higher one.
-        line: None where `seq` to `last` of the stream were told as a gap, or were here and are not held any more.
-        replayed: whether it is from before its holder joined.
+        number: The entry's number, which increases in order of arrival.
+        line: None if the bundles `seq` to `last` were reported as a gap, or are no longer retained.
+        replayed: Whether the bundle was broadcast before the log's owner joined.
     """
 
     number: int
@@ -56,13 +56,13 @@ class LogEntry:
 
 @attrs.define
 class Saved:
-    """What a log knows of the lives before this one.
+    """The state that a log has persisted from earlier runs.
 
     Attributes:
-        positions: of each stream the next seq wanted.
-        peers: (record, claim or None, since) of each known peer, as they were kept.
-        values: what was kept by name.
-        is_whole: whether it has all that was ever committed to it; after a power failure the end may be missing.
+        positions: The next expected sequence number of each stream.
+        peers: (record, claim or None, since) for each known peer, as stored.
+        values: The named integers stored with `keep`.
+        is_whole: Whether every commit survived. After a power failure, the end of the log may be missing.
     """
 
     positions: dict[Stream, int] = attrs.field(factory=dict)
@@ -72,71 +72,73 @@ class Saved:
 
 
 class IMessageLog(Interface):
-    """What a peer must not forget: bundles by stream and seq, as the lines that travelled; positions; the directory.
+    """A peer's persistent state: bundles by stream and sequence number, stream positions and the directory.
 
-    All that is said to it between two commits belongs to one turn: it is kept as a whole, or not at all. It can be read
-    back at once.
+    Bundles are stored as their original wire lines. All writes between two commits belong to one turn and are persisted
+    atomically. They are visible to reads immediately.
     """
 
-    last: int = Attribute("The number of the newest entry there has been; 0 before the first.")
-    first: int = Attribute("The number from which on all entries are held; those before may be gone.")
+    last: int = Attribute("The number of the newest entry ever written; 0 before the first.")
+    first: int = Attribute(
+        "The entry number from which all entries are retained. Earlier entries may have been dropped."
+    )
     jumps: Sequence[tuple[int, int]] = Attribute(
         "Where `last` jumped ahead after a lost end or a restore: its value before and after each jump, in order."
     )
 
     def load() -> Saved:
-        """Open it; what the lives before this one have left. Raises LogError."""
+        """Open the log, and return the state from earlier runs. Raises LogError."""
 
     def append(stream: Stream, seq: int, line: bytes, now: float, replayed: bool = False) -> int:
-        """Keep `line` until retention takes it; its number.
+        """Store `line` until retention drops it, and return its entry number.
 
-        A stream is appended to in the order of its seqs. It may begin anywhere, and go on after a hole.
+        Each stream is appended to in sequence order. It may start at any sequence number and may contain holes.
         """
 
     def skip(stream: Stream, first: int, last: int, now: float) -> int:
-        """Keep that `first` to `last` were told as a gap; the entry's number."""
+        """Record that `first` to `last` were reported as a gap, and return the entry number."""
 
     def withdraw(stream: Stream, seq: int) -> None:
-        """Drop the lines of a stream from `seq` on: they were never sent, and are to be appended anew."""
+        """Drop a stream's lines from `seq` onwards, because they were never sent and will be appended again."""
 
     def read(stream: Stream, seq: int, max_bytes: int) -> Sequence[bytes]:
-        """Lines of `stream` from `seq` on, up to a hole, at least one where held, at most about `max_bytes`."""
+        """Return consecutive lines of `stream` from `seq`, up to about `max_bytes`, and at least one if it is held."""
 
     def floor(stream: Stream, seq: int = 1) -> int:
-        """The first bundle of a stream that is held, from `seq` on; 0 where there is none."""
+        """Return the stream's lowest retained sequence number at or above `seq`, or 0 if there is none."""
 
     def entries(after: int, max_bytes: int) -> Sequence[LogEntry]:
-        """Entries of all streams after number `after`, in order of arrival, at least one where there is any."""
+        """Return the entries of all streams after number `after`, in order of arrival, and at least one if any exists."""
 
     def history(now: float, age: float | None, count: int | None) -> dict[Stream, int]:
-        """The lowest seq of each stream among what arrived in the last `age` seconds, or the newest `count` bundles.
+        """Return each stream's lowest sequence number within the last `age` seconds or the newest `count` bundles.
 
-        All that is held, where both are None.
+        If both are None, all retained bundles count.
         """
 
     def move(stream: Stream, position: int) -> None:
-        """Keep the position of a stream."""
+        """Store the position of a stream."""
 
     def forget(stream: Stream) -> None:
-        """Drop a stream with its position."""
+        """Drop a stream and its position."""
 
     def keep_peer(peer: str, record: bytes, claim: bytes | None, since: float) -> None:
-        """Keep what is known of a peer."""
+        """Store a peer's directory entry."""
 
     def forget_peer(peer: str) -> None:
-        """Drop what is known of a peer."""
+        """Drop a peer's directory entry."""
 
     def keep(name: str, value: int | None) -> None:
-        """Keep a number under a name; None: keep none any more."""
+        """Store an integer under `name`, or delete the name if `value` is None."""
 
     def expire(now: float) -> bool:
-        """Drop some of what retention no longer keeps, oldest first; whether there is more of it to drop."""
+        """Drop a batch of entries beyond the retention limits, oldest first. Return whether more remain to drop."""
 
     def commit() -> None:
-        """Make lasting what this turn has said. Raises LogError, after which the turn is rolled back."""
+        """Persist this turn's writes. On failure, roll the turn back and raise LogError."""
 
     def rollback() -> None:
-        """Undo what this turn has said, but for what was dropped."""
+        """Undo this turn's writes. Dropped entries are not restored."""
 
     def close() -> None:
-        """Let go of it; what was not committed is lost."""
+        """Close the log, discarding uncommitted writes."""

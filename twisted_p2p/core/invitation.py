@@ -1,7 +1,8 @@
-"""An invitation: one line with all that somebody needs to join a network. docs/internals/protocol/core.md describes its format.
+"""Encodes and parses invitations: single lines that contain everything needed to join a network.
 
-The parser finds an invitation in surrounding text, and ignores letter case, line breaks and punctuation, which mail
-programs add. A checksum detects every other change. No error quotes the input, because it may contain the network key.
+The format is specified in docs/internals/protocol/core.md. The parser finds an invitation in surrounding text, and
+ignores letter case, line breaks and punctuation, which mail programs add. A checksum detects every other change. No
+error quotes the input, because it may contain the network key.
 """
 
 from __future__ import annotations
@@ -22,13 +23,13 @@ from twisted_p2p.errors import BadAddress
 MARK = "p2p:"
 _VERSION = 1
 _KEY, _ADDRESS = 1, 2
-"""Kinds of sections that a reader has to know. 3 is kept free for a ticket in place of the key."""
+"""Section types that a parser must understand. Type 3 is reserved for a ticket that replaces the key."""
 _NAMED, _FOUNDER, _LAST_DAY, _MEMBERS = 129, 130, 131, 132
-"""Kinds of sections that a reader may skip, as all from 128 on."""
+"""Optional section types. A parser may skip any type from 128 upwards."""
 _NAME = 0
-"""Stands before the name of a host. Before an IP address stands 4 or 6."""
+"""The tag that precedes a host name. An IP address is preceded by 4 or 6."""
 NETWORK = "p2p"
-"""The name of a network that is not written down."""
+"""The default network name, which invitations omit."""
 _HASH_BYTES, _KEY_BYTES, FOUNDER_BYTES, MEMBER_BYTES = 4, 32, 16, 8
 _DAY = 86_400
 _LONGEST = 16_384
@@ -45,19 +46,19 @@ _QUOTED_PRINTABLE = re.compile(r"=(?:20|0d|0a|09)(?=[=\r\n]|\Z)")
 """White space at the end of a line in the source of a mail (RFC 2045, section 6.7)."""
 _MIN_CODE = 16
 _PORT = re.compile("[0-9]{0,5}")
-_DAMAGED = "This invitation is damaged: copy the whole of it once more, from p2p: to its end."
+_DAMAGED = "This invitation is damaged. Copy all of it again, from p2p: to the end."
 
 
 @attrs.frozen
 class Invitation:
-    """What an invitation says.
+    """The contents of an invitation.
 
     Attributes:
-        addresses: where members of the network listen.
-        key: the key of the network, from `derive_key`; b"" if the network is open.
-        founder: names whoever has begun the network, by the first bytes of a public key; b"" if that is not known.
-        last_day: the last day on which the invitation should be used, in days since 1970; 0: there is none.
-        members: the id prefixes (`member_prefix`) of the inviter and some other members. Invitations of release 1.1.0
+        addresses: The listen addresses of some members.
+        key: The network key from `derive_key`; b"" for an open network.
+        founder: The first bytes of the public key of the peer that created the network; b"" if unknown.
+        last_day: The last day on which the invitation should be used, in days since 1970; 0 if it does not expire.
+        members: The id prefixes (`member_prefix`) of the inviter and some other members. Invitations of release 1.1.0
             and earlier have none.
     """
 
@@ -69,7 +70,7 @@ class Invitation:
     members: tuple[str, ...] = ()
 
     def line(self) -> str:
-        """The invitation as people send it."""
+        """Encode the invitation as a line of text."""
         sections = [(_KEY, self.key)] if self.key else []
         sections += [(_ADDRESS, _packed(*address)) for address in self.addresses]
         sections += [(_NAMED, self.network.encode("ascii"))] if self.network != NETWORK else []
@@ -80,13 +81,13 @@ class Invitation:
         return MARK + base64.b32encode(data + _hash(data)).decode("ascii").rstrip("=").lower()
 
     def check_day(self, now: float) -> None:
-        """Raise BadAddress if the last day is over. Somebody may be a day ahead, where the sun rises earlier."""
+        """Raise BadAddress if the invitation has expired. One extra day allows for time zones."""
         if self.last_day and now >= (self.last_day + 2) * _DAY:
-            raise BadAddress("This invitation is too old: ask for a new one.")
+            raise BadAddress("This invitation has expired. Ask for a new one.")
 
 
 def day_after(now: float, days: int) -> int:
-    """The day after so many days, as `Invitation.last_day` has it; 0 for no days."""
+    """Return the `Invitation.last_day` that lies `days` days after `now`, or 0 if `days` is 0."""
     return int(now // _DAY) + days if days else 0
 
 
@@ -126,7 +127,9 @@ def read_invitation(text: str) -> Invitation:
                 return _read(data)
             except (ValueError, IndexError):
                 # The checksum is right, so the sender wrote it this way.
-                raise BadAddress("This invitation needs a newer version: update this one.") from None
+                raise BadAddress(
+                    "This invitation requires a newer version of twisted_p2p. Upgrade this installation."
+                ) from None
     raise BadAddress(_DAMAGED)
 
 
@@ -155,9 +158,9 @@ def _verified(text: str) -> bytes | None:
 
 
 def _read(data: bytes) -> Invitation:
-    """Read what the hash has proven to be whole. Raises ValueError for anything that this version does not know."""
+    """Parse data whose checksum has been verified. Raise ValueError for anything that this version does not support."""
     if data[0] != _VERSION:
-        raise ValueError("It has another version.")
+        raise ValueError("Unsupported invitation version.")
     addresses, found = list[tuple[str, int]](), dict[int, bytes]()
     for kind, content in _sections(data[1:]):
         if kind == _ADDRESS:
@@ -165,13 +168,13 @@ def _read(data: bytes) -> Invitation:
         elif kind >= 128 or kind == _KEY:
             found.setdefault(kind, content)
         else:
-            raise ValueError("It has a section that has to be understood.")
+            raise ValueError("Unknown mandatory section.")
     key, founder = found.get(_KEY, b""), found.get(_FOUNDER, b"")
     if not addresses or (key and len(key) != _KEY_BYTES) or (founder and len(founder) != FOUNDER_BYTES):
-        raise ValueError("It lacks something.")
+        raise ValueError("The address is missing, or the key or founder has the wrong length.")
     network = found.get(_NAMED, NETWORK.encode()).decode("ascii")
     if not re.fullmatch("[!-~]{1,64}", network):
-        raise ValueError("No network has such a name.")
+        raise ValueError("Invalid network name.")
     last_day, ids = int.from_bytes(found.get(_LAST_DAY, b"")[:2], "big"), found.get(_MEMBERS, b"")
     members = tuple(ids[end - MEMBER_BYTES : end].hex() for end in range(MEMBER_BYTES, len(ids) + 1, MEMBER_BYTES))
     return Invitation(addresses, network, key, founder, last_day, members)
@@ -181,13 +184,13 @@ def _sections(data: bytes) -> Iterator[tuple[int, bytes]]:
     while data:
         kind, length = data[0], data[1]
         if len(data) < 2 + length:
-            raise ValueError("A section is cut off.")
+            raise ValueError("Truncated section.")
         yield kind, data[2 : 2 + length]
         data = data[2 + length :]
 
 
 def _packed(host: str, port: int) -> bytes:
-    """An address: the port, what the host is, and the host."""
+    """Encode an address as its port, a tag for the type of host, and the host."""
     try:
         address = ipaddress.ip_address(host)
     except ValueError:
@@ -198,7 +201,7 @@ def _packed(host: str, port: int) -> bytes:
 def _unpacked(content: bytes) -> tuple[str, int]:
     port, kind, host = int.from_bytes(content[:2], "big"), content[2], content[3:]
     if kind not in (_NAME, 4, 6):
-        raise ValueError("The host is of a kind that is not known.")
+        raise ValueError("Unknown host type.")
     return read_host(host.decode("ascii") if kind == _NAME else str(ipaddress.ip_address(host))), read_port(port)
 
 

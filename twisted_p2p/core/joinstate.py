@@ -1,4 +1,4 @@
-"""Which network a peer is in: none yet, one of its own, or one with others. It joins one, merges two, or gives up."""
+"""Tracks whether a peer has no network, is alone or has joined, and drives joining, merging and withdrawal."""
 
 from __future__ import annotations
 
@@ -13,17 +13,18 @@ if TYPE_CHECKING:
 
 
 class Belonging:
-    """Begins the steps of a join, and tells the application when they have led into a network."""
+    """Starts the join procedure, and notifies the application when the peer has become a member."""
 
     def __init__(self, core: PeerCore) -> None:
         self._core = core
         self.member_since: float | None = None
-        """When we joined: the contract holds from then on. For a genesis this is its start."""
+        """When this peer joined, or started as a genesis. The delivery guarantee holds from then on."""
 
     def join(self, addresses: Sequence[Address], genesis: bool) -> None:
-        """Join through any of these addresses; a genesis is ready at once, and meets the others when they are there.
+        """Join through any of `addresses`. A genesis is ready immediately, and merges with those peers once they are
+        up.
 
-        A newcomer that has found nobody may become a genesis. If somebody is just letting it in, it goes on joining.
+        A joining peer that has found no network may become a genesis, unless a member is already admitting it.
         """
         core = self._core
         core.detection.look_for(addresses)
@@ -46,7 +47,7 @@ class Belonging:
             core.meeting.start([each for each in addresses if dials_all or not core.membership.where.at(*each)])
 
     def withdraw(self, address: Address) -> None:
-        """Join through this address no more. A newcomer is to begin anew."""
+        """Stop joining through `address`. A peer that is still joining starts over with a new core."""
         core = self._core
         core.screening.withdraw(address)
         if core.join_steps.joining and not core.baseline.is_member:
@@ -59,7 +60,7 @@ class Belonging:
         core.meeting.withdraw(address)
 
     def _forget_others(self) -> None:
-        """Forget all other peers: in the log, and in the directory that the application sees."""
+        """Remove all other peers from the log and from the application's view of the directory."""
         core = self._core
         core.overlay.forget_anchors()
         for peer in core.membership.entries:
@@ -69,7 +70,7 @@ class Belonging:
                 core.turn.tell(Changed(Kind.FORGOTTEN, peer))
 
     def be_alone(self, wanted: bool) -> None:
-        """Begin a network of one peer, unless we are in one. `wanted`: our user wants that, so we are ready now."""
+        """Create a single-peer network, unless already in a network. Become ready now if the user `wanted` this."""
         core = self._core
         if not core.baseline.is_there:
             core.membership.enter()
@@ -77,22 +78,22 @@ class Belonging:
             if wanted:
                 self._become_ready()
 
-    # --- on the way in
+    # --- join progress
 
     def has_baseline(self) -> bool:
-        """Whether we can give the directory, and the positions of all streams, to a newcomer."""
+        """Return whether this peer can provide the directory and all stream positions to a joining peer."""
         return self._core.baseline.is_there
 
     def baseline_there(self) -> None:
-        """We have a baseline from now on, our own or one that we have taken over."""
+        """Start anti-entropy, now that this peer has created or adopted a baseline."""
         self._core.antientropy.compare_all()
 
     def met(self) -> None:
-        """A member that was told to join another network has met a peer there, or has neighbours anyway."""
+        """Report READY for a member that was asked to join another network and has reached it, or has neighbours."""
         self._core.turn.tell(Changed(Kind.READY, self._core.peer))
 
     def baseline_adopted(self) -> None:
-        """We have taken over a neighbour's whole directory, and its positions: we are in its network now."""
+        """Enter the network, after adopting a neighbour's complete directory and stream positions."""
         core = self._core
         if core.peer not in core.membership.entries:
             core.reach.renew()
@@ -100,7 +101,7 @@ class Belonging:
         core.join_steps.done()
 
     def live(self) -> None:
-        """A neighbour and we have compared what we have."""
+        """Become ready, if possible, after an anti-entropy exchange with a neighbour has completed."""
         core = self._core
         if core.baseline.is_there and core.peer in core.membership.entries:
             self._become_ready()

@@ -1,4 +1,4 @@
-"""Leaving: makes sure that another peer has all our broadcasts, and knows that we leave."""
+"""Graceful departure: ensures that a neighbour has all our broadcasts and knows that we are leaving."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ _POLL = 0.05
 
 @attrs.define(eq=False, repr=False)
 class Leaving:
-    """The way out.
+    """The state of a graceful departure.
 
     Attributes:
-        has_begun: we leave.
-        is_over: we have left.
-        is_heard: a neighbour has all that we broadcast.
+        has_started: Whether the departure has started.
+        is_finished: Whether the departure is complete.
+        is_acknowledged: Whether a neighbour has confirmed receipt of all our broadcasts.
     """
 
     turn: Turn
@@ -37,23 +37,23 @@ class Leaving:
     is_over: bool = False
     is_heard: bool = False
     _asked: dict[Link, None] = attrs.field(factory=dict)
-    """Neighbours that are to say that they have all our bundles."""
+    """The neighbours that have been pinged to confirm receipt of all our bundles."""
 
     def begin(self) -> None:
-        """Leave, within the leave time-out."""
+        """Start leaving. The departure finishes within `leave_timeout`."""
         self.has_begun = True
         self.turn.timers.after(self.turn.config.leave_timeout, self._finish)
         self._settle()
 
     def lost(self) -> None:
-        """A link has ended: if it was the last of those that know that we leave, there is nobody left to wait for."""
+        """Finish if the departure has been announced and no neighbour remains to acknowledge it."""
         if self.has_begun and not self.overlay.active and self.membership.own.state == LEFT:
             self._finish()
 
     def _settle(self) -> None:
-        """Ask every neighbour that has been sent all our bundles to say so, and look again soon.
+        """Ping each neighbour that has been sent all our bundles, and check again shortly.
 
-        While there is none we look for one: a member that nobody hears leave is taken to have failed.
+        Without neighbours, look for one first: a member whose departure goes unnoticed is declared failed.
         """
         if self.is_over or self.membership.own.state == LEFT:
             return
@@ -68,12 +68,12 @@ class Leaving:
         self.turn.timers.after(_POLL, self._settle)
 
     def _heard(self) -> None:
-        """Somebody has all that we broadcast."""
+        """Announce the departure, now that a neighbour has all our broadcasts."""
         self.is_heard = True
         self._say_left()
 
     def _say_left(self) -> None:
-        """Say it now, and stay until somebody has heard."""
+        """Announce the departure, and wait for a neighbour to acknowledge it."""
         if self.membership.own.state != LEFT:
             self.overlay.stand_still(True)
             self.membership.leave()
@@ -82,7 +82,7 @@ class Leaving:
                 self.links.pings.ask(link, self._linger)
 
     def _linger(self) -> None:
-        """Answer peers that dial us while the news spreads: else they would suspect us."""
+        """Keep accepting dials while the announcement spreads, so that probing peers do not suspect us."""
         self.turn.timers.after(self.turn.config.leave_linger, self._finish)
 
     def _finish(self) -> None:

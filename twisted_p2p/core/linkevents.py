@@ -1,4 +1,4 @@
-"""Tells the parts of a `PeerCore` what happens to links and neighbours."""
+"""Dispatches link and neighbour events to the components of a `PeerCore`."""
 
 from __future__ import annotations
 
@@ -14,17 +14,19 @@ if TYPE_CHECKING:
 
 
 class LinkEvents:
-    """One method for each event. The order of the calls matters: parts that only note the event come before those that
-    act on it."""
+    """Has one handler for each event.
+
+    The order of the calls matters: components that only record an event come before those that act on it.
+    """
 
     def __init__(self, core: PeerCore) -> None:
         self._core = core
 
     def opened(self, link: Link) -> None:
-        """A link is open: both ends have proven who they are."""
+        """Handle a link whose handshake has authenticated both ends."""
         core = self._core
         if link.attempt.is_arranged and link.attempt.peer != link.peer:
-            # A door has brought us somebody else. That says nothing of the peer that we wanted.
+            # The relay connected us to the wrong peer, which is no evidence about the intended peer.
             core.links.hang_up(link, Reason.DONE)
             return
         core.lives.meet()
@@ -49,7 +51,7 @@ class LinkEvents:
         core.asking.opened(link)
 
     def lost(self, link: Link, reason: Reason) -> None:
-        """A link has ended, whether it was open or not."""
+        """Handle the end of a link, whether or not its handshake had completed."""
         core = self._core
         self.hushed(link, reason)
         core.letters.lost(link, reason)
@@ -76,28 +78,28 @@ class LinkEvents:
         core.receipts.waves.gone(link)
 
     def hushed(self, link: Link, reason: Reason) -> None:
-        """Nothing more can be said on a link to whoever is at its other end."""
+        """Discard the send queue and the pending requests of a link that can no longer carry direct messages."""
         core = self._core
         core.outlets.lost(link)
         self.way_lost(link, reason)
 
     def handed_over(self, link: Link) -> None:
-        """A link is for pieces of files alone from now on; what was being said on it is said on another one."""
+        """Handle a link that now carries only file pieces. Its pending requests move to another link."""
         self.hushed(link, Reason.REPLACED)
         self._core.letters.lost(link, Reason.REPLACED)
 
     def way_lost(self, link: Link, reason: Reason) -> None:
-        """Nothing more can be asked or answered by this way, a link or a door to a peer."""
+        """Handle the loss of a path for requests and responses, which is either a link or a route through a relay."""
         core = self._core
         core.asking.lost(link, reason)
         core.answering.lost(link, reason)
 
     def letter_read(self, way: Link, frame: Ask | Answer | Cancel) -> None:
-        """A peer has sent us this frame in a letter, by a way through a door."""
+        """Dispatch a frame that arrived in a relayed message."""
         self._core.routes.frame(way, frame)
 
     def dial_failed(self, attempt: Attempt, reason: Reason) -> None:
-        """No connection could be made."""
+        """Handle a failed connection attempt."""
         core = self._core
         if attempt.is_arranged:
             core.punching.not_met(attempt)
@@ -108,42 +110,42 @@ class LinkEvents:
         elif attempt.peer:
             core.detection.failed(attempt, is_ours=reason in NOT_TRIED)
             core.overlay.dial_failed(attempt.peer)
-        core.asking.failed(attempt.peer, f"It could not be reached: {reason.value}.")
+        core.asking.failed(attempt.peer, f"The peer could not be reached: {reason.value}.")
         if attempt.purpose in FOR_PIECES:
             core.transfers.failed(attempt.peer, attempt.purpose is Purpose.GIVE)
         core.join_steps.dial_failed(attempt, reason.value)
         core.meeting.failed(attempt, reason.value)
 
     def _back_failed(self, attempt: Attempt, reason: Reason) -> None:
-        """Somebody who had dialled us could not be dialled. If the link with it has ended meanwhile, it may be dead."""
+        """Handle a failed dial-back. If the peer is no longer a neighbour, it may have failed."""
         if attempt.peer in self._core.overlay.active:
             self._core.reach.back_failed(attempt, reason)
         else:
             self._core.detection.failed(attempt, is_ours=reason in NOT_TRIED)
 
     def late(self, link: Link) -> None:
-        """The other end does not answer a ping in time."""
+        """Handle an overdue response to a ping."""
         self._core.detection.late(link)
 
     def split(self, link: Link) -> None:
-        """A peer that is no neighbour has what none of our neighbours gives us."""
+        """Handle a suspected partition: a non-neighbour has data that no neighbour supplies."""
         self._core.overlay.bridge(link)
         self._core.detection.doubt()
 
     def not_met(self, peer: str, purpose: Purpose) -> None:
-        """No door could bring us together with a peer for this purpose."""
+        """Handle the failure of all relays to connect us to `peer` for `purpose`."""
         if purpose in FOR_PIECES:
             self._core.transfers.failed(peer, purpose is Purpose.GIVE)
         elif purpose is Purpose.NEIGHBOUR:
             self._core.between_homes.failed(peer)
 
     def at_home(self) -> None:
-        """Nobody can dial us, or a neighbour is gone: other homes may be needed."""
+        """Look for direct links to peers behind NAT, after this peer became unreachable or lost a neighbour."""
         self._core.between_homes.look_soon()
         self._core.appointments.begin()
 
     def neighbour_up(self, link: Link) -> None:
-        """The peer at the other end has become a neighbour."""
+        """Handle a new neighbour."""
         core = self._core
         core.reach.neighbour_up(link)
         core.between_homes.up()
@@ -151,7 +153,7 @@ class LinkEvents:
         core.antientropy.neighbour_up(link)
 
     def neighbour_down(self, link: Link, reason: Reason) -> None:
-        """The peer at the other end is not a neighbour any more; the link may stay open."""
+        """Handle the loss of a neighbour. The link itself may stay open."""
         core = self._core
         if reason is not Reason.REPLACED:
             core.tree.lost(link)

@@ -1,6 +1,6 @@
-"""What a peer writes to its log for its next start, and how it then continues.
+"""Persists a peer's protocol state in the log, and restores it after a restart.
 
-A *life* of a peer is the time from one start to the next end of its process, or of its core.
+A *run* lasts from the start of a core until its process exits or the core is replaced.
 """
 
 from __future__ import annotations
@@ -22,38 +22,37 @@ from twisted_p2p.core.wire import Number, Position
 from twisted_p2p.errors import LogError
 
 HOUSEKEEPING = 60.0
-"""Seconds between two searches for what is old enough to be forgotten."""
+"""The interval between expiry passes, in seconds."""
 _KEPT = ("epoch", "unproven", "member")
 _FORMER = 8
-"""How many addresses of former peers are tried, beside those that the user has given, if we were away for too long."""
+"""How many addresses of former peers to try after a long downtime, in addition to those given by the user."""
 _RESTS = "rests "
-"""Begins the name under which the log keeps since when a stream rests. The origin and the epoch follow."""
+"""Log key prefix: since when a stream has been idle. The origin and the epoch follow."""
 _ANCHOR = "anchor "
-"""Begins the name under which the log keeps a former neighbour. Its id follows. The latest neighbour has the highest
-value."""
+"""Log key prefix: a former neighbour, whose id follows. The most recent neighbour has the highest value."""
 _HAD_KEY = "had a key"
-"""The name under which the log keeps that the network had a key. The key itself is not kept there."""
+"""Log key: whether the network has had a key. The network key itself is not stored in the log."""
 _BEGUN = "begun"
-"""The name under which the log keeps when it was begun."""
+"""Log key: when the log was created."""
 _NETWORK = "network "
-"""Begins the name under which the log keeps to which network it belongs. The name of the network follows."""
+"""Log key prefix: the network to which the log belongs. The network's name follows."""
 
 
 def _check(saved: Saved) -> None:
-    """Raise msgspec.ValidationError if other peers would refuse these values."""
+    """Raise msgspec.ValidationError if other peers would reject the stored values."""
     msgspec.convert([(*stream, position) for stream, position in saved.positions.items()], list[Position])
     msgspec.convert(saved.values, dict[str, Number])
 
 
 @attrs.define(eq=False, repr=False)
 class Lives:
-    """Continues from the log at the start of a life, and writes to it what the next life needs.
+    """Restores state from the log at the start of a run, and persists what the next run needs.
 
     Attributes:
-        former: addresses of peers of the last life, if we were away for so long that we had to forget these peers.
-        anchors: the neighbours of the last life, the latest one at the end.
-        had_key: whether the network had a key in this life, or in an earlier one.
-        begun: when the log was begun, in ms since 1970; 1: earlier than this was kept.
+        former: Addresses of the previous run's peers, if the downtime was so long that these peers were forgotten.
+        anchors: The neighbours of the previous run, with the most recent last.
+        had_key: Whether the network has had a key in this run or an earlier run.
+        created_at: When the log was created, in ms since 1970; 1 if the log predates this value.
     """
 
     turn: Turn
@@ -68,19 +67,19 @@ class Lives:
     had_key: bool = False
     begun: int = 0
     _kept: tuple[int, int, int] = (0, 0, 0)
-    """What the log has of us: our epoch, `unproven`, and whether we are a member."""
+    """The persisted values of our epoch, `unproven`, and the membership flag."""
     _outdated: dict[Stream, None] = attrs.field(factory=dict)
-    """Streams that the log is to drop once we know that our clock is right."""
+    """Streams to drop from the log once the wall clock is confirmed."""
     absence: Absence = attrs.field(default=attrs.Factory(lambda self: Absence(self.turn, self.log), takes_self=True))
 
     def resume(self, address: Address, boot: int = 0) -> bool:
-        """Continue from the log; whether we were a member, and only need to find the others again.
+        """Restore state from the log. Return whether the peer is still a member and only needs to reconnect.
 
         Args:
-            boot: identifies the start of the machine from which the shell counts its seconds; 0: unknown.
+            boot: Identifies the boot from which the shell's clock counts; 0 if unknown.
 
         Raises:
-            LogError: the log fails, is damaged, or is of another network.
+            LogError: The log cannot be read, is corrupt, or belongs to another network.
         """
         saved = self.log.load()
         try:
@@ -88,7 +87,8 @@ class Lives:
             return self._resume(saved, address, boot)
         except (ValueError, msgspec.MsgspecError) as error:
             raise LogError(
-                "The log is damaged, it holds what no peer has kept: move its files away, and a new one is begun."
+                "The message log is corrupt: it contains invalid values. Move messages.sqlite* out of the data "
+                "directory to start with an empty log."
             ) from error
 
     def _resume(self, saved: Saved, address: Address, boot: int) -> bool:
@@ -101,7 +101,7 @@ class Lives:
         had_company = bool(saved.values.get("member"))
         was_member = had_company and not is_forgotten
         if not was_member:
-            # Nobody can have forgotten what we have broadcast if we have never met anybody: it is still to be sent.
+            # If we have never had peers, our broadcasts cannot have been forgotten: they have yet to be sent.
             self._drop_positions(saved.positions, own=is_forgotten and had_company)
         self.positions.tombstones.load(saved.values)
         self.spread.events.log_loaded(saved.values)
@@ -127,7 +127,7 @@ class Lives:
         return was_member
 
     def _resting(self, values: Mapping[str, int]) -> dict[Stream, float]:
-        """Since when each resting stream has rested."""
+        """Return the time since which each idle stream has been idle."""
         found = dict[Stream, float]()
         for name, since in values.items():
             if name.startswith(_RESTS):
@@ -136,30 +136,30 @@ class Lives:
         return found
 
     def clock_set(self, ahead: float) -> None:
-        """The date is ahead of the shell's seconds by so much from now on."""
+        """Record that the wall clock is now `ahead` seconds ahead of the shell's monotonic clock."""
         self.absence.clock_set(ahead)
         if self.absence.has_begun:
             self.absence.note_up()
             self.membership.renew()
 
     def is_outdated(self, now: float) -> bool:
-        """Whether a new core must continue from our log.
+        """Return whether a new core must take over from the log.
 
-        That is so if we stood still for so long that others have forgotten us. It is also so if our clock was set, and
-        we were away for longer or shorter than we had thought at the start of this life.
+        This is the case after a stall so long that other peers have forgotten us, or after a clock change that
+        invalidates the downtime estimated at the start of this run.
 
         Args:
-            now: the shell's seconds.
+            now: The shell's monotonic time.
         """
         return self.absence.is_misjudged or self._is_too_long(self.absence.stands_still(now))
 
     def _is_too_long(self, absence: float) -> bool:
-        """Whether others may have forgotten streams that we know, also our own, after so many seconds.
+        """Return whether, after `absence` seconds, other peers may have forgotten our streams or streams that we know.
 
-        If we told them of such streams they would take them for new ones, and deliver old messages again. So we come
-        back as a newcomer, which may join through the peers that it knew.
+        They would treat such streams as new and deliver old messages again. The peer therefore rejoins as a new member,
+        and may do so through the peers that it knew.
         """
-        # Others are not as exact: they look each minute.
+        # Other peers expire streams only once a minute, so allow a margin.
         spare = 2 * HOUSEKEEPING
         if absence <= spare:
             return False
@@ -167,17 +167,17 @@ class Lives:
         return not self.membership.is_sample and absence > kept
 
     def _drop_positions(self, positions: dict[Stream, int], own: bool) -> None:
-        """Drop the positions of other peers' streams. They are of no use to a newcomer.
+        """Drop the positions of other peers' streams, which a joining peer cannot use.
 
         Args:
-            own: whether to drop those of our own streams, too.
+            own: Whether to drop the positions of our own streams too.
         """
         for stream in [stream for stream in positions if own or stream[0] != self.spread.own[0]]:
             del positions[stream]
             self.forget(stream)
 
     def forget(self, stream: Stream) -> None:
-        """Drop an old stream from the log; if our clock may be wrong, later."""
+        """Drop an old stream from the log, deferring this while the wall clock is unconfirmed."""
         if self.absence.is_believed:
             self._forget(stream)
         else:
@@ -188,8 +188,7 @@ class Lives:
         self.log.forget(stream)
 
     def meet(self) -> None:
-        """A peer with which we have a link has nearly the same date as we. So our clock is right, and so was our
-        absence."""
+        """Confirm the wall clock and the downtime, because a link opens only between peers with similar clocks."""
         if not self.absence.has_met:
             self.absence.believe()
             outdated, self._outdated = self._outdated, {}
@@ -205,8 +204,8 @@ class Lives:
         others = [kept for kept in saved.values if kept.startswith(_NETWORK) and kept != name]
         if others and (self.log.last or len(saved.peers) > 1 or saved.values.get("member")):
             raise LogError(
-                f"The log is of the network {others[0].removeprefix(_NETWORK)}, not of {self.network}: "
-                "give that name, or another data directory."
+                f"The message log belongs to the network {others[0].removeprefix(_NETWORK)}, not to {self.network}. "
+                "Use that network name, or another data directory."
             )
         for other in others:
             self.log.keep(other, None)
@@ -214,20 +213,20 @@ class Lives:
             self.log.keep(name, 1)
 
     def note_key(self) -> None:
-        """The network has a key. Note that, so that a later start without a key can warn that it opens the network."""
+        """Record that the network has a key, so that a later start without it can warn that the network is open."""
         if not self.had_key:
             self.had_key = True
             self.log.keep(_HAD_KEY, 1)
 
     def keep(self) -> None:
-        """Write to the log what has changed in this turn."""
+        """Write this turn's changes to the log."""
         for stream in self.positions.take_moved():
             self.log.move(stream, self.positions.of(stream))
         is_member = self.baseline.is_member
         if self.absence.is_believed:
             self._keep_rest()
         else:
-            # The next life may find that this one was wrong about the date.
+            # The next run may find that this run's wall clock was wrong.
             is_member = bool(self._kept[-1])
         values = (self.spread.epoch, self.spread.unproven, int(is_member))
         if values != self._kept:
@@ -236,7 +235,7 @@ class Lives:
                 self.log.keep(name, value)
 
     def _keep_rest(self) -> None:
-        """Write what depends on the date. It is written only once the date is known to be right."""
+        """Write the state that depends on the wall clock. Call this only once the clock is confirmed."""
         self.positions.tombstones.save(self.log)
         for stream in self.positions.take_rested():
             since = self.positions.rests_since(stream)
@@ -249,7 +248,7 @@ class Lives:
                 self.log.keep_peer(peer, *kept)
 
     def keep_anchors(self, anchors: dict[str, None]) -> None:
-        """Write to the log which peers the next life is to ask first."""
+        """Persist the peers that the next run should contact first."""
         if anchors is not self.anchors:
             for peer in self.anchors:
                 if peer not in anchors:

@@ -1,4 +1,4 @@
-"""Decodes each line, and calls the handler of its frame."""
+"""Decodes each received line, and dispatches the frame to its handler."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 class Routes:
-    """Knows for each kind of frame which part of the core handles it."""
+    """Maps each frame type to the component that handles it."""
 
     def __init__(self, core: PeerCore) -> None:
         self._core, self._turn, self._links = core, core.turn, core.links
@@ -63,7 +63,7 @@ class Routes:
         }
 
     def line(self, link: Link, line: bytes) -> None:
-        """A whole line has come, without its newline."""
+        """Decode and dispatch a complete line, given without its newline."""
         if line.endswith(b"\r"):
             line = line[:-1]
         if not line:
@@ -85,7 +85,7 @@ class Routes:
             self._links.hang_up(link, Reason.BAD_FRAME)
 
     def frame(self, link: Link, frame: wire.Frame) -> None:
-        """A frame has come by a link, or in a letter that this link stands for."""
+        """Dispatch a decoded frame. For a relayed message, `link` represents the route through the relay."""
         self.by_kind[type(frame)](link, frame)
 
     def _record(self, link: Link, frame: wire.JoinedInNetwork | wire.Disconnect) -> bool:
@@ -99,11 +99,11 @@ class Routes:
         return route
 
     def _on_bye(self, link: Link, frame: wire.Bye) -> None:
-        """The other end closes the link: its reason is the link's, if we know it."""
+        """Close the link with the remote end's reason, if that reason is known."""
         self._links.closed_by_peer(link, Reason.of(frame.reason))
 
     def _on_punch(self, link: Link, frame: wire.Punch) -> None:
-        """To a door it comes by a link that was made for it; from a door by that, or by the link with a neighbour."""
+        """Dispatch a #PUNCH by role. A relay receives it on a dedicated link, and replies there or on a neighbour link."""
         if link.purpose is Purpose.DOOR:
             self._core.punching.answered(link, frame)
         elif link.is_neighbour:

@@ -1,4 +1,4 @@
-"""The interface of a shell, which runs a `PeerCore`: on sockets in `net`, in virtual time in `sim`."""
+"""The interface of a shell, which drives a `PeerCore`: on sockets in `net`, and in virtual time in `sim`."""
 
 from __future__ import annotations
 
@@ -17,18 +17,18 @@ if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
 
 Told = Deliver | Gap | Fork | Changed | Seen | Polled | Talked
-"""What an application is told."""
+"""The events that a shell passes to the application."""
 
 
 @attrs.define
 class Tally:
-    """What a shell has counted since it was made.
+    """A shell's counters since its creation.
 
     Attributes:
-        bytes_in, bytes_out: on all links, without encryption.
-        relayed: carried between others that can't dial each other.
-        refused: links that one of the two ends did not want, by the reason.
-        commits, commit_time: of the log, and how many seconds they took together.
+        bytes_in, bytes_out: Plaintext bytes on all links.
+        relayed: Bytes relayed between peers that cannot dial each other.
+        refused: The number of links that either end refused, by reason.
+        commits, commit_time: The number of log commits, and their total duration in seconds.
     """
 
     bytes_in: int = 0
@@ -39,61 +39,63 @@ class Tally:
     commit_time: float = 0.0
 
     def committed(self, seconds: float) -> None:
-        """Count a commit of the log, which took so many seconds."""
+        """Count a log commit that took `seconds`."""
         self.commits += 1
         self.commit_time += seconds
 
 
 class IPeerShell(Interface):
-    """Runs a PeerCore: stamps the time, performs its actions, keeps its one timer.
+    """Drives a PeerCore: supplies the time, performs its actions and maintains its single timer.
 
-    Each shell performs the actions by itself: a `Write` is bytes on a socket in one, and a later arrival in the other.
+    Each shell implements the actions itself. `WriteLines` writes to a socket in `net`, and schedules a delivery in
+    `sim`.
     """
 
     core = Attribute("The PeerCore that this shell runs.")
-    clock = Attribute("Its IReactorTime.")
+    clock = Attribute("The shell's IReactorTime.")
     peer = Attribute("The peer's id.")
     port = Attribute("The port that it listens on.")
-    listeners = Attribute("Functions that are called, in this order, with all that the application is Told.")
-    tally = Attribute("Its Tally.")
-    address = Attribute("(host, port) under which others reach this peer.")
-    dictionaries = Attribute("Where the entries of dictionaries are stored; None: nowhere.")
+    listeners = Attribute("Callbacks that receive every ApplicationEvent, in list order.")
+    tally = Attribute("The shell's ShellCounters.")
+    address = Attribute("The (host, port) at which other peers reach this peer.")
+    dictionaries = Attribute("The storage for dictionary entries; None if they are not persisted.")
 
     def start() -> None:
-        """Listen, and be a network of one, or what the log says; raises CannotListen, LogError."""
+        """Listen, then resume from the log or create a single-peer network. Raises CannotListen or LogError."""
 
     def broadcast(encoded: Sequence[bytes]) -> None:
-        """Broadcast groups of messages, each one JSON object as it travels, in this order; raises LogError."""
+        """Broadcast message groups in order, each an encoded JSON object. Raises LogError."""
 
     def describe(about: str) -> None:
-        """Tell everybody what the application says of itself, encoded as in a URL; from the start on, if that is yet
-        to come."""
+        """Publish the application's URL-encoded metadata. Before `start`, this sets the initial metadata."""
 
     def run(call: Callable[[PeerCore, float], Actions]) -> None:
-        """Call into the core, with the time, and perform what it asks for; raises LogError."""
+        """Call the core with the current time, and perform the returned actions. Raises LogError."""
 
     def join(addresses: Sequence[tuple[str, int]], genesis: bool = False) -> None:
-        """Join through any of `addresses`, retrying until it works. `genesis`: be ready alone, too."""
+        """Join through any of `addresses`, retrying until it succeeds. A `genesis` is ready even while alone."""
 
     def look_around() -> Deferred[list[tuple[str, int]]]:
-        """Find out where others of the network may listen near this peer, on its machine or on the local network."""
+        """Discover addresses on this machine and the LAN at which members of the network may be listening."""
 
     def withdraw(address: tuple[str, int]) -> None:
-        """Join through this address no more. A newcomer is what it was before."""
+        """Stop joining through `address`. A peer that is still joining returns to its previous state."""
 
     def was_refused(address: tuple[str, int]) -> bool:
-        """Whether there is a machine at this address, and no peer, as far as dials have met."""
+        """Return whether dials have found a machine at `address` but no listening peer."""
 
     def bans() -> list[Banned]:
-        """Peers and addresses that are not let in for a while."""
+        """Return the peers and addresses that are currently banned."""
 
     def lift(subject: str) -> bool:
-        """End the ban of a peer or an IP address; whether there was one; raises DataDirError."""
+        """Lift the ban on a peer or an IP address, and return whether it was banned. Raises DataDirError."""
 
     def invitation(last_day: int, is_founder: bool) -> Invitation:
-        """What others need to join the network of this peer; `last_day` as `Invitation` has it. Raises DataDirError.
+        """Return an invitation to this peer's network. Raises DataDirError.
 
-        `is_founder`: this peer has begun the network.
+        Args:
+            last_day: See `Invitation`.
+            is_founder: Whether this peer created the network.
         """
 
     def adopt(invitation: Invitation) -> None:
@@ -104,16 +106,16 @@ class IPeerShell(Interface):
         """
 
     def has_joined(invitation: Invitation) -> bool:
-        """Whether this peer has already had the name and key of an invitation, so that its expiry does not matter."""
+        """Return whether this peer has already used the invitation's name and key, so that its expiry is irrelevant."""
 
     def mapped(address: tuple[str, int] | None) -> None:
-        """A router lets others in at this address, and hands them on to our port; None: no more."""
+        """Report the external address of a port mapping on the router, or None if the mapping has ended."""
 
     def secret(purpose: str) -> bytes:
-        """32 bytes that only this peer knows, for this purpose; with the key of the peer they stay the same."""
+        """Derive a 32-byte secret for `purpose`. It stays the same for as long as the peer's key does."""
 
     def reload() -> None:
-        """Read again who may join, and end the links that are not admitted any more; raises AccessError."""
+        """Reload the admission rules, and close links that they no longer admit. Raises AccessError."""
 
     def leave() -> Deferred[None]:
-        """Leave gracefully and close everything, bounded in time."""
+        """Leave gracefully and close everything, within a bounded time."""

@@ -1,4 +1,4 @@
-"""What a peer can tell of itself at one moment: status, page, doctor and metrics are made of it."""
+"""A snapshot of a peer's state, used by the status output, the web UI, the doctor command and the metrics."""
 
 from __future__ import annotations
 
@@ -13,20 +13,21 @@ from twisted_p2p.core.links.link import Purpose
 from twisted_p2p.core.peer import PeerCore
 
 BEHIND_MAX = 10**9
-"""The most bundles that a peer says it is behind: others may invent positions that nobody has reached."""
+"""The cap on the reported number of missing bundles, because other peers can announce invented positions."""
 _ENDED = "link_end_"
-"""How the counters of links that have ended begin; the reason follows."""
+"""The prefix of the counters for closed links. The reason follows."""
 
 
 @attrs.frozen
 class Neighbour:
-    """A peer to which this one has a link.
+    """A snapshot of the link to one neighbour.
 
     Attributes:
-        trip: seconds there and back; None: the link is too new for that to be known.
-        ahead: seconds by which this peer's clock is ahead of the neighbour's; None: that one has not told its date.
-        has_dialled: the neighbour has made the connection.
-        is_in_tree: messages travel on this link. On the others peers only tell each other what they have.
+        trip: The RTT in seconds; None if it has not been measured yet.
+        ahead: Seconds by which the local clock is ahead of the neighbour's; None if the neighbour has not sent its
+            time.
+        has_dialled: Whether the neighbour initiated the connection.
+        is_in_tree: Whether the link is eager and carries messages. Lazy links carry only announcements.
     """
 
     peer: str
@@ -38,21 +39,22 @@ class Neighbour:
 
 @attrs.frozen
 class State:
-    """One peer at one moment.
+    """A snapshot of one peer.
 
     Attributes:
-        is_member: it is in a network; for a genesis one of its own is enough.
-        neighbours: by their ids.
-        unreached: how many others it knows that have not left, if it has a link to none of them; else 0.
-        behind: bundles that others have, and this peer has not received yet.
-        behind_for: for how many seconds the first of them has been missing.
-        is_told: it knows what it has missed, because a neighbour has told it, or because there is nobody who could.
-        is_hidden: nobody outside can connect to it.
-        in_vain: some of the neighbours that have tried to connect to it, and could not.
-        access: who is admitted.
-        lacks_key: the network had a key when this peer was in it before, and this time it was started without one.
-        links_ended: how many links have ended, by the reason in the protocol.
-        streams_refused: how often a new stream was not taken, since too many are known.
+        is_member: Whether the peer is in a network. For a genesis, a single-peer network counts.
+        neighbours: The neighbours by peer id.
+        unreached: If the peer has no neighbours, the number of known peers that have not left; otherwise 0.
+        behind: The number of bundles that other peers have and this peer has not received yet.
+        behind_for: For how many seconds the oldest of these bundles has been missing.
+        is_synchronised: Whether the peer knows what it has missed: it has compared positions with a neighbour, or there
+            are no other peers.
+        is_hidden: Whether the peer is not publicly reachable.
+        failed_dial_backs: Some of the neighbours that failed to connect to this peer.
+        access: The admission rules.
+        lacks_key: Whether the network had a key in an earlier run, but this run has none.
+        links_ended: The number of closed links, by `Reason` value.
+        streams_refused: How often a new stream was rejected because too many are known.
     """
 
     network: str
@@ -71,7 +73,7 @@ class State:
 
 
 def state_of(core: PeerCore) -> State:
-    """The state of a peer now."""
+    """Return a snapshot of the peer's current state."""
     neighbours = _neighbours(core)
     counts = core.turn.counts.items()
     return State(
@@ -92,7 +94,7 @@ def state_of(core: PeerCore) -> State:
 
 
 def is_told(core: PeerCore) -> bool:
-    """Whether a peer knows what it has missed; see `State`."""
+    """Return whether the peer knows what it has missed; see `PeerSnapshot`."""
     return any(flow.live for flow in core.sender.flows.values()) or not _others(core)
 
 
@@ -118,5 +120,5 @@ def _behind(core: PeerCore) -> int:
 
 
 def _others(core: PeerCore) -> int:
-    """How many others a peer knows that have not left. It goes through the whole directory."""
+    """Count the other known peers that have not left. This scans the whole directory."""
     return sum(entry.status != LEFT for peer, entry in core.membership.entries.items() if peer != core.peer)

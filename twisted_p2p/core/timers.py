@@ -1,4 +1,4 @@
-"""All deadlines in one heap, so that the shell needs only one timer."""
+"""Keeps all of a core's timers in one heap, so that the shell needs only a single timer."""
 
 from __future__ import annotations
 
@@ -11,29 +11,29 @@ import attrs
 from twisted_p2p.core.health import Health
 
 _ROUNDING = 1e-6
-"""Seconds by which a time may be misread once it was moved: a float of one since 1970 is no finer."""
+"""The rounding error of applying the offset, in seconds. A float of seconds since 1970 is no more precise."""
 
 
 @attrs.define(eq=False, repr=False)
 class Timer:
-    """One deadline. `judges`: it passes judgement on others, so it waits for longer when we ourselves are slow."""
+    """One deadline. If `detects_failure` is true, it is extended while the local process is slow."""
 
     when: float
     call: Callable[[], None] | None
     judges: bool
 
     def cancel(self) -> None:
-        """Forget the deadline; harmless if it has fired."""
+        """Cancel the timer. This is harmless if it has already fired."""
         self.call = None
 
 
 @attrs.define(eq=False, repr=False)
 class Timers:
-    """The heap of deadlines of one core.
+    """The timer heap of one core.
 
     Attributes:
-        now: it may go on where it was in another life.
-        offset: by how much it is ahead of the seconds that the shell tells, and is told.
+        now: The core's monotonic time, which may continue from an earlier run.
+        offset: How far `now` is ahead of the shell's monotonic clock.
     """
 
     now: float = 0.0
@@ -41,24 +41,24 @@ class Timers:
     health: Health = attrs.field(factory=Health)
     _heap: list[tuple[float, int, Timer]] = attrs.field(factory=list)
     _flexible: list[tuple[float, int, Timer]] = attrs.field(factory=list)
-    """From when on each deadline that `between` has made may be called; these deadlines are in `_heap`, too."""
+    """The earliest firing time of each timer created by `between`. These timers are also in `_heap`."""
     _order: count[int] = attrs.field(factory=count)
 
     def after(self, delay: float, call: Callable[[], None], judges: bool = False) -> Timer:
-        """Call `call` in `delay` seconds; if it `judges` others, in as many times more as our health asks for."""
+        """Schedule `call` in `delay` seconds, scaled by the local health multiplier if it `detects_failure`."""
         timer = Timer(self.now + delay * (self.health.factor if judges else 1), call, judges)
         heapq.heappush(self._heap, (timer.when, next(self._order), timer))
         return timer
 
     def between(self, least: float, most: float, call: Callable[[], None]) -> Timer:
-        """Call `call` as soon as we are awake for something else, from `least` seconds on; in `most` at the latest."""
+        """Schedule `call` for the first turn after `earliest` seconds, and at most `latest` seconds from now."""
         timer = self.after(most, call)
         heapq.heappush(self._flexible, (self.now + least, next(self._order), timer))
         return timer
 
     @property
     def next_wake(self) -> float | None:
-        """When the first deadline is due, for the shell; None if there is none."""
+        """The first deadline in the shell's time; None if there is none."""
         due = self._due
         return due if due is None or not self.offset else due - self.offset + _ROUNDING
 
@@ -69,15 +69,15 @@ class Timers:
         return self._heap[0][0] if self._heap else None
 
     def go_on(self, now: float) -> None:
-        """Set the time, before there is any deadline: `now` continues from there."""
+        """Make time continue from `now`. Call this before scheduling any timer."""
         self.offset += now - self.now
         self.now = now
 
     def advance(self, now: float, stall: float) -> None:
-        """The shell says what time it is.
+        """Advance to the shell's time `now`.
 
-        If the first deadline is overdue by more than `stall`, we stood still: judge nobody by it. `stall` is also the
-        time in which we read what has come meanwhile, before anybody is judged.
+        If the first deadline is overdue by more than `stall`, the process has stalled. Failure timeouts are then
+        postponed by the stall's duration, plus `stall` seconds for reading the data that has arrived meanwhile.
         """
         now += self.offset
         due = self._due
@@ -98,7 +98,7 @@ class Timers:
         heapq.heapify(self._heap)
 
     def fire(self) -> None:
-        """Call what was due when this was called; what those calls set for now waits for the next wake."""
+        """Run the timers that are due. Timers that these calls schedule for now wait for the next wake-up."""
         due: list[Timer] = []
         while self._heap and self._heap[0][0] <= self.now:
             due.append(heapq.heappop(self._heap)[2])
@@ -108,7 +108,7 @@ class Timers:
                 call()
 
     def use_wake(self) -> None:
-        """We are awake for something else: call what may be called already, so that it needs no wake of its own."""
+        """Run the flexible timers whose window has opened, so that they need no wake-up of their own."""
         due: list[Timer] = []
         while self._flexible and (self._flexible[0][0] <= self.now or self._flexible[0][2].call is None):
             due.append(heapq.heappop(self._flexible)[2])

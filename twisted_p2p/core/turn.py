@@ -1,4 +1,4 @@
-"""What the parts of a core share: the time, random numbers, counters, and the actions of the current turn."""
+"""The context that a core's components share: time, randomness, counters and the current turn's actions."""
 
 from __future__ import annotations
 
@@ -25,13 +25,13 @@ from twisted_p2p.core.timers import Timer, Timers
 
 @attrs.define(eq=False, repr=False)
 class Turn:
-    """Collects actions between a call into the core and its return.
+    """Collects the actions of one turn, which lasts from a call into the core until its return.
 
-    Actions come out as: bundles of others that are passed on, the other writes in order, dials and hang-ups, then what
-    the application is told. The log is committed after the first of these.
+    Actions are returned in this order: forwarded bundles, other writes in order, connection actions, and notifications.
+    The log is committed after the forwarded bundles.
 
-    There are two times. Durations, deadlines and ages go by `now`, which nobody can set. What others are told, or a
-    user, goes by `date`: it may be wrong, and be put right at any time.
+    There are two clocks. Durations, deadlines and ages use the monotonic `now`. Timestamps for peers and users use the
+    wall clock `date`, which may be wrong and may be corrected at any time.
     """
 
     config: Config
@@ -39,7 +39,7 @@ class Turn:
     timers: Timers = attrs.field(init=False)
     counts: Counter[str] = attrs.field(factory=Counter)
     ahead: float = 0.0
-    """Seconds by which the date is ahead of `now`."""
+    """Seconds by which `date` is ahead of `now`."""
     _passed: dict[int, list[bytes]] = attrs.field(factory=dict)
     _writes: dict[int, list[bytes]] = attrs.field(factory=dict)
     _bytes: dict[int, int] = attrs.field(factory=dict)
@@ -51,21 +51,21 @@ class Turn:
 
     @property
     def health(self) -> Health:
-        """Whether we are the slow one."""
+        """The health of the local process."""
         return self.timers.health
 
     @property
     def now(self) -> float:
-        """Steady seconds."""
+        """Monotonic time in seconds."""
         return self.timers.now
 
     @property
     def date(self) -> float:
-        """Seconds since 1970, as far as this machine knows."""
+        """Wall-clock time in seconds since 1970."""
         return self.timers.now + self.ahead
 
     def set_ahead(self, ahead: float) -> None:
-        """From now on the date is ahead of `now` by so many seconds."""
+        """Set the offset of `date` from `now`, in seconds."""
         self.ahead = ahead
 
     def write(self, link: int, line: bytes) -> None:
@@ -76,12 +76,12 @@ class Turn:
         lines.append(line)
 
     def write_payload(self, link: int, line: bytes) -> None:
-        """Write a line that counts against the link's `room`."""
+        """Write a line that counts against the link's `payload_budget`."""
         self.write(link, line)
         self._bytes[link] = self._bytes.get(link, 0) + len(line)
 
     def pass_on(self, link: int, line: bytes) -> None:
-        """Write a bundle of somebody else, before the commit unless other lines to this link come first."""
+        """Forward another origin's bundle. It is sent before the commit, unless other lines for the link precede it."""
         if link in self._writes:
             self.write_payload(link, line)
             return
@@ -89,27 +89,27 @@ class Turn:
         self._bytes[link] = self._bytes.get(link, 0) + len(line)
 
     def room(self, link: int) -> int:
-        """Bytes of payload that may still be written to this link in this turn."""
+        """Return how many bytes of payload may still be written to the link in this turn."""
         return self.config.burst - self._bytes.get(link, 0)
 
     def connect(self, action: Connect) -> None:
-        """Change something about the connections, after the writes."""
+        """Queue a connection action, which is performed after the writes."""
         self._connections.append(action)
 
     def tell(self, action: Last) -> None:
-        """Tell the application, last. Once we have left there is nothing more to tell."""
+        """Queue a notification, which is performed last. Notifications after `Finished` are dropped."""
         if not (self._told and isinstance(self._told[-1], Finished)):
             self._told.append(action)
 
     def deliver(self, bundle: Bundle) -> None:
-        """Hand a bundle to the application, together with those before it unless something was told between."""
+        """Queue a bundle for the application, batched with preceding bundles unless another notification intervenes."""
         if self._told and isinstance(self._told[-1], Deliver):
             self._told[-1].bundles.append(bundle)
         else:
             self._told.append(Deliver([bundle]))
 
     def take(self) -> Actions:
-        """The turn's actions; the next turn begins."""
+        """Return the turn's actions, and start the next turn."""
         actions: list[Action] = [Write(link, lines, passed_on=True) for link, lines in self._passed.items()]
         actions += [Write(link, lines) for link, lines in self._writes.items()]
         actions += self._connections
@@ -118,9 +118,9 @@ class Turn:
         return actions
 
     def now_and_then(self, interval: float, call: Callable[[], None]) -> Timer:
-        """Call `call` in about `interval` seconds, together with something else if that comes up."""
+        """Schedule `call` in about `interval` seconds, sharing another wake-up if possible."""
         return self.timers.between(0.9 * interval, interval * self.rng.uniform(1.0, 1.2), call)
 
     def jitter(self, delay: float) -> float:
-        """`delay`, give or take a fifth, so that peers do not march in step."""
+        """Return `delay` varied randomly by up to 20 %, so that peers do not synchronise."""
         return delay * self.rng.uniform(0.8, 1.2)

@@ -1,1 +1,1 @@
-"""Who is in the network: signed facts about peers, and how peers are chosen from them."""
+"""The membership directory: signed records and failure claims, and the selection of peers from them."""

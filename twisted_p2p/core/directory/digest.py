@@ -1,7 +1,8 @@
-"""Compares two tables by one hash, then by 256 hashes, and then by the entries that differ.
+"""A two-level hash tree for anti-entropy: compare the root, then 256 bucket hashes, then the differing entries.
 
-An entry's bucket is the first byte of its peer id. A bucket's hash is BLAKE2b-64 over its entries' texts, sorted, each
-ended by a newline; an empty bucket has none. The root is the same over the lines "<bucket> <hash>", in bucket order.
+An entry's bucket is the first byte of its peer id. A bucket's hash is BLAKE2b-64 over the sorted texts of its entries,
+each followed by a newline. An empty bucket has no hash. The root is the same hash over the lines "<bucket> <hash>", in
+bucket order.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ K = TypeVar("K", bound=Hashable)
 
 
 def bucket_of(peer: str) -> int:
-    """The bucket of everything that concerns this peer."""
+    """Return the bucket for all entries that concern `peer`."""
     return int(peer[:2], 16)
 
 
@@ -28,7 +29,7 @@ def _hash(lines: Iterable[str]) -> str:
 
 @attrs.define(eq=False, repr=False)
 class BucketDigest(Generic[K]):
-    """The digest of a map whose entries `text` spells. Hashes are made again only for buckets that were touched."""
+    """The digest of a map whose entries are serialised by `text`. Only changed buckets are rehashed."""
 
     text: Callable[[K], str]
     _keys: list[dict[K, None]] = attrs.field(factory=lambda: [{} for _ in range(BUCKETS)])
@@ -37,23 +38,23 @@ class BucketDigest(Generic[K]):
     _root: str | None = None
 
     def touch(self, bucket: int, key: K) -> None:
-        """The entry `key` in `bucket` is new or has changed."""
+        """Mark the entry `key` in `bucket` as new or changed."""
         self._keys[bucket][key] = None
         self._stale[bucket] = None
         self._root = None
 
     def drop(self, bucket: int, key: K) -> None:
-        """The entry is gone."""
+        """Remove the entry `key` from `bucket`."""
         self._keys[bucket].pop(key, None)
         self._stale[bucket] = None
         self._root = None
 
     def keys(self, bucket: int) -> Iterable[K]:
-        """The entries of a bucket."""
+        """Return the keys in a bucket."""
         return self._keys[bucket]
 
     def hashes(self) -> dict[int, str]:
-        """The hash of each non-empty bucket; not to be changed, and a new dict whenever it differs."""
+        """Return the hash of each non-empty bucket. Do not modify the dict; a new one is created after each change."""
         if self._stale:
             fresh = dict(self._hashes)
             for bucket in self._stale:
@@ -67,12 +68,12 @@ class BucketDigest(Generic[K]):
         return self._hashes
 
     def root(self) -> str:
-        """One hash over all buckets."""
+        """Return the hash over all buckets."""
         if self._root is None:
             self._root = _hash(f"{bucket} {value}" for bucket, value in self.hashes().items())
         return self._root
 
 
 def differing(mine: dict[int, str], theirs: dict[int, str]) -> list[int]:
-    """The buckets whose hashes are not the same."""
+    """Return the buckets whose hashes differ."""
     return [bucket for bucket in range(BUCKETS) if mine.get(bucket) != theirs.get(bucket)]

@@ -1,4 +1,4 @@
-"""A set from which random elements can be drawn quickly."""
+"""A set that supports fast random sampling."""
 
 from __future__ import annotations
 
@@ -10,19 +10,18 @@ import attrs
 
 @attrs.define(eq=False, repr=False)
 class DrawSet:
-    """A set of strings."""
+    """A set of strings with constant-time insertion, removal and random selection."""
 
     _items: list[str] = attrs.field(factory=list)
     _places: dict[str, int] = attrs.field(factory=dict)
 
     def add(self, item: str) -> None:
-        """Put an element into the set."""
         if item not in self._places:
             self._places[item] = len(self._items)
             self._items.append(item)
 
     def discard(self, item: str) -> None:
-        """Take an element out of the set: the last one takes its place."""
+        """Remove an element by moving the last element into its slot."""
         place = self._places.pop(item, None)
         if place is not None:
             last = self._items.pop()
@@ -31,7 +30,7 @@ class DrawSet:
                 self._places[last] = place
 
     def draw(self, rng: random.Random) -> Iterator[str]:
-        """All elements in random order (Fisher and Yates), as far as asked for; do not change the set meanwhile."""
+        """Yield all elements in random order (lazy Fisher-Yates shuffle). Do not modify the set while iterating."""
         moved = dict[int, int]()
         for last in reversed(range(len(self._items))):
             place = rng.randrange(last + 1)

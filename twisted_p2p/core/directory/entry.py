@@ -1,4 +1,4 @@
-"""What is known about one peer, and which of two facts about it is the newer one."""
+"""A peer's directory entry, and the total order of its records and failure claims."""
 
 from __future__ import annotations
 
@@ -13,31 +13,31 @@ ALIVE, FAILED, LEFT = "alive", "failed", "left"
 
 @attrs.define(eq=False, repr=False)
 class PeerEntry:
-    """What is known of one peer."""
+    """A peer's latest record, and any claim that it has failed."""
 
     record: Record
     claim: Claim | None = None
     since: float = 0.0
-    """From when on a departed peer's time is counted, in steady seconds."""
+    """The monotonic time from which a departed peer's retention period is counted."""
 
     @property
     def status(self) -> str:
-        """ "alive", "failed" or "left"."""
+        """The peer's status: "alive", "failed" or "left"."""
         if self.claim is not None:
             return FAILED
         return self.record.state
 
     @property
     def said(self) -> float:
-        """Seconds since 1970 at which a departed peer departed, by the clock of the peer that said so."""
+        """When a departed peer departed, in seconds since 1970 by the clock of the peer that reported it."""
         return (self.claim.time if self.claim else self.record.incarnation) / 1000
 
 
 def record_order(record: Record) -> tuple[int, bool, str]:
-    """Sorts records of one peer; the highest stands."""
+    """Return the sort key for the records of one peer. The highest record wins."""
     return record.incarnation, record.state == LEFT, record.sig
 
 
 def claim_order(claim: Claim) -> tuple[int, str]:
-    """Sorts claims about one peer; the highest stands."""
+    """Return the sort key for the claims about one peer. The highest claim wins."""
     return claim.incarnation, claim.sig

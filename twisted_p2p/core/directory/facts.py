@@ -1,4 +1,4 @@
-"""The facts that an application publishes about its peer: converts them for the record, and back."""
+"""Encodes and decodes the metadata (`about`) that an application publishes in its peer's record."""
 
 from __future__ import annotations
 
@@ -9,30 +9,30 @@ from twisted_p2p.core.directory.reachability import PROTOCOL_ROOM
 from twisted_p2p.core.wire.fields import MORE_MAX
 
 ROOM = MORE_MAX - PROTOCOL_ROOM - len("&")
-"""Characters that it may take, encoded as in a URL."""
+"""The maximum length of the URL-encoded metadata, in characters."""
 OURS = "p2p"
-"""The names that begin so are the protocol's: of facts, and of what peers are asked about."""
+"""Metadata keys and request topics with this prefix are reserved for the protocol."""
 
 
 def write_about(about: Mapping[str, str] | None) -> str:
-    """Facts as they travel. Raises TypeError, ValueError."""
+    """Return the URL-encoded metadata. Raises TypeError or ValueError if it is invalid or too long."""
     if about is None:
         return ""
     if not isinstance(about, Mapping) or not all(isinstance(text, str) for pair in about.items() for text in pair):
-        raise TypeError(f"about is a dict of texts, like {{'nick': 'ann'}}, and not {about!r}.")
+        raise TypeError(f"about must be a dict of strings, such as {{'nick': 'ann'}}, not {about!r}.")
     if any(name.startswith(OURS) for name in about):
-        raise ValueError(f"Names in about can't begin with {OURS!r}: those are the protocol's.")
+        raise ValueError(f"Keys in about must not start with {OURS!r}, which is reserved for the protocol.")
     try:
         written = urlencode(about)
     except UnicodeEncodeError as error:
-        raise ValueError(f"about has a character that UTF-8 can't express: {error.reason}.") from None
+        raise ValueError(f"about contains a character that cannot be encoded as UTF-8: {error.reason}.") from None
     if len(written) > ROOM:
-        raise ValueError(f"about takes {len(written)} characters, encoded as in a URL; the limit is {ROOM}.")
+        raise ValueError(f"about is {len(written)} characters long when URL-encoded; the limit is {ROOM}.")
     return written
 
 
 def read_about(more: str) -> dict[str, str]:
-    """What the application of a peer says, from its record; the first pair of a name counts."""
+    """Return the application metadata in a record's `more` field. The first value of a repeated key wins."""
     said = dict[str, str]()
     for name, value in parse_qsl(more, keep_blank_values=True):
         if not name.startswith(OURS):

@@ -1,7 +1,7 @@
-"""Which peers are alive, and where. Peers to connect to, to probe or to name to others are drawn from here.
+"""Indexes live peers by address and reachability, for selecting peers to dial, probe or recommend.
 
-Most peers can be dialled. Those that can't, since they are at home behind a router, count apart: they are nobody's
-choice of a neighbour, and their private addresses say nothing of where in the world they are.
+Peers behind NAT are indexed separately from reachable peers. They are never selected as ordinary neighbours, and their
+private addresses reveal nothing about their location.
 """
 
 from __future__ import annotations
@@ -20,47 +20,47 @@ from twisted_p2p.core.groups import is_this_machine
 from twisted_p2p.core.wire import Record
 
 _BEHIND = -1
-"""Stands for the port in the place of a peer behind a router."""
+"""The placeholder for the port in the address key of a peer behind NAT."""
 
 
 @attrs.define(eq=False, repr=False)
 class Whereabouts:
-    """The living others of a directory, by their records.
+    """The directory's live peers, excluding the local peer.
 
     Attributes:
-        home: the public address that we share with whoever is behind the same router; "" if we know none.
+        public_ip: The public address that we share with peers behind the same NAT; "" if unknown.
     """
 
     own: str
     rng: random.Random
     home: str = ""
     ranges: Ranges = attrs.field(factory=Ranges)
-    """The peers that can be dialled, by address range."""
+    """The reachable peers, by address range."""
     tried: Ranges = attrs.field(factory=Ranges)
-    """The peers that a dial of ours has found at the address in their record."""
+    """The peers that we have dialled successfully at the address in their record."""
     hidden: Ranges = attrs.field(factory=Ranges)
-    """The peers behind routers, which nobody outside can dial, by the address range of the router."""
+    """The peers that are not publicly reachable, by the address range of their router."""
     guests: dict[str, None] = attrs.field(factory=dict)
-    """The peers in `hidden` that take part through us: their records name us as a door."""
+    """The peers in `hidden` whose records name us as a relay."""
     unreached: dict[str, None] = attrs.field(factory=dict)
-    """Peers that have dialled us, and that we could not dial, though their records say that one can."""
+    """Peers that have dialled us and claim to be reachable, but that we failed to dial."""
     presence: Presence = attrs.field(factory=Presence)
-    """Which peers were alive at which time."""
+    """The history of which peers were alive."""
     _living: dict[str, Record] = attrs.field(factory=dict)
-    """The records of all living others, by id."""
+    """The records of all live peers, by id."""
     _drawn: DrawSet = attrs.field(factory=DrawSet)
-    """All living others, to draw from."""
+    """All live peers, for random selection."""
     _open: DrawSet = attrs.field(factory=DrawSet)
-    """The peers in `ranges`, to draw from."""
+    """The peers in `ranges`, for random selection."""
     _places: dict[tuple[str, int], dict[str, None]] = attrs.field(factory=dict)
-    """All living others by where they are: see `_place_of`."""
+    """All live peers by address; see `_address_key`."""
     _by_name: dict[str, str] = attrs.field(factory=dict)
-    """All living others, by how a record names a door."""
+    """All live peers by the id prefix with which records name relays."""
 
-    # --- who is there
+    # --- membership
 
     def add(self, record: Record) -> None:
-        """A peer is alive, at the address in its record."""
+        """Add a live peer, or replace its record."""
         self.discard(record.peer)
         peer, standing = record.peer, standing_of(record.more)
         self._living[peer] = record
@@ -78,7 +78,7 @@ class Whereabouts:
             self._open.add(peer)
 
     def discard(self, peer: str) -> None:
-        """A peer is not alive any more, or its record is about to be replaced."""
+        """Remove a peer that has departed, or whose record is about to be replaced."""
         record = self._living.pop(peer, None)
         if record is None:
             return
@@ -93,77 +93,78 @@ class Whereabouts:
             del self._places[place]
 
     def moved(self, peer: str) -> None:
-        """A peer has moved: forget whether we could dial it at its old address."""
+        """Forget the dial results for a peer's previous address."""
         self.tried.discard(peer)
         self.unreached.pop(peer, None)
 
     def not_found(self, peer: str) -> None:
-        """A dial of ours has not found this peer where it is said to be, though it is alive."""
+        """Record that a live peer could not be dialled at its advertised address."""
         self.unreached[peer] = None
 
     def forgive(self, peer: str) -> None:
-        """Forget that we could not dial this peer."""
+        """Forget that dialling the peer failed."""
         self.unreached.pop(peer, None)
 
     def found(self, peer: str) -> None:
-        """A dial of ours has found this peer where it is said to be."""
+        """Record that a peer was dialled successfully at its advertised address."""
         self.unreached.pop(peer, None)
         if peer in self._open:
             self.tried.add(peer, self._living[peer].ip_addr)
 
     @property
     def living(self) -> int:
-        """How many others are alive."""
+        """The number of other live peers."""
         return len(self._living)
 
     @property
     def dialable(self) -> int:
-        """How many others can be dialled."""
+        """The number of other peers that are reachable."""
         return len(self._open)
 
     def at(self, host: str, port: int) -> Sequence[str]:
-        """The others that can be dialled, and are said to be alive at this address."""
+        """Return the reachable live peers that advertise this address."""
         return tuple(self._places.get((host, port), ()))
 
-    # --- who can be dialled
+    # --- reachability
 
     def can_dial(self, record: Record) -> bool:
-        """Whether a peer is to be dialled at all; peers at home only if they are behind our own router."""
+        """Return whether the peer can be dialled. A peer behind NAT can be only if it shares our NAT."""
         standing = standing_of(record.more)
         is_mate = standing.at != "" and standing.at == self.home and not is_this_machine(record.ip_addr)
         return is_mate or not standing.is_hidden
 
     def mates(self) -> list[Record]:
-        """Peers behind our own router that nobody outside can dial."""
+        """Return the peers that are not publicly reachable but share our NAT."""
         mates = self._places.get((self.home, _BEHIND), ()) if self.home else ()
         return [self._living[peer] for peer in mates if self.can_dial(self._living[peer])]
 
     def is_hidden(self, record: Record) -> bool:
-        """Whether nobody outside can dial this peer, as it says itself, or as we have found."""
+        """Return whether the peer is not publicly reachable, according to its record or our own dials."""
         return record.peer in self.unreached or standing_of(record.more).is_hidden
 
     def doors(self, standing: Standing) -> list[Record]:
-        """The living neighbours through which a hidden peer takes part, ourselves left out."""
+        """Return the live relays of a peer behind NAT, excluding the local peer."""
         return [self._living[self._by_name[name]] for name in standing.doors or () if name in self._by_name]
 
-    # --- drawing
+    # --- random selection
 
     def anybody(self) -> Iterator[Record]:
-        """All others in random order, computed as far as asked for."""
+        """Iterate lazily over all live peers in random order."""
         return (self._living[peer] for peer in self._drawn.draw(self.rng))
 
     def drawn(self) -> Iterator[Record]:
-        """All others that can be dialled, in random order."""
+        """Iterate over all reachable peers in random order."""
         return (self._living[peer] for peer in self._open.draw(self.rng))
 
     def drawn_hidden(self) -> Iterator[Record]:
-        """Peers that nobody outside can dial, from one address range after another."""
+        """Iterate over peers that are not publicly reachable, taking one from each address range in turn."""
         return (self._living[peer] for peer in self.hidden.draw(self.rng))
 
     def drawn_by_range(self) -> Iterator[Record]:
-        """Peers that can be dialled, of one address range after another; every other time the `tried` ones come first.
+        """Iterate over reachable peers, one from each address range in turn. Half of the time, `tried` peers come
+        first.
 
-        Bitcoin Core's addrman chooses likewise. Where all peers are in one range they come in random order.
+        Bitcoin Core's addrman selects similarly. If all peers are in one range, the order is uniformly random.
         """
         if not self.ranges.is_diverse:
             return self.drawn()
@@ -171,9 +172,9 @@ class Whereabouts:
         return (self._living[peer] for peer in chain(tried, self.ranges.draw(self.rng)))
 
     def mixed(self) -> Iterator[Record]:
-        """Peers that can be dialled, for a newcomer: half of them at random, and half from one range after another.
+        """Yield reachable peers for a joining peer, alternating between uniform selection and selection by range.
 
-        So an attacker that wants to be most of them needs many keys as well as addresses in many ranges.
+        To dominate the result, an attacker needs both many keys (a Sybil attack) and addresses in many ranges.
         """
         both, named = [self.drawn()], dict[str, None]()
         if self.ranges.is_diverse:
@@ -183,14 +184,14 @@ class Whereabouts:
                 named[record.peer] = None
                 yield record
 
-    # --- who gives way
+    # --- eviction
 
     def last(self, record: Record) -> str | None:
-        """Which peer a full directory forgets to make room for the one of this record; None: it does not take this one.
+        """Return the peer that a full directory evicts for `record`, or None if the record is rejected instead.
 
-        It is the peer with the highest id in the fullest address range, where those in `tried` come last. So no range
-        can drive out peers of a range that has fewer. And which peers stay does not depend on the order in which they
-        came: else the full directories of two peers would never be equal.
+        The victim is the peer with the highest id in the fullest address range, sparing peers in `tried` if possible. A
+        range therefore cannot evict peers of a smaller range. The result does not depend on the order of arrival, or
+        two full directories would never converge.
         """
         standing = standing_of(record.more)
         ranges, host = (self.hidden, standing.at) if standing.is_hidden else (self.ranges, "")
@@ -202,6 +203,6 @@ class Whereabouts:
 
 
 def _place_of(record: Record) -> tuple[str, int]:
-    """The address of a peer that can be dialled; of any other one the public address of its router, and no port."""
+    """Return the address of a reachable peer, or the public address and a placeholder port for a peer behind NAT."""
     standing = standing_of(record.more)
     return (standing.at, _BEHIND) if standing.is_hidden else (record.ip_addr, record.port)

@@ -1,8 +1,8 @@
-"""The directory: signed facts about peers, merged in any order to the same state.
+"""The directory: signed membership updates that converge to the same state in any merge order.
 
-Of each peer there is its own record and, perhaps, a claim that it failed. Their order is total: a higher incarnation
-wins; at equal incarnation left > failed > alive; then the signatures' text. Only the peer itself raises its
-incarnation, which is how it refutes (SWIM, DSN 2002, section 4.2).
+Each peer has a self-signed record and possibly a claim that it has failed. Updates are totally ordered: the higher
+incarnation wins; at equal incarnation, left > failed > alive; the signature text breaks ties. Only the peer itself can
+raise its incarnation, which is how it refutes a claim (SWIM, DSN 2002, section 4.2).
 """
 
 from __future__ import annotations
@@ -31,38 +31,40 @@ _decode_claim = msgspec.json.Decoder(Claim).decode
 
 @attrs.define(eq=False, repr=False)
 class Membership:
-    """All facts, our own record among them."""
+    """The records and failure claims of all known peers, including the local peer."""
 
     turn: Turn
     network: str
     signer: ISigner
     verifier: IVerifier
     is_kept: Callable[[str], bool] = lambda peer: False
-    """Whether a peer must stay in a sample: our neighbours do."""
+    """Returns whether a peer must stay in a sample, as neighbours must."""
     on_twin: Callable[[], None] = lambda: None
-    """There is a record of ours that we have not made: another process has our key."""
+    """Called for a record of ours that we did not create, which means that another process uses our key."""
     on_diverse: Callable[[], None] = lambda: None
-    """All peers that we knew were in one address range, and now there is one in another range."""
+    """Called when the known peers start to span more than one address range."""
     entries: dict[str, PeerEntry] = attrs.field(factory=dict)
     changed: dict[str, None] = attrs.field(factory=dict)
-    """Peers whose entries have changed, and are to be written to the log."""
+    """Peers whose entries have changed and must be written to the log."""
     digest: BucketDigest[str] = attrs.field(init=False)
     own: Record = attrs.field(init=False)
-    """What we say of ourselves; in the directory only once we have joined."""
+    """Our own record. It enters the directory only once we have joined."""
     standing: Standing = OPEN
-    """How we are reached, as our record says."""
+    """Our reachability, as advertised in our record."""
     about: str = ""
-    """What our application says of itself, as it stands in `more`."""
+    """The application's metadata, encoded as in `more`."""
     _home: str = ""
-    """Our own address, once we have said it."""
+    """Our own host, once we have created a record."""
     _news: list[Fact] = attrs.field(factory=list)
     where: Whereabouts = attrs.field(init=False)
-    """Where all other living peers are."""
+    """The index of all other live peers."""
     _departed: dict[str, None] = attrs.field(factory=dict)
-    """All others that have left or failed, in the order in which we heard of it."""
+    """All other peers that have left or failed, in the order in which we learned of it."""
     former_accusers: dict[str, PeerEntry] = attrs.field(factory=dict)
-    """Expired entries of peers whose claims we still hold, which happens if clocks differ. Another peer accepts a claim
-    only together with its accuser's record."""
+    """Expired entries of peers whose claims we still hold, which happens if clocks differ.
+
+    Another peer accepts a claim only together with its accuser's record.
+    """
     _rations: Rations = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -78,51 +80,51 @@ class Membership:
 
     @property
     def is_sample(self) -> bool:
-        """Whether these are only some of the network's peers."""
+        """Whether the directory holds only a sample of the network."""
         return bool(self.turn.config.max_known)
 
     def others(self, status: str = ALIVE) -> Iterator[Record]:
-        """Records of all other peers of this status."""
+        """Yield the records of all other peers with this status."""
         for peer, entry in self.entries.items():
             if peer != self.signer.peer and entry.status == status:
                 yield entry.record
 
     @property
     def living(self) -> int:
-        """How many others are alive."""
+        """The number of other live peers."""
         return self.where.living
 
     def is_local(self, host: str) -> bool:
-        """Whether this is our own machine, or one that shares our address, since it is behind the same router."""
+        """Return whether `host` is this machine, or shares our address because it is behind the same NAT."""
         return is_this_machine(host) or host == self._home
 
     def departed(self) -> list[Record]:
-        """Records of all that have left or failed."""
+        """Return the records of all peers that have left or failed."""
         return [self.entries[peer].record for peer in self._departed]
 
     def is_ahead(self, time: int) -> bool:
-        """Whether a time, in ms since 1970, is so far ahead of our clock that one of the two must be wrong."""
+        """Return whether `time`, in ms since 1970, is so far ahead of our clock that one of the clocks must be wrong."""
         return time > (self.turn.date + self.turn.config.clock_ahead) * 1000
 
     def is_alive(self, peer: str) -> bool:
-        """Whether the directory believes in this peer."""
+        """Return whether the directory lists the peer as alive."""
         entry = self.entries.get(peer)
         return entry is not None and entry.status == ALIVE
 
     def has_failed(self, peer: str) -> bool:
-        """Whether the directory holds that this peer has failed."""
+        """Return whether the directory lists the peer as failed."""
         entry = self.entries.get(peer)
         return entry is not None and entry.status == FAILED
 
-    # --- what is kept for a later life
+    # --- persistence
 
     def take_changed(self) -> dict[str, None]:
-        """Peers whose entries have changed since this was last called."""
+        """Return the peers whose entries have changed since the last call."""
         changed, self.changed = self.changed, {}
         return changed
 
     def kept(self, peer: str) -> tuple[bytes, bytes | None, float] | None:
-        """What the log is to have of a peer; None: nothing."""
+        """Return the peer's entry as stored in the log, or None if it has no entry."""
         entry = self.entries.get(peer)
         if entry is None:
             return None
@@ -130,9 +132,9 @@ class Membership:
         return _encode(entry.record), claim, entry.since
 
     def restore(self, peers: Iterable[tuple[bytes, bytes | None, float]]) -> int:
-        """Continue from what was kept; our own last incarnation, or 0. The application is told of the living peers.
+        """Load persisted entries, and report the live peers. Return our last incarnation, or 0.
 
-        Where that is more than a sample may hold now, some are forgotten, the departed first.
+        If the entries exceed the current sample size, some are dropped, starting with departed peers.
         """
         incarnation = 0
         for record, claim, since in peers:
@@ -151,7 +153,7 @@ class Membership:
         return incarnation
 
     def give_up(self, peers: Iterable[tuple[bytes, bytes | None, float]]) -> tuple[int, dict[str, tuple[str, int]]]:
-        """Forget all that was kept; our own last incarnation, or 0, and the addresses of the peers that were alive."""
+        """Discard the persisted entries. Return our last incarnation (or 0), and the addresses of the live peers."""
         incarnation, addresses = 0, dict[str, tuple[str, int]]()
         for kept, claim, _ in peers:
             record = _decode_record(kept)
@@ -165,9 +167,9 @@ class Membership:
     # --- our own record
 
     def introduce(self, host: str, port: int, state: str = ALIVE, above: int = 0) -> None:
-        """Make and sign a record of ourselves; its incarnation is the time in ms, or more to exceed `above`.
+        """Create and sign our record. Its incarnation is the time in ms, raised if necessary to exceed `above`.
 
-        One that nobody would believe, since our clock was far ahead when we made it, need not be exceeded.
+        An incarnation from a clock that was far ahead need not be exceeded, because no peer accepts it.
         """
         self._home, self.where.home = host, host if is_public(host) else self.standing.at
         peer, incarnation, more = self.signer.peer, int(self.turn.date * 1000), self._more
@@ -183,49 +185,49 @@ class Membership:
         return "&".join(filter(None, (more_of(self.standing), self.about)))
 
     def describe(self, about: str) -> None:
-        """What our application says of itself from now on; the next record has it, or `say_about` makes one."""
+        """Set the application's metadata, which the next record will carry. `publish_metadata` creates such a record."""
         self.about = about
 
     def say_about(self) -> bool:
-        """Say what our application says of itself; whether that is something else by now."""
+        """Publish a new record if the metadata has changed, and return whether it has."""
         is_news = self.own.more != self._more and self.own.state != LEFT
         if is_news:
             self.introduce(self.own.ip_addr, self.own.port, above=self.own.incarnation)
         return is_news
 
     def stand(self, standing: Standing, address: tuple[str, int]) -> None:
-        """Say from now on how we are reached, and where."""
+        """Publish a new record with this reachability and address."""
         if self.own.state != LEFT:
             self.standing = standing
             self.introduce(*address, above=self.own.incarnation)
 
     def renew(self) -> None:
-        """Our clock was set: if our record was made while it was far ahead, nobody believes it, so make it again."""
+        """Replace our record if it was created while the clock was far ahead, because no peer accepts it."""
         if self.is_ahead(self.own.incarnation):
             self.introduce(self.own.ip_addr, self.own.port, self.own.state)
 
     def enter(self) -> None:
-        """Enter the directory, and tell everybody."""
+        """Add our record to the directory, and queue it for flooding."""
         self._store(PeerEntry(self.own))
         self._news.append(self.own)
 
     def withdraw(self) -> None:
-        """Leave the directory, since we are about to join another network."""
+        """Remove our record from the directory, because we are about to join another network."""
         if self.signer.peer in self.entries:
             self._forget(self.signer.peer)
         self._news = [fact for fact in self._news if fact.peer != self.signer.peer]
 
     def leave(self) -> None:
-        """Say that we have left."""
+        """Publish a record with the state "left"."""
         self.introduce(self.own.ip_addr, self.own.port, LEFT, above=self.own.incarnation)
 
     def begin_incarnation(self) -> None:
-        """Say what we have said already, in a new record."""
+        """Publish our record again, unchanged except for a higher incarnation."""
         own = self.own
         self.introduce(own.ip_addr, own.port, own.state, above=own.incarnation)
 
     def _refute(self, incarnation: int) -> None:
-        """The network believes something else about us, at `incarnation`: say how it is, at a higher one."""
+        """Refute a wrong update about us at `incarnation` by publishing our record with a higher incarnation."""
         self.turn.counts["refuted"] += 1
         own = self.own
         self.introduce(own.ip_addr, own.port, own.state, above=max(incarnation, own.incarnation))
@@ -233,18 +235,19 @@ class Membership:
     # --- merging
 
     def take_news(self) -> list[Fact]:
-        """Facts that changed the directory since this was last called: they are to be flooded on."""
+        """Return the updates that have changed the directory since the last call, for flooding."""
         news, self._news = self._news, []
         return news
 
     def merge(self, records: Iterable[Record] = (), claims: Iterable[Claim] = (), source: str = "") -> bool:
-        """Take in facts; False if a signature was bad. A fact that is not news is not even checked.
+        """Merge records and claims. Return False on a bad signature. Updates that change nothing are not verified.
 
-        A claim about an incarnation that we have not seen is not taken, since nobody could refute the invention of a
-        high one; anti-entropy brings it again. In a sample, where the accused would not hear of it, only our own count.
+        A claim about an incarnation that we have not seen is ignored, because an invented high incarnation could not be
+        refuted. Anti-entropy delivers a genuine claim again later. In a sample, only our own claims count, because the
+        accused peer would not learn of the rest.
 
         Args:
-            source: the peer that answers for introducing unknown ones; "": none, there is no bound.
+            source: The peer whose rate limit is charged for introducing unknown peers; "" for no limit.
         """
         claimed, newest = dict[str, Claim](), dict[str, Record]()
         for claim in claims:
@@ -299,23 +302,23 @@ class Membership:
         return True
 
     def _is_disputed(self, fact: Record | Claim, signer: str, source: str) -> bool:
-        """Whether a bad signature is good by laxer rules: then the fact came in good faith, and is just no news."""
+        """Return whether a bad signature is valid under laxer rules. The update is then ignored without penalty."""
         if signer == source or not self.verifier.is_disputed(signer, fact.signed_bytes(self.network), fact.sig):
             return False
         self.turn.counts["facts_disputed"] += 1
         return True
 
     def _stands(self, held: Record, record: Record) -> bool:
-        """Whether the record that we have of a peer is to be kept, and not replaced by this other one.
+        """Return whether the `held` record takes precedence over `record`.
 
-        What we took while our own clock was far ahead is what nobody else believes, nor its peer by now.
+        A record accepted while our clock was far ahead loses, because neither other peers nor its author still use it.
         """
         if self.is_ahead(held.incarnation) and not self.is_ahead(record.incarnation):
             return False
         return record_order(record) <= record_order(held)
 
     def _merge_own(self, record: Record, claim: Claim | None) -> None:
-        """Answer a checked fact about ourselves. Answers to records that say we are alive elsewhere are rationed."""
+        """Refute a verified update about us if necessary. Refuting a duplicate identity's records is rate-limited."""
         is_made_by_twin = record_order(record) > record_order(self.own)
         if is_made_by_twin:
             self.on_twin()
@@ -327,21 +330,24 @@ class Membership:
         self._refute(record.incarnation)
 
     def _is_news(self, claim: Claim, record: Record, entry: PeerEntry | None, beside: Container[str]) -> bool:
-        """Whether the claim, its signature aside, would stand. `beside`: peers whose records came with it.
+        """Return whether the claim would be accepted, apart from its signature.
 
-        That a peer has failed which we have not known alive changes nothing for anybody, and is not rationed.
+        A claim about a previously unknown peer causes no event, and is not rate-limited.
+
+        Args:
+            accompanying: The peers whose records arrived with the claim.
         """
         if claim.incarnation != record.incarnation or record.state == LEFT:
             return False
         if self.is_ahead(claim.time):
-            # A later newcomer would not admit its peer, and directories would differ for as long as it is remembered.
+            # Peers that join later would reject this entry, so directories would differ until it expires.
             self.turn.counts["claims_from_the_future"] += 1
             return False
         if claim.accuser not in self.entries and claim.accuser not in beside:
             self.turn.counts["claim_by_unknown"] += 1
             return False
         held = entry.claim if entry is not None and entry.record is record else None
-        # Nobody else believes a claim that we took, or made, while our clock was far ahead.
+        # Other peers reject a claim that we accepted or made while our clock was far ahead.
         if held is not None and claim_order(claim) <= claim_order(held) and not self.is_ahead(held.time):
             return False
         if entry is not None and not self._rations.may_accuse(claim):
@@ -350,18 +356,18 @@ class Membership:
         return True
 
     def _admit(self, entry: PeerEntry | None, record: Record, claim: Claim | None) -> bool:
-        """Take a fact in, if there is room; whether it counts against the ration, which it does also without room."""
+        """Store an update if there is room. Return whether it counts against the rate limit, even if not stored."""
         now, config = self.turn.now, self.turn.config
         new = PeerEntry(record, claim)
         if claim is None and entry is not None and entry.record.incarnation == record.incarnation:
             new.claim = entry.claim if record.state != LEFT else None
         said = new.said - self.turn.ahead
         is_ahead = said > now + config.departed_keep
-        # No member hears so late of a departure: the clock of the peer that said so was wrong.
+        # No member learns of a departure this late, so the reporter's clock was wrong.
         is_behind = said < now - config.departed_keep - 2 * config.retention_age
         new.since = now if is_ahead or is_behind else said
         if self.is_sample and standing_of(record.more).is_hidden and not self.is_kept(record.peer):
-            # We need a sample to find neighbours in it, and nobody can dial this peer.
+            # A sample serves to find neighbours, and this peer cannot be dialled.
             self.turn.counts["hidden_left_out"] += 1
             if entry is not None:
                 self._forget(record.peer)
@@ -385,7 +391,9 @@ class Membership:
         return True
 
     def _make_room(self, entry: PeerEntry) -> bool:
-        """Forget a departed peer to make room for a living one, the eldest first; without any, a living one."""
+        """Make room for a live peer by evicting the oldest departed peer, or else a live peer. Return whether it
+        worked.
+        """
         if entry.status != ALIVE:
             return False
         if self._departed:
@@ -399,9 +407,9 @@ class Membership:
         return True
 
     def _spare(self) -> str | None:
-        """The peer that leaves a full sample: one of an address range that has more than half of it, or else any.
+        """Return the peer to evict from a full sample, preferring an address range that holds more than half of it.
 
-        In several ranges up to a quarter of the sample is kept that was tried.
+        If there are several ranges, peers in `tried` are protected while they make up at most a quarter of the sample.
         """
         config, rng, where = self.turn.config, self.turn.rng, self.where
         anybody = (record.peer for record in where.anybody())
@@ -415,7 +423,7 @@ class Membership:
         return next(iter(new or spare), None)
 
     def _tell(self, old: PeerEntry | None, new: PeerEntry) -> None:
-        """Tell the application what changed for it."""
+        """Notify the application of a change in a peer's status or address."""
         record = new.record
         before, after = old.status if old else None, new.status
         moved = old is not None and (old.record.ip_addr, old.record.port) != (record.ip_addr, record.port)
@@ -451,24 +459,24 @@ class Membership:
         self.digest.drop(bucket_of(peer), peer)
 
     def acquit(self, peer: str) -> None:
-        """A peer that we hold to have failed is there. In a sample the claim was our own: nobody else refutes it."""
+        """Withdraw our claim against a peer that turned out to be alive. In a sample, no other peer would refute it."""
         entry = self.entries.get(peer)
         if self.is_sample and entry is not None and entry.claim is not None:
             self._store(PeerEntry(entry.record))
             self._tell(entry, self.entries[peer])
 
     def accuse(self, peer: str) -> None:
-        """Claim that this peer, at the incarnation that we know, has failed."""
+        """Claim that the peer has failed, at its known incarnation."""
         incarnation, time = self.entries[peer].record.incarnation, int(self.turn.date * 1000)
         accuser = self.signer.peer
         sig = self.signer.sign(wire.claim_bytes(self.network, peer, incarnation, accuser, time))
         self.merge(claims=[Claim(peer, incarnation, accuser, time, sig)])
 
     def expire(self) -> dict[str, float]:
-        """Forget peers that departed long ago; which, and when that was due.
+        """Forget peers that departed long ago. Return them with the time at which each was due to expire.
 
-        It is now for those of which a newcomer would think so already: it does not admit them, and directories would
-        differ. They departed by a clock that was behind, or ours has been set since.
+        An entry expires immediately if a joining peer would already reject it, so that directories converge. This
+        happens if the reporter's clock was behind, or if our clock has been set since.
         """
         now, keep, gone = self.turn.now, self.turn.config.departed_keep, dict[str, float]()
         for peer in self._departed:

@@ -1,4 +1,4 @@
-"""The facts that our application publishes in our record."""
+"""Publishes changes to the application's metadata in our record, at a limited rate."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from twisted_p2p.core.timers import Timer
 from twisted_p2p.core.turn import Turn
 
 _PAUSE = 10.0
-"""Seconds between two changes: each goes to everybody."""
+"""The minimum interval between changes, in seconds, because each change is flooded to all peers."""
 
 
 @attrs.define(eq=False, repr=False)
 class Introduction:
-    """Tells the first change at once, and of those that follow soon the last one."""
+    """Publishes the first change immediately, and coalesces the changes that follow shortly afterwards."""
 
     turn: Turn
     membership: Membership
@@ -24,7 +24,7 @@ class Introduction:
     _next: Timer | None = None
 
     def describe(self, about: str) -> None:
-        """The application says this of itself from now on."""
+        """Set the metadata, and schedule its publication."""
         self.membership.describe(about)
         if self._next is None:
             self._next = self.turn.timers.after(max(0.0, self._told + _PAUSE - self.turn.now), self._tell)

@@ -1,7 +1,7 @@
-"""Which peers were members at each of our own broadcasts.
+"""Records which peers were members at each of our own broadcasts.
 
-Time is counted in own bundles, so a peer that stays takes one number, and who comes and goes while we say nothing takes
-none.
+Time is measured in our own bundles. A peer that stays costs one integer, and a peer that joins and leaves between two
+broadcasts costs nothing.
 """
 
 from __future__ import annotations
@@ -11,24 +11,24 @@ from bisect import bisect_right
 import attrs
 
 _CHANGES = 16
-"""How many arrivals and departures are remembered of each peer."""
+"""The number of arrivals and departures remembered for each peer."""
 
 
 @attrs.define(eq=False, repr=False)
 class Presence:
-    """Which other peers are alive, and which were at each of our broadcasts."""
+    """Tracks which other peers are alive now, and which were alive at each of our broadcasts."""
 
     said: int = 0
-    """How many bundles we have broadcast so far."""
+    """The number of bundles that we have broadcast so far."""
     _changes: dict[str, list[int]] = attrs.field(factory=dict)
-    """For each peer the values of `said` when it came, went, came back, and so on."""
+    """For each peer, the values of `bundle_count` at its alternating arrivals and departures."""
 
     def came(self, peer: str) -> None:
-        """A peer is alive from now on."""
+        """Record that a peer is alive."""
         self._change(peer, is_there=True)
 
     def went(self, peer: str) -> None:
-        """A peer is not alive any more."""
+        """Record that a peer has departed."""
         self._change(peer, is_there=False)
 
     def _change(self, peer: str, is_there: bool) -> None:
@@ -43,11 +43,11 @@ class Presence:
             del self._changes[peer]
 
     def is_there(self, peer: str) -> bool:
-        """Whether a peer is alive, or a newcomer that has all but announced itself."""
+        """Return whether the peer is alive, or is joining and about to announce itself."""
         return len(self._changes.get(peer, ())) % 2 == 1
 
     def at(self, moment: int) -> list[str]:
-        """The peers that were alive when there were so many bundles."""
+        """Return the peers that were alive when `bundle_count` was `moment`."""
         return [
             peer
             for peer, changes in self._changes.items()
@@ -55,7 +55,7 @@ class Presence:
         ]
 
     def expire(self, moment: int, most: int) -> None:
-        """Forget who had gone before that moment, and, if there are more than so many who have gone, the eldest."""
+        """Forget peers that had departed by `moment`, and the oldest departed peers beyond `max_departed`."""
         gone = [peer for peer, changes in self._changes.items() if len(changes) % 2 == 0]
         spare = len(gone) - most
         for place, peer in enumerate(gone):

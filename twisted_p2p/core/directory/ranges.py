@@ -1,9 +1,9 @@
-"""Peers by address range, so that no range gets more than its share.
+"""Groups peers by address range, so that no range gets more than its share (Sybil resistance).
 
-Keys cost nothing, and addresses of one range little; addresses in many ranges are dear. Bitcoin Core's addrman puts
-addresses into buckets by their group for that, at places that a secret key tells. Differs: nothing has a place that
-could be guessed. What one peer decides for itself is drawn by its own chance; what all should decide alike, which peers
-stay in a full directory, follows from the ids.
+Keys are free and addresses within one range are cheap, but addresses in many ranges are expensive. Bitcoin Core's
+addrman therefore buckets addresses by group, at positions derived from a secret key. This module has no positions that
+could be guessed. Local choices use the peer's own randomness. Choices on which all peers must agree, such as which
+peers stay in a full directory, follow from the ids.
 """
 
 from __future__ import annotations
@@ -20,23 +20,23 @@ from twisted_p2p.core.directory.draw import DrawSet
 from twisted_p2p.core.groups import NEAR, WIDE, group_of, is_address
 
 Range = tuple[str, str]
-"""The wide and the near address group of a host."""
+"""The wide and the narrow address group of a host."""
 
 
 @lru_cache(maxsize=4096)
 def range_of(host: str) -> Range:
-    """Where a host is. All names are in one range, since anybody has as many as they like."""
+    """Return the host's groups. All names share one range, because an attacker can create any number of names."""
     return (group_of(host, WIDE), group_of(host, NEAR)) if is_address(host) else ("", "")
 
 
 @attrs.define(eq=False, repr=False)
 class Ladder:
-    """Address ranges, sorted by how many peers are in them, so that the largest range is found at once."""
+    """Address ranges sorted by their number of peers, for finding the largest in constant time."""
 
     _rungs: list[tuple[int, str]] = attrs.field(factory=list)
 
     def move(self, name: str, before: int, after: int) -> None:
-        """Change the size of a range; 0 stands for a range that is not there."""
+        """Change the size of a range. A size of 0 means that the range is absent."""
         if before:
             del self._rungs[bisect_left(self._rungs, (before, name))]
         if after:
@@ -44,13 +44,13 @@ class Ladder:
 
     @property
     def top(self) -> tuple[int, str]:
-        """The largest size, and the range that has it; of several ranges the one with the highest name."""
+        """The size and name of the largest range. The highest name breaks ties."""
         return self._rungs[-1]
 
 
 @attrs.define(eq=False, repr=False)
 class _Wide:
-    """What is in one wide group: by near group the peers, in the order of their ids."""
+    """The peers of one wide group, by narrow group and sorted by id."""
 
     size: int = 0
     near: dict[str, list[str]] = attrs.field(factory=dict)
@@ -59,17 +59,17 @@ class _Wide:
 
 @attrs.define(eq=False, repr=False)
 class Ranges:
-    """A set of peers, by where they are. No change of it, and no answer but a list, takes a look at all of them."""
+    """A set of peers indexed by address range. Only operations that list peers scan the whole set."""
 
     _wides: dict[str, _Wide] = attrs.field(factory=dict)
-    """The wide groups, by name. Empty groups are removed, wide ones as well as near ones in them."""
+    """The wide groups by name. Empty wide and narrow groups are removed."""
     _names: DrawSet = attrs.field(factory=DrawSet)
-    """The names in `_wides`, to draw from."""
+    """The keys of `_wides`, for random selection."""
     _ladder: Ladder = attrs.field(factory=Ladder)
     _where: dict[str, Range] = attrs.field(factory=dict)
 
     def add(self, peer: str, host: str) -> None:
-        """Put a peer into the set, at this host."""
+        """Add a peer at `host`, replacing its previous location."""
         self.discard(peer)
         name, near = self._where[peer] = range_of(host)
         wide = self._wides.setdefault(name, _Wide())
@@ -79,7 +79,6 @@ class Ranges:
         self._resize(name, near, 1)
 
     def discard(self, peer: str) -> None:
-        """Take a peer out of the set."""
         if peer not in self._where:
             return
         name, near = self._where.pop(peer)
@@ -102,17 +101,19 @@ class Ranges:
 
     @property
     def most(self) -> int:
-        """How many are in the wide group with the most."""
+        """The number of peers in the largest wide group."""
         return self._ladder.top[0] if self._wides else 0
 
     @property
     def is_diverse(self) -> bool:
-        """Whether they are in more than one range."""
+        """Whether the peers span more than one range."""
         return len(self._wides) > 1 or any(len(wide.near) > 1 for wide in self._wides.values())
 
     def draw(self, rng: random.Random) -> Iterator[str]:
-        """Draw one peer of each wide group, and then one of each near group, with the groups in random order. Do not
-        change the set meanwhile."""
+        """Yield a random peer of each wide group, then of each narrow group, with the groups in random order.
+
+        Do not modify the set while iterating.
+        """
         for name in self._names.draw(rng):
             yield rng.choice(rng.choice(list(self._wides[name].near.values())))
         nears = [inside for wide in self._wides.values() for inside in wide.near.values()]
@@ -120,19 +121,20 @@ class Ranges:
             yield rng.choice(inside)
 
     def beside(self, host: str) -> int:
-        """How many are in the wide group of this host."""
+        """Return the number of peers in the host's wide group."""
         wide = self._wides.get(range_of(host)[0])
         return 0 if wide is None else wide.size
 
     def fullest(self) -> Sequence[str]:
-        """The peers of the fullest near group in the fullest wide group, sorted by id. Of equally full groups all peers
-        choose the same one."""
+        """Return the peers of the largest narrow group within the largest wide group, sorted by id.
+
+        All peers break ties between groups in the same way.
+        """
         wide = self._wides[self._ladder.top[1]]
         return wide.near[wide.ladder.top[1]]
 
     def crowd(self, most: int) -> list[str]:
-        """All peers of a range with more than `most` of them: of a near group, or else of a wide one; empty if there is
-        no such range."""
+        """Return the peers of a narrow group, or else a wide group, with more than `limit` peers; [] if there is none."""
         if not self._wides or self._ladder.top[0] <= most:
             return []
         wide, fullest = self._wides[self._ladder.top[1]], self.fullest()

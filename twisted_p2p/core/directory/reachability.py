@@ -1,7 +1,7 @@
-"""The field `more` of a record: how the peer can be reached, and which frames it knows.
+"""Encodes a peer's reachability and protocol level in the `more` field of its record.
 
-`more` holds URL-encoded pairs. Names that begin with `p2p` are the protocol's, and come first, in 128 characters at
-most; the other 383 are the application's.
+`more` holds URL-encoded pairs. Keys that start with `p2p` belong to the protocol, come first and take at most 128
+characters. The remaining 383 characters belong to the application.
 """
 
 from __future__ import annotations
@@ -15,27 +15,27 @@ import attrs
 from twisted_p2p.core.groups import is_public
 
 PROTOCOL_ROOM = 128
-"""Characters of `more` that are the protocol's; `facts` leaves the others to the application."""
+"""The characters of `more` that are reserved for the protocol. The rest are for application metadata."""
 DOORS = 3
-"""Doors that a record names."""
+"""The maximum number of relays that a record names."""
 _DIGITS = 16
-"""First digits of an id by which a door is named. Nobody makes a key for so many, nor would gain by it."""
+"""The length of the id prefix that names a relay. Forging a matching key is impractical and gains nothing."""
 _DOOR = re.compile(rf"[0-9a-f]{{{_DIGITS}}}\Z")
 _DOORS, _AT, _LEVEL = "p2p-doors", "p2p-at", "p2p"
 TALKS, PUNCHES = 2, 3
-"""From which level on a peer knows the frames for questions, letters, waves and pieces; and `#PUNCH`."""
+"""The levels that introduce the frames for requests, relayed messages, waves and pieces; and `#PUNCH`."""
 LEVEL = PUNCHES
-"""The level of the frames that we know. An older peer ends a link that brings it many unknown ones."""
+"""Our protocol level. An older peer closes a link on which it receives many unknown frames."""
 
 
 @attrs.frozen
 class Standing:
-    """How a peer is reached.
+    """How a peer can be reached.
 
     Attributes:
-        doors: None: it can be dialled. Else nobody outside can do so, and these are first digits of the ids of
-            neighbours through whom it takes part; there may be none at the moment.
-        at: the public address at which its doors see it; "" if they see none.
+        relays: None if the peer can be dialled. Otherwise it is not publicly reachable, and these are the id prefixes
+            of its relays, of which it may currently have none.
+        public_ip: The peer's public address as observed by its relays; "" if they observe none.
     """
 
     doors: tuple[str, ...] | None = None
@@ -43,30 +43,30 @@ class Standing:
 
     @property
     def is_hidden(self) -> bool:
-        """Whether nobody outside can dial the peer."""
+        """Whether the peer is not publicly reachable."""
         return self.doors is not None
 
     def names(self, peer: str) -> bool:
-        """Whether this peer is one of the doors."""
+        """Return whether `peer` is one of the relays."""
         return door_name(peer) in (self.doors or ())
 
 
 OPEN = Standing()
-"""The standing of a peer that can be dialled."""
+"""The reachability of a peer that can be dialled."""
 
 
 def door_name(peer: str) -> str:
-    """How a record names a door."""
+    """Return the id prefix by which records name a relay."""
     return peer[:_DIGITS]
 
 
 def hidden(doors: Iterable[str] = (), at: str = "") -> Standing:
-    """The standing of a peer that can't be dialled; `doors` are ids, of which the first few are named."""
+    """Return the reachability of a peer that cannot be dialled, naming the first few of the ids in `relays`."""
     return Standing(tuple(map(door_name, doors))[:DOORS], at if is_public(at) else "")
 
 
 def _pairs(more: str) -> dict[str, str]:
-    """The first pair of each name, as it is written."""
+    """Return the first value of each key, without URL-decoding it."""
     said = dict[str, str]()
     for pair in more.split("&"):
         name, _, value = pair.partition("=")
@@ -76,14 +76,14 @@ def _pairs(more: str) -> dict[str, str]:
 
 @lru_cache(maxsize=4096)
 def level_of(more: str) -> int:
-    """Up to which level the peer knows the frames; 1 where it does not say so."""
+    """Return the protocol level advertised in `more`, or 1 if there is none."""
     level = _pairs(more).get(_LEVEL, "")
     return int(level) if re.fullmatch("[1-9][0-9]{0,3}", level) else 1
 
 
 @lru_cache(maxsize=4096)
 def standing_of(more: str) -> Standing:
-    """What `more` says of how the peer is reached; what is not as it should be counts as not said."""
+    """Parse the reachability in `more`, ignoring malformed values."""
     said = _pairs(more)
     if _DOORS not in said:
         return OPEN
@@ -93,7 +93,7 @@ def standing_of(more: str) -> Standing:
 
 
 def more_of(standing: Standing) -> str:
-    """The protocol's part of `more`."""
+    """Encode the protocol's part of `more`."""
     pairs = [(_LEVEL, str(LEVEL))]
     if standing.doors is not None:
         pairs.append((_DOORS, ".".join(standing.doors)))

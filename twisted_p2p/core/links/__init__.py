@@ -1,1 +1,1 @@
-"""Connections between two peers: the handshake, pings, who is admitted, and how they end."""
+"""Links between peers: dialling, the handshake, admission, keepalives, rate limits and closing."""

@@ -1,7 +1,7 @@
-"""Admission: a peer may join if it proves that it has a network key, and no list excludes it.
+"""Admission control: a peer is admitted if it proves a network key and passes the allow and deny lists.
 
-A proof is an HMAC (RFC 2104) over what is special to one connection, so it is worth nothing on any other one, nor from
-anybody else, nor sent back to its maker.
+A proof is an HMAC (RFC 2104) over the channel binding, the role and both peer ids. It cannot be replayed on another
+connection, used by another peer, or reflected to its sender.
 """
 
 from __future__ import annotations
@@ -17,30 +17,32 @@ from twisted_p2p.core.actions import Objection
 from twisted_p2p.core.groups import address_in
 
 KEYS_MAX = 8
-"""Keys that a network may have at once: each proof that comes is tried with all of them."""
+"""The maximum number of simultaneous network keys. Each incoming proof is checked against all of them."""
 
 Range = ipaddress.IPv4Network | ipaddress.IPv6Network
 
 
 class Role(str, enum.Enum):
-    """Which end of a connection a peer is: the one that has dialled, or the one that was dialled."""
+    """Whether a peer initiated or accepted a connection."""
 
     DIALLER = "dialler"
     DIALLED = "dialled"
 
 
 def derive_key(secret: bytes, network: str) -> bytes:
-    """The 32 bytes with which a network's proofs are made. Two networks with one secret have different keys."""
+    """Derive the 32-byte key for a network's proofs. Networks with the same secret but different names get different
+    keys.
+    """
     return hmac.digest(secret, f"p2p network key\n{network}".encode(), "sha256")
 
 
 def admission(key: bytes, role: Role, prover: str, judge: str, binding: str) -> str:
-    """The proof, for one connection, that its maker has a key of the network; 64 hex digits.
+    """Return the proof, valid for one connection, that `prover` has the network key, as 64 hex digits.
 
     Args:
-        key: from `derive_key`.
-        role: of the prover.
-        binding: what only this connection has.
+        key: The result of `derive_key`.
+        role: The prover's role.
+        binding: The connection's channel binding.
     """
     text = "\n".join(("p2p admission", role.value, prover, judge, binding))
     return hmac.digest(key, text.encode(), "sha256").hex()
@@ -48,19 +50,19 @@ def admission(key: bytes, role: Role, prover: str, judge: str, binding: str) -> 
 
 @attrs.define
 class PeerList:
-    """Peers, by their id or by where they are. Looking one up takes as long as there are lengths of ranges.
+    """An allow or deny list of peer ids and address ranges. A lookup is linear in the number of prefix lengths.
 
     Attributes:
-        peers: their ids.
+        peers: The peer ids.
     """
 
     peers: frozenset[str] = frozenset()
     _ranges: dict[tuple[int, int], set[int]] = attrs.field(factory=dict)
-    """The address ranges: for each IP version and prefix length, the prefixes as numbers."""
+    """The address ranges as integer prefixes, by IP version and prefix length."""
 
     @classmethod
     def of(cls, peers: Iterable[str] = (), ranges: Iterable[Range] = ()) -> PeerList:
-        """A list of these peers' ids and ranges of addresses; one address is a range, too."""
+        """Build a list from peer ids and address ranges. A single address counts as a range."""
         numbers: dict[tuple[int, int], set[int]] = {}
         for each in ranges:
             number = int(each.network_address) >> each.max_prefixlen - each.prefixlen
@@ -69,15 +71,15 @@ class PeerList:
 
     @property
     def has_ranges(self) -> bool:
-        """Whether the list has any range of addresses."""
+        """Whether the list contains any address range."""
         return bool(self._ranges)
 
     def __len__(self) -> int:
-        """How many peers and ranges of addresses the list has."""
+        """Return the number of peer ids and address ranges."""
         return len(self.peers) + sum(map(len, self._ranges.values()))
 
     def names(self, peer: str, host: str) -> bool:
-        """Whether this peer is on the list, or this host. "" is nobody, and a host that is a name is nowhere."""
+        """Return whether `peer` or `host` is on the list. Empty strings and host names never match."""
         if peer in self.peers:
             return True
         address = address_in(host) if self._ranges else None
@@ -93,12 +95,13 @@ class PeerList:
 
 @attrs.frozen(eq=False)
 class Access:
-    """Which peers one peer admits.
+    """A peer's admission rules.
 
     Attributes:
-        keys: from `derive_key`; the first is the one that we prove with, all are accepted. None: the network is open.
-        allow: only these; None: everybody.
-        deny: not these, also where `allow` has them.
+        keys: Keys from `derive_key`. All are accepted, and the first is used for our own proofs. Empty for an open
+            network.
+        allow: The only peers to admit; None admits all.
+        deny: Peers to refuse, even if they are in `allow`.
     """
 
     keys: tuple[bytes, ...] = attrs.field(default=(), repr=False)
@@ -107,15 +110,15 @@ class Access:
 
     @property
     def is_listed(self) -> bool:
-        """Whether this peer has a list of allowed or denied peers."""
+        """Whether an allow or deny list is in effect."""
         return self.allow is not None or bool(self.deny.peers) or self.deny.has_ranges
 
     def may_connect(self, peer: str, host: str) -> bool:
-        """Whether a connection is worth making, or taking, before it is certain who and where the other end is.
+        """Return whether the lists could admit a connection whose remote id or address is not certain yet.
 
         Args:
-            peer: the one that we expect; "": any.
-            host: an address, or a name, of which the address is still unknown.
+            peer: The expected peer id; "" for any.
+            host: An IP address, or a name that has not been resolved yet.
         """
         if self.deny.names(peer, host):
             return False
@@ -124,7 +127,7 @@ class Access:
         return (not peer and bool(self.allow.peers)) or (self.allow.has_ranges and address_in(host) is None)
 
     def listed_against(self, peer: str, host: str) -> Objection | None:
-        """What the lists have against a peer, with this address at its end of the connection."""
+        """Return why the lists refuse `peer` at the remote address `host`, or None if they admit it."""
         if self.deny.names(peer, host):
             return Objection.DENIED
         if self.allow is not None and not self.allow.names(peer, host):
@@ -132,14 +135,14 @@ class Access:
         return None
 
     def admits_letters(self, peer: str) -> bool:
-        """Whether a peer may talk to us through another one, which proves its id, but not its address."""
+        """Return whether to accept relayed messages from `peer`. These prove its id, but not its address."""
         return self.listed_against(peer, "") is None
 
     def proven_key(self, proof: str, role: Role, prover: str, judge: str, binding: str) -> bytes | Objection:
-        """The key of ours with which the other end has made this proof; b"" where it has none, and needs none.
+        """Return the key that matches `proof`, b"" if no key is needed or offered, or else the reason for refusal.
 
         Args:
-            role: of the other end, the prover.
+            role: The role of the prover, which is the remote end.
         """
         if not self.keys:
             return Objection.KEY_UNWANTED if proof else b""
@@ -149,5 +152,5 @@ class Access:
         return Objection.WRONG_KEY if proof else Objection.NO_KEY
 
     def accepts_key(self, key: bytes) -> bool:
-        """Whether a link whose other end has proven this key may go on."""
+        """Return whether a link whose remote end has proven `key` may stay open."""
         return key in self.keys if self.keys else not key

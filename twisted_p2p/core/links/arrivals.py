@@ -1,8 +1,8 @@
-"""Limits how many connections others may open to this peer, from each address and address range.
+"""Limits inbound connections per address and per address range.
 
-Over a bound the newcomer is let in, and another one of the crowd that it belongs to has to go: so nobody holds places
-by coming early, and a party that takes many takes them from itself. Bitcoin Core's eviction of inbound peers is the
-model.
+When a limit is exceeded, the new connection is accepted and another from the same group is evicted. Connecting early
+therefore reserves no slots, and a party with many connections evicts only its own. This follows Bitcoin Core's eviction
+of inbound peers.
 """
 
 from __future__ import annotations
@@ -20,19 +20,18 @@ from twisted_p2p.core.turn import Turn
 
 @attrs.define(eq=False, repr=False)
 class _Crowds:
-    """Inbound links in groups, such as all from one host. In each group the oldest link comes first."""
+    """Inbound links grouped by a function of their host, oldest first within each group."""
 
     name_of: Callable[[str], str]
     crowds: dict[str, dict[int, Link]] = attrs.field(factory=dict)
 
     def add(self, link: Link) -> dict[int, Link]:
-        """Add a link to its group; returns the whole group."""
+        """Add a link to its group, and return that group."""
         crowd = self.crowds.setdefault(self.name_of(link.host), {})
         crowd[link.id] = link
         return crowd
 
     def discard(self, link: Link) -> None:
-        """Remove a link from its group."""
         name = self.name_of(link.host)
         crowd = self.crowds.get(name, {})
         crowd.pop(link.id, None)
@@ -40,37 +39,36 @@ class _Crowds:
             self.crowds.pop(name, None)
 
     def largest(self) -> Iterable[Link]:
-        """The links of the largest group."""
+        """Return the links of the largest group."""
         return max(self.crowds.values(), key=len, default={}).values()
 
 
 @attrs.define(eq=False, repr=False)
 class Arrivals:
-    """The open connections that other peers have made to us."""
+    """Tracks inbound connections, and selects those to evict."""
 
     turn: Turn
     is_local: Callable[[str], bool]
-    """Whether a host is this machine, or shares our public address. Such hosts have no limit of their own."""
+    """Returns whether a host is this machine or shares our public address. Such hosts have no individual limit."""
     _hosts: _Crowds = attrs.field(factory=lambda: _Crowds(str))
     _groups: _Crowds = attrs.field(factory=lambda: _Crowds(group_of))
     _shaking: _Crowds = attrs.field(factory=lambda: _Crowds(group_of))
-    """The links whose other end has not proven its key yet."""
+    """The links whose remote end has not proven its key yet."""
     _inside: dict[int, Link] = attrs.field(factory=dict)
     _handshakes: dict[int, Link] = attrs.field(factory=dict)
     _rate: TokenBuckets = attrs.field(init=False)
-    """Limits how often each host may connect."""
+    """The connection rate limit for each host."""
 
     def __attrs_post_init__(self) -> None:
         config = self.turn.config
         self._rate = TokenBuckets(config.arrivals_burst, config.arrivals_interval)
 
     def is_too_often(self, host: str) -> bool:
-        """Whether this host has connected too often lately, so that we close the connection at once. Never our own
-        host."""
+        """Count a connection, and return whether the host exceeds its rate limit. Local hosts are exempt."""
         return not (self.is_local(host) or self._rate.try_take(host, self.turn.now))
 
     def came(self, link: Link) -> Link | None:
-        """Count a new connection. Returns the link that has to end for it, which may be the new one; or None."""
+        """Register a new connection. Return the link to evict, which may be the new link, or None."""
         config = self.turn.config
         self._inside[link.id] = self._handshakes[link.id] = link
         host, group = self._hosts.add(link), self._groups.add(link)
@@ -85,37 +83,37 @@ class Arrivals:
         return None
 
     def make_room(self, link: Link) -> Link:
-        """There are too many connections in all: returns the link that has to end, other than this new one."""
+        """Return the link to evict when `max_links` is exceeded. The new `link` is chosen only as a last resort."""
         return _least(link, self._groups.largest())
 
     def opened(self, link: Link) -> None:
-        """A link is open: its peer has proven its key."""
+        """Stop counting a link as a pending handshake."""
         self._handshakes.pop(link.id, None)
         self._shaking.discard(link)
 
     def gone(self, link: Link) -> None:
-        """A link has ended."""
+        """Stop tracking a closed link."""
         if self._inside.pop(link.id, None) is not None:
             self.opened(link)
             self._hosts.discard(link)
             self._groups.discard(link)
 
     def expire(self) -> None:
-        """Forget addresses from which nobody has come for long."""
+        """Drop the rate limit state of hosts that have not connected recently."""
         self._rate.expire(self.turn.now)
 
 
 def _least(newcomer: Link, crowd: Iterable[Link]) -> Link:
-    """The link that we need least: one whose end has not introduced itself, else one of no neighbour; the oldest."""
+    """Return the oldest link still in its handshake, else the oldest non-neighbour, else the new link."""
     links = [link for link in crowd if not link.is_neighbour and link is not newcomer]
     return next(chain((link for link in links if not link.is_open), links), newcomer)
 
 
 def of_largest(newcomer: Link, links: Iterable[Link]) -> Link | None:
-    """The oldest of these links from the address range, or else from the host, that has the most of them.
+    """Return the oldest link of the address range with the most links, or else of the host with the most.
 
     Returns:
-        None if the newcomer's range and host would then have as many.
+        None if the new link's range and host would then have as many links.
     """
     links = list(links)
     for name_of in (group_of, str):

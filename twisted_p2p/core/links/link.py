@@ -1,4 +1,4 @@
-"""One connection, as the core sees it: its purpose, the peer at the other end, and its state."""
+"""The core's state for one connection: its purpose, its remote peer, its handshake and its timing."""
 
 from __future__ import annotations
 
@@ -15,40 +15,41 @@ Address = tuple[str, int]
 
 
 class Purpose(enum.Enum):
-    """Why a link was made."""
+    """Why a link was opened."""
 
     INBOUND = enum.auto()
     GENESIS = enum.auto()  # join steps 1 and 2
     CONTACT = enum.auto()  # join step 3
     NEIGHBOUR = enum.auto()
     PROBE = enum.auto()
-    BACK = enum.auto()  # whether a neighbour that has dialled us can be dialled
-    TALK = enum.auto()  # to say something to this very peer
-    PIECES = enum.auto()  # to ask for pieces of files, and for nothing else
-    GIVE = enum.auto()  # to give them to somebody who can't dial us
-    DOOR = enum.auto()  # to have a door bring us together with a peer that can't be dialled
+    BACK = enum.auto()  # a dial-back, which tests whether an inbound neighbour is reachable
+    TALK = enum.auto()  # direct messages and requests to a specific peer
+    PIECES = enum.auto()  # only for requesting file pieces
+    GIVE = enum.auto()  # for serving file pieces to a peer that cannot dial us
+    DOOR = enum.auto()  # for asking a relay to connect us to a peer behind NAT
 
 
 _REFUSALS = (Reason.NOT_ADMITTED, Reason.FOREIGN_LAN, Reason.UNVERIFIED_KEY)
 FOR_PIECES = (Purpose.PIECES, Purpose.GIVE)
 APART = (*FOR_PIECES, Purpose.DOOR)
-"""Links that we make for one of these purposes are used for nothing else."""
+"""Outbound links with these purposes carry no other traffic."""
 
 
 @attrs.define(eq=False, repr=False)
 class Attempt:
-    """Why an address is dialled.
+    """The purpose and progress of a dial.
 
     Attributes:
-        peer: the one that is expected there, if any.
-        began: when.
-        vain: hosts that its name has led to, and that were of no use, and why.
-        leads_on: the name is dialled once more, for another host.
-        is_over: our user does not want us to go there any more.
-        call: by which name a door knows the attempt to reach a peer behind it, if the dial is for that.
-        source: the local port from which we dial, and which other dials may share; 0: any such port; None: any port.
-        is_arranged: a door brings us together with the peer, which expects us. If that fails, it speaks against nobody.
-        is_known_only: in an open network, the link is closed unless a known peer answers.
+        peer: The expected peer, if any.
+        started_at: When the dial started.
+        failed_hosts: The addresses that the name resolved to and that failed, each with its reason.
+        tries_next_host: Whether to dial the name again, for its next address.
+        is_withdrawn: Whether the user has withdrawn the address.
+        call: The id by which a relay knows this attempt to reach one of its clients, if the dial is for that.
+        source: The local port, which other dials may share. 0 selects any shareable port, and None any port.
+        is_arranged: Whether a relay coordinates the connection, so that the peer expects us. A failure then counts
+            against no peer.
+        is_known_only: Whether, in an open network, the link is closed unless a known peer answers.
     """
 
     purpose: Purpose
@@ -66,12 +67,12 @@ class Attempt:
 
 @attrs.define(eq=False, repr=False)
 class Handshake:
-    """What the two ends of a link need to prove who they are. Only `core.links` uses it.
+    """The state of a link's authentication. Only `core.links` uses it.
 
     Attributes:
-        nonce, their_nonce: what each end has drawn by chance.
-        exporter: what only this connection has, if the connection itself provides that, as TLS does.
-        deadline: when the link has to be open.
+        nonce, their_nonce: The random challenges of the local and the remote end.
+        exporter: The channel binding, if the transport provides one, as TLS does.
+        deadline: The handshake timeout.
     """
 
     nonce: str = ""
@@ -80,7 +81,7 @@ class Handshake:
     deadline: Timer | None = None
 
     def binding(self, is_inbound: bool) -> str:
-        """What only this connection has: both ends know it, and no other connection will have the same."""
+        """Return the channel binding: a value that both ends know and that is unique to this connection."""
         if self.exporter:
             return self.exporter
         nonces = (self.their_nonce, self.nonce) if is_inbound else (self.nonce, self.their_nonce)
@@ -89,15 +90,15 @@ class Handshake:
 
 @attrs.define(eq=False, repr=False)
 class Timing:
-    """How soon the other end of a link answers a ping, and what may delay its next answer. `core.links` keeps it.
+    """A link's ping measurements, and the backlog that may delay its next PONG. Maintained by `core.links`.
 
     Attributes:
-        answered_at: when it last answered one.
-        trip: seconds there and back; infinite before it has answered.
-        ahead: seconds by which our clock is at least ahead of the other end's; negative if it is behind; None if the
-            other end has not told its date.
-        payload: bytes of bundles and messages, to it and from it, since it last answered.
-        unread: bytes of control frames that it may not have read yet.
+        answered_at: When the last PONG arrived.
+        rtt: The round-trip time in seconds; infinite before the first PONG.
+        ahead: A conservative estimate of the seconds by which the local clock is ahead of the remote clock. It is
+            negative if the local clock is behind, and None until the remote end has sent its time.
+        payload: Bytes of bundles and messages in both directions since the last PONG.
+        unread: Bytes of control frames that the remote end may not have read yet.
     """
 
     answered_at: float = float("-inf")
@@ -107,90 +108,88 @@ class Timing:
     unread: int = 0
 
     def has_read_all(self) -> None:
-        """The other end has worked through all that was written to it."""
+        """Reset the backlog, because the remote end has processed everything written to it."""
         self.unread = self.payload = 0
 
 
 @attrs.define(eq=False, repr=False)
 class Link:
-    """One connection. `peer`: who is at its other end, as soon as HELLO says so; proven once `is_open`."""
+    """One connection. `peer` is the remote id claimed in HELLO, and is proven once `is_open` is true."""
 
     id: int
     attempt: Attempt
     host: str = ""
-    """The address at its other end; "" if the shell does not know it."""
+    """The remote address; "" if the shell does not know it."""
     ports: tuple[int, int] = (0, 0)
-    """Our port, and that at the other end; 0 if the shell does not know it."""
+    """The local and the remote port; 0 if the shell does not know them."""
     since: float = 0.0
-    """When the connection came about."""
+    """When the connection was established."""
     peer: str = ""
     proven: str = ""
-    """Whose key the other end holds, if the connection itself has proven that: then nobody needs to say #PROOF."""
+    """The remote peer id, if the transport has authenticated it. No #PROOF is needed then."""
     key: bytes = attrs.field(default=b"", repr=False)
-    """The network key that the other end has proven to have; b"" in an open network."""
+    """The network key that the remote end has proven; b"" in an open network."""
     record: Record | None = None
     baseline: bool = False
-    """Whether the other end can give a baseline of positions."""
+    """Whether the remote end can provide a baseline of stream positions."""
     seen: str = ""
-    """Our address, as the other end sees it."""
+    """Our address as observed by the remote end."""
     is_open: bool = False
     is_neighbour: bool = False
-    """Whether the peer at the other end is a neighbour. Only `core.overlay` sets this, `is_drawn` and `is_asked`."""
+    """Whether the remote peer is a neighbour. Only `core.overlay` sets this, `is_drawn` and `is_asked`."""
     is_drawn: bool = False
-    """Whether we chose this neighbour for its address range, so that our neighbours are in many ranges."""
+    """Whether we selected this neighbour to diversify the address ranges of our neighbours."""
     is_asked: bool = False
-    """Whether we have asked the other end to become our neighbour."""
+    """Whether we have sent the remote peer a neighbour request."""
     congested: bool = False
     end: Reason | None = None
-    """Why the link ends, from the moment when we or the other end decide that; None as long as it is in use."""
+    """Why the link is closing, set as soon as either end decides to close it; None while it is in use."""
     pace: Pace | None = None
-    """Limits what the other end may send; None before it has sent anything."""
+    """The rate limits for incoming data; None until data has arrived."""
     talks: int = 0
-    """How many conversations use the link: open questions to the other peer, and open questions of it. The link stays
-    as long as there is one."""
+    """The number of pending requests on the link, in both directions. The link stays open while there are any."""
     kept_until: float = 0.0
-    """The link stays at least until this time, for the next conversation."""
+    """The link stays open at least until this time, for further requests."""
     rests_until: float = 0.0
-    """Nothing is read from the link before this time, since the other end has sent too much."""
+    """Reading is paused until this time, because the remote end has exceeded a rate limit."""
     linger: Timer | None = None
-    """Ends the link if it is of no use by then."""
+    """The timer that closes the link if it is idle."""
     handshake: Handshake = attrs.field(factory=Handshake)
     timing: Timing = attrs.field(factory=Timing)
 
     def wrote(self, size: int) -> None:
-        """Count bytes of payload that were written to the link, or came from it."""
+        """Count `size` bytes of payload sent or received on the link."""
         self.timing.payload += size
 
     def begin_talk(self) -> None:
-        """A conversation begins to use the link."""
+        """Count a pending request on the link."""
         self.talks += 1
 
     def end_talk(self, kept_until: float) -> None:
-        """A conversation has ended; keep the link until this time for the next one."""
+        """Count a request as finished, and keep the link open until `kept_until` for further requests."""
         self.talks -= 1
         self.kept_until = kept_until
 
     def keep(self, until: float) -> None:
-        """Keep the link until this time, though we have no conversation on it ourselves: we pass on those of others."""
+        """Keep the link open until `until` without a pending request, because it relays other peers' requests."""
         self.kept_until = until
 
     def has_baseline(self) -> None:
-        """The other end can give a baseline from now on."""
+        """Record that the remote end can now provide a baseline."""
         self.baseline = True
 
     @property
     def binding(self) -> str:
-        """What only this connection has, as text."""
+        """The channel binding as text."""
         return self.handshake.binding(self.purpose is Purpose.INBOUND)
 
     @property
     def purpose(self) -> Purpose:
-        """Why the link was made."""
         return self.attempt.purpose
 
     def has_answered(self, reason: Reason) -> bool:
-        """Whether it ended since one of the two does not admit the other: then the peer that we expected is there.
+        """Return whether `reason` is a refusal of admission, which shows that the expected peer is alive.
 
-        A connection that proves another peer is no sign of that.
+        This does not apply if the transport has authenticated a different peer.
         """
         return reason in _REFUSALS and self.proven in ("", self.attempt.peer)

@@ -1,4 +1,4 @@
-"""All connections: the handshake that proves a peer's key, writing to links, and how they end."""
+"""Manages all links of a core: dialling, the authentication handshake, sending and closing."""
 
 from __future__ import annotations
 
@@ -26,9 +26,9 @@ from twisted_p2p.core.turn import Turn
 from twisted_p2p.core.wire import Bye, Frame, Hello, Proof, Record
 
 IS_THERE = (Reason.TOO_MANY, Reason.LEAVING, Reason.BANNED, Reason.WRONG_CLOCK)
-"""If the other end gives one of these reasons before a link is open, a peer is there, though not for us."""
+"""Reasons that, if received during the handshake, show that a peer is alive although it refuses the link."""
 NOT_TRIED = (Reason.NO_RESOURCES, Reason.NO_NAME_SERVER)
-"""A dial that fails for one of these reasons says nothing about the peer that was to be reached."""
+"""Reasons for which a failed dial is no evidence about the target peer."""
 _SCREENED = {Reason.FOREIGN_LAN: Objection.FOREIGN_LAN, Reason.UNVERIFIED_KEY: Objection.UNVERIFIED_KEY}
 """The refusals by our `Screening` that are reported to the user."""
 _REFUSED_US = {Reason.NOT_ADMITTED: Objection.REFUSES_US, Reason.FOREIGN_LAN: Objection.FOREIGN_TO_IT}
@@ -59,13 +59,13 @@ class Links:
     dials: Dials = attrs.field(init=False)
     pings: Pings = attrs.field(init=False)
     _is_crowded: bool = False
-    """Whether more bytes may wait for slow readers than when we last looked."""
+    """Whether the backlog for slow readers may have grown since the last check."""
     _stuck: list[Link] = attrs.field(factory=list)
-    """Links that end with this turn, since more bytes wait for them than one link may have."""
+    """Links to close at the end of this turn, because their backlog exceeds the limit for one link."""
     _attempts: dict[int, Attempt] = attrs.field(factory=dict)
     _ids: count[int] = attrs.field(factory=lambda: count(1))
     _zone: str = ""
-    """The network card in the last link-local address that our user has given."""
+    """The zone (interface) of the last link-local address that the user gave."""
 
     def __attrs_post_init__(self) -> None:
         self.dials = Dials(self.turn, Ration(self.turn, lambda: self.membership.own.ip_addr))
@@ -74,22 +74,22 @@ class Links:
     # --- connecting
 
     def may_dial(self, record: Record) -> bool:
-        """Whether a peer's address is to be dialled now."""
+        """Return whether the peer's address may be dialled now."""
         is_open = self.membership.where.can_dial(record)
         return is_open and self.dials.may((record.ip_addr, record.port)) and self.may_connect(record)
 
     def may_connect(self, record: Record) -> bool:
-        """Whether our lists may let this peer in. If not we do not dial it, nor judge whether it is there."""
+        """Return whether our lists could admit the peer. If not, it is neither dialled nor suspected."""
         return self.access.may_connect(record.peer, record.ip_addr)
 
     def dial(
         self, purpose: Purpose, address: Address, peer: str = "", call: str = "", source: int | None = None
     ) -> None:
-        """Connect to `address`; ends in `on_open`, `on_lost` or `on_dial_failed`.
+        """Connect to `address`. The outcome is reported through `on_open`, `on_lost` or `on_dial_failed`.
 
         Args:
-            peer: the one that is expected there; "" for an address that our own user has told us.
-            call, source: see `Attempt`.
+            peer: The expected peer; "" for an address given by the user.
+            call, source: See `DialAttempt`.
         """
         attempt = Attempt(purpose, address, peer, self.turn.now, call=call, source=source)
         if not (peer or self.access.may_connect("", address[0])):
@@ -109,22 +109,22 @@ class Links:
             self._connect(Attempt(Purpose.PROBE, address, began=self.turn.now, is_known_only=True))
 
     def dial_at_once(self, purpose: Purpose, address: Address, peer: str, source: int, call: str = "") -> None:
-        """Dial a peer that dials us at this moment, so that the two connections become one.
+        """Dial a peer that is dialling us at the same time, for a TCP simultaneous open (hole punching).
 
         Args:
-            purpose: INBOUND: the peer plays the part of the one who dials.
-            source: the local port to which it dials us.
-            call: see `Attempt`.
+            purpose: INBOUND if the peer takes the dialler's role in the handshake.
+            source: The local port that the peer dials.
+            call: See `DialAttempt`.
         """
         attempt = Attempt(purpose, address, peer, self.turn.now, call=call, source=source, is_arranged=True)
         self.dials.begin(attempt)
         self._connect(attempt)
 
     def go_on_within(self, link: Link, purpose: Purpose, peer: str) -> None:
-        """From now on our link with a door carries nothing but a link with a peer behind this door.
+        """Turn our link to a relay into a tunnel for a link to `peer`.
 
         Args:
-            purpose: INBOUND: the peer plays the part of the one who dials.
+            purpose: INBOUND if the peer takes the dialler's role in the handshake.
         """
         number = next(self._ids)
         self._attempts[number] = Attempt(purpose, ("", 0), peer, self.turn.now, is_arranged=True)
@@ -140,11 +140,11 @@ class Links:
             self._zone = zone_of(host) or self._zone
         answers, timeout = attempt.purpose is Purpose.INBOUND, self.turn.config.dial_timeout
         if attempt.is_arranged and attempt.call:
-            timeout /= 2  # the other one has heard at this moment, too, that it is to dial us
+            timeout /= 2  # both ends were signalled to dial at the same moment
         self.turn.connect(Dial(number, host, port, timeout, besides, attempt.source, answers))
 
     def withdraw(self, address: Address) -> None:
-        """Our user does not want us to go to this address any more: end what has not led to a peer there yet."""
+        """Cancel the dials and handshakes in progress for an address that the user has withdrawn."""
         for attempt in self._attempts.values():
             attempt.is_over |= attempt.address == address and not attempt.peer
         for link in [*self.by_id.values()]:
@@ -153,7 +153,7 @@ class Links:
                 self.hang_up(link, Reason.DONE)
 
     def dial_failed(self, dial: int, reason: Reason) -> None:
-        """The shell could not connect."""
+        """Handle a dial that the shell could not complete."""
         attempt = self._attempts.pop(dial, None)
         if attempt is not None:
             self._not_reached(attempt, self.hints.why(attempt, reason))
@@ -164,7 +164,7 @@ class Links:
         self.on_dial_failed(attempt, reason)
 
     def up(self, number: int, dial: int | None, host: str, proves: bool, ports: tuple[int, int] = (0, 0)) -> None:
-        """The shell has a new connection, which it knows by `number`, with this host at its other end."""
+        """Register the shell's new connection `number`, whose remote address is `host`."""
         attempt = Attempt(Purpose.INBOUND, ("", 0)) if dial is None else self._attempts.pop(dial)
         link = Link(number, attempt, host, ports, self.turn.now)
         link.handshake.nonce = f"{self.turn.rng.getrandbits(128):032x}"
@@ -185,7 +185,7 @@ class Links:
             self._send_hello(link)
 
     def _let_in(self, link: Link) -> bool:
-        """Whether a connection that another peer has made may stay. One that is refused unheard costs us no more."""
+        """Return whether an inbound connection may stay. A refusal before the handshake costs almost nothing."""
         if self.conduct.is_banned(link.host) or self.arrivals.is_too_often(link.host):
             self.turn.counts["arrivals_refused"] += 1
             del self.by_id[link.id]
@@ -199,13 +199,13 @@ class Links:
         return surplus is not link
 
     def end_banned(self) -> None:
-        """End all links with banned peers and addresses."""
+        """Close all links to banned peers and addresses."""
         for link in [*self.by_id.values()]:
             if self.conduct.is_banned(link.peer) or self.conduct.is_banned(link.host):
                 self.hang_up(link, Reason.BANNED)
 
     def secured(self, number: int, peer: str, binding: bytes) -> None:
-        """The connection has proven which peer is at its other end; without an id: that it is none that we know."""
+        """Handle the transport's authentication of the remote peer. `peer` is "" if it could not identify a peer."""
         link = self.by_id.get(number)
         if link is None:
             return
@@ -225,17 +225,18 @@ class Links:
             self._send_hello(link)
 
     def down(self, number: int, reason: Reason) -> None:
-        """The shell lost a connection."""
+        """Handle a connection that the shell has lost."""
         link = self.by_id.get(number)
         if link is not None:
             self._forget(link, reason)
 
-    # --- sending and ending
+    # --- sending and closing
 
     def send(self, link: Link, frame: Frame) -> None:
-        """Write one control frame; to a link that has ended, nothing.
+        """Write a control frame, unless the link has closed.
 
-        No link ends here, so that a loop over the links may send to each. One that does not read does so soon.
+        This never closes a link, so callers may send while iterating over the links. A link with too large a backlog is
+        closed at the end of the turn.
         """
         if link.end is not None:
             return
@@ -248,11 +249,11 @@ class Links:
             self.turn.write(link.id, line)
 
     def give_up(self, link: Link) -> None:
-        """End this link with the turn: more waits to be written to it than the limit allows."""
+        """Close the link at the end of the turn, because its backlog exceeds the limit."""
         self._stuck.append(link)
 
     def relieve(self) -> None:
-        """End links with too much waiting for them; if all together have too much, the one with the most."""
+        """Close links whose backlog exceeds the limit, and the largest backlogs while the total exceeds its limit."""
         stuck, self._stuck = self._stuck, []
         for link in stuck:
             self.hang_up(link, Reason.STUCK)
@@ -263,7 +264,7 @@ class Links:
                 self.hang_up(max(slow, key=lambda link: link.timing.unread), Reason.STUCK)
 
     def hang_up(self, link: Link, reason: Reason) -> None:
-        """End a link, telling the other end why. One on which there is something to say is not done."""
+        """Close a link and send the reason. A link with pending requests is not closed as DONE."""
         if link.end is not None or (reason is Reason.DONE and link.talks):
             return
         self.conduct.ended(link, reason)
@@ -274,7 +275,7 @@ class Links:
         self._forget(link, reason)
 
     def closed_by_peer(self, link: Link, reason: Reason) -> None:
-        """The other end has said that it ends the link."""
+        """Handle the remote end's notice that it is closing the link."""
         if reason in _REFUSED_US:
             self.turn.tell(Refused(link.proven or link.peer or link.attempt.peer, link.host, _REFUSED_US[reason]))
         self.turn.connect(Hangup(link.id, reason))
@@ -304,7 +305,7 @@ class Links:
         record = self.membership.own
         is_sample = self.membership.is_sample
         proof = self._admission(link) if link.proven else ""
-        # A peer that we only dial back may have given up its join: then this link must not make it a member.
+        # The target of a dial-back may have abandoned its join, so this link must not make it a member.
         baseline = self.has_baseline() and link.purpose is not Purpose.BACK
         nonce = link.handshake.nonce
         hello = Hello(wire.VERSION, self.network, record, nonce, baseline, is_sample, proof, link.host)
@@ -313,7 +314,7 @@ class Links:
         self.send(link, hello)
 
     def on_hello(self, link: Link, frame: Hello) -> None:
-        """The other end has introduced itself."""
+        """Validate the remote end's HELLO, and continue the handshake."""
         why = self._objection(link, frame)
         if isinstance(why, Objection):
             self._refuse(link, why, frame.record.peer)
@@ -365,7 +366,7 @@ class Links:
         return None
 
     def on_proof(self, link: Link, frame: Proof) -> None:
-        """The other end proves that it holds its key; from now on the link is open."""
+        """Verify the remote end's proof of its key, and open the link."""
         if not link.peer or link.is_open:
             self.hang_up(link, Reason.BAD_FRAME)
             return
@@ -384,7 +385,7 @@ class Links:
             self._send_proof(link)
         self._open(link)
 
-    # --- who is admitted
+    # --- admission
 
     def _passes_screening(self, link: Link, peer: str, is_wanted: bool = False) -> bool:
         """Return whether the peer is known or `Screening` accepts it. Otherwise end the link."""
@@ -408,7 +409,7 @@ class Links:
         return admission(key, role, self.signer.peer, link.proven or link.peer, link.binding) if key else ""
 
     def _key_objection(self, link: Link, peer: str, proof: str) -> Objection | None:
-        """What is wrong with the other end's proof that it has a key of the network."""
+        """Verify the remote end's proof of the network key. Return the reason for refusal, or None."""
         role = Role.DIALLER if link.purpose is Purpose.INBOUND else Role.DIALLED
         key = self.access.proven_key(proof, role, peer, self.signer.peer, link.binding)
         if isinstance(key, Objection):
@@ -417,13 +418,13 @@ class Links:
         return None
 
     def _refuse(self, link: Link, why: Objection, peer: str = "") -> None:
-        """Do not admit the other end. What it is told is the same whatever the reason; our own user hears more."""
+        """Refuse admission. The remote end always receives the same reason; only the local log gets the detail."""
         if link.end is None:
             self.turn.tell(Refused(link.proven or link.peer or peer, link.host, why))
             self.hang_up(link, Reason.NOT_ADMITTED)
 
     def admit(self, access: Access) -> None:
-        """Use new rules for who may join, and end the links that these do not admit."""
+        """Apply new admission rules, and close the links that they do not admit."""
         self.access = access
         self.dials.forgive()
         for link in list(self.by_id.values()):
@@ -432,7 +433,7 @@ class Links:
                 self._refuse(link, why)
 
     def _rule_objection(self, link: Link) -> Objection | None:
-        """What our rules have against a link, as far as is known who is at its other end."""
+        """Return why the admission rules refuse a link, based on what is known so far about its remote end."""
         peer = link.proven or link.peer
         if not (peer or self.access.may_connect("", link.host)):
             return self.access.listed_against("", link.host)
@@ -459,7 +460,7 @@ class Links:
         self.on_open(link)
 
     def _end_idle(self, link: Link) -> None:
-        """End a link that nobody uses. It stays while there is a conversation on it, and some seconds longer."""
+        """Close an unused link. It stays open while requests are pending, and for a few seconds afterwards."""
         if link.end is not None or link.is_neighbour:
             return
         kept = self.turn.config.linger if link.talks else link.kept_until - self.turn.now
@@ -468,10 +469,10 @@ class Links:
         else:
             self.hang_up(link, Reason.DONE)
 
-    # --- watching
+    # --- rate limits and congestion
 
     def heard(self, link: Link, lines: Sequence[bytes]) -> None:
-        """Count lines that have arrived. If there were too many, we pause before we read more from this link."""
+        """Count received lines, and pause reading from the link if they exceed its rate limits."""
         size, now = sum(map(len, lines)), self.turn.now
         self.pings.heard(link)
         link.wrote(size)
@@ -497,19 +498,19 @@ class Links:
             self.turn.connect(Pause(link.id, rest))
 
     def is_too_much(self, link: Link, frame: Frame | None) -> bool:
-        """Whether the other end has sent too many frames like this one; then the link is ended."""
+        """Count a frame against the flood limit. If it exceeds the limit, close the link and return True."""
         is_flooding = link.pace is not None and link.pace.is_flooding(frame, self.turn.now)
         if is_flooding:
             self.hang_up(link, Reason.FLOODING)
         return is_flooding
 
     def needless(self, link: Link) -> None:
-        """The other end has sent a frame that no peer needs to send. Some of them may be chance; more end the link."""
+        """Count a frame that a correct peer has no need to send. A few may be accidental, but many close the link."""
         if link.pace is not None and link.pace.is_flooding(None, self.turn.now):
             self.hang_up(link, Reason.FLOODING)
 
     def set_congested(self, link: Link, congested: bool) -> None:
-        """Note whether the link's buffer is full, as the shell says."""
+        """Record whether the link's send buffer is full, as reported by the shell."""
         link.congested = congested
         if congested:
             self.pings.congested(link)

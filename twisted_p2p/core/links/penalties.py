@@ -1,7 +1,7 @@
-"""Conduct: a peer that breaks the rules gets penalty points, which decay; one that does so repeatedly is banned.
+"""Assigns decaying penalty points for protocol violations, and bans repeat offenders.
 
-A penalty is held against the key that the other end has proven to have, and a smaller one against the address from
-which it has come. An address may be many people's: our own is never banned, nor one at which a peer is said to be.
+Points are charged to the proven peer id and, at a lower weight, to the source address. Many users can share an address,
+so our own address is never banned, nor is the address of a member with a clean record.
 """
 
 from __future__ import annotations
@@ -26,45 +26,45 @@ OFFENCES = {
     Reason.HANDSHAKE_TIMEOUT: 4.0,
     Reason.NO_TLS: 4.0,
 }
-"""Penalty points for each reason for which we end a link. At 100 points a peer is banned: usually by its third offence
-within some minutes."""
+"""Penalty points by the reason for closing a link. 100 points cause a ban, usually at the third violation in minutes.
+"""
 _ENOUGH = 100.0
 _OF_ADDRESS = 10
-"""An address is banned at so many times as many points as a peer, since many peers may share it."""
+"""An address needs this many times more violations than a peer to be banned, because many peers can share it."""
 
 
 @attrs.define(eq=False, repr=False)
 class Conduct:
-    """The points and bans of peers and addresses, by peer id or IP address."""
+    """Tracks penalty points and bans by peer id or IP address."""
 
     turn: Turn
     membership: Membership
     banned: dict[str, float] = attrs.field(factory=dict)
-    """When the ban of each peer or address ends, in steady seconds: setting the machine's clock does not change it."""
+    """When each ban ends, in monotonic time, so that setting the wall clock does not affect it."""
     _points: dict[str, tuple[float, float]] = attrs.field(factory=dict)
-    """The penalty points of each peer or address, and when they were counted. The oldest entry comes first."""
+    """Each subject's penalty points and when they were computed, oldest entry first."""
     _terms: dict[str, tuple[float, float]] = attrs.field(factory=dict)
-    """The length of the last ban of each peer or address, and its end: the next ban is twice as long. The oldest entry
-    comes first."""
+    """The duration and end of each subject's last ban, oldest entry first. The next ban lasts twice as long."""
 
     def is_banned(self, subject: str) -> bool:
-        """Whether this peer, or this address, is banned now."""
+        """Return whether a peer or an address is currently banned."""
         return self.banned.get(subject, 0.0) > self.turn.now
 
     def points(self, subject: str) -> float:
-        """The penalty points of a peer or an address now. They halve with each half-life."""
+        """Return the current penalty points of a peer or an address, which halve every `penalty_half_life`."""
         points, at = self._points.get(subject, (0.0, 0.0))
         halvings = max(0.0, self.turn.now - at) / self.turn.config.penalty_half_life
         return points * float(0.5**halvings)
 
     def held(self) -> Iterator[str]:
-        """All peers and addresses that have penalty points."""
+        """Yield all peers and addresses that have penalty points."""
         yield from self._points
 
     def ended(self, link: Link, reason: Reason) -> None:
-        """We have ended a link for this reason. A peer that we dialled owes us nothing before the link is open.
+        """Charge the penalty for a link that we closed for `reason`.
 
-        What is there may be no peer at all: anybody may have told us of it.
+        An outbound link incurs no penalty before it is open, because any peer could have given us the address of an
+        unrelated server.
         """
         is_inbound = link.purpose is Purpose.INBOUND and not link.attempt.is_arranged
         points = OFFENCES.get(reason, 0.0)
@@ -87,7 +87,7 @@ class Conduct:
             self._ban(subject, reason)
 
     def _is_known(self, host: str) -> bool:
-        """Whether a peer is said to be at this host, and nothing is held against it."""
+        """Return whether a member without penalties or bans advertises `host`."""
         blamed = {*self.held(), *self.banned}
         others = (record for record in self.membership.others() if record.peer not in blamed)
         return any(host in (record.ip_addr, standing_of(record.more).at) for record in others)
@@ -108,9 +108,9 @@ class Conduct:
         self.turn.tell(Banned(subject, self.turn.date + term, reason.value))
 
     def set_bans(self, bans: Mapping[str, float]) -> None:
-        """Ban these until the dates given, and nobody else.
+        """Replace all bans with `bans`, which gives the wall-clock end of each.
 
-        A peer whose ban is lifted by that starts without a penalty.
+        Lifting a ban also clears the subject's penalty points and ban history.
         """
         for subject in [subject for subject in self.banned if subject not in bans]:
             self._points.pop(subject, None)
@@ -118,7 +118,7 @@ class Conduct:
         self.banned = {subject: until - self.turn.ahead for subject, until in bans.items()}
 
     def expire(self) -> None:
-        """Forget points that have decayed, and bans that have ended."""
+        """Drop decayed penalties and expired bans."""
         now, config = self.turn.now, self.turn.config
         self.banned = {subject: until for subject, until in self.banned.items() if until > now}
         self._terms = {subject: term for subject, term in self._terms.items() if now < term[1] + config.ban_max}

@@ -1,6 +1,6 @@
-"""Sends pings on each link, and ends the link if no answer comes in time.
+"""Sends keepalive pings on each link, and closes links whose pings time out.
 
-A PONG also says that the other end has worked through all that was written before the PING.
+A PONG also acknowledges that the remote end has processed everything written before the PING.
 """
 
 from __future__ import annotations
@@ -18,35 +18,37 @@ from twisted_p2p.core.turn import Turn
 from twisted_p2p.core.wire import Frame, Ping, Pong
 
 _ROUND = 4
-"""An idle link is asked once in so many intervals, so that a peer with few neighbours or many sends few PINGs. A silent
-peer is still found soon: each of its neighbours asks it in turn."""
+"""An idle link is pinged once in this many intervals, which keeps the PING rate low for any number of neighbours.
+
+A silent peer is still detected quickly, because its neighbours ping it at different times.
+"""
 _LITTLE = 4_096
-"""A link that has carried at most so many bytes since its last PONG is idle."""
+"""A link is idle if it has carried at most this many bytes since its last PONG."""
 _THEIR_PINGS_SUFFICE = 2
-"""For so many rounds after its last PONG the other end's PINGs replace ours on an idle link. After that we ask again: a
-peer that asks all the time, and answers nothing, is found out."""
+"""For this many rounds after the last PONG, incoming PINGs replace ours on an idle link.
+
+We then ping again, to detect a peer that keeps sending PINGs but never responds.
+"""
 _DATED = 8
-"""Only one in so many PONGs tells the date: clocks seldom change, and pings are most of what an idle link carries."""
+"""One in this many PONGs carries the time. Clocks rarely change, and pings are most of an idle link's traffic."""
 _SLOWER = 1 / 8
-"""How much a longer round trip than before changes the average: it may be long only because the PING waited behind
-bundles."""
+"""The weight of a sample above the current RTT. It is low because the PING may have been queued behind bundles."""
 
 
 @attrs.define(eq=False, repr=False)
 class _Watch:
-    """The pings of one link.
+    """The ping state of one link.
 
     Attributes:
-        link: the link.
-        sent: the number of our last PING.
-        sent_at: when that was.
-        answered: the number of the last one that was answered.
-        then: what to call with the answer, by the number of the PING.
-        deadline: until when the answer is to come; None: we wait for none.
-        seen_at: when one of the two ends last asked, and was answered.
-        is_late: whether we have told that the answer is late.
-        has_spoken: whether anything has come since the last PING.
-        was_congested: whether the other end was slow to read meanwhile.
+        sent: The number of the last PING sent.
+        sent_at: When that PING was sent.
+        answered: The number of the last PING that was answered.
+        callbacks: The functions to call on a PONG, by PING number.
+        deadline: The timeout for the pending PONG; None if none is pending.
+        seen_at: When the last ping exchange completed, in either direction.
+        is_late: Whether the PONG has been reported as overdue.
+        has_received: Whether any data has arrived since the last PING.
+        was_congested: Whether the link has been congested since then.
     """
 
     link: Link
@@ -63,24 +65,24 @@ class _Watch:
 
 @attrs.define(eq=False, repr=False)
 class Pings:
-    """Watches all open links: one timer for all of them, so that an idle peer seldom wakes."""
+    """Monitors all open links with one shared timer, so that an idle peer rarely wakes up."""
 
     turn: Turn
     send: Callable[[Link, Frame], None]
     hang_up: Callable[[Link, Reason], None]
     on_late: Callable[[Link], None]
-    """Called when an answer takes longer than `probe_timeout`, and nothing else has come either."""
+    """Called when a PONG takes longer than `probe_timeout` and no other data has arrived."""
     _watches: dict[int, _Watch] = attrs.field(factory=dict)
     _timer: Timer | None = None
 
     def watch(self, link: Link) -> None:
-        """A link is open: ask it now and then from now on."""
+        """Start pinging a link that has opened."""
         self._watches[link.id] = _Watch(link)
         if self._timer is None:
             self._look_later()
 
     def forget(self, link: Link) -> None:
-        """A link has ended."""
+        """Stop pinging a link that has closed."""
         watch = self._watches.pop(link.id, None)
         if watch is not None and watch.deadline is not None:
             watch.deadline.cancel()
@@ -89,24 +91,24 @@ class Pings:
             self._timer = None
 
     def heard(self, link: Link) -> None:
-        """Something has come from the other end."""
+        """Record that data has arrived on the link."""
         watch = self._watches.get(link.id)
         if watch is not None:
             watch.has_spoken = True
 
     def congested(self, link: Link) -> None:
-        """The other end reads slowly."""
+        """Record that the remote end is reading slowly."""
         watch = self._watches.get(link.id)
         if watch is not None:
             watch.was_congested = True
 
-    # --- asking
+    # --- sending pings
 
     def _look_later(self) -> None:
         self._timer = self.turn.now_and_then(self.turn.config.ping_interval, self._look)
 
     def _look(self) -> None:
-        """Ask the links that carry much, and of the idle ones a part: those first that were not asked for longest."""
+        """Ping all busy links and a share of the idle links, least recently checked first."""
         self._look_later()
         idle: list[_Watch] = []
         for watch in [*self._watches.values()]:
@@ -124,7 +126,7 @@ class Pings:
                 self.ask(watch.link)
 
     def _look_for_pong(self, watch: _Watch) -> None:
-        """Tell if the answer is late, and it is neither our fault nor that of much that is on its way."""
+        """Report an overdue PONG, unless a local delay or queued traffic explains it."""
         health, timing, now = self.turn.health, watch.link.timing, self.turn.now
         patience = self.turn.config.probe_timeout * health.factor + health.lag(now)
         is_busy = watch.has_spoken or watch.was_congested or timing.unread + timing.payload > _LITTLE
@@ -134,7 +136,7 @@ class Pings:
             self.on_late(watch.link)
 
     def ask(self, link: Link, then: Callable[[], None] | None = None) -> None:
-        """Ask for a sign of life. `then` is called once all that was written before has been worked through."""
+        """Send a PING. `then` is called once the remote end has processed everything written before it."""
         watch = self._watches.get(link.id)
         if watch is None:
             return
@@ -151,9 +153,9 @@ class Pings:
 
     def _await_pong(self, link: Link, watch: _Watch, waited: float) -> None:
         def judge() -> None:
-            """A peer that has much to read, and still talks, is slow rather than dead: our PING waits behind that."""
+            """Close the link, unless the peer is merely slow: it still sends, and our PING is behind a backlog."""
             if link.rests_until + self.turn.config.ping_timeout > self.turn.now:
-                # We have not read from it for a while, so its answer may lie there.
+                # Reading was paused recently, so the PONG may be waiting in the receive buffer.
                 self._await_pong(link, watch, waited)
                 return
             is_busy = watch.was_congested or link.timing.payload > self.turn.config.burst
@@ -167,7 +169,7 @@ class Pings:
         watch.deadline = self.turn.timers.after(self.turn.config.ping_timeout, judge, judges=True)
 
     def on_pong(self, link: Link, frame: Pong) -> None:
-        """The other end answers; an answer to no question of ours counts for nothing."""
+        """Handle a PONG. An unsolicited PONG is only counted."""
         watch, timing = self._watches.get(link.id), link.timing
         if watch is None or not watch.answered < frame.n <= watch.sent:
             self.turn.counts["pong_unasked"] += 1
@@ -184,7 +186,7 @@ class Pings:
         watch.answered, timing.answered_at, watch.seen_at = frame.n, self.turn.now, self.turn.now
         watch.is_late = False
         if link.end is not None:
-            # One of the calls has ended the link.
+            # A callback has closed the link.
             return
         timing.has_read_all()
         if watch.deadline is not None:
@@ -192,14 +194,14 @@ class Pings:
             watch.deadline = None
 
     def _ahead_of(self, date: float, took: float) -> float:
-        """By how much our clock is surely ahead of one that has told this date within the last `took` seconds."""
+        """Return the smallest clock offset consistent with a remote `date` read within the last `took` seconds."""
         least, most = self.turn.date - took - date, self.turn.date - date
         return least if least > 0 else min(most, 0.0)
 
-    # --- being asked
+    # --- answering pings
 
     def on_ping(self, link: Link, frame: Ping) -> None:
-        """The other end asks for a sign of life, and so gives one: on an idle link one of the two needs to ask."""
+        """Answer a PING. It also serves as a keepalive, so only one end of an idle link needs to ping."""
         self.send(link, Pong(frame.n, max(0, int(self.turn.date * 1000)) if frame.n % _DATED == 1 else None))
         watch, now = self._watches.get(link.id), self.turn.now
         round_ = self.turn.config.ping_interval * min(_ROUND, len(self._watches))

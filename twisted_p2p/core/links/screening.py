@@ -85,7 +85,7 @@ class Screening:
 
         Args:
             key: The network key that is used on this link; b"" in an open network.
-            is_wanted: The dialler's HELLO says that it means to reach us.
+            is_wanted: Whether the dialler's HELLO states that it intends to reach us.
         """
         prefix, attempt = member_prefix(peer), link.attempt
         if prefix in self.inviters:

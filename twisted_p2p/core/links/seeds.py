@@ -1,4 +1,4 @@
-"""Addresses that the user has given. A name stands for all its addresses, and some may be our own."""
+"""Tries each address that a user-given seed name resolves to, skipping our own."""
 
 from __future__ import annotations
 
@@ -11,24 +11,24 @@ from twisted_p2p.core.links.link import Address, Attempt, Link, Purpose
 
 @attrs.define(eq=False, repr=False)
 class Hints:
-    """What is known of the addresses that our user has given.
+    """Tracks the results of dials to the seed addresses that the user has given.
 
     Attributes:
-        own: where we have found ourselves lately. Not for ever: a name may move, and behind one address that is shared
-            out among several peers there is another one the next time.
+        own: Addresses that recently led back to this peer. They expire, because a name can move and a load-balanced
+            address can lead to another peer next time.
     """
 
     own: dict[Address, None] = attrs.field(factory=dict)
 
     def besides(self, attempt: Attempt) -> tuple[str, ...]:
-        """The hosts that are not to be dialled for this address: those that were of no use, and ourselves."""
+        """Return the hosts to skip for this attempt: those that have failed, and our own."""
         for host, port in self.own:
             if port == attempt.address[1]:
                 attempt.vain.setdefault(host, Reason.OWN_ADDRESS)
         return tuple(attempt.vain)
 
     def ended(self, link: Link, reason: Reason) -> None:
-        """A link has ended. If the host was of no use, and a name has led to it, that one is to be dialled again."""
+        """Handle a closed link. If it failed and its host was resolved from a name, mark the name for another dial."""
         attempt = link.attempt
         if link.purpose is Purpose.INBOUND:
             return
@@ -43,7 +43,7 @@ class Hints:
             attempt.vain[link.host] = reason
 
     def why(self, attempt: Attempt, reason: Reason) -> Reason:
-        """Why a dial has failed. Where a name has no other host left: what was wrong with the last one, but for us."""
+        """Return why a dial failed. If a name has no addresses left, use the last failure other than OWN_ADDRESS."""
         if reason is not Reason.NO_OTHER_ADDRESS:
             return reason
         others = [why for why in attempt.vain.values() if why is not Reason.OWN_ADDRESS]

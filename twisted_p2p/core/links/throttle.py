@@ -1,4 +1,4 @@
-"""Limits the rate of a link with token buckets. A link that exceeds it is read more slowly, or ended."""
+"""Rate-limits a link's incoming data with token buckets. A link that exceeds a limit is paused or closed."""
 
 from __future__ import annotations
 
@@ -32,16 +32,18 @@ _LOCAL = frozenset(
         Prune,
         Roots,
         Shuffle,
-        type(None),  # an unknown title
+        type(None),  # an unknown frame type
     ]
 )
-"""Frames that a peer sends of its own accord, to us alone: for so many of them it is to blame. What it floods or
-answers depends on others."""
+"""Unsolicited frames addressed only to us, for whose rate the sender alone is responsible.
+
+The rate of flooded frames and responses depends on other peers.
+"""
 
 
 @attrs.define(eq=False, repr=False)
 class Pace:
-    """What one link has sent lately. Lines of a peer that is no neighbour count several times."""
+    """The token buckets of one link. The caller weights lines from a non-neighbour more heavily."""
 
     _lines: Bucket
     _bytes: Bucket
@@ -52,7 +54,7 @@ class Pace:
 
     @classmethod
     def of(cls, config: Config, now: float) -> Pace:
-        """The pace of a new link."""
+        """Create the throttle for a new link."""
         settings = (
             (config.lines_burst, config.lines_rate),
             (config.bytes_burst, config.bytes_rate),
@@ -64,18 +66,20 @@ class Pace:
         return cls(*(Bucket(burst, rate) for burst, rate in settings))
 
     def read(self, lines: int, size: int, now: float) -> float:
-        """Count lines that were read, and their bytes. Returns for how many seconds to read nothing more."""
+        """Count received lines and their bytes, and return the seconds for which to pause reading."""
         return max(self._lines.spend(lines, now), self._bytes.spend(size, now))
 
     def control(self, lines: int, size: int, now: float) -> float:
-        """Count those of the lines that were no bundles. Returns for how many seconds to read nothing more."""
+        """Count received control lines and their bytes, and return the seconds for which to pause reading."""
         return max(self._control.spend(lines, now), self._control_bytes.spend(size, now))
 
     def talk(self, lines: int, now: float) -> float:
-        """Count those of the lines that were for us alone. Returns for how many seconds to read nothing more. A
-        stranger may send as many of these as a neighbour."""
+        """Count received direct-message lines, and return the seconds for which to pause reading.
+
+        Non-neighbours have the same allowance as neighbours.
+        """
         return self._talk.spend(lines, now)
 
     def is_flooding(self, frame: Frame | None, now: float) -> bool:
-        """Whether the other end sends too many frames like this one."""
+        """Count a frame if it is unsolicited, and return whether the sender exceeds the limit for such frames."""
         return type(frame) in _LOCAL and self._local.spend(1, now) > 0
