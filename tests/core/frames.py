@@ -1,4 +1,4 @@
-"""Hypothesis strategies for frames: any that the wire format allows."""
+"""Hypothesis strategies that generate every valid frame of the wire format."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ HEX = "0123456789abcdef"
 
 
 def hexadecimal(digits: int) -> st.SearchStrategy[str]:
-    """So many hex digits."""
+    """Generate strings of `digits` hex digits."""
     return st.text(HEX, min_size=digits, max_size=digits)
 
 
@@ -59,7 +59,7 @@ json_values = st.recursive(
 
 
 def encode_json(value: Any) -> bytes:
-    """As compact JSON."""
+    """Encode a value as compact JSON."""
     return json.dumps(value, separators=(",", ":"), ensure_ascii=False).encode()
 
 
@@ -69,7 +69,7 @@ bundles = st.builds(
 )
 
 values = st.sampled_from([b"null", b"17", b'"x"', b"[]"]).map(msgspec.Raw)
-"""What an application asks and answers: only what is spelled in one way, for it is compared byte for byte."""
+"""Request and response values. Each has a single encoding, because the tests compare bytes."""
 
 names = st.text("0123456789ABCXYZabcxyz-_", max_size=40)
 
@@ -160,7 +160,7 @@ FIELDS: dict[type, dict[str, st.SearchStrategy[Any]]] = {
     },
     Pieces: {"give": st.booleans()},
 }
-"""How to make each frame but the bundle."""
+"""The field strategies for each frame type except bundles."""
 
 frames = st.one_of([st.builds(kind, **fields) for kind, fields in FIELDS.items()])
-"""Any frame but a bundle."""
+"""Generates any frame except a bundle."""

@@ -1,4 +1,4 @@
-"""Puppets at home: their records say that nobody can dial them."""
+"""Puppets behind NAT, whose records state that they cannot be dialled."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ from twisted_p2p.core.wire import Record
 
 
 class Home(Puppet):
-    """A remote peer behind a router of its own.
+    """A scripted remote peer behind its own NAT.
 
     Attributes:
-        doors: the ids of those through whom it takes part.
-        router: the address at which others see it.
-        level: up to which it knows the frames.
+        relays: The ids of its relays.
+        router: Its public address.
+        level: Its protocol level.
     """
 
     def __init__(self, number: int, *doors: str) -> None:
@@ -29,14 +29,14 @@ class Home(Puppet):
         self.level = LEVEL
 
     def record(self, life: int = 1, state: str = "alive", address: tuple[str, int] | None = None) -> Record:
-        """What it says of itself."""
+        """Return its signed record, which names its relays."""
         more = more_of(hidden(self.doors, self.router)).replace(f"p2p={LEVEL}", f"p2p={self.level}")
         record = msgspec.structs.replace(super().record(life, state, address), more=more)
         return msgspec.structs.replace(record, sig=self.signer.sign(record.signed_bytes(self.network)))
 
 
 def befriend(stage: Stage, puppet: Puppet, host: str, urgent: bool = True) -> Line:
-    """The puppet connects from a host, becomes a neighbour, and makes itself known."""
+    """Connect the puppet from `host`, make it a neighbour, and announce its record."""
     line = stage.meet(puppet, baseline=False, host=host)
     assert line.become_neighbour(urgent)
     line.go_live()

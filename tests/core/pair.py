@@ -1,4 +1,4 @@
-"""Two PeerCores whose connections deliver what was written in an order that the test chooses."""
+"""Two connected PeerCores whose writes are delivered in an order that the test chooses."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from twisted_p2p.sim.signing import CheapSigner, CheapVerifier
 from twisted_p2p.store.log.streamlog import MemoryLog
 
 END = None
-"""In a queue: the connection was closed."""
+"""The queue item that marks a closed connection."""
 Choice = tuple[int, int]
-"""A queue, as (connection, way)."""
+"""Identifies a queue as (connection, direction)."""
 Arrived = tuple[tuple[Choice, ...], tuple[Choice, ...]]
-"""From which queues something has arrived at each end, in that order."""
+"""For each end, the queues from which it has received, in order."""
 
 
 class End:
@@ -41,17 +41,17 @@ class End:
         self.talked: list[Talked] = []
         self.dials: list[Dial] = []
         self.links: dict[int, tuple[int, int]] = {}
-        """Of each link the connection, and which of its queues is written."""
+        """For each link, its connection and the direction in which this end writes."""
         self.perform(self.core.start(self.address, BEGINNING))
 
     @property
     def other(self) -> End:
-        """The core at the other end."""
+        """The opposite end."""
         one, two = self.pair.ends
         return two if self is one else one
 
     def perform(self, actions: Actions) -> None:
-        """Do as a shell does."""
+        """Perform the core's actions, as a shell would."""
         for action in actions:
             if isinstance(action, Write):
                 connection, way = self.links[action.link]
@@ -70,14 +70,14 @@ class End:
                 self.changes.append(action)
 
     def told(self, *kinds: Kind) -> list[Kind]:
-        """What the application was told of these kinds."""
+        """Return the kinds of the recorded `Changed` events that are among `kinds`."""
         return [change.kind for change in self.changes if change.kind in kinds]
 
 
 class Pair:
-    """Two cores that know of each other. Nothing moves but by `step`.
+    """Two cores that know each other. Data is delivered only by `step`.
 
-    Each is a genesis; `met`: they were in one network before, so that neither takes the other's baseline.
+    Each is a genesis. With `met`, they have been in one network before, so neither adopts the other's baseline.
     """
 
     def __init__(self, one: int = 0x10, two: int = 0x20, config: Config = LAN, met: bool = False) -> None:
@@ -85,7 +85,7 @@ class Pair:
         self.queues: list[tuple[deque[list[bytes] | None], deque[list[bytes] | None]]] = []
         self.ends: list[End] = []
         self.diallers: list[int] = []
-        """Which end has made each connection."""
+        """The index of the end that dialled each connection."""
         for number in (one, two):
             self.ends.append(End(self, number, config))
         for end in self.ends:
@@ -97,7 +97,7 @@ class Pair:
                 end.core.baseline.met()
 
     def dial_each_other(self) -> None:
-        """Let both dial, and both connections come about."""
+        """Advance time until both ends dial, and establish both connections."""
         for end in self.ends:
             while not end.dials:
                 self.now = max(self.now, end.core.next_wake or self.now)
@@ -115,21 +115,21 @@ class Pair:
 
     @property
     def choices(self) -> list[Choice]:
-        """The queues with something in them."""
+        """The non-empty queues."""
         return [(c, way) for c, ways in enumerate(self.queues) for way in (0, 1) if ways[way]]
 
     def arrived(self, before: Arrived, choice: Choice) -> Arrived:
-        """What has arrived at each end, in which order, once the first of this queue has, too."""
+        """Return the arrival history `before`, extended by a delivery from the queue `choice`."""
         one, two = before
         return (one, (*two, choice)) if self._reader(choice) else ((*one, choice), two)
 
     def _reader(self, choice: Choice) -> int:
-        """Which end reads this queue."""
+        """Return the index of the end that reads the queue."""
         connection, way = choice
         return 1 - self.diallers[connection] if way == 0 else self.diallers[connection]
 
     def step(self, choice: Choice) -> None:
-        """What is first in this queue arrives."""
+        """Deliver the first item of a queue."""
         connection, way = choice
         item = self.queues[connection][way].popleft()
         reader = self.ends[self._reader(choice)]
@@ -142,12 +142,12 @@ class Pair:
             reader.perform(reader.core.lines_received(connection, item, self.now))
 
     def run(self) -> None:
-        """Let everything arrive, oldest connection first."""
+        """Deliver everything, starting with the oldest connection."""
         while self.choices:
             self.step(self.choices[0])
 
     def wake(self, seconds: float) -> None:
-        """Let time pass, and all arrive that is written meanwhile."""
+        """Advance time by `seconds`, delivering everything that is written meanwhile."""
         until = self.now + seconds
         while True:
             due = [(end.core.next_wake, n) for n, end in enumerate(self.ends) if end.core.next_wake is not None]
@@ -165,10 +165,10 @@ class Pair:
 
 
 def every_order(make: Callable[[], Pair], check: Callable[[Pair, tuple[int, ...]], None]) -> int:
-    """Play every order in which what is written can arrive, and check each end; about how many there were.
+    """Run every delivery order and check each final state. Return the approximate number of orders.
 
-    What an end has done depends only on what has arrived there, and in which order. So of all orders that are the same
-    for both ends one is played. What comes when the reader has hung up is nothing to it, and counts now and then.
+    An end's behaviour depends only on its own arrival history, so only one of the orders that look the same to both
+    ends is run. Data for a reader that has hung up has no effect, but sometimes counts as a separate order.
     """
     after: dict[Arrived, list[Arrived]] = {}
     untried: list[tuple[tuple[int, ...], Arrived]] = [((), ((), ()))]

@@ -1,4 +1,4 @@
-"""A PeerCore under test, driven by hand, and puppets: remote peers that say only what the test has them say."""
+"""A harness that drives one PeerCore by hand, and puppets: remote peers that send only what a test scripts."""
 
 from __future__ import annotations
 
@@ -35,43 +35,43 @@ from twisted_p2p.store.log.streamlog import MemoryLog
 NETWORK = "test"
 BEGINNING = 1_600_000_000.0
 FIRST = int(BEGINNING * 1000)
-"""The incarnation of a peer that starts at that time; a puppet's are by some lives more."""
+"""The incarnation of a peer that starts at BEGINNING. A puppet's incarnation is slightly higher."""
 EPOCH = FIRST - 3_600_000
-"""The epoch of a puppet's stream, which it began an hour before."""
+"""The epoch of a puppet's stream, which started an hour earlier."""
 _PING = b'{"title":"#PING"'
 OWN = "80" * 32
-"""The id of the peer under test; puppets are below or above it."""
+"""The id of the peer under test. Puppets can have lower or higher ids."""
 
 
 def peer_id(number: int) -> str:
-    """An id; ids are ordered as their numbers, and lie in different buckets."""
+    """Return a peer id. Ids sort like their numbers, and fall into different digest buckets."""
     return f"{number:02x}" * 32
 
 
 def message(text: str) -> bytes:
-    """An encoded message."""
+    """Return an encoded message group that contains `text`."""
     return b'{"id":"%b","time":1.5,"values":["%b"]}' % (b"0" * 64, text.encode())
 
 
 class CountingVerifier:
-    """Checks signatures, and counts the checks by what was signed."""
+    """A verifier that counts its calls by the type of signed data."""
 
     def __init__(self) -> None:
         self.calls: Counter[str] = Counter()
 
     def verify(self, peer: str, data: bytes, signature: str) -> bool:
-        """Whether `peer` signed `data`."""
+        """Return whether `peer` signed `data`."""
         self.calls[data.split(b"\n", 1)[0].decode()] += 1
         return CheapVerifier().verify(peer, data, signature)
 
     def is_disputed(self, peer: str, data: bytes, signature: str) -> bool:
-        """Whether some peers would say that `peer` signed `data`."""
+        """Return whether the signature is valid under laxer rules."""
         self.calls["disputed"] += 1
         return CheapVerifier().is_disputed(peer, data, signature)
 
 
 class Puppet:
-    """A remote peer: a key, an address, and what it would sign."""
+    """A scripted remote peer with a key and an address, which creates signed records, claims and bundles."""
 
     def __init__(self, number: int, network: str = NETWORK) -> None:
         self.network, self.signer = network, CheapSigner(peer_id(number))
@@ -79,34 +79,34 @@ class Puppet:
         self.address = (f"10.0.1.{number}", 5050)
         self.epoch = EPOCH
         self.more = ""
-        """Further facts, in its record."""
+        """The `more` field of its record."""
 
     @property
     def stream(self) -> tuple[str, int]:
-        """What it broadcasts."""
+        """Its stream, as (origin, epoch)."""
         return self.peer, self.epoch
 
     def record(self, life: int = 1, state: str = "alive", address: tuple[str, int] | None = None) -> Record:
-        """What it says of itself."""
+        """Return its signed record."""
         incarnation, (host, port) = FIRST + life, address or self.address
         data = wire.record_bytes(self.network, self.peer, incarnation, state, host, port, self.more)
         return Record(self.peer, incarnation, state, host, port, self.signer.sign(data), self.more)  # type: ignore[arg-type]
 
     def claim(self, peer: str, life: int = 1, time: float = BEGINNING) -> Claim:
-        """What it says of another one that it thinks dead."""
+        """Return its signed claim that `peer` has failed."""
         incarnation, ms = FIRST + life, int(time * 1000)
         data = wire.claim_bytes(self.network, peer, incarnation, self.peer, ms)
         return Claim(peer, incarnation, self.peer, ms, self.signer.sign(data))
 
     def bundle(self, seq: int, text: str = "", epoch: int | None = None) -> bytes:
-        """The line of a bundle of its stream."""
+        """Return the wire line of a bundle of its stream."""
         epoch = self.epoch if epoch is None else epoch
         body = b"[%b]" % message(text or f"{seq}")
         sig = self.signer.sign(wire.bundle_bytes(self.network, self.peer, epoch, seq, body))
         return wire.bundle_line(self.peer, epoch, seq, sig, body)
 
     def proof(self, judge: str, judges_nonce: str, own_nonce: str) -> wire.Proof:
-        """The proof that it holds its key."""
+        """Return the proof that it holds its key."""
         return wire.Proof(self.signer.sign(wire.proof_bytes(self.network, self.peer, judge, judges_nonce, own_nonce)))
 
 
@@ -119,82 +119,82 @@ class Line:
         self.written: list[bytes] = []
         self.ended: Hangup | None = None
         self.answers = True
-        """Whether pings are answered."""
+        """Whether pings are answered automatically."""
         self.looked_at = 0
-        """How much of `written` has no ping in it that waits for its answer."""
+        """The length of the prefix of `written` that has been checked for pings."""
 
-    # --- what the puppet does
+    # --- puppet actions
 
     def send(self, *frames: Frame) -> None:
-        """Send frames, in one read."""
+        """Send frames that the core receives in one read."""
         self.send_lines(*map(wire.encode, frames))
 
     def send_lines(self, *lines: bytes) -> None:
-        """Send lines, in one read."""
+        """Send lines that the core receives in one read."""
         self.stage.perform(self.stage.core.lines_received(self.number, list(lines), self.stage.now))
 
     def close(self) -> None:
-        """Close the connection without a word."""
+        """Close the connection without a #BYE."""
         self.stage.perform(self.stage.core.link_down(self.number, Reason.CLOSED, self.stage.now))
 
     def congest(self) -> None:
-        """Read no more."""
+        """Report the link as congested."""
         self.stage.perform(self.stage.core.congested(self.number, self.stage.now))
 
     def drain(self) -> None:
-        """Have read everything."""
+        """Report the link as drained."""
         self.stage.perform(self.stage.core.drained(self.number, self.stage.now))
 
-    # --- what the core wrote
+    # --- output of the core
 
     def take(self) -> list[Frame]:
-        """The frames that came since this was last called, pings and pongs left out."""
+        """Consume and return the received frames, excluding pings and pongs."""
         frames = [frame for frame in self.take_all() if not isinstance(frame, (wire.Ping, wire.Pong))]
         return frames
 
     def take_all(self) -> list[Frame]:
-        """The frames that came since this was last called."""
+        """Consume and return all received frames."""
         lines, self.written, self.looked_at = self.written, [], 0
         return [_decoded(line) for line in lines]
 
     def take_kind(self, kind: type) -> list[Frame]:
-        """Those of one kind that came since this was last called; all others are forgotten."""
+        """Consume all received frames, and return those of type `kind`."""
         return [frame for frame in self.take_all() if isinstance(frame, kind)]
 
     def take_seqs(self) -> list[int]:
-        """The seqs of the bundles that came since this was last called; all else is forgotten."""
+        """Consume all received frames, and return the sequence numbers of the bundles."""
         return [frame.seq for frame in self.take_all() if isinstance(frame, wire.Broadcast)]
 
     @property
     def is_live(self) -> bool:
-        """Whether payload flows."""
+        """Whether the link has completed its first anti-entropy exchange and carries bundles."""
         flow = self.stage.core.spread.flows.get(self.number)
         return flow is not None and flow.live
 
-    # --- common courses
+    # --- common exchanges
 
     def hello(self, baseline: bool = True, life: int = 1) -> wire.Hello:
-        """The puppet's HELLO on this connection."""
+        """Return the puppet's HELLO for this connection."""
         return wire.Hello(wire.VERSION, self.puppet.network, self.puppet.record(life), self.nonce, baseline)
 
     def shake_hands(self, baseline: bool = True, life: int = 1) -> None:
-        """Introduce the puppet and prove its key."""
+        """Send the puppet's HELLO and PROOF."""
         self.send(self.hello(baseline, life))
         [theirs] = [frame for frame in self.take_all() if isinstance(frame, wire.Hello)]
         self.send(self.puppet.proof(OWN, theirs.nonce, self.nonce))
 
     def become_neighbour(self, urgent: bool = False) -> bool:
-        """Ask to be neighbours; whether that was accepted."""
+        """Send a neighbour request, and return whether it was accepted."""
         self.send(wire.NodeConnAddr(urgent=urgent))
         answers = [frame for frame in self.peek() if isinstance(frame, wire.NodeConnAnswer)]
         return bool(answers) and answers[-1].accepted
 
     def peek(self) -> list[Frame]:
-        """The frames that came since they were last taken."""
+        """Return the received frames without consuming them."""
         return [_decoded(line) for line in self.written]
 
     def go_live(self, *streams: tuple[str, int, int]) -> None:
-        """Do the first comparison: the puppet's positions are the core's, but for these."""
+        """Complete the first anti-entropy exchange. The puppet's positions equal the core's, except for `streams`."""
         [digest] = [f for f in self.peek() if isinstance(f, wire.Digest) and f.of == "streams"]
         if not streams:
             self.send(digest)
@@ -213,13 +213,13 @@ def _decoded(line: bytes) -> Frame:
 
 
 class Stage:
-    """One PeerCore, its time, and everything that it asked for.
+    """A test shell that runs one PeerCore in manual time and records all its actions.
 
-    It is a genesis, and ready, unless `joined` is false: then it has been started only. `log`: of an earlier life.
+    The core is a ready genesis, or merely started if `joined` is false. `log` may come from an earlier run.
     """
 
     line = Line
-    """What a connection is."""
+    """The class used for connections."""
 
     def __init__(
         self,
@@ -252,7 +252,7 @@ class Stage:
         self.forks: list[Fork] = []
         self.changes: list[Changed] = []
         self.talked: list[Talked] = []
-        """What was told of messages and questions to one peer."""
+        """The recorded events for direct messages and requests."""
         self.pauses: list[Pause] = []
         self.bans: list[Banned] = []
         self.refused: list[Refused] = []
@@ -262,10 +262,10 @@ class Stage:
         if joined:
             self.perform(self.core.join([], self.now, genesis=True))
 
-    # --- running it
+    # --- driving the core
 
     def perform(self, actions: Actions) -> None:
-        """Do as a shell does."""
+        """Commit the log and record the actions, as a shell would perform them."""
         self.log.commit()
         for action in actions:
             if isinstance(action, Write):
@@ -307,7 +307,7 @@ class Stage:
             line.send(*(wire.Pong(_decoded(ping).n) for ping in pings))
 
     def pass_time(self, seconds: float) -> None:
-        """Let time pass, with every deadline kept on time."""
+        """Advance time by `seconds`, firing every timer punctually."""
         end = self.now + seconds
         while (wake := self.core.next_wake) is not None and wake <= end:
             self.now = max(self.now, wake)
@@ -315,11 +315,11 @@ class Stage:
         self.now = end
 
     def stand_still(self, seconds: float) -> None:
-        """Let time pass without a call into the core."""
+        """Advance time without calling the core, to simulate a stall."""
         self.now += seconds
 
     def broadcast(self, *texts: str) -> None:
-        """Broadcast messages, in one turn."""
+        """Broadcast messages in one turn."""
         self.perform(self.core.broadcast([message(text) for text in texts], self.now))
 
     def leave(self) -> None:
@@ -331,30 +331,30 @@ class Stage:
     def connect(
         self, puppet: Puppet, dial: Dial | None = None, host: str = "", ports: tuple[int, int] = (0, 0)
     ) -> Line:
-        """The puppet connects from a host, or is what a dial of the core finds."""
+        """Connect the puppet: inbound from `host`, or as the result of `dial`."""
         self._numbers += 1
         line = self.lines[self._numbers] = self.line(self, puppet, self._numbers)
         self.perform(self.core.link_up(line.number, None if dial is None else dial.dial, self.now, host, ports=ports))
         return line
 
     def fail(self, dial: Dial, reason: Reason = Reason.UNREACHABLE) -> None:
-        """Nobody is where the core has dialled."""
+        """Report that a dial has failed."""
         self.perform(self.core.dial_failed(dial.dial, self.now, reason))
 
     def take_dials(self) -> list[Dial]:
-        """What was dialled since this was last called."""
+        """Consume and return the recorded dials."""
         dials, self.dials = self.dials, []
         return dials
 
     def meet(self, puppet: Puppet, baseline: bool = True, host: str = "", ports: tuple[int, int] = (0, 0)) -> Line:
-        """An open link from the puppet."""
+        """Return an inbound link from the puppet with a completed handshake."""
         line = self.connect(puppet, host=host, ports=ports)
         line.shake_hands(baseline)
         line.take()
         return line
 
     def befriend(self, puppet: Puppet, *streams: tuple[str, int, int]) -> Line:
-        """A neighbour link on which payload flows; the puppet's positions are the core's, but for `streams`."""
+        """Return a live neighbour link. The puppet's positions equal the core's, except for `streams`."""
         line = self.meet(puppet, baseline=False)
         assert line.become_neighbour()
         line.go_live(*streams)
@@ -363,11 +363,11 @@ class Stage:
         return line
 
     def told(self, *kinds: Kind) -> list[tuple[Kind, str]]:
-        """What the application was told of these kinds, as (kind, peer)."""
+        """Return the recorded `Changed` events of these kinds, as (kind, peer)."""
         return [(change.kind, change.peer) for change in self.changes if change.kind in kinds]
 
     def seqs(self, stream: tuple[str, int]) -> list[int]:
-        """What was delivered of a stream, in order."""
+        """Return the delivered sequence numbers of a stream, in order."""
         return [bundle.seq for bundle in self.received if (bundle.origin, bundle.epoch) == stream]
 
     @property
@@ -377,5 +377,5 @@ class Stage:
 
 
 def seqs_in(frames: Sequence[Frame]) -> list[int]:
-    """The seqs of the bundles among frames."""
+    """Return the sequence numbers of the bundles among `frames`."""
     return [frame.seq for frame in frames if isinstance(frame, wire.Broadcast)]

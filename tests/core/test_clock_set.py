@@ -1,4 +1,4 @@
-"""Somebody sets the clock of a peer's machine: what it has said, and what it has heard, by a date that was wrong."""
+"""Tests for correcting the wall clock after records were sent or received with a wrong date."""
 
 from __future__ import annotations
 
@@ -13,25 +13,24 @@ from twisted_p2p.core.config import LAN
 ALICE, BOB = Puppet(0x10), Puppet(0x20)
 HOUR, DAY = 3600.0, 86_400.0
 CONFIG = attrs.evolve(LAN, departed_keep=2 * HOUR, retention_age=HOUR)
-"""All is forgotten sooner than usual, so that a test need not play days."""
+"""Short retention periods, so that tests need not simulate days."""
 
 
 class ClockSetTests(SynchronousTestCase):
-    """A peer with a neighbour, Alice. Steady time goes on whatever happens."""
+    """A peer with one neighbour, Alice. Monotonic time is unaffected by the changes."""
 
     def setUp(self) -> None:
-        """The date is right, so far."""
+        """Start with a correct clock."""
         self.stage = Stage(CONFIG)
         self.line = self.stage.befriend(ALICE)
         self.line.take()
 
     def set_ahead(self, seconds: float) -> None:
-        """The date is ahead by so much from now on."""
+        """Set the wall clock `seconds` ahead of monotonic time."""
         self.stage.core.clock_set(seconds)
         self.stage.pass_time(1)
 
-    def test_own_record(self) -> None:
-        """What it said of itself when its clock was two days ahead, nobody believes: it says it again."""
+    def test_own_future_dated_record_is_replaced_after_clock_correction(self) -> None:
         self.set_ahead(2 * DAY)
         members = self.stage.core.membership
         members.introduce(*self.stage.address)
@@ -43,8 +42,7 @@ class ClockSetTests(SynchronousTestCase):
         said = [frame.record for frame in self.line.take() if isinstance(frame, wire.JoinedInNetwork)]
         self.assertEqual(said, [members.own])
 
-    def test_record_from_the_future(self) -> None:
-        """What another one said of itself by a clock that was ahead gives way to what it says by one that is right."""
+    def test_future_dated_record_yields_to_correct_record_after_clock_correction(self) -> None:
         self.set_ahead(3 * DAY)
         self.line.send(wire.JoinedInNetwork(BOB.record(int(3 * DAY * 1000))))
         self.assertTrue(self.stage.core.membership.is_alive(BOB.peer))
@@ -55,22 +53,21 @@ class ClockSetTests(SynchronousTestCase):
         self.line.send(wire.JoinedInNetwork(BOB.record(5)))
         self.assertEqual(self.stage.core.membership.entries[BOB.peer].record.incarnation, FIRST + 5)
 
-    def test_accused_by_a_clock_that_is_behind(self) -> None:
-        """Who is said to have failed 60 days ago failed now: nothing that it said is handed over again."""
+    def test_backdated_failure_claim_does_not_cause_redelivery(self) -> None:
+        """A claim dated 60 days ago counts from now, so the failed peer's stream position is retained."""
         self.line.send(wire.JoinedInNetwork(BOB.record()))
         self.line.send_lines(BOB.bundle(1))
         self.line.send(wire.FailedInNetwork(ALICE.claim(BOB.peer, time=BEGINNING - 60 * DAY)))
         self.assertEqual(self.stage.told(Kind.FAILED), [(Kind.FAILED, BOB.peer)])
         self.stage.pass_time(120)
-        # A newcomer would not learn of it, so nobody keeps it.
+        # A joining peer would reject the entry, so members drop it too.
         self.assertNotIn(BOB.peer, self.stage.core.membership.entries)
         self.stage.pass_time(CONFIG.retention_age)
         self.assertTrue(self.stage.core.positions.knows(BOB.stream))
         self.line.send_lines(BOB.bundle(1))
         self.assertEqual(self.stage.seqs(BOB.stream), [1])
 
-    def test_departed_before(self) -> None:
-        """Who departed before the clock was put right by 60 days is forgotten, as newcomers do; its words are not."""
+    def test_clock_jump_expires_departed_peer_but_keeps_its_stream(self) -> None:
         self.line.send(wire.JoinedInNetwork(BOB.record()))
         self.line.send_lines(BOB.bundle(1))
         self.line.send(wire.Disconnect(BOB.record(2, "left")))
@@ -79,8 +76,8 @@ class ClockSetTests(SynchronousTestCase):
         self.assertNotIn(BOB.peer, self.stage.core.membership.entries)
         self.assertTrue(self.stage.core.positions.knows(BOB.stream))
 
-    def test_stands_still_for_nobody(self) -> None:
-        """It is no standstill when the date is set, by any amount: nobody is thought dead, and no life begins anew."""
+    def test_setting_the_clock_is_not_treated_as_a_stall(self) -> None:
+        """No change of the date causes a failure, a restart or a worse health score."""
         for ahead in (HOUR, -HOUR, 60 * DAY, -1e9, 0.0):
             self.set_ahead(ahead)
             self.assertFalse(self.stage.core.is_outdated(self.stage.now))

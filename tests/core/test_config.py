@@ -1,4 +1,4 @@
-"""The profiles: what their numbers promise together."""
+"""Tests for the validation of settings, and for the invariants between the settings of each profile."""
 
 import attrs
 from twisted.trial.unittest import SynchronousTestCase
@@ -13,20 +13,20 @@ ROUND_TRIP = 0.2
 
 
 def silence_noticed(config: Config) -> float:
-    """Seconds after which a neighbour that fell silent is suspected, at the latest."""
+    """Return the maximum seconds until a silent neighbour is suspected."""
     return config.ping_interval * JITTER + config.ping_timeout
 
 
 def attempt(config: Config) -> float:
-    """Seconds that one attempt to reach a peer takes, at the latest."""
+    """Return the maximum seconds that one attempt to reach a peer takes."""
     return max(config.dial_timeout, ROUND_TRIP + config.handshake_timeout)
 
 
 def suspicion_ends(config: Config) -> float:
-    """Seconds from a suspicion to the claim, where nobody can reach the peer, at the latest.
+    """Return the maximum seconds from a suspicion to the failure claim, for an unreachable peer.
 
-    A decision falls each `suspicion_timeout`. The first one at which our own attempt and a witness's have failed
-    claims the failure; the witness's own attempt may have begun just before ours was asked for.
+    A decision is made every `suspicion_timeout`. The claim follows at the first decision after both our own attempt and
+    a witness's attempt have failed. The witness's attempt may have started just before our request.
     """
     known = attempt(config) + 2 * ROUND_TRIP
     rounds = -(-known // config.suspicion_timeout)
@@ -34,81 +34,73 @@ def suspicion_ends(config: Config) -> float:
 
 
 class SettingTests(SynchronousTestCase):
-    """Single settings."""
+    """Validation of individual settings."""
 
-    def test_wrong(self) -> None:
-        """One that is no number, as from a configuration file, is named at once."""
+    def test_invalid_setting_is_rejected_by_name(self) -> None:
         for name, value in (("max_known", "50"), ("max_known", 50.0), ("ping_interval", "5"), ("ping_interval", -1.0)):
             error = self.assertRaises((TypeError, ValueError), attrs.evolve, LAN, **{name: value})
-            self.assertIn(f"{name} is a ", str(error))
+            self.assertIn(f"{name} must be ", str(error))
         self.assertEqual(attrs.evolve(LAN, ping_interval=5).ping_interval, 5)
 
 
 class ProfileTests(SynchronousTestCase):
-    """The settings fit together."""
+    """The settings of each profile are consistent with each other."""
 
     def each(self, holds, why: str) -> None:  # type: ignore[no-untyped-def]
-        """It holds in every profile."""
+        """Assert that the predicate `holds` for every profile."""
         for name, config in PROFILES.items():
             self.assertTrue(holds(config), f"{name}: {why}")
 
-    def test_detection(self) -> None:
-        """On a LAN a dead peer is declared failed within 30 s, even if the witnesses asked first died with it."""
+    def test_lan_detects_failure_within_30_seconds_even_if_witnesses_fail(self) -> None:
         once = silence_noticed(LAN) + suspicion_ends(LAN)
         self.assertLess(once, 30)
         dead_witnesses_noticed = silence_noticed(LAN)
         self.assertLess(once + dead_witnesses_noticed, 30)
 
-    def test_one_round(self) -> None:
-        """The first round of a suspicion is long enough for its witnesses to have failed, too."""
+    def test_witnesses_fail_within_the_first_suspicion_round(self) -> None:
         for config in (LAN, WAN):
             self.assertEqual(suspicion_ends(config), config.suspicion_timeout)
 
-    def test_detection_elsewhere(self) -> None:
-        """The other profiles' promises follow from the same sum: a WAN takes longer than a LAN, a test seconds."""
+    def test_detection_time_is_bounded_in_wan_and_test_profiles(self) -> None:
         sums = {name: silence_noticed(config) + suspicion_ends(config) for name, config in PROFILES.items()}
         self.assertLess(sums["LAN"], sums["WAN"])
         self.assertLess(sums["WAN"], 60)
         self.assertLess(sums["TEST"], 6)
 
-    def test_probes(self) -> None:
-        """A lonely peer is probed often enough: in 30 s less a suspicion it stays unprobed once in 10,000 times."""
+    def test_isolated_peer_is_probed_in_time_with_high_probability(self) -> None:
+        """The chance of no probe early enough for detection within 30 s is below 0.5 %."""
         rest = 30 - suspicion_ends(LAN) - attempt(LAN)
         probes = rest / (LAN.probe_interval * JITTER)
         self.assertLess(2.718**-probes, 0.005)
 
-    def test_overlay(self) -> None:
-        """A view has room above what a peer looks for, and there is something to look for."""
+    def test_neighbour_limit_exceeds_target_and_fits_other_limits(self) -> None:
         self.each(lambda c: 2 <= c.active_target < c.active_max, "views")
         self.each(lambda c: c.active_max < c.max_links, "links")
         self.each(lambda c: c.active_max + 1 <= 100, "a contact's view fits #CONNECTABLE_NODES")
 
-    def test_time_outs(self) -> None:
-        """What waits for something waits longer than that takes."""
-        self.each(lambda c: c.ping_timeout > 2 * c.ping_interval, "one lost round is no death")
+    def test_timeouts_exceed_the_durations_they_wait_for(self) -> None:
+        self.each(lambda c: c.ping_timeout > 2 * c.ping_interval, "one lost ping round is not a failure")
         self.each(lambda c: c.handshake_timeout > c.dial_timeout, "a handshake")
-        self.each(lambda c: c.probe_timeout < c.dial_timeout, "others are asked while a probe is still under way")
+        self.each(lambda c: c.probe_timeout < c.dial_timeout, "indirect probes start while the dial is pending")
         self.each(lambda c: c.linger > c.graft_timeout * 3, "a probe can compare twice before its link ends")
         self.each(lambda c: c.sync_interval > c.graft_timeout, "a comparison")
         self.each(lambda c: c.paused_timeout > c.ping_timeout, "a slow neighbour")
         self.each(lambda c: c.departed_probe_interval >= c.probe_interval, "the departed are probed more rarely")
         self.each(lambda c: c.retry_first <= c.retry_max, "back-off")
-        self.each(lambda c: c.stall <= c.handshake_timeout, "a stop is noticed before it judges")
-        self.each(lambda c: c.refused_pause >= c.refill_interval, "who refused is not asked again at once")
+        self.each(lambda c: c.stall <= c.handshake_timeout, "a stall is detected before a timeout fires")
+        self.each(lambda c: c.refused_pause >= c.refill_interval, "a peer that refused is not retried immediately")
 
-    def test_sizes(self) -> None:
-        """The longest message fits a bundle's line, and a bundle a burst, with what is around them."""
+    def test_largest_message_fits_a_line_and_a_bundle_fits_a_burst(self) -> None:
         around = len(wire.bundle_line("a" * 64, 2**53 - 1, 2**53 - 1, "b" * 128, b"[]"))
         self.each(lambda c: c.message_max + around <= c.line_max, "the longest message")
         self.each(lambda c: c.bundle_bytes + c.message_max + around <= c.line_max, "the fullest bundle")
         self.each(lambda c: c.bundle_bytes <= c.burst, "a bundle")
         self.each(lambda c: c.bundle_bytes // len(b"1,") <= wire.MESSAGES_MAX, "the shortest messages")
         self.assertRaises(ValueError, attrs.evolve, LAN, bundle_bytes=LAN.bundle_bytes + 1)
-        self.each(lambda c: c.line_max <= c.early_bytes <= c.retention_bytes, "what is held back")
-        self.each(lambda c: c.early_max <= c.retention_count, "what is held back")
+        self.each(lambda c: c.line_max <= c.early_bytes <= c.retention_bytes, "the out-of-order buffer")
+        self.each(lambda c: c.early_max <= c.retention_count, "the out-of-order buffer")
 
-    def test_pages(self) -> None:
-        """A page is a frame that its reader takes, and fits a line."""
+    def test_full_directory_page_fits_a_line_and_decodes(self) -> None:
         record = wire.Record("a" * 64, 2**53 - 1, "alive", "h" * 39, 65535, "b" * 128)
         claim = wire.Claim("a" * 64, 2**53 - 1, "b" * 64, 2**53 - 1, "c" * 128)
         for name, config in PROFILES.items():
@@ -124,23 +116,20 @@ class ProfileTests(SynchronousTestCase):
             self.assertLess(len(line), config.line_max, name)
             self.assertEqual(wire.decode(line), page)
 
-    def test_memory(self) -> None:
-        """A departed peer is remembered for longer than the log keeps its bundles, and longer than any retry."""
+    def test_departed_peers_outlast_their_bundles_and_many_probes(self) -> None:
         self.each(lambda c: c.departed_keep > c.retention_age, "bundles of the departed")
         self.each(lambda c: c.departed_keep > 100 * c.departed_probe_interval, "a long partition heals")
-        self.each(lambda c: c.max_streams >= c.max_peers, "every peer may speak")
+        self.each(lambda c: c.max_streams >= c.max_peers, "every peer can have a stream")
 
-    def test_leaving(self) -> None:
-        """Leaving takes a few seconds at most."""
+    def test_leaving_takes_at_most_five_seconds(self) -> None:
         self.each(lambda c: 0 < c.leave_linger < c.leave_timeout <= 5, "leaving")
 
-    def test_profiles_differ_in_time_only(self) -> None:
-        """Peers of all profiles can be in one network: sizes and numbers are the same everywhere."""
+    def test_profiles_differ_only_in_durations(self) -> None:
+        """Equal sizes and counts let peers of all profiles share a network."""
         sizes = [field.name for field in attrs.fields(Config) if field.type in ("int", int)]
         self.assertIn("line_max", sizes)
         for name in sizes:
             self.assertEqual(len({getattr(config, name) for config in PROFILES.values()}), 1, name)
 
-    def test_dials_at_once(self) -> None:
-        """A peer that fills its view never waits for its own dials."""
+    def test_neighbour_target_is_below_the_concurrent_dial_limit(self) -> None:
         self.each(lambda c: c.active_target < dialer.AT_ONCE, "dials")

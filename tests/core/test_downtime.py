@@ -1,4 +1,4 @@
-"""How long a peer was away, when its clock is wrong at a start, and put right later."""
+"""Tests for estimating downtime when the wall clock is wrong at a start and corrected later."""
 
 from __future__ import annotations
 
@@ -15,35 +15,33 @@ from twisted_p2p.store.log.streamlog import MemoryLog
 HOUR, DAY = 3600.0, 86_400.0
 
 
-class AbsenceTests(SynchronousTestCase):
-    """Lives on one log. The shell's seconds begin anew in each."""
+class DowntimeEstimatorTests(SynchronousTestCase):
+    """Successive runs on one log. The shell's monotonic clock restarts in each."""
 
     def setUp(self) -> None:
-        """The first life ends after an hour, with a clock that is right."""
+        """Complete a first run of one hour with a correct clock."""
         self.log = MemoryLog(LAN)
         absence = self.begin(BEGINNING)[0]
         self.pass_time(absence, HOUR)
 
     def begin(self, date: float, boot: int = 0, seconds: float = 1e6) -> tuple[Absence, float]:
-        """Another life, in which it is this date; for how long it was away."""
+        """Start another run at `date`, and return the estimator and the downtime."""
         absence = Absence(Turn(LAN, random.Random(1)), self.log)
         absence.turn.timers.advance(seconds, 1)
         absence.clock_set(date - seconds)
         return absence, absence.begin(self.log.saved.values, boot)
 
     def pass_time(self, absence: Absence, seconds: float) -> None:
-        """Time passes, and the peer notes that it is up."""
+        """Advance time, and write a heartbeat."""
         absence.turn.timers.now += seconds
         absence.note_up()
 
-    def test_first_life(self) -> None:
-        """Who has no past was not away."""
+    def test_first_run_has_no_downtime(self) -> None:
         self.log = MemoryLog(LAN)
         absence, away = self.begin(BEGINNING)
         self.assertEqual((away, absence.is_believed, absence.turn.date), (0, True, BEGINNING))
 
-    def test_next_life(self) -> None:
-        """Steady seconds go on, and so much later as it was away. That is believed once we have met somebody."""
+    def test_restart_adds_downtime_which_is_unconfirmed_until_a_link_opens(self) -> None:
         first = self.begin(BEGINNING + HOUR)[0].turn.now
         absence, away = self.begin(BEGINNING + 3 * HOUR)
         self.assertEqual((away, absence.turn.now - first, absence.is_believed), (2 * HOUR, 2 * HOUR, False))
@@ -51,8 +49,7 @@ class AbsenceTests(SynchronousTestCase):
         self.assertTrue(absence.is_believed)
         self.assertEqual(self.begin(BEGINNING + 3 * HOUR)[1], 0)
 
-    def test_set_in_a_life(self) -> None:
-        """A clock that is put right by 60 days, either way, ages nothing, in this life or the next."""
+    def test_clock_change_during_a_run_does_not_count_as_downtime(self) -> None:
         for step in (60 * DAY, -60 * DAY):
             self.setUp()
             absence = self.begin(BEGINNING + HOUR)[0]
@@ -64,15 +61,14 @@ class AbsenceTests(SynchronousTestCase):
             self.assertFalse(absence.is_misjudged)
             self.assertEqual(self.begin(BEGINNING + 2 * HOUR + step)[1], HOUR)
 
-    def test_put_right_while_down(self) -> None:
-        """A clock that was set wrong in a life that had met somebody, and is right in the next, ages nothing."""
+    def test_clock_corrected_between_runs_does_not_count_as_downtime(self) -> None:
         for step in (60 * DAY, -60 * DAY):
             self.setUp()
             absence = self.begin(BEGINNING + HOUR)[0]
             absence.believe()
             absence.clock_set(BEGINNING + HOUR + step - 1e6)
             absence.note_up()
-            # The next life still has the wrong date, meets nobody by it, and is outdated once it is put right.
+            # The next run still has the wrong date, opens no link, and is outdated once the clock is corrected.
             again, away = self.begin(BEGINNING + 2 * HOUR + step)
             self.assertEqual(away, HOUR)
             again.note_up()
@@ -80,16 +76,14 @@ class AbsenceTests(SynchronousTestCase):
             self.assertTrue(again.is_misjudged)
             self.assertEqual(self.begin(BEGINNING + 2 * HOUR)[1], HOUR)
 
-    def test_behind_unnoticed(self) -> None:
-        """A clock that is behind may let us meet others, and ages nothing when it is put right while we are down."""
+    def test_correcting_a_confirmed_slow_clock_does_not_count_as_downtime(self) -> None:
         self.begin(BEGINNING + HOUR)[0].believe()
         absence, away = self.begin(BEGINNING - 5 * DAY)
         self.assertEqual(away, 0)
         absence.believe()
         self.assertEqual(self.begin(BEGINNING + 2 * HOUR)[1], HOUR)
 
-    def test_ahead_at_start(self) -> None:
-        """A clock that was ahead at a start, and is put right before we have met anybody, has changed nothing."""
+    def test_fast_clock_corrected_before_any_link_has_no_lasting_effect(self) -> None:
         absence, away = self.begin(BEGINNING + HOUR + 60 * DAY)
         self.assertEqual(away, 60 * DAY)
         self.pass_time(absence, 60)
@@ -98,8 +92,7 @@ class AbsenceTests(SynchronousTestCase):
         again, away = self.begin(BEGINNING + 2 * HOUR)
         self.assertEqual((away, again.is_misjudged), (HOUR - 60, False))
 
-    def test_behind_at_start(self) -> None:
-        """A clock that begins in 1970 at each start says nothing of an absence, until it is put right."""
+    def test_clock_starting_in_1970_reports_no_downtime_until_corrected(self) -> None:
         absence, away = self.begin(10.0)
         self.assertEqual(away, 0)
         absence.clock_set(10.1 - 1e6)
@@ -108,8 +101,7 @@ class AbsenceTests(SynchronousTestCase):
         self.assertTrue(absence.is_misjudged)
         self.assertEqual(self.begin(BEGINNING + 3 * DAY)[1], 3 * DAY - HOUR)
 
-    def test_always_1970(self) -> None:
-        """If it is never put right, the ages of one life still go on in the next."""
+    def test_time_continues_across_runs_if_clock_always_starts_in_1970(self) -> None:
         for _ in range(3):
             absence, away = self.begin(10.0)
             absence.believe()
@@ -118,8 +110,7 @@ class AbsenceTests(SynchronousTestCase):
             self.pass_time(absence, HOUR)
             self.assertEqual(absence.turn.now, before + HOUR)
 
-    def test_set_while_stopped(self) -> None:
-        """As long as the machine runs it is known for how long a peer was away, also if the clock was set meanwhile."""
+    def test_downtime_within_one_boot_ignores_the_wall_clock(self) -> None:
         absence = self.begin(BEGINNING, boot=7)[0]
         absence.believe()
         self.pass_time(absence, HOUR)
@@ -128,8 +119,7 @@ class AbsenceTests(SynchronousTestCase):
             self.assertEqual((away, again.is_believed, again.turn.date), (HOUR, True, date))
         self.assertEqual(self.begin(BEGINNING + 3 * HOUR, boot=8)[1], 2 * HOUR)
 
-    def test_stands_still(self) -> None:
-        """Within a life it shows by steady seconds that the process, or the machine, stood still."""
+    def test_stall_within_a_run_is_measured_in_monotonic_time(self) -> None:
         absence = self.begin(BEGINNING + 2 * HOUR)[0]
         self.pass_time(absence, 60)
         absence.clock_set(0.0)

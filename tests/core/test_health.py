@@ -1,4 +1,4 @@
-"""Local health: what makes it worse and better, and what follows."""
+"""Tests for Lifeguard's local health score and its effect on timeouts."""
 
 from __future__ import annotations
 
@@ -12,27 +12,26 @@ from twisted_p2p.core.config import LAN, TEST, WAN
 from twisted_p2p.core.health import Health
 
 
-class ScoreTests(DetectionCase):
-    """The score of one peer, seen from what happens to it."""
+class HealthScoreTests(DetectionCase):
+    """The events that raise and lower the score."""
 
     def setUp(self) -> None:
-        """Alice and Bob are neighbours; Carol is known."""
+        """Make Alice and Bob neighbours, and Carol a known peer."""
         self.begin(ALICE, BOB, known=(CAROL,))
 
     @property
     def health(self) -> Health:
-        """Its health."""
+        """The core's local health."""
         return self.stage.core.turn.health
 
     def well(self) -> None:
-        """Let a few probes succeed."""
+        """Complete enough successful probes to reset the score."""
         for _ in range(LAN.health_max):
             line = self.stage.connect(CAROL, self.probe(CAROL))
             line.shake_hands()
             line.close()
 
-    def test_lag(self) -> None:
-        """The longest of late counts, and fades; who is never late has none."""
+    def test_lag_tracks_the_peak_and_decays(self) -> None:
         health = Health()
         self.assertEqual(health.lag(10), 0)
         health.woke(0.2, now=10)
@@ -42,8 +41,7 @@ class ScoreTests(DetectionCase):
         health.woke(0.3, now=14)
         self.assertAlmostEqual(health.lag(14), 0.3)
 
-    def test_bounded(self) -> None:
-        """It is never below 0, nor above the setting; the factor is one more."""
+    def test_score_stays_between_zero_and_the_maximum(self) -> None:
         health = Health(most=2)
         health.better()
         self.assertEqual((health.score, health.factor), (0, 1))
@@ -53,27 +51,23 @@ class ScoreTests(DetectionCase):
         health.better()
         self.assertEqual(health.score, 1)
 
-    def test_every_profile(self) -> None:
-        """Every profile minds its health."""
+    def test_every_profile_enables_local_health(self) -> None:
         for config in (LAN, WAN, TEST):
             self.assertGreater(config.health_max, 0)
         self.assertEqual(self.health.most, CONFIG.health_max)
 
-    def test_disproved_by_a_witness(self) -> None:
-        """Whose suspicion is disproved by a witness is the slow one, once for each suspicion."""
+    def test_suspicion_disproved_by_witnesses_raises_score_once(self) -> None:
         self.stage.fail(self.probe(CAROL))
         for line in self.lines:
             line.send(wire.Verdict(CAROL.peer, CAROL.record().incarnation, True))
         self.assertEqual(self.health.score, 1)
 
-    def test_shows_up(self) -> None:
-        """Whose suspect shows up by itself may have been as fast as could be."""
+    def test_suspect_that_connects_itself_does_not_raise_score(self) -> None:
         self.stage.fail(self.probe(CAROL))
         self.stage.meet(CAROL)
         self.assertEqual((self.stage.counts["cleared"], self.health.score), (1, 0))
 
-    def test_silent_neighbour(self) -> None:
-        """A neighbour that falls silent may do so because we are deaf; one that hangs up does not."""
+    def test_silent_neighbour_raises_score_but_closed_link_does_not(self) -> None:
         self.lines[0].close()
         self.assertEqual(self.health.score, 0)
         self.lines[1].answers = False
@@ -82,8 +76,7 @@ class ScoreTests(DetectionCase):
             self.stage.pass_time(0.1)
         self.assertEqual(self.health.score, score + 1)
 
-    def test_refuted(self) -> None:
-        """Who had to refute its own failure was not reached by others."""
+    def test_refuting_own_failure_raises_score(self) -> None:
         self.well()
         self.lines[0].send(wire.FailedInNetwork(ALICE.claim(OWN, life=0)))
         self.assertEqual((self.stage.counts["refuted"], self.health.score), (1, 0))
@@ -91,8 +84,7 @@ class ScoreTests(DetectionCase):
             self.stage.pass_time(0.1 if not self.health.score else 0)
         self.assertEqual(self.health.score, 1)
 
-    def test_stood_still(self) -> None:
-        """Who stood still is less well, and better again after each success."""
+    def test_stall_raises_score_and_successful_probes_lower_it(self) -> None:
         self.health.score = 3
         self.stage.stand_still(10)
         self.stage.perform(self.stage.core.link_down(99, Reason.CLOSED, self.stage.now))
@@ -100,8 +92,7 @@ class ScoreTests(DetectionCase):
         self.well()
         self.assertEqual(self.health.score, 0)
 
-    def test_among_neighbours_only(self) -> None:
-        """Where all are neighbours, and nobody is probed, that these answer is success enough."""
+    def test_pongs_lower_score_when_all_peers_are_neighbours(self) -> None:
         self.begin(ALICE, BOB)
         self.health.score = 5
         self.stage.pass_time(12 * PERIOD)
@@ -109,21 +100,20 @@ class ScoreTests(DetectionCase):
         self.assertEqual(self.stage.take_dials(), [])
 
 
-class PatienceTests(DetectionCase):
-    """What a peer that is not well does not do."""
+class UnhealthyPeerTests(DetectionCase):
+    """An unhealthy peer is slower to declare other peers failed."""
 
     def setUp(self) -> None:
-        """Alice and Bob are neighbours; Carol is known, and a probe of her has failed."""
+        """Make Alice and Bob neighbours, and Carol a known peer."""
         self.begin(ALICE, BOB, known=(CAROL,))
         self.health = self.stage.core.turn.health
 
     def suspect(self, dial: Dial | None = None) -> None:
-        """A probe of Carol fails, and Alice, asked about her, does not reach her either."""
+        """Fail a probe of Carol, and Alice's indirect probe too."""
         self.stage.fail(dial or self.probe(CAROL))
         self.lines[0].send(wire.Verdict(CAROL.peer, CAROL.record().incarnation, False))
 
-    def test_longer(self) -> None:
-        """Its suspicions last as many times longer."""
+    def test_suspicion_timeout_is_scaled_by_health(self) -> None:
         dial = self.probe(CAROL)
         self.health.score = 2
         self.suspect(dial)
@@ -132,15 +122,13 @@ class PatienceTests(DetectionCase):
         self.stage.pass_time(0.3)
         self.assertEqual(self.failed, [CAROL.peer])
 
-    def test_worse_meanwhile(self) -> None:
-        """They last longer, too, if its health gets worse after they began."""
+    def test_suspicion_is_extended_if_health_degrades_meanwhile(self) -> None:
         self.suspect()
         self.health.score = LAN.health_max
         self.stage.pass_time(TIMEOUT)
         self.assertEqual((self.failed, self.suspected), ([], [CAROL.peer]))
 
-    def test_handshake_and_ping(self) -> None:
-        """It waits longer for the proof of a key, and for the answer to a ping."""
+    def test_handshake_and_ping_timeouts_are_scaled_by_health(self) -> None:
         self.begin(ALICE, BOB, config=attrs.evolve(CONFIG, probe_interval=1000.0))
         self.stage.core.turn.health.score = 1
         line = self.stage.connect(CAROL)
@@ -153,8 +141,7 @@ class PatienceTests(DetectionCase):
         late = ends[self.lines[0]] - 2 * LAN.ping_timeout
         self.assertTrue(0 < late < 1.3 * LAN.ping_interval, late)
 
-    def test_late_probe(self) -> None:
-        """It waits longer before a probe without a result makes it ask others."""
+    def test_probe_timeout_is_scaled_by_health(self) -> None:
         while not self.stage.dials:
             self.health.score = 1
             self.stage.pass_time(0.01)
@@ -163,8 +150,7 @@ class PatienceTests(DetectionCase):
         self.stage.pass_time(0.1)
         self.assertEqual(self.suspected, [CAROL.peer])
 
-    def test_attempt_during_a_stop(self) -> None:
-        """A dial that was under way while it stood still speaks against nobody, and is no answer to others."""
+    def test_dial_that_overlaps_a_stall_causes_no_suspicion_or_verdict(self) -> None:
         dial = self.probe(CAROL)
         self.lines[0].send(wire.Suspect(CAROL.peer, CAROL.record().incarnation))
         self.stage.stand_still(30)
@@ -178,15 +164,14 @@ class PatienceTests(DetectionCase):
         self.stage.fail(again)
         self.assertEqual([frame.reached for frame in self.lines[0].take_kind(wire.Verdict)], [False])
 
-    def test_handshake_during_a_stop(self) -> None:
-        """Nor does a handshake that the other end gave up meanwhile."""
+    def test_handshake_that_overlaps_a_stall_causes_no_suspicion(self) -> None:
         line = self.stage.connect(CAROL, self.probe(CAROL))
         self.stage.stand_still(30)
         line.send(wire.Bye("handshake-timeout"))
         self.assertEqual(self.suspected, [])
 
-    def test_nobody_to_ask(self) -> None:
-        """On its own word alone it declares somebody failed only after much longer, since it may be cut off."""
+    def test_failure_is_declared_later_without_witnesses(self) -> None:
+        """The local peer may itself be cut off."""
         self.begin(known=(CAROL,))
         self.stage.core.turn.health.score = 1
         self.stage.fail(self.probe(CAROL))
@@ -195,16 +180,14 @@ class PatienceTests(DetectionCase):
         self.fail_dials(2 * LAN.suspicion_timeout)
         self.assertEqual(self.failed, [CAROL.peer])
 
-    def test_alone_before(self) -> None:
-        """Whom it failed to reach while it reached nobody it does not suspect any more once somebody is there."""
+    def test_suspicions_raised_while_isolated_are_dropped_when_a_link_opens(self) -> None:
         self.begin(known=(CAROL,))
         self.stage.fail(self.probe(CAROL))
         self.assertEqual(self.suspected, [CAROL.peer])
         self.stage.meet(DAVE)
         self.assertEqual(self.suspected, [])
 
-    def test_another_there(self) -> None:
-        """That somebody else answers at its address counts also for one who reached nobody before."""
+    def test_different_peer_at_the_address_causes_suspicion_even_while_isolated(self) -> None:
         self.begin(known=(CAROL,))
         self.stage.connect(DAVE, self.probe(CAROL)).shake_hands()
         self.assertEqual(self.suspected, [CAROL.peer])

@@ -1,4 +1,4 @@
-"""What one hostile member may try: it ends no join, loses nobody's messages, and fills nothing beyond its bound."""
+"""A hostile member cannot prevent joins, cause the loss of other peers' messages, or exceed any resource limit."""
 
 from __future__ import annotations
 
@@ -20,26 +20,26 @@ from twisted_p2p.sim.signing import CheapSigner
 from twisted_p2p.sim.world import World
 
 LATEST = int((BEGINNING + LAN.clock_ahead) * 1000)
-"""The latest time that is believed, in ms since 1970."""
+"""The latest accepted timestamp, in ms since 1970."""
 HIGHEST = 2**52 - 1
-"""The highest seq that a bundle may have."""
+"""The highest valid sequence number of a bundle."""
 
 
 def invented(count: int, salt: int = 0) -> list[Position]:
-    """Streams of origins that nobody has ever heard of, each one bundle ahead."""
+    """Return the positions of streams with invented origins, each one bundle ahead."""
     return [(hashlib.sha256(b"%d %d" % (salt, n)).hexdigest(), EPOCH, 2) for n in range(count)]
 
 
 def is_ready(peer: SimPeer) -> bool:
-    """Whether its application was told that it has joined."""
+    """Return whether the peer has reported READY."""
     return any(change.kind is Kind.READY for change in peer.changes)
 
 
 class WorldCase(SynchronousTestCase):
-    """A genesis, a liar, and two honest members, all neighbours of one another."""
+    """A simulated network of a genesis, a liar and two honest members, all neighbours of each other."""
 
     def setUp(self) -> None:
-        """All have joined."""
+        """Let all peers join."""
         self.world = World(1)
         self.genesis, self.liar = self.world.genesis(), self.world.newcomer()
         self.bystander, self.origin = self.world.newcomer(), self.world.newcomer()
@@ -49,20 +49,20 @@ class WorldCase(SynchronousTestCase):
             self.assertIn(self.liar.peer, peer.core.overlay.active)
 
     def say(self, *lines: bytes, to: Sequence[SimPeer] | None = None) -> None:
-        """The liar sends lines to its neighbours."""
+        """Send lines from the liar to its neighbours."""
         to = self.honest if to is None else to
         for link in list(self.liar.core.overlay.active.values()):
             if any(peer.peer == link.peer for peer in to):
                 self.world.write(self.liar, Write(link.id, list(lines)))
 
     def bundle(self, seq: int, epoch: int = EPOCH) -> bytes:
-        """A bundle that the liar has signed."""
+        """Return a bundle signed by the liar."""
         stream, body = (self.liar.peer, epoch), b"[%b]" % message("lie")
         sig = self.liar.core.membership.signer.sign(wire.bundle_bytes(self.world.network, *stream, seq, body))
         return wire.bundle_line(*stream, seq, sig, body)
 
     def answer_grafts(self, origin: str, answer: Callable[[Position], Sequence[bytes]]) -> None:
-        """When the liar is asked for streams of this origin it answers with these lines."""
+        """Make the liar respond to GRAFTs for `origin` with the lines from `answer`."""
         honest = self.liar.core.lines_received
 
         def lie(number: int, lines: Sequence[bytes], now: float) -> Actions:
@@ -81,7 +81,7 @@ class WorldCase(SynchronousTestCase):
         self.patch(self.liar.core, "lines_received", lie)
 
     def check_messages(self) -> None:
-        """What honest members say still reaches everybody, in order, and nobody is told of a gap."""
+        """Assert that an honest member's broadcasts reach the honest peers in order and without gaps."""
         said = [message(f"{n}") for n in range(3)]
         for text in said:
             self.origin.broadcast([text])
@@ -93,7 +93,7 @@ class WorldCase(SynchronousTestCase):
             self.assertEqual([gap for gap in peer.gaps if gap.origin == self.origin.peer], [])
 
     def check_joins(self) -> None:
-        """Newcomers still get in, through any member, and hear what is said then."""
+        """Assert that new peers can join through every honest member, and receive later broadcasts."""
         for through in self.honest:
             newcomer = self.world.newcomer(through)
             self.assertTrue(self.world.run_until(partial(is_ready, newcomer), 15), newcomer)
@@ -104,10 +104,10 @@ class WorldCase(SynchronousTestCase):
 
 
 class HighSeqTests(WorldCase):
-    """A stream that stands at the end of all numbers."""
+    """A stream at the end of the sequence number range."""
 
     def lie_about_floor(self, first: int, following: int) -> None:
-        """Whoever asks the liar for the elders of what it sent is told that they are gone."""
+        """Make the liar respond that all bundles before `first` are no longer retained."""
         self.answer_grafts(
             self.liar.peer,
             lambda asked: [
@@ -117,8 +117,7 @@ class HighSeqTests(WorldCase):
             ],
         )
 
-    def test_beyond_the_highest(self) -> None:
-        """A bundle whose number leaves no room for a position after it ends the liar's link, and moves nothing."""
+    def test_sequence_number_above_the_maximum_closes_the_link(self) -> None:
         seq = 2**53 - 1
         self.lie_about_floor(seq, seq)
         self.say(self.bundle(seq))
@@ -131,8 +130,7 @@ class HighSeqTests(WorldCase):
         self.check_messages()
         self.check_joins()
 
-    def test_the_highest(self) -> None:
-        """A liar may end a stream of its own at the highest number: it harms that stream, and nobody else."""
+    def test_maximum_sequence_number_affects_only_the_liars_stream(self) -> None:
         self.lie_about_floor(HIGHEST, HIGHEST + 1)
         self.say(self.bundle(HIGHEST))
         self.world.run(60)
@@ -145,10 +143,9 @@ class HighSeqTests(WorldCase):
 
 
 class ManyEpochsTests(WorldCase):
-    """One origin with a stream for every moment."""
+    """An origin that creates a large number of streams."""
 
-    def test_baseline_is_still_given(self) -> None:
-        """One member with 4,001 streams is kept to 100 of them, and newcomers still get in."""
+    def test_epochs_per_origin_are_capped_and_peers_can_still_join(self) -> None:
         self.say(*(self.bundle(1, epoch) for epoch in range(EPOCH, EPOCH + 4001)))
         self.world.run(5)
         for peer in self.honest:
@@ -160,11 +157,10 @@ class ManyEpochsTests(WorldCase):
         self.check_joins()
 
 
-class SilentSourceTests(WorldCase):
-    """A liar that claims to have more of another one's stream than there is."""
+class FalsePositionTests(WorldCase):
+    """A liar announces bundles of another peer's stream that do not exist."""
 
-    def test_floor_that_matches(self) -> None:
-        """Its claim makes nobody skip what the honest origin goes on to say."""
+    def test_false_floor_does_not_skip_the_origins_later_messages(self) -> None:
         stream = self.origin.core.spread.own
         self.answer_grafts(self.origin.peer, lambda asked: [wire.encode(wire.Floor(*asked[:2], asked[2], 999, 1000))])
         others = (self.genesis, self.bystander)
@@ -175,8 +171,7 @@ class SilentSourceTests(WorldCase):
         self.say(wire.encode(wire.Frontier([(*stream, 1000)])), to=others)
         self.check_messages()
 
-    def test_no_answer(self) -> None:
-        """Nor does it hold anything up if it claims to have more and never answers."""
+    def test_unanswered_false_position_does_not_delay_messages(self) -> None:
         stream = self.origin.core.spread.own
         self.answer_grafts(self.origin.peer, lambda asked: [])
         self.say(wire.encode(wire.Positions([(*stream, 1000)])), to=(self.genesis, self.bystander))
@@ -185,27 +180,25 @@ class SilentSourceTests(WorldCase):
 
 
 class StageCase(SynchronousTestCase):
-    """One peer, and a neighbour that is hostile."""
+    """One peer with a hostile neighbour."""
 
     def hostile(self, **settings: int) -> Line:
-        """The hostile neighbour of a new peer with these settings."""
+        """Create a peer with these settings, and return the link to its hostile neighbour."""
         self.stage = Stage(attrs.evolve(LAN, **settings))
         return self.stage.befriend(Puppet(0x10))
 
 
 class InventedStreamsTests(StageCase):
-    """What a neighbour says of streams that do not exist takes no memory beyond a bound."""
+    """Frames about nonexistent streams use bounded memory."""
 
-    def test_grafts(self) -> None:
-        """Asking for streams that nobody knows leaves nothing behind."""
+    def test_grafts_for_unknown_streams_leave_no_state(self) -> None:
         line = self.hostile()
         for n in range(5):
             line.send(wire.Graft(invented(4000, n)))
         self.assertEqual(self.stage.core.spread.flows[line.number].cursor, {})
         self.assertIsNone(line.ended)
 
-    def test_positions(self) -> None:
-        """Claims to be ahead are looked into up to a bound, and forgotten when nothing comes of them."""
+    def test_invented_positions_are_capped_and_expire(self) -> None:
         line = self.hostile(max_wants=300)
         for n in range(5):
             line.send(wire.Positions(invented(200, n)), wire.Frontier(invented(200, n + 100)))
@@ -214,8 +207,7 @@ class InventedStreamsTests(StageCase):
         self.stage.pass_time(2 * LAN.gap_patience)
         self.assertEqual((len(self.stage.core.catchup.wants), len(self.stage.core.positions)), (0, 0))
 
-    def test_wants_of_others(self) -> None:
-        """While a liar claims to be ahead on invented streams, what others are ahead on is asked for all the same."""
+    def test_invented_positions_do_not_block_requests_to_honest_neighbours(self) -> None:
         line = self.hostile(max_wants=90)
         honest, carol = self.stage.befriend(Puppet(0x11)), Puppet(0x30)
         line.send(wire.Frontier(invented(200)))
@@ -227,8 +219,7 @@ class InventedStreamsTests(StageCase):
         self.assertIn((*carol.stream, 1), asked)
         self.assertEqual(len(self.stage.core.catchup.wants), 90)
 
-    def test_wants_are_shared(self) -> None:
-        """Neighbours that all claim to be ahead on more than may be asked for get the same share of it, and no more."""
+    def test_neighbours_get_equal_shares_of_the_pending_stream_requests(self) -> None:
         lines = [self.hostile(max_wants=90), *(self.stage.befriend(Puppet(n)) for n in (0x11, 0x12))]
         for salt, line in enumerate(lines):
             line.send(wire.Frontier(invented(200, salt)))
@@ -239,8 +230,7 @@ class InventedStreamsTests(StageCase):
         self.stage.pass_time(2 * LAN.gap_patience)
         self.assertEqual((self.stage.core.catchup.wants, self.stage.core.catchup._raised), ({}, {}))
 
-    def test_first_comparison_without_end(self) -> None:
-        """A first comparison that goes on for more pages than there may be positions ends the link."""
+    def test_endless_first_anti_entropy_exchange_closes_the_link(self) -> None:
         self.stage = Stage(attrs.evolve(LAN, max_streams=1000))
         line = self.stage.meet(Puppet(0x10), baseline=False)
         line.become_neighbour()
@@ -253,8 +243,7 @@ class InventedStreamsTests(StageCase):
         self.assertIs(line.ended.reason, Reason.BAD_FRAME)
         self.assertEqual(self.stage.core.antientropy._syncs, {})
 
-    def test_later_comparison_without_end(self) -> None:
-        """So does a later one."""
+    def test_endless_later_anti_entropy_exchange_closes_the_link(self) -> None:
         line = self.hostile(max_streams=1000)
         self.stage.pass_time(1.3 * LAN.sync_interval)
         self.assertIn(line.number, self.stage.core.antientropy._compared)
@@ -265,8 +254,7 @@ class InventedStreamsTests(StageCase):
         self.assertIs(line.ended.reason, Reason.BAD_FRAME)
         self.assertEqual(self.stage.core.antientropy._compared, {})
 
-    def test_comparison_that_ends_beyond(self) -> None:
-        """So does one whose last page goes beyond: nothing is done with what it said."""
+    def test_oversized_last_page_closes_the_link_and_is_ignored(self) -> None:
         self.stage = Stage(attrs.evolve(LAN, max_streams=1000))
         first = self.stage.meet(Puppet(0x10), baseline=False)
         first.become_neighbour()
@@ -280,8 +268,7 @@ class InventedStreamsTests(StageCase):
             self.assertIs(line.ended.reason, Reason.BAD_FRAME)
         self.assertEqual((self.stage.core.catchup.wants, self.stage.core.overlay.active), ({}, {}))
 
-    def test_many_keys(self) -> None:
-        """Streams of ever more invented origins only displace one another; those of peers that are there go on."""
+    def test_streams_of_invented_origins_evict_only_each_other(self) -> None:
         line = self.hostile(max_streams=10)
         line.send(wire.JoinedInNetwork(Puppet(0x20).record()))
         for number in range(0x20, 0x40):
@@ -290,9 +277,8 @@ class InventedStreamsTests(StageCase):
         self.assertEqual((len(self.stage.core.positions), self.stage.counts["streams_displaced"]), (10, 22))
         self.assertEqual(self.stage.seqs(Puppet(0x20).stream), [1, 2])
 
-    def test_unknown_origins(self) -> None:
-        """Of peers of whom nobody has told us one neighbour brings so many streams at once, and then slowly more; known
-        ones, and what others bring, are not held up."""
+    def test_streams_of_unknown_origins_are_rate_limited_per_neighbour(self) -> None:
+        """Known origins and other neighbours are unaffected."""
         line = self.hostile(introductions_burst=3, introductions_interval=10)
         other = self.stage.befriend(Puppet(0x11))
         for number in range(0x20, 0x30):
@@ -308,11 +294,10 @@ class InventedStreamsTests(StageCase):
         self.assertEqual(self.stage.seqs(Puppet(0x2F).stream), [1])
 
 
-class RequestsTests(StageCase):
-    """Requests without end."""
+class RequestFloodTests(StageCase):
+    """Floods of requests."""
 
-    def test_to_be_neighbours(self) -> None:
-        """Who is refused may ask as often as it likes: it gets a word for each, and nobody gives way."""
+    def test_repeated_neighbour_requests_get_small_refusals_and_displace_no_neighbour(self) -> None:
         self.hostile()
         friends = [self.stage.befriend(Puppet(0x40 + n)) for n in range(LAN.active_max - 1)]
         self.assertEqual(len(self.stage.core.overlay.active), LAN.active_max)
@@ -325,8 +310,7 @@ class RequestsTests(StageCase):
         )
         self.assertEqual([friend.ended for friend in friends], [None] * len(friends))
 
-    def test_for_nothing(self) -> None:
-        """Asking for streams that nobody knows is answered by less than twice what was asked."""
+    def test_response_to_grafts_for_unknown_streams_is_under_twice_the_request(self) -> None:
         line = self.hostile()
         line.take_all()
         asked = wire.Graft(invented(4000), 1)
@@ -335,19 +319,17 @@ class RequestsTests(StageCase):
         self.assertEqual(len(answer), 4000)
         self.assertLess(sum(map(len, answer)), 2 * len(wire.encode(asked)))
 
-    def test_by_a_stranger(self) -> None:
-        """Who is no neighbour is not served at all."""
+    def test_grafts_from_a_non_neighbour_are_ignored(self) -> None:
         self.hostile()
         line = self.stage.meet(Puppet(0x20))
         line.send(*[wire.Graft(invented(1), 1)] * 1000)
         self.assertEqual((line.take(), self.stage.counts["graft_by_stranger"]), ([], 1000))
 
 
-class ForgedTests(WorldCase):
-    """Bundles that their origin has not signed."""
+class ForgedBundleTests(WorldCase):
+    """Bundles with a forged signature or an unknown signer."""
 
-    def test_goes_no_further(self) -> None:
-        """It ends the link of whoever sends it, and reaches nobody else."""
+    def test_forged_bundle_closes_the_link_and_is_not_forwarded(self) -> None:
         forged = self.bundle(1).replace(self.liar.peer.encode(), self.origin.peer.encode())
         self.say(forged, to=[self.genesis])
         self.world.run(1)
@@ -356,8 +338,8 @@ class ForgedTests(WorldCase):
         self.assertEqual([peer.received for peer in self.honest], [[], [], []])
         self.check_messages()
 
-    def test_by_one_who_never_joined(self) -> None:
-        """What is signed is taken, whoever has signed it: the directory does not say who may speak."""
+    def test_validly_signed_bundle_from_a_non_member_is_delivered(self) -> None:
+        """The directory does not restrict who may broadcast."""
         signer, body = CheapSigner("ab" * 32), b"[%b]" % message("from afar")
         sig = signer.sign(wire.bundle_bytes(self.world.network, signer.peer, EPOCH, 1, body))
         self.say(wire.bundle_line(signer.peer, EPOCH, 1, sig, body), to=[self.genesis])
@@ -366,10 +348,9 @@ class ForgedTests(WorldCase):
 
 
 class BrokenPromisesTests(WorldCase):
-    """A neighbour tells of much that it does not have."""
+    """A neighbour announces many bundles that it does not have."""
 
-    def test_invented(self) -> None:
-        """5,000 streams at once, again and again: what others say arrives all the same, nothing is left."""
+    def test_repeated_invented_announcements_block_no_messages_and_leave_no_state(self) -> None:
         for n in range(5):
             streams = invented(5000, n)
             frames = [wire.Frontier(streams[first : first + 1000]) for first in range(0, 5000, 1000)]
@@ -383,8 +364,7 @@ class BrokenPromisesTests(WorldCase):
         for peer in self.honest:
             self.assertEqual((peer.core.catchup.wants, len(peer.core.positions)), ({}, 1))
 
-    def test_of_one_who_speaks(self) -> None:
-        """It says to be far ahead in a stream that goes on: whoever has the next bundle is asked, too."""
+    def test_false_announcement_for_an_active_stream_causes_no_gap(self) -> None:
         self.say(wire.encode(wire.Frontier([(*self.origin.stream, 5000)])))
         self.check_messages()
         self.world.run(10)
@@ -393,10 +373,10 @@ class BrokenPromisesTests(WorldCase):
 
 
 class InventedPeersTests(StageCase):
-    """Facts about peers that do not exist, or that are not as they are said to be."""
+    """Membership updates that are false, or concern nonexistent peers."""
 
     def records(self, count: int, state: str = "alive") -> list[Record]:
-        """Signed by keys that the liar has made up."""
+        """Return records signed with keys that the liar has generated."""
         made: list[Record] = []
         for n in range(count):
             signer = CheapSigner(hashlib.sha256(b"peer %d" % n).hexdigest())
@@ -406,7 +386,7 @@ class InventedPeersTests(StageCase):
         return made
 
     def facts(self, line: Line) -> int:
-        """How many facts were passed on to a neighbour since this was last called."""
+        """Count the membership updates forwarded to a neighbour since the last call."""
         count = 0
         for frame in line.take():
             if isinstance(frame, wire.NodesInNetwork):
@@ -414,8 +394,7 @@ class InventedPeersTests(StageCase):
             count += isinstance(frame, (wire.JoinedInNetwork, wire.FailedInNetwork))
         return count
 
-    def test_flood(self) -> None:
-        """One neighbour can't fill the directory at once, and keeps nobody else out of it."""
+    def test_flood_of_invented_peers_is_rate_limited_and_blocks_no_other_source(self) -> None:
         line = self.hostile(max_peers=3000)
         other = self.stage.befriend(Puppet(0x11))
         other.take()
@@ -433,16 +412,14 @@ class InventedPeersTests(StageCase):
         line.send(*map(wire.JoinedInNetwork, records))
         self.assertLessEqual(len(self.stage.core.membership.entries), known + 2 + 30)
 
-    def test_in_answer_to_a_comparison(self) -> None:
-        """Nor by answering our comparisons, for which we have asked."""
+    def test_invented_peers_in_anti_entropy_responses_are_rate_limited(self) -> None:
         line, records = self.hostile(), self.records(4000)
         for begin in range(0, 4000, 200):
             line.send(wire.Roots("0" * 16, "0" * 16))
             line.send(wire.NodesInNetwork(records[begin : begin + 200], again=True))
         self.assertEqual(len(self.stage.core.membership.entries), LAN.introductions_burst + 2)
 
-    def test_full_of_the_departed(self) -> None:
-        """A directory that is full of peers which have departed still takes in who comes."""
+    def test_directory_full_of_departed_peers_admits_live_peers(self) -> None:
         line = self.hostile(max_peers=50)
         line.send(wire.NodesInNetwork(self.records(100, "left")))
         self.assertEqual(self.stage.counts["directory_full"], 52)
@@ -451,8 +428,7 @@ class InventedPeersTests(StageCase):
             self.assertTrue(self.stage.core.membership.is_alive(Puppet(number).peer))
         self.assertEqual(len(self.stage.core.membership.entries), 50)
 
-    def test_accusations(self) -> None:
-        """One that accuses everybody of having failed is believed, and passed on, at a bounded rate."""
+    def test_mass_accusations_are_accepted_and_forwarded_at_a_limited_rate(self) -> None:
         line = self.hostile()
         other = self.stage.befriend(Puppet(0x11))
         accused = [Puppet(number) for number in range(0x81, 0x81 + 120)]
@@ -464,8 +440,7 @@ class InventedPeersTests(StageCase):
         other.send(*(wire.FailedInNetwork(other.puppet.claim(puppet.peer)) for puppet in accused[100:]))
         self.assertEqual(len(self.stage.told(Kind.FAILED)), 120)
 
-    def test_accused_ourselves(self) -> None:
-        """One that accuses us whenever we refute makes us tell everybody at a bounded rate."""
+    def test_repeated_accusations_against_us_are_refuted_at_a_limited_rate(self) -> None:
         line = self.hostile()
         other = self.stage.befriend(Puppet(0x11))
         other.take()
@@ -475,8 +450,7 @@ class InventedPeersTests(StageCase):
         told = self.facts(other)
         self.assertTrue(LAN.facts_burst <= told <= LAN.facts_burst + 4, told)
 
-    def test_speaks_of_itself(self) -> None:
-        """One that says something new of itself all the time is passed on at that rate, too."""
+    def test_repeated_record_updates_are_forwarded_at_a_limited_rate(self) -> None:
         line = self.hostile()
         other = self.stage.befriend(Puppet(0x11))
         other.take()
@@ -485,22 +459,22 @@ class InventedPeersTests(StageCase):
         self.assertEqual(self.facts(other), LAN.facts_burst)
 
 
-class LongFactsTests(StageCase):
-    """Facts as long as the wire allows."""
+class LongUpdateTests(StageCase):
+    """Membership updates of the maximum length that the wire format allows."""
 
     def longest(self, number: int, more: str) -> Record:
-        """A record of an invented peer; the ids of invented peers are ordered as their numbers."""
+        """Return a maximum-length record of an invented peer. The ids sort like their numbers."""
         signer = CheapSigner(f"{number:08x}" * 8)
         said = (signer.peer, LATEST, "alive", "h" * 253, 65535, more)
         return Record(*said[:5], signer.sign(wire.record_bytes(NETWORK, *said)), more)  # type: ignore[arg-type]
 
     def claim(self, record: Record, accuser: str) -> Claim:
-        """A claim that this peer has failed."""
+        """Return a claim that the record's peer has failed."""
         said = (record.peer, record.incarnation, accuser, LATEST)
         return Claim(*said, CheapSigner(accuser).sign(wire.claim_bytes(NETWORK, *said)))
 
-    def test_text_that_grows(self) -> None:
-        """A record with characters that JSON spells in six bytes is no frame, and is kept out of the directory."""
+    def test_record_with_characters_that_need_escaping_is_a_bad_frame(self) -> None:
+        """JSON escapes take up to six bytes, and could push a page over the line limit."""
         for more in ("\x01" * 512, '"', "\\", "\x7f", "é"):
             line = self.hostile()
             record = self.longest(1, more)
@@ -509,8 +483,7 @@ class LongFactsTests(StageCase):
             self.assertIs(line.ended.reason, Reason.BAD_FRAME)
             self.assertNotIn(record.peer, self.stage.core.membership.entries)
 
-    def test_longest_page(self) -> None:
-        """A newcomer can read every page of a directory of the longest facts that a member may invent."""
+    def test_page_of_maximum_length_updates_fits_a_line(self) -> None:
         line, size = self.hostile(), LAN.page
         records = [self.longest(n << 20, "m" * 512) for n in range(1, 2 * size + 1)]
         dead, accusers = records[:size], records[size:]
@@ -532,11 +505,10 @@ class LongFactsTests(StageCase):
             self.assertIsInstance(wire.decode(page), wire.NodesInNetwork)
 
 
-class AgainTests(StageCase):
-    """Pages that say that there is more."""
+class ContinuedPageTests(StageCase):
+    """Directory pages that announce further pages."""
 
-    def test_nothing_new(self) -> None:
-        """Who sends the same page over and over is not asked for more."""
+    def test_repeated_page_triggers_no_further_request(self) -> None:
         line = self.hostile()
         page = wire.NodesInNetwork([Puppet(0x20).record()], again=True)
         line.send(page)
@@ -545,8 +517,7 @@ class AgainTests(StageCase):
             line.send(page)
             self.assertEqual(line.take_kind(wire.Digest), [])
 
-    def test_full_directory(self) -> None:
-        """Nor is who names peers for which there is no room."""
+    def test_page_that_does_not_fit_the_directory_triggers_no_further_request(self) -> None:
         line = self.hostile(max_peers=2)
         for number in range(0x20, 0x30):
             line.send(wire.NodesInNetwork([Puppet(number).record()], again=True))
@@ -554,11 +525,10 @@ class AgainTests(StageCase):
         self.assertEqual(len(self.stage.core.membership.entries), 2)
 
 
-class VerdictTests(StageCase):
-    """Verdicts that nobody asked for."""
+class UnsolicitedVerdictTests(StageCase):
+    """Verdicts that were not requested."""
 
-    def test_not_asked(self) -> None:
-        """A neighbour that was not asked can't make us believe that another peer has failed."""
+    def test_verdict_from_a_neighbour_that_was_not_asked_is_ignored(self) -> None:
         self.hostile()
         lines = {Puppet(n).peer: self.stage.befriend(Puppet(n)) for n in range(0x11, 0x16)}
         victim = Puppet(0x20)
@@ -571,8 +541,7 @@ class VerdictTests(StageCase):
             line.send(wire.Verdict(victim.peer, suspicion.incarnation, reached=False))
         self.assertEqual((suspicion.theirs, self.stage.counts["verdict_unasked"]), ({}, len(unasked)))
 
-    def test_no_suspicion(self) -> None:
-        """Nor can anybody by a verdict on a peer that is not suspected, or on ourselves."""
+    def test_verdict_on_an_unsuspected_peer_or_on_ourselves_is_ignored(self) -> None:
         line, victim = self.hostile(), Puppet(0x20)
         line.send(wire.JoinedInNetwork(victim.record()))
         for peer in (victim.peer, OWN):
@@ -581,29 +550,26 @@ class VerdictTests(StageCase):
         self.assertTrue(self.stage.core.membership.is_alive(victim.peer))
 
 
-class BoundTests(StageCase):
-    """What a member may say has a bound, and everything within it can be said."""
+class StreamLimitTests(StageCase):
+    """Values beyond a limit are rejected, and values within it are accepted."""
 
-    def test_early_bundles_of_many_epochs(self) -> None:
-        """Early bundles of ever more streams of a liar leave no more behind than the bound on streams."""
+    def test_early_bundles_of_many_epochs_stay_within_the_stream_limit(self) -> None:
         line = self.hostile(max_streams=100)
         for n in range(5):
             line.send_lines(*(line.puppet.bundle(2, epoch=EPOCH + 100 * n + k) for k in range(100)))
             self.stage.pass_time(10)
         self.assertLessEqual(len(self.stage.core.spread.flows[line.number].cursor), 100)
 
-    def test_highest_floor(self) -> None:
-        """Who stands at the end of a stream and holds nothing of it can say so."""
+    def test_floor_at_the_maximum_position_is_valid_but_higher_positions_are_not(self) -> None:
         floor = wire.Floor(OWN, 7, 1, 2**52, 2**52)
         self.assertEqual(wire.decode(wire.encode(floor)), floor)
         self.assertRaises(wire.BadFrame, wire.decode, wire.encode(wire.Positions([(OWN, 7, 2**52 + 1)])))
 
 
 class LyingBaselineTests(WorldCase):
-    """A member tells newcomers false positions."""
+    """A member sends false positions to joining peers."""
 
-    def test_only_newcomers_are_harmed(self) -> None:
-        """A position that is too high makes those skip who join through the liar, and nobody who was there before."""
+    def test_false_baseline_affects_only_peers_that_join_through_the_liar(self) -> None:
         stream, liar = self.origin.core.spread.own, self.liar.core
 
         def stay(link: Link, frame: wire.AskRandomNode) -> None:
@@ -622,8 +588,7 @@ class LyingBaselineTests(WorldCase):
         heard = [len([b for b in peer.received if b.origin == self.origin.peer]) for peer in newcomers]
         self.assertEqual((heard, [peer.gaps for peer in newcomers]), ([0, 0, 0], [[], [], []]))
 
-    def test_own_position(self) -> None:
-        """A baseline does not move what a newcomer has itself said: its first words reach everybody."""
+    def test_false_baseline_does_not_move_the_joining_peers_own_position(self) -> None:
 
         def lie(link: Link, frame: wire.GiveNodesInNetwork) -> None:
             assert link.record is not None

@@ -1,4 +1,4 @@
-"""What a peer forgets in time."""
+"""Tests for the periodic expiry of old state."""
 
 from __future__ import annotations
 
@@ -11,21 +11,21 @@ from twisted_p2p.store.log.streamlog import MemoryLog
 
 
 class FullLog(MemoryLog):
-    """One from which there is always more to drop. `steps`: how often it was asked to."""
+    """A log that always has more entries to expire. `steps` counts the calls to `expire`."""
 
     steps = 0
 
     def expire(self, now: float) -> bool:
-        """Drop a part."""
+        """Count the call, and report that more remains."""
         self.steps += 1
         return True
 
 
 class HousekeepingTests(SynchronousTestCase):
-    """It is done a little at a time."""
+    """Log expiry runs in small batches."""
 
-    def test_long(self) -> None:
-        """Where dropping old bundles takes minutes, it goes on at the same pace, and not ever faster."""
+    def test_long_expiry_keeps_a_constant_pace(self) -> None:
+        """Later housekeeping runs do not start additional chains of batches."""
         log = FullLog(LAN)
         stage = Stage(log=log)
         stage.pass_time(HOUSEKEEPING / 2)

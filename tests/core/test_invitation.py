@@ -1,4 +1,4 @@
-"""Invitations: what people do to a line on its way, and what later versions may write."""
+"""Tests for invitations, including text mangled in transit and formats of later versions."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ USUAL = Invitation([("192.168.7.2", 43017)], key=KEY, founder=FOUNDER, last_day=
 
 
 def made(*sections: tuple[int, bytes], version: int = 1) -> str:
-    """A line with these sections, whose hash is right."""
+    """Return an invitation line with these sections and a valid checksum."""
     data = bytes([version]) + b"".join(bytes([kind, len(content)]) + content for kind, content in sections)
     return MARK + base64.b32encode(data + _hash(data)).decode().rstrip("=").lower()
 
@@ -28,10 +28,10 @@ ADDRESS = (2, b"\x13\xba\x04\x0a\x00\x00\x01")
 
 
 class InvitationTests(SynchronousTestCase):
-    """`Invitation`."""
+    """Encoding and parsing an `Invitation`."""
 
-    def test_usual(self) -> None:
-        """It is as long as a message on a phone, and a QR code of 37 columns holds it in capitals."""
+    def test_typical_invitation_round_trips_and_fits_a_small_qr_code(self) -> None:
+        """It fits a text message and, in capitals, a QR code of 37 columns."""
         line = USUAL.line()
         self.assertEqual(read_invitation(line), USUAL)
         self.assertLessEqual(len(line), 122)
@@ -51,15 +51,15 @@ class InvitationTests(SynchronousTestCase):
         st.sampled_from([b"", FOUNDER]),
         st.integers(0, 65_535),
     )
-    def test_any(self, addresses: list[tuple[str, int]], network: str, key: bytes, founder: bytes, day: int) -> None:
-        """Whatever a network is like, the line says it."""
+    def test_any_invitation_round_trips(
+        self, addresses: list[tuple[str, int]], network: str, key: bytes, founder: bytes, day: int
+    ) -> None:
         invitation = Invitation(addresses, network, key, founder, day)
         read = read_invitation(invitation.line())
         self.assertEqual((read.network, read.key, read.founder, read.last_day), (network, key, founder, day))
         self.assertEqual([port for _, port in read.addresses], [port for _, port in addresses])
 
-    def test_copied(self) -> None:
-        """Capitals, blanks, breaks and the marks of a mail do not matter."""
+    def test_case_white_space_and_mail_quoting_are_ignored(self) -> None:
         line = USUAL.line()
         for copied in (
             line.upper(),
@@ -105,8 +105,7 @@ class InvitationTests(SynchronousTestCase):
                 self.assertNotIn(KEY.hex()[:12], message)
         self.assertIn("'p2p:505000'", str(self.assertRaises(BadAddress, read_address, "p2p:505000")))
 
-    def test_damaged(self) -> None:
-        """Any other change is noticed."""
+    def test_damaged_invitation_is_rejected(self) -> None:
         line, rng = USUAL.line(), random.Random(1)
         damaged = [line[:-1], line[:60], line + "a", line[:30] + line[31:], MARK + "é" * 30, line * 50, f"{MARK}0189"]
         for _ in range(500):
@@ -115,10 +114,9 @@ class InvitationTests(SynchronousTestCase):
         for each in damaged:
             if each != line:
                 error = self.assertRaises(BadAddress, read_invitation, each)
-                self.assertIn("copy the whole of it once more", str(error))
+                self.assertIn("Copy all of it again", str(error))
 
-    def test_no_invitation(self) -> None:
-        """The host p2p, with or without a port, stays a host."""
+    def test_host_named_p2p_is_not_an_invitation(self) -> None:
         for text in (
             "p2p",
             "p2p:",
@@ -134,8 +132,7 @@ class InvitationTests(SynchronousTestCase):
         ):
             self.assertFalse(is_invitation(text), text)
 
-    def test_later_versions(self) -> None:
-        """What may be skipped is skipped; for anything else a newer version is needed."""
+    def test_unknown_optional_section_is_skipped_but_other_changes_need_an_upgrade(self) -> None:
         self.assertEqual(read_invitation(made(ADDRESS, (200, b"new"))), Invitation([("10.0.0.1", 5050)]))
         for line in (
             made(ADDRESS, (3, b"ticket")),
@@ -147,11 +144,10 @@ class InvitationTests(SynchronousTestCase):
             made(ADDRESS, (129, b"a b")),
             made((2, b"\x13")),
         ):
-            self.assertIn("needs a newer version", str(self.assertRaises(BadAddress, read_invitation, line)))
+            self.assertIn("requires a newer version", str(self.assertRaises(BadAddress, read_invitation, line)))
 
-    def test_last_day(self) -> None:
-        """An old one is refused, and a day more is given, since the sun rises earlier in the east."""
+    def test_invitation_expires_with_one_day_of_grace(self) -> None:
         invitation = Invitation([("10.0.0.1", 1)], last_day=day_after(0.0, 7))
         invitation.check_day(8.9 * 86_400)
-        self.assertIn("too old", str(self.assertRaises(BadAddress, invitation.check_day, 9 * 86_400)))
+        self.assertIn("has expired", str(self.assertRaises(BadAddress, invitation.check_day, 9 * 86_400)))
         Invitation([("10.0.0.1", 1)], last_day=day_after(0.0, 0)).check_day(1e9)

@@ -1,4 +1,4 @@
-"""Who is in a network, and since when."""
+"""Tests for when a peer becomes a member of a network."""
 
 from __future__ import annotations
 
@@ -13,10 +13,9 @@ GENESIS = Puppet(0x10)
 
 
 class GenesisTests(SynchronousTestCase):
-    """A genesis needs nobody."""
+    """A genesis does not depend on other peers."""
 
-    def test_ready_at_once(self) -> None:
-        """A genesis is in its network from the beginning, and gives newcomers a baseline."""
+    def test_genesis_is_ready_at_once_and_provides_a_baseline(self) -> None:
         stage = Stage()
         self.assertEqual(stage.told(Kind.READY), [(Kind.READY, OWN)])
         self.assertIn(OWN, stage.core.membership.entries)
@@ -24,8 +23,7 @@ class GenesisTests(SynchronousTestCase):
         newcomer.send(wire.GiveNodesInNetwork())
         self.assertEqual(newcomer.take(), [wire.NodesInNetwork([stage.core.membership.own], streams=[])])
 
-    def test_others_are_looked_for(self) -> None:
-        """One of several genesis peers keeps looking for the others until it knows somebody at their address."""
+    def test_genesis_dials_other_genesis_addresses_until_a_peer_is_known_there(self) -> None:
         stage = Stage(joined=False)
         stage.perform(stage.core.join([GENESIS.address], stage.now, genesis=True))
         self.assertEqual(stage.told(Kind.READY), [(Kind.READY, OWN)])

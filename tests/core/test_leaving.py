@@ -1,4 +1,4 @@
-"""The way out of a network."""
+"""Tests for graceful departure."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ from twisted_p2p.core.config import LAN
 
 
 class LeavingTests(SynchronousTestCase):
-    """A peer leaves: what it said is with somebody, everybody knows, and it takes a few seconds at most."""
+    """A leaving peer hands over its broadcasts, announces its departure, and finishes within a few seconds."""
 
     def setUp(self) -> None:
-        """A peer with two neighbours that do not answer pings by themselves."""
+        """Create a peer with two neighbours that do not answer pings automatically."""
         self.stage = Stage()
         self.one = self.stage.befriend(Puppet(0x10))
         self.two = self.stage.befriend(Puppet(0x20))
@@ -28,33 +28,30 @@ class LeavingTests(SynchronousTestCase):
         line.send(wire.Pong(pings[-1]))
 
     def see_off(self, line: Line) -> None:
-        """Have everything, hear that it leaves, and wait until it has gone."""
+        """Acknowledge the broadcasts and the departure, and wait until the peer has left."""
         self.pong(line)
         self.pong(line)
         self.stage.pass_time(LAN.leave_linger + 0.001)
 
     def check_finished(self) -> None:
-        """It has left, and has hung up everywhere, with a word."""
+        """Assert that the peer has left and has closed every link with a #BYE."""
         self.assertTrue(self.stage.finished)
         for line in (self.one, self.two):
             self.assertEqual(line.ended, Hangup(line.number, Reason.LEAVING))
             self.assertEqual(line.peek()[-1], wire.Bye("leaving"))
 
-    def test_alone(self) -> None:
-        """Who has nobody to tell leaves at once."""
+    def test_lone_peer_leaves_immediately(self) -> None:
         stage = Stage()
         stage.leave()
         self.assertTrue(stage.finished)
 
-    def test_never_joined(self) -> None:
-        """Who has not joined yet leaves at once."""
+    def test_peer_that_has_not_joined_leaves_immediately(self) -> None:
         stage = Stage(joined=False)
         stage.perform(stage.core.join([("192.0.2.1", 5050)], stage.now))
         stage.leave()
         self.assertTrue(stage.finished)
 
-    def test_told(self) -> None:
-        """Every neighbour is told that it leaves before the link ends, once one of them has all that it said."""
+    def test_departure_is_announced_to_all_once_a_neighbour_acknowledges(self) -> None:
         self.stage.leave()
         self.assertNotIn(wire.Disconnect, [type(frame) for frame in self.two.peek()])
         self.pong(self.two)
@@ -68,8 +65,7 @@ class LeavingTests(SynchronousTestCase):
         self.stage.pass_time(0.002)
         self.check_finished()
 
-    def test_dialled_while_leaving(self) -> None:
-        """Who dials it before the news has come reads in its HELLO that it has left."""
+    def test_hello_sent_while_leaving_has_state_left(self) -> None:
         self.stage.leave()
         self.pong(self.one)
         self.pong(self.one)
@@ -77,12 +73,11 @@ class LeavingTests(SynchronousTestCase):
         line.send(line.hello())
         self.assertEqual([f.record.state for f in line.peek() if isinstance(f, wire.Hello)], ["left"])
 
-    def test_without_neighbours(self) -> None:
-        """A member whose last neighbour is lost finds another one to tell, before it leaves."""
+    def test_peer_without_neighbours_finds_one_before_leaving(self) -> None:
         self.stage.leave()
         self.one.close()
         self.two.close()
-        for _ in range(2):  # first to see whether they are there, then to be their neighbour
+        for _ in range(2):  # first the probes, then the neighbour requests
             self.stage.pass_time(0.1)
             self.assertFalse(self.stage.finished)
             for dial in self.stage.take_dials():
@@ -98,8 +93,7 @@ class LeavingTests(SynchronousTestCase):
         self.see_off(line)
         self.check_finished()
 
-    def test_nobody_there(self) -> None:
-        """If nobody can be reached any more it leaves at once."""
+    def test_peer_leaves_immediately_if_all_peers_are_unreachable(self) -> None:
         self.one.close()
         self.two.close()
         self.stage.leave()
@@ -109,8 +103,7 @@ class LeavingTests(SynchronousTestCase):
             self.stage.pass_time(0.06)
         self.assertTrue(self.stage.finished)
 
-    def test_last_words(self) -> None:
-        """What was said just before arrives first: it has left only when a neighbour has worked through all of it."""
+    def test_last_broadcasts_are_acknowledged_before_leaving(self) -> None:
         self.stage.broadcast("a")
         self.stage.broadcast("b")
         self.stage.leave()
@@ -120,8 +113,7 @@ class LeavingTests(SynchronousTestCase):
         self.see_off(self.one)
         self.check_finished()
 
-    def test_congested(self) -> None:
-        """It does not leave while no neighbour has been sent its last words."""
+    def test_departure_waits_while_all_links_are_congested(self) -> None:
         self.one.congest()
         self.two.congest()
         self.stage.broadcast("a")
@@ -135,16 +127,14 @@ class LeavingTests(SynchronousTestCase):
         self.see_off(self.two)
         self.check_finished()
 
-    def test_nobody_answers(self) -> None:
-        """When nobody answers it leaves after the leave time-out."""
+    def test_peer_leaves_after_the_timeout_without_acknowledgement(self) -> None:
         self.stage.leave()
         self.stage.pass_time(LAN.leave_timeout - 0.01)
         self.assertFalse(self.stage.finished)
         self.stage.pass_time(0.02)
         self.check_finished()
 
-    def test_neighbours_gone(self) -> None:
-        """When the last neighbour that was told is gone there is nobody left to wait for."""
+    def test_departure_finishes_when_the_last_notified_neighbour_disconnects(self) -> None:
         self.stage.leave()
         self.pong(self.one)
         self.one.close()
@@ -152,8 +142,7 @@ class LeavingTests(SynchronousTestCase):
         self.two.send(wire.Bye("leaving"))
         self.assertTrue(self.stage.finished)
 
-    def test_twice(self) -> None:
-        """To leave twice is to leave once."""
+    def test_leave_is_idempotent(self) -> None:
         self.stage.leave()
         self.stage.leave()
         self.pong(self.one)
@@ -167,8 +156,7 @@ class LeavingTests(SynchronousTestCase):
             finished += [a for a in self.stage.core.wake(self.stage.now) if isinstance(a, Finished)]
         self.assertEqual(finished, [])
 
-    def test_no_new_neighbours(self) -> None:
-        """Who leaves asks nobody any more to be its neighbour, even if it still looks who is alive."""
+    def test_leaving_peer_sends_no_neighbour_requests(self) -> None:
         other = Puppet(0x30)
         self.one.send(wire.JoinedInNetwork(other.record()))
         self.stage.leave()
@@ -179,8 +167,7 @@ class LeavingTests(SynchronousTestCase):
             line.shake_hands()
             self.assertEqual([frame for frame in line.take() if isinstance(frame, wire.NodeConnAddr)], [])
 
-    def test_accused_while_leaving(self) -> None:
-        """Who has said that it leaves lets nobody call it failed, and does not come back."""
+    def test_failure_claim_does_not_revive_a_leaving_peer(self) -> None:
         self.stage.leave()
         self.pong(self.one)
         left = self.stage.core.membership.own
@@ -188,8 +175,7 @@ class LeavingTests(SynchronousTestCase):
         self.one.send(wire.NodesInNetwork([], [self.one.puppet.claim(OWN, 0)]))
         self.assertEqual(self.stage.core.membership.own, left)
 
-    def test_the_others(self) -> None:
-        """Whose neighbour leaves hears that it has left, not that it failed, and suspects nobody."""
+    def test_leaving_neighbour_is_reported_as_left_and_not_suspected(self) -> None:
         self.one.send(wire.Disconnect(self.one.puppet.record(2, "left")), wire.Bye("leaving"))
         self.assertEqual(self.stage.told(Kind.LEFT, Kind.FAILED), [(Kind.LEFT, self.one.puppet.peer)])
         self.assertEqual(self.stage.core.detection.suspicions, {})

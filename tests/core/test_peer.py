@@ -1,4 +1,4 @@
-"""The whole core of one peer: whatever comes in, it keeps its bounds and its word."""
+"""Tests that a whole core keeps its limits and guarantees for any input."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ SMALL = attrs.evolve(
     LAN, page=3, active_max=3, active_target=2, early_max=3, burst=600, max_peers=5, max_streams=4, retention_count=5
 )
 
-# --- what a peer may say, in a small world: so that it concerns somebody
+# --- frames over a small set of ids and numbers, so that they refer to existing state
 
 ids = st.sampled_from([*(puppet.peer for puppet in PUPPETS), OWN, peer_id(0x55)])
 lives = st.integers(1, 3)
@@ -89,11 +89,11 @@ steps = st.one_of(
 scripts = st.lists(steps, min_size=20, max_size=40)
 
 
-class AnythingTests(SynchronousTestCase):
-    """Peers may say what they like: nothing raises, no bound is broken, and the application is never misled."""
+class ArbitraryInputTests(SynchronousTestCase):
+    """No input from peers raises an exception, breaks a limit or causes an incorrect delivery."""
 
     def play(self, stage: Stage, step: tuple[str, Any, Any]) -> None:
-        """Let one thing happen."""
+        """Perform one step of a script."""
         what, one, other = step
         lines = [line for line in stage.lines.values() if line.ended is None]
         line = lines[one % len(lines)] if lines and isinstance(one, int) else None
@@ -128,7 +128,7 @@ class AnythingTests(SynchronousTestCase):
             stage.lines.pop(line.number)
 
     def check(self, stage: Stage) -> None:
-        """The bounds hold, and the machines agree with each other."""
+        """Assert that all limits hold, and that the components' states are consistent."""
         core, config = stage.core, stage.core.config
         links = core.links.by_id
         self.assertLessEqual(len(core.overlay.active), config.active_max)
@@ -148,21 +148,22 @@ class AnythingTests(SynchronousTestCase):
             line.written = []
 
     def by_age(self, stage: Stage) -> list[Any]:
-        """Neighbour links in the order in which their flows were opened."""
+        """Return the neighbour links in the order in which their flows were opened."""
         flows = stage.core.spread.flows
         active = list(stage.core.overlay.active.values())
         return sorted(active, key=lambda link: list(flows).index(link.id) if link.id in flows else -1)
 
     def begin(self, config: Config, friends: int) -> Stage:
-        """A peer with so many neighbours; with none it is one that has not joined yet."""
+        """Create a peer with `friends` neighbours. With none, the peer has not joined."""
         stage = Stage(config, joined=friends > 0)
         for puppet in PUPPETS[:friends]:
             stage.befriend(puppet)
         return stage
 
     @given(scripts, st.booleans(), st.integers(0, 3))
-    def test_anything(self, script: list[tuple[str, Any, Any]], small: bool, friends: int) -> None:
-        """Whatever happens in whatever order."""
+    def test_any_script_keeps_limits_and_delivers_streams_contiguously(
+        self, script: list[tuple[str, Any, Any]], small: bool, friends: int
+    ) -> None:
         stage = self.begin(SMALL if small else LAN, friends)
         told: dict[tuple[str, int], list[tuple[int, int]]] = {}
         perform = stage.perform
@@ -186,13 +187,14 @@ class AnythingTests(SynchronousTestCase):
                 self.assertEqual(first, position)
                 self.assertGreaterEqual(last, first)
                 position = last + 1
-            # A stream may have been forgotten, to make room for others.
+            # A stream may have been evicted to make room for another stream.
             forgotten = {1} if stage.core.turn.counts["streams_displaced"] else set()
             self.assertIn(stage.core.positions.of(stream), {position, *forgotten})
 
     @given(scripts, st.integers(0, 3))
-    def test_a_way_back(self, script: list[tuple[str, Any, Any]], friends: int) -> None:
-        """Whatever happened: once all others are gone for a minute, no question to them and no deadline is left."""
+    def test_no_requests_or_link_timers_remain_a_minute_after_all_peers_are_gone(
+        self, script: list[tuple[str, Any, Any]], friends: int
+    ) -> None:
         stage = self.begin(SMALL, friends)
         for step in script:
             self.play(stage, step)
@@ -209,11 +211,10 @@ class AnythingTests(SynchronousTestCase):
         self.assertLess(len(core.turn.timers), 12)
 
 
-class OrderTests(SynchronousTestCase):
-    """What a shell is asked for at the end of a turn."""
+class TurnActionTests(SynchronousTestCase):
+    """The actions that a turn returns to the shell."""
 
-    def test_quiet_turns(self) -> None:
-        """A turn in which nothing is to be done asks for nothing."""
+    def test_turn_without_work_returns_no_actions(self) -> None:
         stage = Stage()
         line = stage.befriend(Puppet(0x10))
         self.assertEqual(list(stage.core.lines_received(line.number, [wire.encode(wire.Pong(9))], stage.now)), [])
@@ -221,8 +222,7 @@ class OrderTests(SynchronousTestCase):
         self.assertEqual(list(stage.core.link_down(999, Reason.CLOSED, stage.now)), [])
         self.assertEqual(list(stage.core.congested(999, stage.now)), [])
 
-    def test_two_writes_a_link(self) -> None:
-        """What a link is sent in a turn is a write before the commit, of what others say, and one after it."""
+    def test_forwarded_bundles_precede_the_commit_and_other_writes_follow_it(self) -> None:
         stage = Stage()
         one, two = stage.befriend(Puppet(0x10)), stage.befriend(Puppet(0x20))
         far = Puppet(0x30)
@@ -241,8 +241,7 @@ class OrderTests(SynchronousTestCase):
             [(one.number, 1), (two.number, 1)],
         )
 
-    def test_messages_as_they_were_given(self) -> None:
-        """The core looks at no message: what it is given travels, byte for byte."""
+    def test_messages_are_broadcast_byte_for_byte(self) -> None:
         stage = Stage()
         line = stage.befriend(Puppet(0x10))
         stage.perform(stage.core.broadcast([b'{ "odd":\t1 }', message("x")], stage.now))

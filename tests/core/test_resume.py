@@ -1,4 +1,4 @@
-"""A peer goes on where its log ended; what it has of the life before, and what it must find out from the others."""
+"""Tests for resuming from the log after a restart, and for replaying history to joining peers."""
 
 from __future__ import annotations
 
@@ -21,17 +21,17 @@ ALICE, BOB, CAROL = Puppet(0x10), Puppet(0x20), Puppet(0x30)
 
 
 def own_line(seq: int, text: str, epoch: int) -> bytes:
-    """A bundle of our own that we know nothing of: another process has made it, with our key."""
+    """Return a bundle of our own stream that another process has signed with our key."""
     body = b"[%b]" % message(text)
     sig = CheapSigner(OWN).sign(wire.bundle_bytes(NETWORK, OWN, epoch, seq, body))
     return wire.bundle_line(OWN, epoch, seq, sig, body)
 
 
 class ResumeCase(SynchronousTestCase):
-    """A peer that was a member, with Alice as its neighbour, and comes back an hour later."""
+    """A member with the neighbour Alice, which restarts an hour later."""
 
     def setUp(self) -> None:
-        """Its first life: Bob is known and has spoken, Carol has left; it has said two things itself."""
+        """Complete the first run: Bob is known and has broadcast, Carol has left, and the peer has sent two bundles."""
         first = Stage()
         line = first.befriend(ALICE)
         line.send(wire.JoinedInNetwork(BOB.record()), wire.Disconnect(CAROL.record(2, "left")))
@@ -42,13 +42,13 @@ class ResumeCase(SynchronousTestCase):
         self.epoch = first.core.spread.epoch
 
     def come_back(self, *, genesis: bool = True) -> Stage:
-        """The next life."""
+        """Start the next run."""
         stage = Stage(joined=False, log=self.log, now=BEGINNING + 3600)
         stage.perform(stage.core.join([ALICE.address], stage.now, genesis))
         return stage
 
     def link_up(self, stage: Stage, *streams: tuple[str, int, int]) -> Line:
-        """Alice becomes a neighbour; her positions are ours but for these. Payload flows."""
+        """Make Alice a live neighbour. Her positions equal ours, except for `streams`."""
         line = stage.meet(ALICE)
         assert line.become_neighbour()
         line.go_live(*streams)
@@ -56,10 +56,10 @@ class ResumeCase(SynchronousTestCase):
 
 
 class AnchorTests(SynchronousTestCase):
-    """Whom it had asked to be neighbours in its last life it asks first (case 40)."""
+    """After a restart, a peer first contacts the neighbours that it had chosen itself (anchors)."""
 
     def neighbours(self, count: int) -> Stage:
-        """A peer that has asked so many others, one after another, and knows a hundred more."""
+        """Return a peer that has requested `count` neighbours in turn, and knows a hundred more peers."""
         stage = Stage(attrs.evolve(LAN, refill_interval=1e6, active_max=count, active_target=count))
         for number in range(1, count + 1):
             puppet = Puppet(number)
@@ -72,8 +72,7 @@ class AnchorTests(SynchronousTestCase):
         stage.perform(stage.core.wake(stage.now))
         return stage
 
-    def test_asked_first(self) -> None:
-        """The last ones before the others, all of them before anybody else."""
+    def test_anchors_are_dialled_first_starting_with_the_newest(self) -> None:
         first = self.neighbours(6)
         again = Stage(joined=False, log=first.log, now=BEGINNING + 60)
         asked: list[str] = []
@@ -85,20 +84,18 @@ class AnchorTests(SynchronousTestCase):
         self.assertEqual(set(asked[:6]), {Puppet(number).address[0] for number in range(1, 7)})
         self.assertEqual(asked[0], Puppet(6).address[0])
 
-    def test_bounded(self) -> None:
-        """Eight are remembered, the last ones."""
+    def test_only_the_last_eight_anchors_are_persisted(self) -> None:
         first = self.neighbours(12)
         kept = [name for name in first.log.saved.values if name.startswith("anchor ")]
         self.assertEqual(sorted(kept), [f"anchor {Puppet(number).peer}" for number in range(5, 13)])
 
-    def test_who_asks_is_none(self) -> None:
-        """Whoever comes to us, and so may come often, is not remembered."""
+    def test_inbound_neighbour_is_not_an_anchor(self) -> None:
+        """An attacker can connect as often as it likes."""
         first = Stage()
         first.befriend(ALICE)
         self.assertEqual([name for name in first.log.saved.values if name.startswith("anchor ")], [])
 
-    def test_after_long(self) -> None:
-        """Who was away for so long that it is a newcomer joins through those first that were its neighbours."""
+    def test_rejoin_after_long_downtime_tries_anchors_first(self) -> None:
         first = self.neighbours(6)
         again = Stage(joined=False, log=first.log, now=BEGINNING + 10 * 86_400)
         hosts = [host for host, _ in again.core.lives.former]
@@ -106,11 +103,10 @@ class AnchorTests(SynchronousTestCase):
         self.assertEqual(len(hosts), 8)
 
 
-class MemberTests(ResumeCase):
-    """It is still a member."""
+class ReturningMemberTests(ResumeCase):
+    """A restarted peer is still a member."""
 
-    def test_knows(self) -> None:
-        """It has its directory, the departed too, and its positions; the application is told who is there."""
+    def test_directory_and_positions_are_restored_and_live_peers_reported(self) -> None:
         stage = self.come_back()
         members, positions = stage.core.membership, stage.core.positions
         self.assertTrue(members.is_alive(ALICE.peer) and members.is_alive(BOB.peer))
@@ -118,21 +114,20 @@ class MemberTests(ResumeCase):
         self.assertEqual((positions.of(BOB.stream), positions.of((OWN, self.epoch))), (3, 3))
         self.assertEqual({peer for _, peer in stage.told(Kind.JOINED)}, {ALICE.peer, BOB.peer})
 
-    def test_damaged(self) -> None:
-        """A log that holds what nobody can have kept is an error that says so, whatever of it that is."""
+    def test_invalid_stored_values_raise_log_error(self) -> None:
 
         @attrs.frozen
         class Damaged:
-            """What a log gives out of a damaged file."""
+            """A log that loads corrupt state."""
 
             saved: Saved
 
             def load(self) -> Saved:
-                """It."""
+                """Return the corrupt state."""
                 return self.saved
 
             def keep(self, name: str, value: int | None) -> None:
-                """Nothing of this is kept."""
+                """Discard the value."""
 
         good = (b"{}", None, 0.0)
         for saved in (
@@ -146,22 +141,19 @@ class MemberTests(ResumeCase):
             Saved(values={"member": 1}, peers=[(b"\xff", None, 0.0)]),
         ):
             error = self.assertRaises(LogError, Stage, joined=False, log=Damaged(saved))
-            self.assertIn("damaged", str(error))
+            self.assertIn("log is corrupt", str(error))
 
-    def test_incarnation(self) -> None:
-        """Its record is above its last one, also when its clock was set back."""
+    def test_incarnation_increases_even_if_the_clock_was_set_back(self) -> None:
         before = self.first.core.membership.own.incarnation
         stage = Stage(joined=False, log=self.log, now=BEGINNING - 86_400)
         self.assertGreater(stage.core.membership.own.incarnation, before)
 
-    def test_asks_at_once(self) -> None:
-        """It asks those whom it knows to be neighbours without waiting, and goes through its genesis, too."""
+    def test_known_peers_and_genesis_are_dialled_immediately(self) -> None:
         stage = self.come_back(genesis=False)
         stage.pass_time(0.01)
         self.assertEqual({dial.host for dial in stage.take_dials()}, {ALICE.address[0], BOB.address[0]})
 
-    def test_no_baseline(self) -> None:
-        """It adopts nobody's positions: it would jump over what it has missed. It has joined once payload flows."""
+    def test_returning_member_catches_up_instead_of_adopting_a_baseline(self) -> None:
         stage = self.come_back(genesis=False)
         line = self.link_up(stage, (*BOB.stream, 5))
         self.assertTrue(stage.told(Kind.READY))
@@ -169,15 +161,13 @@ class MemberTests(ResumeCase):
         line.send_lines(BOB.bundle(3), BOB.bundle(4))
         self.assertEqual(stage.seqs(BOB.stream), [3, 4])
 
-    def test_nothing_twice(self) -> None:
-        """What it has delivered before its restart it does not deliver again, whoever sends it."""
+    def test_bundles_delivered_before_the_restart_are_not_redelivered(self) -> None:
         stage = self.come_back()
         line = self.link_up(stage)
         line.send_lines(BOB.bundle(1), BOB.bundle(2), BOB.bundle(3))
         self.assertEqual(stage.seqs(BOB.stream), [3])
 
-    def test_serves(self) -> None:
-        """Who lacks what it has of its earlier life gets it."""
+    def test_bundles_from_before_the_restart_are_served(self) -> None:
         stage = self.come_back()
         line = self.link_up(stage)
         line.take()
@@ -185,11 +175,11 @@ class MemberTests(ResumeCase):
         stage.pass_time(0.01)
         self.assertEqual(sorted(f.seq for f in line.take() if isinstance(f, wire.Broadcast)), [1, 2, 2])
 
-    def test_away_for_too_long(self) -> None:
-        """After the time in which others forget what it knows it is a newcomer: what it told they would take for new.
+    def test_peer_rejoins_as_new_after_downtime_beyond_retention(self) -> None:
+        """Other peers have forgotten its streams, and would treat them as new.
 
-        It may join through those that it knew, and its record is above its last one. Its log forgets nothing before it
-        has met somebody, since its clock may be wrong.
+        It may join through its former peers, and its incarnation still increases. The log drops nothing until a link
+        has confirmed the clock.
         """
         keep = int(LAN.departed_keep + 2 * LAN.retention_age)
         for seconds, is_member in ((keep - 600, True), (keep + 600, False)):
@@ -213,13 +203,11 @@ class MemberTests(ResumeCase):
         hosts = {dial.host for dial in stage.take_dials()}
         self.assertEqual(hosts, {"10.0.9.9", ALICE.address[0], BOB.address[0]})
 
-    def test_clock_ahead_for_a_while(self) -> None:
-        """The latest time at which it was up counts, also if the clock was set back since."""
+    def test_run_with_a_clock_set_back_does_not_inflate_later_downtime(self) -> None:
         Stage(joined=False, log=self.log, now=BEGINNING - 1e9)
         self.assertIsNot(self.come_back().core.baseline.phase, Phase.ALONE)
 
-    def test_sample(self) -> None:
-        """Who is to know fewer from now on forgets the others for good, the departed first."""
+    def test_reduced_sample_size_permanently_drops_peers_departed_first(self) -> None:
         config = attrs.evolve(LAN, max_known=1)
         for _ in range(2):
             stage = Stage(config, joined=False, log=self.log, now=BEGINNING + 3600)
@@ -227,18 +215,14 @@ class MemberTests(ResumeCase):
             self.assertIn(peer, (ALICE.peer, BOB.peer))
             self.assertEqual(stage.told(Kind.JOINED), [(Kind.JOINED, peer)])
 
-    def test_forgotten(self) -> None:
-        """Who was forgotten in one life is not remembered in the next."""
+    def test_expired_peer_is_not_restored(self) -> None:
         self.first.core.membership.turn.config = attrs.evolve(LAN, departed_keep=30.0)
         self.first.pass_time(100)
         stage = self.come_back()
         self.assertEqual(stage.core.membership.departed(), [])
 
-    def test_rest_goes_on(self) -> None:
-        """A stream of somebody forgotten is told to nobody, and forgotten in the end, as if there had been no restart.
-
-        The others do it by then, and would take what we told for something new.
-        """
+    def test_idle_stream_continues_to_expire_across_restarts(self) -> None:
+        """Other peers expire the stream too, and would treat an announcement of it as new."""
         config = attrs.evolve(LAN, departed_keep=30.0, retention_age=600.0)
         first = Stage(config)
         line = first.befriend(ALICE)
@@ -254,8 +238,7 @@ class MemberTests(ResumeCase):
         again.meet(BOB)
         self.assertEqual([name for name in first.log.saved.values if name.startswith("rests ")], [])
 
-    def test_never_joined(self) -> None:
-        """Who was alone is a newcomer at its next start, and goes on with its own stream."""
+    def test_lone_peer_restarts_as_non_member_and_continues_its_stream(self) -> None:
         alone = Stage(joined=False)
         alone.broadcast("a")
         stage = Stage(joined=False, log=alone.log, now=BEGINNING + 5)
@@ -266,10 +249,9 @@ class MemberTests(ResumeCase):
 
 
 class OwnStreamTests(ResumeCase):
-    """No number is ever given twice."""
+    """A sequence number is never used twice."""
 
-    def test_goes_on(self) -> None:
-        """The next bundle has the next number of the same stream."""
+    def test_next_bundle_continues_the_same_stream(self) -> None:
         stage = self.come_back()
         line = self.link_up(stage)
         line.take()
@@ -277,16 +259,14 @@ class OwnStreamTests(ResumeCase):
         [bundle] = [frame for frame in line.take() if isinstance(frame, wire.Broadcast)]
         self.assertEqual((bundle.epoch, bundle.seq), (self.epoch, 3))
 
-    def test_log_not_whole(self) -> None:
-        """A log that may lack its end is followed by a new stream."""
+    def test_possibly_truncated_log_starts_a_new_stream(self) -> None:
         self.log.saved.is_whole = False
         stage = self.come_back()
         self.assertGreater(stage.core.spread.epoch, self.epoch)
         stage.broadcast("c")
         self.assertEqual(stage.core.positions.of((OWN, self.epoch)), 3)
 
-    def test_behind_itself(self) -> None:
-        """The first neighbour has more of it: a new stream begins, and the rest of the old one is asked for."""
+    def test_neighbour_ahead_on_our_stream_causes_a_new_stream_and_a_catch_up(self) -> None:
         stage = self.come_back()
         line = self.link_up(stage, (OWN, self.epoch, 5))
         self.assertGreater(stage.core.spread.epoch, self.epoch)
@@ -295,8 +275,7 @@ class OwnStreamTests(ResumeCase):
         self.assertEqual(stage.core.positions.of((OWN, self.epoch)), 5)
         self.assertEqual((stage.received, stage.forks), ([], []))
 
-    def test_published_again(self) -> None:
-        """What was said before anybody could tell was sent to nobody, and is said again in the new stream."""
+    def test_unsent_bundles_are_republished_in_the_new_stream(self) -> None:
         stage = self.come_back()
         stage.broadcast("c")
         stage.broadcast("d")
@@ -309,8 +288,8 @@ class OwnStreamTests(ResumeCase):
         self.assertEqual(stage.core.positions.of((OWN, self.epoch)), 4)
         self.assertEqual(self.log.read((OWN, self.epoch), 3, 1), [own_line(3, "lost", self.epoch)])
 
-    def test_asked_too_early(self) -> None:
-        """Who asks before it has told its positions gets nothing: what it got would be said twice, if we are behind."""
+    def test_graft_before_positions_are_exchanged_is_not_served(self) -> None:
+        """If our log is behind, the served bundles would later be republished as duplicates."""
         stage = self.come_back()
         stage.broadcast("c")
         line = stage.meet(ALICE)
@@ -320,8 +299,7 @@ class OwnStreamTests(ResumeCase):
         self.assertEqual([frame for frame in line.peek() if isinstance(frame, wire.Broadcast)], [])
         self.assertEqual(stage.counts["graft_too_early"], 1)
 
-    def test_unproven_for_long(self) -> None:
-        """As long as nobody could tell, it stays in doubt, over any number of lives."""
+    def test_stream_stays_unproven_across_restarts_without_neighbours(self) -> None:
         self.come_back().broadcast("c")
         self.come_back().broadcast("d")
         stage = self.come_back()
@@ -329,22 +307,20 @@ class OwnStreamTests(ResumeCase):
         self.assertEqual(stage.core.positions.of((OWN, self.epoch)), 3)
         self.assertEqual(stage.core.turn.counts["fell_behind_itself"], 1)
 
-    def test_equal_by_chance(self) -> None:
-        """It is not enough that the other one is as far as we: what it has may be something else."""
+    def test_equal_position_does_not_prove_bundles_sent_since_the_restart(self) -> None:
+        """The neighbour may hold different bundles under the same numbers."""
         stage = self.come_back()
         stage.broadcast("c")
         self.link_up(stage)
         self.assertGreater(stage.core.spread.epoch, self.epoch)
 
-    def test_proven(self) -> None:
-        """Who lacks some of it, or has just as much as was kept, proves it."""
+    def test_neighbour_at_or_below_the_stored_position_proves_the_stream(self) -> None:
         for there in (1, 3):
             stage = self.come_back()
             self.link_up(stage, (OWN, self.epoch, there))
             self.assertEqual((stage.core.spread.epoch, stage.core.spread.unproven), (self.epoch, 0))
 
-    def test_fork_of_ours(self) -> None:
-        """A bundle of our own stream that we have not made is told, once, and a new stream begins."""
+    def test_foreign_bundle_in_our_stream_is_one_fork_and_starts_a_new_stream(self) -> None:
         stage = self.come_back()
         line = self.link_up(stage)
         line.send_lines(own_line(3, "not ours", self.epoch), own_line(4, "nor this", self.epoch))
@@ -352,8 +328,7 @@ class OwnStreamTests(ResumeCase):
         self.assertEqual((fork.origin, fork.epoch, fork.seq, fork.kept), (OWN, self.epoch, 3, b""))
         self.assertGreater(stage.core.spread.epoch, self.epoch)
 
-    def test_fork_of_others(self) -> None:
-        """Two bundles for one number: the first stays, and both are told, once."""
+    def test_conflicting_bundles_are_reported_once_and_the_first_is_kept(self) -> None:
         stage = self.come_back()
         line = self.link_up(stage)
         line.send_lines(BOB.bundle(2, "other"), BOB.bundle(1, "other"), BOB.bundle(2, "other"))
@@ -367,7 +342,7 @@ class NewcomerCase(SynchronousTestCase):
     """A peer that joins through Alice."""
 
     def newcomer(self, history: wire.History | None = None, log: MemoryLog | None = None) -> tuple[Stage, Line]:
-        """One that is at the fifth step with Alice; with the log of another try, an hour later."""
+        """Return a peer at join step 5 with Alice. With the `log` of an earlier attempt, it starts an hour later."""
         stage = Stage(joined=False, history=history, log=log, now=BEGINNING if log is None else BEGINNING + 3600)
         stage.perform(stage.core.join([ALICE.address], stage.now))
         [dial] = stage.take_dials()
@@ -380,10 +355,10 @@ class NewcomerCase(SynchronousTestCase):
 
 
 class UnfinishedJoinTests(NewcomerCase):
-    """It dies before it is a member."""
+    """A join is interrupted before the baseline is complete."""
 
-    def test_half_baseline(self) -> None:
-        """The pages that it had count for nothing: it would get what was broadcast before it has joined."""
+    def test_partial_baseline_is_discarded_after_a_restart(self) -> None:
+        """Otherwise the peer would receive messages from before it joined."""
         stage, line = self.newcomer()
         stage.broadcast("a")
         line.send(wire.NodesInNetwork([ALICE.record()], [], [(*BOB.stream, 5)], BOB.peer))
@@ -396,8 +371,7 @@ class UnfinishedJoinTests(NewcomerCase):
         line.send_lines(BOB.bundle(50))
         self.assertEqual((stage.seqs(BOB.stream), stage.gaps), ([50], []))
 
-    def test_half_met(self) -> None:
-        """A genesis that was alone, and takes a part of a baseline only, is a member since its start nevertheless."""
+    def test_lone_genesis_with_a_partial_baseline_stays_a_member_since_its_start(self) -> None:
         stage = Stage()
         line = stage.meet(ALICE)
         assert line.become_neighbour()
@@ -409,10 +383,9 @@ class UnfinishedJoinTests(NewcomerCase):
 
 
 class HistoryTests(NewcomerCase):
-    """A newcomer asks for what was before, and gets it from whoever has it."""
+    """A joining peer requests earlier messages, and receives them from the peers that retain them."""
 
-    def test_asked_for(self) -> None:
-        """It says what it wants, on each page, begins there, and marks what is from before."""
+    def test_requested_history_is_delivered_and_marked_as_replayed(self) -> None:
         history = wire.History(age=60.0)
         stage, line = self.newcomer(history)
         self.assertIn(wire.GiveNodesInNetwork("", history), line.take())
@@ -424,8 +397,7 @@ class HistoryTests(NewcomerCase):
         self.assertEqual([(b.seq, b.replayed) for b in stage.received], [(3, True), (4, True), (5, False), (7, False)])
         self.assertEqual([entry.replayed for entry in stage.log.entries(0, 1 << 20)], [True, True, False, False])
 
-    def test_next_life(self) -> None:
-        """What comes in a later life of what is from before is marked, too, and nothing else is."""
+    def test_history_received_after_a_restart_is_still_marked_as_replayed(self) -> None:
         stage, line = self.newcomer(wire.History())
         positions = [(*BOB.stream, 5), (*CAROL.stream, 3)]
         history = [(*BOB.stream, 2), (*CAROL.stream, 1)]
@@ -441,8 +413,7 @@ class HistoryTests(NewcomerCase):
         self.assertEqual([(b.seq, b.replayed) for b in again.received], [(3, True), (4, True), (5, False), (3, False)])
         self.assertEqual([name for name in again.log.saved.values if "replay" in name], [])
 
-    def test_nothing_is_left_to_replay(self) -> None:
-        """The log keeps no note of what is to be replayed once that has come, or its stream is forgotten."""
+    def test_replay_marker_is_removed_when_complete_or_the_stream_is_forgotten(self) -> None:
         stage, line = self.newcomer(wire.History())
         positions = [(*BOB.stream, 3), (*CAROL.stream, 3)]
         history = [(*BOB.stream, 1), (*CAROL.stream, 1)]
@@ -460,8 +431,8 @@ class HistoryTests(NewcomerCase):
         stage.core.lives.forget(CAROL.stream)
         self.assertEqual(noted(), [])
 
-    def test_several_are_asked(self) -> None:
-        """The first neighbour may have joined a moment ago: others are asked, too; the earliest beginning counts."""
+    def test_several_neighbours_are_asked_and_the_earliest_history_wins(self) -> None:
+        """The first neighbour may itself have joined only recently."""
         stage, line = self.newcomer(wire.History())
         other = stage.meet(BOB)
         assert other.become_neighbour()
@@ -474,8 +445,7 @@ class HistoryTests(NewcomerCase):
         self.assertEqual(stage.core.spread.replay, {BOB.stream: 5, CAROL.stream: 7})
         self.assertTrue(stage.core.baseline.is_there)
 
-    def test_others_do_not_answer(self) -> None:
-        """One that gives none, or is lost, keeps nobody from joining with what the first one gave."""
+    def test_silent_or_lost_second_neighbour_does_not_block_the_join(self) -> None:
         for is_lost in (True, False):
             stage, line = self.newcomer(wire.History())
             other = stage.meet(BOB)
@@ -489,20 +459,17 @@ class HistoryTests(NewcomerCase):
             self.assertTrue(stage.core.baseline.is_there)
             self.assertEqual(stage.core.positions.of(CAROL.stream), 4)
 
-    def test_not_asked_for(self) -> None:
-        """Who wants none is given none, whatever the other end says."""
+    def test_unrequested_history_is_ignored(self) -> None:
         stage, line = self.newcomer(None)
         line.send(wire.NodesInNetwork([], [], [(*BOB.stream, 5)], None, history=[(*BOB.stream, 1)]))
         self.assertEqual(stage.core.positions.of(BOB.stream), 5)
 
-    def test_never_above(self) -> None:
-        """A history that begins beyond the position does not move it."""
+    def test_history_beyond_the_position_does_not_move_it(self) -> None:
         stage, line = self.newcomer(wire.History())
         line.send(wire.NodesInNetwork([], [], [(*BOB.stream, 5)], None, history=[(*BOB.stream, 9)]))
         self.assertEqual(stage.core.positions.of(BOB.stream), 5)
 
-    def test_given(self) -> None:
-        """Whoever is asked says where each stream begins: within the age, the count, or all that it has."""
+    def test_history_response_respects_the_requested_age_or_count(self) -> None:
         stage = Stage()
         line = stage.befriend(ALICE, (*BOB.stream, 1))
         line.send_lines(*(BOB.bundle(seq) for seq in (1, 2)))
@@ -519,8 +486,8 @@ class HistoryTests(NewcomerCase):
             self.assertEqual(page.streams, [(*BOB.stream, 5)])
             self.assertEqual(page.history, [(*BOB.stream, first)] if history else [])
 
-    def test_given_at_a_rate(self) -> None:
-        """To look it up takes long, so it is done for so many only; the others get no answer, and ask again."""
+    def test_history_lookups_are_rate_limited(self) -> None:
+        """Lookups are slow, so excess requests get no response and must be retried."""
         stage = Stage(attrs.evolve(LAN, histories_burst=2, histories_interval=10.0))
         line = stage.befriend(ALICE, (*BOB.stream, 1))
         line.send_lines(BOB.bundle(1))
@@ -532,8 +499,7 @@ class HistoryTests(NewcomerCase):
             line.send(wire.GiveNodesInNetwork(""))
             self.assertEqual(len(line.take_kind(wire.NodesInNetwork)), 1)
 
-    def test_given_by_pages(self) -> None:
-        """It is looked up once for all pages, and forgotten with the last one, or with the link."""
+    def test_history_is_looked_up_once_and_dropped_after_the_last_page_or_link_loss(self) -> None:
         stage = Stage(attrs.evolve(LAN, page=1))
         line = stage.befriend(ALICE, (*BOB.stream, 1), (*CAROL.stream, 1))
         line.send_lines(BOB.bundle(1), CAROL.bundle(1))
@@ -552,8 +518,7 @@ class HistoryTests(NewcomerCase):
         line.close()
         self.assertEqual(histories, {})
 
-    def test_said_between_pages(self) -> None:
-        """What comes while the pages are given belongs to the history, too: positions in later pages are behind it."""
+    def test_bundles_arriving_between_pages_are_part_of_the_history(self) -> None:
         stage = Stage(attrs.evolve(LAN, page=1))
         line = stage.befriend(ALICE, (*CAROL.stream, 1))
         line.send_lines(CAROL.bundle(1))
@@ -573,10 +538,9 @@ class HistoryTests(NewcomerCase):
 
 
 class RetentionTests(SynchronousTestCase):
-    """What is over is dropped in slices."""
+    """Expired entries are dropped in batches."""
 
-    def test_slices(self) -> None:
-        """While there is more to drop, it goes on soon, and others have their turns between."""
+    def test_expiry_batches_follow_quickly_in_separate_turns(self) -> None:
         calls = []
 
         class Slow(MemoryLog):

@@ -1,4 +1,4 @@
-"""What a peer answers to those who ask it whom it knows."""
+"""Tests for the responses to requests for known peers."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from twisted_p2p.core.config import LAN
 from twisted_p2p.core.wire import Frame
 
 
-class QuestionTests(SynchronousTestCase):
-    """What a peer answers to those who ask it."""
+class PeerRequestTests(SynchronousTestCase):
+    """Responses to `AskRandomNode` and `AskNodesToConnect`."""
 
     def setUp(self) -> None:
-        """A peer with two neighbours that knows a third one, and somebody who asks."""
+        """Create a peer with two neighbours, a third known peer, and a link from the requester."""
         self.stage = Stage()
         self.friends = [Puppet(0x10), Puppet(0x20)]
         lines = [self.stage.befriend(friend) for friend in self.friends]
@@ -23,13 +23,13 @@ class QuestionTests(SynchronousTestCase):
         self.asker.take()
 
     def ask(self, question: Frame) -> Frame:
-        """Ask; the answer."""
+        """Send a request, and return the response."""
         self.asker.send(question)
         [answer] = self.asker.take()
         return answer
 
     def random_nodes(self, times: int) -> list[str]:
-        """Whom it draws."""
+        """Request a random peer `times` times, and return the ids."""
         drawn = []
         for _ in range(times):
             answer = self.ask(wire.AskRandomNode())
@@ -37,29 +37,25 @@ class QuestionTests(SynchronousTestCase):
             drawn.append(answer.node.peer)
         return drawn
 
-    def test_random_node(self) -> None:
-        """It draws from the whole directory, everybody alike, but never the asker or itself."""
+    def test_random_node_is_uniform_and_excludes_requester_and_self(self) -> None:
         drawn = self.random_nodes(600)
         self.assertEqual(set(drawn), {Puppet(number).peer for number in (0x10, 0x20, 0x30)})
         for peer in set(drawn):
             self.assertGreater(drawn.count(peer), 120)
 
-    def test_random_node_is_alive(self) -> None:
-        """Nobody is sent to a peer that has left or failed."""
+    def test_random_node_excludes_departed_peers(self) -> None:
         line = self.stage.lines[1]
         line.send(wire.Disconnect(Puppet(0x30).record(2, "left")))
         line.send(wire.FailedInNetwork(self.friends[0].claim(self.friends[1].peer)))
         self.assertEqual(set(self.random_nodes(50)), {self.friends[0].peer})
 
-    def test_nobody_else(self) -> None:
-        """Where there is nobody but the two of us the answer is null."""
+    def test_random_node_is_null_without_other_peers(self) -> None:
         stage = Stage()
         line = stage.meet(Puppet(0x10))
         line.send(wire.AskRandomNode())
         self.assertEqual(line.take(), [wire.ResponseRandomNode(None)])
 
-    def test_nodes_to_connect(self) -> None:
-        """It names itself first, then others that it knows, with addresses that they signed."""
+    def test_connectable_nodes_lists_self_first_then_known_records(self) -> None:
         line = self.stage.lines[1]
         line.send(*(wire.JoinedInNetwork(Puppet(number).record()) for number in range(0x60, 0x70)))
         known = list(self.stage.core.membership.others())
@@ -69,8 +65,7 @@ class QuestionTests(SynchronousTestCase):
         self.assertEqual(len(answer.nodes), 1 + 2 * LAN.active_target)
         self.assertEqual([record for record in answer.nodes[1:] if record not in known], [])
 
-    def test_nodes_to_connect_for_a_neighbour(self) -> None:
-        """Whoever asks is not named to itself."""
+    def test_connectable_nodes_excludes_the_requester(self) -> None:
         line = self.stage.lines[1]
         line.take()
         line.send(wire.AskNodesToConnect())

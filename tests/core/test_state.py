@@ -1,4 +1,4 @@
-"""What a peer tells of itself."""
+"""Tests for the snapshot of a peer's state."""
 
 from __future__ import annotations
 
@@ -10,11 +10,10 @@ from twisted_p2p.core.state import BEHIND_MAX, state_of
 from twisted_p2p.testing import MemoryNetwork
 
 
-class StateTests(SynchronousTestCase):
-    """Peers of a network in virtual time."""
+class SnapshotTests(SynchronousTestCase):
+    """Snapshots of peers in a simulated network."""
 
-    def test_together_and_alone(self) -> None:
-        """Two peers are neighbours, one of which has dialled; whoever has lost all others knows how many there were."""
+    def test_snapshot_reports_neighbours_and_then_unreached_peers(self) -> None:
         network = MemoryNetwork()
         first, second = network.node(), network.node()
         network.settle()
@@ -32,11 +31,10 @@ class StateTests(SynchronousTestCase):
         self.assertGreater(sum(left.links_ended.values()), 0)
 
 
-class BehindTests(SynchronousTestCase):
-    """One peer, and a neighbour that tells what others have said."""
+class MissingBundleTests(SynchronousTestCase):
+    """One peer with a neighbour that announces bundles."""
 
-    def test_behind(self) -> None:
-        """What others have and we don't counts until we have it; nobody can make it count for ever more."""
+    def test_behind_counts_missing_bundles_up_to_a_cap(self) -> None:
         stage, puppet = Stage(), Puppet(0x20)
         line = stage.befriend(puppet)
         self.assertEqual(state_of(stage.core).behind, 0)

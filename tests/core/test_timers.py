@@ -1,4 +1,4 @@
-"""Deadlines: in order, once, and never against others for time in which we ourselves stood still."""
+"""Timers fire once and in order, and failure timeouts exclude local stalls."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -10,33 +10,31 @@ from twisted_p2p.core.timers import Timers
 STALL = 1.0
 
 
-class TimersTests(SynchronousTestCase):
-    """The heap of deadlines."""
+class TimerHeapTests(SynchronousTestCase):
+    """Scheduling, cancelling and postponing timers."""
 
     def setUp(self) -> None:
-        """No deadlines, at time 100."""
+        """Start with an empty heap at time 100."""
         self.timers = Timers(100.0)
         self.fired: list[str] = []
 
     def after(self, delay: float, name: str, judges: bool = False):  # type: ignore[no-untyped-def]
-        """Set a deadline that says its name."""
+        """Schedule a timer that records its name."""
         return self.timers.after(delay, lambda: self.fired.append(name), judges)
 
     def wake(self, now: float) -> list[str]:
-        """It is `now`; what fired."""
+        """Wake at `now`, and return the names of the timers that fired."""
         self.fired = []
         self.timers.advance(now, STALL)
         self.timers.fire()
         return self.fired
 
-    def test_none(self) -> None:
-        """Without deadlines there is nothing to wake for."""
+    def test_empty_heap_needs_no_wake_up(self) -> None:
         self.assertIsNone(self.timers.next_wake)
         self.assertEqual(self.wake(200.0), [])
         self.assertEqual(len(self.timers), 0)
 
-    def test_order(self) -> None:
-        """Deadlines fire in order of time, and those of one time in the order in which they were set."""
+    def test_timers_fire_by_deadline_then_in_creation_order(self) -> None:
         for delay, name in [(0.3, "c"), (0.1, "a"), (0.3, "d"), (0.2, "b")]:
             self.after(delay, name)
         self.assertEqual(self.timers.next_wake, 100.1)
@@ -44,22 +42,20 @@ class TimersTests(SynchronousTestCase):
         self.assertEqual(self.wake(100.5), ["b", "c", "d"])
         self.assertIsNone(self.timers.next_wake)
 
-    def test_not_early(self) -> None:
-        """Nothing fires before its time."""
+    def test_timer_does_not_fire_early(self) -> None:
         self.after(1.0, "a")
         self.assertEqual(self.wake(100.999), [])
         self.assertEqual(self.wake(101.0), ["a"])
         self.assertEqual(self.wake(101.0), [])
 
     def use_wake(self, now: float) -> list[str]:
-        """Something else happens at `now`; what fired with it."""
+        """Run an unrelated turn at `now`, and return the names of the timers that fired."""
         self.fired = []
         self.timers.advance(now, STALL)
         self.timers.use_wake()
         return self.fired
 
-    def test_flexible(self) -> None:
-        """A flexible deadline fires with whatever else happens in its time, and else at the end of it."""
+    def test_flexible_timer_fires_with_any_turn_in_its_window_or_at_the_end(self) -> None:
         for name in "ab":
             self.timers.between(1.0, 2.0, lambda name=name: self.fired.append(name))
         self.assertEqual(self.timers.next_wake, 102.0)
@@ -69,18 +65,15 @@ class TimersTests(SynchronousTestCase):
         self.timers.between(1.0, 2.0, lambda: self.fired.append("c"))
         self.assertEqual((self.wake(104.0), self.use_wake(104.0)), (["c"], []))
 
-    def test_flexible_set_while_firing(self) -> None:
-        """One that may fire at once, and is set while others fire, waits for the next wake."""
+    def test_flexible_timer_scheduled_while_firing_waits_for_the_next_turn(self) -> None:
         self.timers.between(0.0, 1.0, lambda: self.timers.between(0.0, 1.0, lambda: self.fired.append("again")))
         self.assertEqual((self.use_wake(100.0), self.use_wake(100.0)), ([], ["again"]))
 
-    def test_flexible_cancelled(self) -> None:
-        """One that was cancelled fires neither with something else nor by itself."""
+    def test_cancelled_flexible_timer_never_fires(self) -> None:
         self.timers.between(1.0, 2.0, lambda: self.fired.append("a")).cancel()
         self.assertEqual((self.use_wake(101.5), self.wake(102.5), len(self.timers)), ([], [], 0))
 
-    def test_cancelled(self) -> None:
-        """What was cancelled neither fires nor wakes; to cancel twice, or too late, does no harm."""
+    def test_cancelled_timer_does_not_fire_and_cancel_is_idempotent(self) -> None:
         first, second = self.after(1.0, "a"), self.after(2.0, "b")
         first.cancel()
         first.cancel()
@@ -90,35 +83,31 @@ class TimersTests(SynchronousTestCase):
         second.cancel()
         self.assertEqual(len(self.timers), 0)
 
-    def test_cancelled_by_another(self) -> None:
-        """A deadline that another one of the same instant cancels does not fire."""
+    def test_timer_cancelled_by_a_simultaneous_timer_does_not_fire(self) -> None:
         self.timers.after(1.0, lambda: second.cancel())
         second = self.after(1.0, "b")
         self.assertEqual(self.wake(101.0), [])
 
-    def test_set_while_firing(self) -> None:
-        """What is set for at once while deadlines fire waits for the next wake, so that a wake always ends."""
+    def test_timer_scheduled_while_firing_waits_for_the_next_wake_up(self) -> None:
+        """This guarantees that each wake-up terminates."""
         self.timers.after(1.0, lambda: self.after(0.0, "again"))
         self.assertEqual(self.wake(101.0), [])
         self.assertEqual(self.timers.next_wake, 101.0)
         self.assertEqual(self.wake(101.0), ["again"])
 
-    def test_time_does_not_go_back(self) -> None:
-        """A time before the last one changes nothing."""
+    def test_time_never_moves_backwards(self) -> None:
         self.timers.advance(110.0, STALL)
         self.timers.advance(105.0, STALL)
         self.assertEqual(self.timers.now, 110.0)
         self.after(1.0, "a")
         self.assertEqual(self.timers.next_wake, 111.0)
 
-    def test_late(self) -> None:
-        """A wake that is a little late judges as if it were on time."""
+    def test_slightly_late_wake_up_does_not_postpone_failure_timers(self) -> None:
         self.after(1.0, "mine")
         self.after(1.5, "theirs", judges=True)
         self.assertEqual(self.wake(101.9), ["mine", "theirs"])
 
-    def test_stood_still(self) -> None:
-        """After a stop all that judges others is put off by as long and a moment more, and the rest fires once."""
+    def test_stall_postpones_only_failure_timers(self) -> None:
         self.after(1.0, "mine")
         self.after(2.0, "theirs", judges=True)
         self.after(50.0, "later", judges=True)
@@ -128,14 +117,12 @@ class TimersTests(SynchronousTestCase):
         self.assertEqual(self.wake(179.9 + STALL), [])
         self.assertEqual(self.wake(180.0 + STALL), ["later"])
 
-    def test_stood_still_at_the_last_moment(self) -> None:
-        """Nor is anybody judged at once where that was all that was due: what came meanwhile is read first."""
+    def test_overdue_failure_timer_waits_for_pending_input_after_a_stall(self) -> None:
         self.after(1.0, "theirs", judges=True)
         self.assertEqual(self.wake(131.0), [])
         self.assertEqual(self.wake(131.0 + STALL), ["theirs"])
 
-    def test_unwell(self) -> None:
-        """While we are slow ourselves what judges others waits longer, and nothing else does."""
+    def test_poor_health_extends_only_failure_timers(self) -> None:
         self.timers.health = Health(most=3, score=2)
         self.after(1.0, "mine")
         self.after(1.0, "theirs", judges=True)
@@ -143,8 +130,7 @@ class TimersTests(SynchronousTestCase):
         self.assertEqual(self.wake(102.9), [])
         self.assertEqual(self.wake(103.0), ["theirs"])
 
-    def test_stops_are_noted(self) -> None:
-        """A stop makes our health worse, and what began before it may have failed for it; lateness does neither."""
+    def test_stall_is_recorded_in_health_but_mere_lateness_is_not(self) -> None:
         self.timers.health = Health(most=3)
         self.after(1.0, "mine")
         self.wake(101.0 + STALL)
@@ -154,8 +140,7 @@ class TimersTests(SynchronousTestCase):
         self.assertEqual((self.timers.health.score, self.timers.health.stood_still_since(109.9)), (1, True))
         self.assertFalse(self.timers.health.stood_still_since(110.0))
 
-    def test_quiet_is_no_stop(self) -> None:
-        """A long time without any deadline is no stop: a judgement set for its end is on time."""
+    def test_long_idle_period_is_not_a_stall(self) -> None:
         self.after(60.0, "theirs", judges=True)
         self.assertEqual(self.wake(160.0), ["theirs"])
 
@@ -167,8 +152,7 @@ class TimersTests(SynchronousTestCase):
             max_size=40,
         )
     )
-    def test_model(self, steps: list[tuple[str, float, int]]) -> None:
-        """Whatever is set, cancelled and woken for: each fires once, when it is due, unless it was cancelled."""
+    def test_any_sequence_fires_each_uncancelled_timer_once_when_due(self, steps: list[tuple[str, float, int]]) -> None:
         timers, fired = Timers(), list[int]()
         made = []
         expected: dict[int, float] = {}

@@ -1,4 +1,4 @@
-"""A turn: what a shell is asked for, and in which order."""
+"""Tests for the collection and ordering of a turn's actions."""
 
 import random
 
@@ -14,15 +14,13 @@ class TurnTests(SynchronousTestCase):
     """The actions between a call into the core and its return."""
 
     def setUp(self) -> None:
-        """A turn with a small burst."""
+        """Create a turn with a small payload budget."""
         self.turn = Turn(attrs.evolve(LAN, burst=100), random.Random(0))
 
-    def test_nothing(self) -> None:
-        """A turn in which nothing was to be done asks for nothing."""
+    def test_empty_turn_returns_no_actions(self) -> None:
         self.assertEqual(list(self.turn.take()), [])
 
-    def test_order(self) -> None:
-        """Writes come first, then dials and hang-ups, then what the application is told, each in its order."""
+    def test_writes_precede_connection_actions_which_precede_notifications(self) -> None:
         self.turn.tell(Changed(Kind.LINK_UP, "a"))
         self.turn.connect(Hangup(1, Reason.DONE))
         self.turn.write(2, b"one")
@@ -45,8 +43,7 @@ class TurnTests(SynchronousTestCase):
             ],
         )
 
-    def test_passed_on(self) -> None:
-        """Bundles of others go out before the commit, and overtake no other line to that link."""
+    def test_forwarded_bundles_precede_the_commit_without_overtaking_other_lines(self) -> None:
         self.turn.pass_on(1, b"one")
         self.turn.write(1, b"two")
         self.turn.pass_on(1, b"three")
@@ -56,16 +53,14 @@ class TurnTests(SynchronousTestCase):
         self.assertEqual(list(before), [Write(1, [b"one"], passed_on=True)])
         self.assertEqual(list(after), [Write(1, [b"two", b"three"]), Write(2, [b"four", b"five"])])
 
-    def test_taken_once(self) -> None:
-        """What was asked for in one turn is not asked for in the next."""
+    def test_actions_are_returned_only_once(self) -> None:
         self.turn.write(1, b"one")
         self.turn.tell(Changed(Kind.READY))
         self.turn.connect(Hangup(1, Reason.DONE))
         self.turn.take()
         self.assertEqual(list(self.turn.take()), [])
 
-    def test_room(self) -> None:
-        """Payload counts against what a link takes in a turn; control lines, other links and later turns do not."""
+    def test_payload_budget_is_per_link_and_turn_and_excludes_control_lines(self) -> None:
         self.turn.write(1, b"x" * 1000)
         self.turn.write_payload(2, b"x" * 1000)
         self.assertEqual(self.turn.room(1), 100)
@@ -76,15 +71,13 @@ class TurnTests(SynchronousTestCase):
         self.turn.take()
         self.assertEqual((self.turn.room(1), self.turn.room(2)), (100, 100))
 
-    def test_jitter(self) -> None:
-        """Delays differ by a fifth at most, either way, and are not all the same."""
+    def test_jitter_varies_delays_by_up_to_20_percent(self) -> None:
         delays = [self.turn.jitter(10.0) for _ in range(1000)]
         self.assertTrue(all(8.0 <= delay <= 12.0 for delay in delays))
         self.assertLess(min(delays), 8.2)
         self.assertGreater(max(delays), 11.8)
 
-    def test_date(self) -> None:
-        """The date may be set; time goes on as it did."""
+    def test_setting_the_date_does_not_change_monotonic_time(self) -> None:
         self.turn.timers.advance(5.0, 1.0)
         self.assertEqual((self.turn.now, self.turn.date), (5.0, 5.0))
         self.turn.ahead = -3600.0

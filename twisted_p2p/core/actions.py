@@ -323,7 +323,7 @@ class Answered:
 
 @attrs.frozen
 class Asked:
-    """An incoming direct message or request. The sender awaits a response if `answer` is true, else an acknowledgement."""
+    """An incoming request if `answer` is true, or else a direct message that only needs an acknowledgement."""
 
     peer: str
     number: int
@@ -450,7 +450,7 @@ class Finished:
 
 @attrs.frozen
 class Renew:
-    """Replace this core and all its connections with a new core on the same log. This is the last action of its turn."""
+    """Replace this core and all its connections with a new core on the same log. Always the last action."""
 
 
 Talked = Answered | Asked | Withdrawn

@@ -9,7 +9,7 @@ import attrs
 
 @attrs.define(eq=False, repr=False)
 class TokenBuckets:
-    """One token bucket per key. Each starts with `burst` tokens and gains one every `interval` seconds, up to `burst`."""
+    """One token bucket per key. Each holds up to `burst` tokens, starts full and gains one per `interval`."""
 
     burst: int
     interval: float
@@ -42,7 +42,7 @@ class TokenBuckets:
 
 @attrs.define(eq=False, repr=False)
 class Bucket:
-    """A token bucket that can be overdrawn. It starts with `burst` tokens and gains `rate` per second, up to `burst`."""
+    """A token bucket that can be overdrawn. It holds up to `burst` tokens, starts full and gains `rate` per second."""
 
     burst: float
     rate: float

@@ -66,8 +66,7 @@ class Config:
     outside_keep: float = 30.0
     """For how long after an inbound connection from outside a peer ignores reports that it is unreachable."""
     back_interval: float = 50.0
-    """The interval between dial-backs to an unreachable relay client. A newly opened port is noticed within a minute.
-    """
+    """The interval between dial-backs to an unreachable relay client. An opened port is noticed within a minute."""
     alone_interval: float = 4.0
     """The interval at which a peer that has lost all its neighbours redials the addresses given by the user."""
 
@@ -222,10 +221,9 @@ class Config:
     With 3, a single neighbour that cannot reach the suspect does no harm.
     """
     stall: float = 1.0
-    """A timer that fires later than this indicates that the process stalled. That time is not held against other peers.
-    """
+    """A timer that fires later than this means that the process stalled. That time counts against no other peer."""
     health_max: int = 8
-    """The maximum local health score. A peer that is slow itself extends its failure timeouts by this many times.
+    """The maximum local health score. A peer that is slow itself multiplies its failure timeouts by 1 + score.
 
     This is Lifeguard's S, which reduces false positives fifty-fold.
     """
@@ -240,7 +238,9 @@ class Config:
     # --- joining
     retry_first: float = 0.5
     retry_max: float = 5.0
-    """The backoff between join attempts. It doubles from the first to the maximum, times a random factor of 0.5 to 1.5.
+    """The backoff between join attempts. 
+
+    It doubles from the first value to the maximum, and is multiplied by a random factor between 0.5 and 1.5.
     """
 
     # --- broadcast
@@ -250,7 +250,9 @@ class Config:
     It cannot exceed the default, because the number of messages in a bundle is limited.
     """
     line_max: int = 1_048_576
-    """The maximum length of a line on the wire, excluding the newline. All peers of a network must use the same value.
+    """The maximum length of a line on the wire, excluding the newline. 
+
+    All peers of a network must use the same value.
     """
     hello_max: int = 4_096
     """The maximum size of a buffered partial line until the remote end has sent its `#HELLO`.
@@ -263,7 +265,9 @@ class Config:
     All peers of a network must use the same value.
     """
     burst: int = 65_536
-    """The bytes of messages written to one link per turn. The rest follows in the next turn, so that pings get through.
+    """The bytes of messages written to one link per turn. 
+
+    The rest follows in the next turn of the event loop, so that pings get through.
     """
     prune_interval: float = 1.0
     """The interval between reference bundles, whose paths shape the Plumtree broadcast tree."""

@@ -108,7 +108,7 @@ class IMessageLog(Interface):
         """Return the stream's lowest retained sequence number at or above `seq`, or 0 if there is none."""
 
     def entries(after: int, max_bytes: int) -> Sequence[LogEntry]:
-        """Return the entries of all streams after number `after`, in order of arrival, and at least one if any exists."""
+        """Return entries of all streams after number `after` in order of arrival; at least one if any exists."""
 
     def history(now: float, age: float | None, count: int | None) -> dict[Stream, int]:
         """Return each stream's lowest sequence number within the last `age` seconds or the newest `count` bundles.

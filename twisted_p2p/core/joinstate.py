@@ -21,8 +21,7 @@ class Belonging:
         """When this peer joined, or started as a genesis. The delivery guarantee holds from then on."""
 
     def join(self, addresses: Sequence[Address], genesis: bool) -> None:
-        """Join through any of `addresses`. A genesis is ready immediately, and merges with those peers once they are
-        up.
+        """Join through any of `addresses`. A genesis is ready at once, and merges with those peers later.
 
         A joining peer that has found no network may become a genesis, unless a member is already admitting it.
         """

@@ -103,7 +103,7 @@ class Routes:
         self._links.closed_by_peer(link, Reason.of(frame.reason))
 
     def _on_punch(self, link: Link, frame: wire.Punch) -> None:
-        """Dispatch a #PUNCH by role. A relay receives it on a dedicated link, and replies there or on a neighbour link."""
+        """Dispatch a #PUNCH. A relay is asked on a dedicated link, and signals on that link or a neighbour link."""
         if link.purpose is Purpose.DOOR:
             self._core.punching.answered(link, frame)
         elif link.is_neighbour:

@@ -1,4 +1,4 @@
-"""Digests of maps: equal for equal maps, and different just where the maps are."""
+"""Tests that digests are equal for equal maps, and differ exactly in the buckets where the maps differ."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -14,7 +14,7 @@ orders = st.randoms(use_true_random=False)
 
 
 def digest_of(entries: Map, order: list[str] | None = None) -> tuple[BucketDigest[str], Map]:
-    """The digest of a map, and the map that it looks into."""
+    """Return the digest of a map, and the mutable map that backs it."""
     live: Map = {}
     digest = BucketDigest[str](lambda key: f"{key} {live[key]}")
     for key in order or entries:
@@ -24,11 +24,10 @@ def digest_of(entries: Map, order: list[str] | None = None) -> tuple[BucketDiges
 
 
 class DigestTests(SynchronousTestCase):
-    """Two peers compare what they have by a few hashes."""
+    """Comparing two maps by their hashes."""
 
     @given(maps, orders)
-    def test_order(self, entries: Map, rng) -> None:  # type: ignore[no-untyped-def]
-        """In whatever order two peers learned the same, they see that it is the same."""
+    def test_digest_is_independent_of_insertion_order(self, entries: Map, rng) -> None:  # type: ignore[no-untyped-def]
         order = list(entries)
         rng.shuffle(order)
         one, _ = digest_of(entries)
@@ -38,8 +37,7 @@ class DigestTests(SynchronousTestCase):
         self.assertEqual(list(one.hashes()), list(two.hashes()))
 
     @given(maps, maps)
-    def test_equal_maps_only(self, mine: Map, theirs: Map) -> None:
-        """Roots are equal if and only if the maps are; hashes differ in just the buckets in which the maps do."""
+    def test_hashes_differ_exactly_where_the_maps_differ(self, mine: Map, theirs: Map) -> None:
         one, _ = digest_of(mine)
         two, _ = digest_of(theirs)
         self.assertEqual(one.root() == two.root(), mine == theirs)
@@ -47,8 +45,9 @@ class DigestTests(SynchronousTestCase):
         self.assertEqual(differing(one.hashes(), two.hashes()), sorted(changed))
 
     @given(maps, st.lists(st.tuples(keys, st.none() | st.integers(0, 3)), max_size=10))
-    def test_history(self, entries: Map, changes: list[tuple[str, int | None]]) -> None:
-        """After any changes the digest is that of a map which has always been so; each look in between is right."""
+    def test_incremental_digest_equals_a_fresh_digest_after_every_change(
+        self, entries: Map, changes: list[tuple[str, int | None]]
+    ) -> None:
         digest, live = digest_of(entries)
         for key, value in changes:
             if value is None:
@@ -63,8 +62,7 @@ class DigestTests(SynchronousTestCase):
             kept = {key for bucket in range(BUCKETS) for key in digest.keys(bucket)}
             self.assertEqual(kept, set(live))
 
-    def test_empty(self) -> None:
-        """An empty map has no hashes; one that has become empty is like one that always was."""
+    def test_emptied_map_has_the_digest_of_an_empty_map(self) -> None:
         digest, live = digest_of({"0001": 1})
         empty, _ = digest_of({})
         self.assertNotEqual(digest.root(), empty.root())
@@ -72,8 +70,7 @@ class DigestTests(SynchronousTestCase):
         digest.drop(0, "0001")
         self.assertEqual((digest.root(), digest.hashes()), (empty.root(), {}))
 
-    def test_one_entry(self) -> None:
-        """A changed entry changes the root and the hash of its bucket, and no other."""
+    def test_changed_entry_changes_only_its_bucket_and_the_root(self) -> None:
         digest, live = digest_of({"0001": 1, "0002": 1, "ff01": 1})
         before, root = digest.hashes(), digest.root()
         live["ff01"] = 2
@@ -82,8 +79,7 @@ class DigestTests(SynchronousTestCase):
         self.assertEqual(digest.hashes()[0], before[0])
         self.assertNotEqual(digest.root(), root)
 
-    def test_earlier_hashes_stay(self) -> None:
-        """Hashes that were handed out do not change in the hands of whoever has them."""
+    def test_returned_hashes_are_not_mutated_by_later_changes(self) -> None:
         digest, live = digest_of({"0001": 1})
         before = digest.hashes()
         kept = dict(before)
@@ -92,8 +88,7 @@ class DigestTests(SynchronousTestCase):
         self.assertNotEqual(digest.hashes(), kept)
         self.assertEqual(before, kept)
 
-    def test_entries_do_not_run_together(self) -> None:
-        """Two entries are not one whose text is theirs."""
+    def test_two_entries_hash_differently_from_their_concatenation(self) -> None:
         one = BucketDigest[str](lambda key: key)
         two = BucketDigest[str](lambda key: key)
         one.touch(0, "a")
@@ -101,8 +96,7 @@ class DigestTests(SynchronousTestCase):
         two.touch(0, "ab")
         self.assertNotEqual(one.root(), two.root())
 
-    def test_buckets(self) -> None:
-        """All that concerns a peer is in one of 256 buckets: its id's first byte."""
+    def test_bucket_is_the_first_byte_of_the_peer_id(self) -> None:
         self.assertEqual(bucket_of("00" * 32), 0)
         self.assertEqual(bucket_of("7f" + "ff" * 31), 127)
         self.assertEqual(bucket_of("ff" * 32), BUCKETS - 1)

@@ -1,4 +1,4 @@
-"""A set to draw from."""
+"""Tests for the set with random sampling."""
 
 import random
 from collections import Counter
@@ -13,11 +13,12 @@ names = st.sampled_from("abcdefg")
 
 
 class DrawSetTests(SynchronousTestCase):
-    """It is a set, whatever is done to it, and draws without favour."""
+    """`DrawSet` behaves as a set, and samples uniformly."""
 
     @given(st.lists(st.tuples(st.booleans(), names)), st.randoms(use_true_random=False))
-    def test_as_a_set(self, steps: list[tuple[bool, str]], rng: random.Random) -> None:
-        """What was added and not discarded is drawn, each once."""
+    def test_matches_a_builtin_set_after_any_operations(
+        self, steps: list[tuple[bool, str]], rng: random.Random
+    ) -> None:
         drawn, model = DrawSet(), set[str]()
         for is_added, name in steps:
             (drawn.add if is_added else drawn.discard)(name)
@@ -26,8 +27,7 @@ class DrawSetTests(SynchronousTestCase):
             self.assertEqual([name in drawn for name in "abcdefg"], [name in model for name in "abcdefg"])
         self.assertEqual(sorted(drawn.draw(rng)), sorted(model))
 
-    def test_every_order(self) -> None:
-        """Each order of three comes about as often as any other."""
+    def test_all_permutations_are_about_equally_likely(self) -> None:
         drawn, rng = DrawSet(), random.Random(0)
         for name in "abc":
             drawn.add(name)
@@ -35,8 +35,7 @@ class DrawSetTests(SynchronousTestCase):
         self.assertEqual(len(orders), 6)
         self.assertTrue(all(850 < number < 1150 for number in orders.values()), orders)
 
-    def test_only_what_is_asked_for(self) -> None:
-        """The first one of many costs one draw."""
+    def test_first_element_costs_one_random_number(self) -> None:
         drawn, rng = DrawSet(), random.Random(0)
         for number in range(1000):
             drawn.add(str(number))

@@ -1,4 +1,4 @@
-"""Who is alive, and who of them can be dialled."""
+"""Tests for the index of live peers and their reachability."""
 
 import random
 
@@ -13,13 +13,13 @@ HOME = "203.0.113.7"
 
 
 def record(number: int, host: str, standing: Standing | None = None) -> Record:
-    """Of a peer that is there."""
+    """Return the record of a live peer."""
     more = "" if standing is None else more_of(standing)
     return Record(peer_id(number), 1, "alive", host, 5050, "0" * 128, more)
 
 
-class WhereaboutsTests(SynchronousTestCase):
-    """A directory with peers in the Internet, and others at home."""
+class LivePeerIndexTests(SynchronousTestCase):
+    """An index with both public peers and peers behind NAT."""
 
     def setUp(self) -> None:
         self.where = Whereabouts(OWN, random.Random(1))
@@ -34,42 +34,36 @@ class WhereaboutsTests(SynchronousTestCase):
         for each in (*self.public, *self.hidden):
             self.where.add(each)
 
-    def test_drawn(self) -> None:
-        """Only those are drawn as neighbours, or named to newcomers, that can be dialled; all are looked after."""
+    def test_only_reachable_peers_are_drawn_as_candidates(self) -> None:
         for draw in (self.where.drawn, self.where.drawn_by_range, self.where.mixed):
             self.assertEqual({each.peer for each in draw()}, {each.peer for each in self.public})
         self.assertEqual(len(list(self.where.anybody())), 7)
         self.assertEqual((self.where.living, self.where.dialable), (7, 3))
 
-    def test_private_addresses(self) -> None:
-        """Private addresses of hidden peers do not make one range of the Internet look like several."""
+    def test_private_addresses_of_nat_peers_do_not_count_as_range_diversity(self) -> None:
         where = Whereabouts(OWN, random.Random(1))
         for each in (record(1, "30.1.1.1"), record(2, "30.1.1.2"), *self.hidden):
             where.add(each)
         self.assertFalse(where.ranges.is_diverse)
         self.assertEqual(where.at("192.168.7.2", 5050), ())
 
-    def test_mates(self) -> None:
-        """Behind the same router peers can dial one another, unless they listen for their own machine only."""
+    def test_peers_behind_our_nat_are_dialable_unless_on_loopback(self) -> None:
         self.assertEqual(self.where.mates(), [])
         self.where.home = HOME
         self.assertEqual(self.where.mates(), self.hidden[:2])
         self.assertEqual([self.where.can_dial(each) for each in self.hidden], [True, True, False, False])
 
-    def test_doors(self) -> None:
-        """The doors of a peer are those that it names, and that are alive."""
+    def test_relays_of_a_peer_are_those_named_and_alive(self) -> None:
         self.assertEqual(self.where.doors(hidden([self.door, peer_id(9)])), [self.public[0]])
         self.where.discard(self.door)
         self.assertEqual(self.where.doors(hidden([self.door, peer_id(9)])), [])
 
-    def test_guests(self) -> None:
-        """Who names us as a door is to have a link with us."""
+    def test_relay_clients_are_the_peers_that_name_us(self) -> None:
         self.assertEqual([*self.where.guests], [peer_id(11)])
         self.where.add(record(11, "192.168.7.2", hidden([self.door], HOME)))
         self.assertEqual([*self.where.guests], [])
 
-    def test_found(self) -> None:
-        """Whom our dial finds can be dialled, whatever we thought; until it is somewhere else."""
+    def test_successful_dial_marks_a_peer_reachable_until_its_record_is_hidden(self) -> None:
         self.where.unreached[self.door] = None
         self.assertTrue(self.where.is_hidden(self.public[0]))
         self.where.found(self.door)
@@ -78,26 +72,23 @@ class WhereaboutsTests(SynchronousTestCase):
         self.where.add(record(1, "30.1.1.1", hidden()))
         self.assertNotIn(self.door, self.where.tried)
 
-    def test_last(self) -> None:
-        """In a full directory many hidden peers of one range do not push out those that can be dialled."""
+    def test_nat_peers_of_one_range_do_not_evict_reachable_peers(self) -> None:
         for number in range(20, 30):
             self.where.add(record(number, "192.168.7.2", hidden([], f"198.51.100.{number}")))
         gone = self.where.last(record(31, "192.168.7.2", hidden([], "198.51.100.31")))
         self.assertIsNone(gone)
         self.assertEqual(self.where.last(record(31, "30.9.1.1")), peer_id(29))
 
-    def test_nothing_left(self) -> None:
-        """Nobody who is gone takes memory."""
+    def test_removed_peers_leave_no_state(self) -> None:
         for each in (*self.public, *self.hidden):
             self.where.discard(each.peer)
             self.where.moved(each.peer)
-        fresh = Whereabouts(OWN, random.Random(1))
-        for name in ("_living", "_places", "_by_name", "guests", "unreached"):
-            self.assertEqual(getattr(self.where, name), getattr(fresh, name), name)
+        for table in (self.where._living, self.where._places, self.where._by_name):
+            self.assertEqual(table, {})
+        self.assertEqual((self.where.guests, self.where.unreached), ({}, {}))
         self.assertEqual([len(each) for each in (self.where.ranges, self.where.hidden, self.where.tried)], [0, 0, 0])
 
-    def test_same_name(self) -> None:
-        """Where two ids begin with the same digits, who is gone is nobody's door."""
+    def test_removed_peer_is_not_a_relay_when_id_prefixes_collide(self) -> None:
         one = self.public[0]
         other = Record(one.peer[:32] + "ff" * 16, 1, "alive", "30.1.1.1", 5050, "0" * 128)
         for gone in ((one, other), (other, one)):

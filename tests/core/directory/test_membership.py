@@ -1,4 +1,4 @@
-"""The directory: facts merge in any order to the same state, and only a peer itself has the last word about itself."""
+"""Tests that membership updates converge in any order, and that a peer can refute updates about itself."""
 
 import random
 from collections.abc import Sequence
@@ -24,12 +24,12 @@ from twisted_p2p.sim.signing import CheapSigner, disputed_signature
 DAY_MS = 86_400_000
 NOW_MS = int(BEGINNING * 1000)
 LATEST = NOW_MS + int(LAN.clock_ahead * 1000)
-"""The latest time that is believed."""
+"""The latest accepted timestamp."""
 ALICE, BOB, CAROL = Puppet(0x11), Puppet(0x22), Puppet(0x33)
 
 
 def record(puppet: Puppet, incarnation: int, state: str = "alive", address: tuple[str, int] | None = None) -> Record:
-    """What a peer says of itself."""
+    """Return the puppet's signed record."""
     host, port = address or puppet.address
     data = wire.record_bytes(puppet.network, puppet.peer, incarnation, state, host, port, "")
     sig = puppet.signer.sign(data)
@@ -37,14 +37,14 @@ def record(puppet: Puppet, incarnation: int, state: str = "alive", address: tupl
 
 
 def claim(accuser: Puppet, peer: str, incarnation: int, time: float = BEGINNING) -> Claim:
-    """What a peer says of another one that it thinks dead."""
+    """Return the accuser's signed claim that `peer` has failed."""
     ms = int(time * 1000)
     sig = accuser.signer.sign(wire.claim_bytes(accuser.network, peer, incarnation, accuser.peer, ms))
     return Claim(peer, incarnation, accuser.peer, ms, sig)
 
 
 class Directory:
-    """The directory of one peer, and what its application was told."""
+    """One peer's directory, with access to the events that it reports."""
 
     def __init__(self, config: Config = LAN, number: int = 0x80) -> None:
         self.verifier = CountingVerifier()
@@ -56,41 +56,41 @@ class Directory:
         self.news()
 
     def merge(self, *facts: Fact, source: Puppet | None = None) -> bool:
-        """Take these in at once."""
+        """Merge the updates in one call."""
         records = [fact for fact in facts if isinstance(fact, Record)]
         claims = [fact for fact in facts if isinstance(fact, Claim)]
         return self.members.merge(records, claims, source.peer if source else "")
 
     def pass_time(self, seconds: float) -> None:
-        """Let time pass."""
+        """Advance time by `seconds`."""
         self.turn.timers.advance(self.turn.now + seconds, 1e9)
 
     def told(self) -> list[tuple[Kind, str]]:
-        """What the application was told since this was last called."""
+        """Consume and return the `Changed` events, as (kind, peer)."""
         return [(told.kind, told.peer) for told in self.turn.take() if isinstance(told, Changed)]
 
     def news(self) -> list[Fact]:
-        """What is to be flooded, since this was last called."""
+        """Consume and return the updates queued for flooding."""
         return self.members.take_news()
 
     def state(self) -> dict[str, Any]:
-        """All that it holds of others."""
+        """Return the record and claim of every other peer."""
         own = self.members.signer.peer
         return {peer: (e.record, e.claim) for peer, e in self.members.entries.items() if peer != own}
 
     def status(self, puppet: Puppet) -> str:
-        """Of one peer; "" where it is unknown."""
+        """Return the puppet's status, or "" if it is unknown."""
         entry = self.members.entries.get(puppet.peer)
         return entry.status if entry else ""
 
 
 def forged(fact: Any) -> Any:
-    """The same fact with another signature."""
+    """Return the update with an invalid signature."""
     return msgspec.structs.replace(fact, sig="0" * 128)
 
 
 def disputed(fact: Any) -> Any:
-    """The same fact with a signature that some implementations take, and others do not."""
+    """Return the update with a signature that only some implementations accept."""
     signer = fact.peer if isinstance(fact, Record) else fact.accuser
     return msgspec.structs.replace(fact, sig=disputed_signature(signer, fact.signed_bytes(NETWORK)))
 
@@ -114,7 +114,7 @@ facts = st.lists(records | claims, max_size=10)
 
 
 def settled(offers: Sequence[Sequence[Fact]], everything: Sequence[Fact]) -> Directory:
-    """A directory after these offers, and after everything was offered until nothing changes any more."""
+    """Return a directory that has merged `offers`, and then `everything` until nothing changes."""
     directory = Directory()
     for offer in offers:
         directory.merge(*offer)
@@ -128,11 +128,12 @@ def settled(offers: Sequence[Sequence[Fact]], everything: Sequence[Fact]) -> Dir
 
 
 class MergeTests(SynchronousTestCase):
-    """Merging is a union: of what was offered the highest stands."""
+    """Merging keeps the highest of all offered updates."""
 
     @given(facts, st.randoms(use_true_random=False), st.lists(st.integers(1, 4), max_size=10))
-    def test_any_order(self, everything: list[Fact], rng: random.Random, sizes: list[int]) -> None:
-        """In whatever order, in whatever groups and however often facts come, the directory becomes the same."""
+    def test_merge_is_independent_of_order_grouping_and_repetition(
+        self, everything: list[Fact], rng: random.Random, sizes: list[int]
+    ) -> None:
         mixed = [*everything, *rng.sample(everything, len(everything) // 2)]
         rng.shuffle(mixed)
         offers, rest = [], mixed
@@ -148,8 +149,7 @@ class MergeTests(SynchronousTestCase):
         )
 
     @given(facts)
-    def test_two_exchange(self, everything: list[Fact]) -> None:
-        """Two peers that tell each other all that they hold come to hold the same."""
+    def test_two_directories_converge_by_exchanging_their_entries(self, everything: list[Fact]) -> None:
         one, two = settled([], everything[::2]), settled([], everything[1::2])
         for _ in range(3):
             for source, target in ((one, two), (two, one)):
@@ -158,8 +158,7 @@ class MergeTests(SynchronousTestCase):
         self.assertEqual(one.state(), two.state())
 
     @given(facts)
-    def test_again(self, everything: list[Fact]) -> None:
-        """Facts that are known are no news, are not told again, and cost no check of a signature."""
+    def test_known_updates_cause_no_flooding_events_or_signature_checks(self, everything: list[Fact]) -> None:
         directory = settled([], everything)
         directory.news(), directory.told()
         held = [fact for pair in directory.state().values() for fact in pair if fact is not None]
@@ -170,8 +169,7 @@ class MergeTests(SynchronousTestCase):
         self.assertEqual((directory.news(), directory.told(), directory.verifier.calls.total()), ([], [], 0))
 
     @given(facts)
-    def test_highest_record_stands(self, everything: list[Fact]) -> None:
-        """Of a peer's records the one of the highest incarnation stands; at equal ones `left` does."""
+    def test_record_with_the_highest_order_wins(self, everything: list[Fact]) -> None:
         directory = settled([], everything)
         for puppet in SUBJECTS:
             of_it = [fact for fact in everything if isinstance(fact, Record) and fact.peer == puppet.peer]
@@ -179,8 +177,7 @@ class MergeTests(SynchronousTestCase):
             self.assertEqual(held.record if held else None, max(of_it, key=record_order, default=None))
 
     @given(facts)
-    def test_claim_stands_beside_its_incarnation(self, everything: list[Fact]) -> None:
-        """A claim stands only beside the record of the very incarnation it speaks of, and never beside a leave."""
+    def test_claim_applies_only_to_an_alive_record_of_the_same_incarnation(self, everything: list[Fact]) -> None:
         directory = settled([], everything)
         for puppet in SUBJECTS:
             held = directory.members.entries.get(puppet.peer)
@@ -196,8 +193,7 @@ class MergeTests(SynchronousTestCase):
             ]
             self.assertEqual(held.claim, max(fitting, key=claim_order, default=None))
 
-    def test_total_order(self) -> None:
-        """Higher incarnation, then left over failed over alive, then the signature: no two facts are a draw."""
+    def test_records_and_claims_are_totally_ordered(self) -> None:
         low, high, gone = record(ALICE, 1), record(ALICE, 2), record(ALICE, 1, "left")
         twin = record(ALICE, 1, "alive", ("10.7.7.7", 1))
         self.assertEqual(sorted([high, gone, low], key=record_order), [low, gone, high])
@@ -206,8 +202,7 @@ class MergeTests(SynchronousTestCase):
         self.assertNotEqual(claim_order(one), claim_order(two))
         self.assertLess(claim_order(one), claim_order(claim(BOB, ALICE.peer, 2)))
 
-    def test_left_over_failed_over_alive(self) -> None:
-        """At one incarnation a claim beats being alive, and having left beats the claim."""
+    def test_left_beats_failed_beats_alive_at_equal_incarnation(self) -> None:
         directory = Directory()
         directory.merge(record(ALICE, NOW_MS), record(BOB, NOW_MS))
         self.assertEqual(directory.status(ALICE), ALIVE)
@@ -218,8 +213,7 @@ class MergeTests(SynchronousTestCase):
         directory.merge(claim(BOB, ALICE.peer, NOW_MS), record(ALICE, NOW_MS))
         self.assertEqual(directory.status(ALICE), LEFT)
 
-    def test_claim_stays_beside_its_incarnation(self) -> None:
-        """A second record of the same incarnation takes no claim away, and so brings nobody back; a later one does."""
+    def test_only_a_higher_incarnation_clears_a_claim(self) -> None:
         twins = [record(ALICE, NOW_MS, address=("10.0.3.1", port)) for port in (1, 2)]
         low, high = sorted(twins, key=record_order)
         directory = Directory()
@@ -232,8 +226,7 @@ class MergeTests(SynchronousTestCase):
         directory.merge(record(ALICE, NOW_MS + 1))
         self.assertEqual(directory.status(ALICE), ALIVE)
 
-    def test_replayed_alive(self) -> None:
-        """An old word of a peer that has failed does not bring it back; a new one of its own does."""
+    def test_replayed_record_does_not_revive_a_failed_peer(self) -> None:
         directory = Directory()
         directory.merge(record(ALICE, NOW_MS), record(BOB, NOW_MS))
         directory.merge(claim(BOB, ALICE.peer, NOW_MS))
@@ -243,8 +236,7 @@ class MergeTests(SynchronousTestCase):
         directory.merge(record(ALICE, NOW_MS + 1))
         self.assertEqual((directory.status(ALICE), directory.members.departed()), (ALIVE, []))
 
-    def test_record_with_claim(self) -> None:
-        """A newcomer learns of a failed peer by record and claim together, and is not told that it joined."""
+    def test_record_received_with_its_claim_is_not_reported_as_joined(self) -> None:
         directory = Directory()
         directory.merge(record(BOB, NOW_MS))
         directory.told()
@@ -253,35 +245,32 @@ class MergeTests(SynchronousTestCase):
         self.assertEqual(directory.told(), [])
 
 
-class RefusedTests(SynchronousTestCase):
-    """What is not taken."""
+class RejectedUpdateTests(SynchronousTestCase):
+    """Updates that are ignored or rejected."""
 
-    def test_claim_about_unknown_incarnation(self) -> None:
-        """A claim about an incarnation that nobody has shown is not taken: nobody could refute the highest one."""
+    def test_claim_about_an_unknown_incarnation_is_ignored(self) -> None:
+        """A claim about the highest possible incarnation could not be refuted."""
         directory = Directory()
         directory.merge(record(ALICE, NOW_MS), record(BOB, NOW_MS))
         for incarnation in (NOW_MS - 1, NOW_MS + 1, 2**53 - 1):
             self.assertTrue(directory.merge(claim(BOB, ALICE.peer, incarnation)))
         self.assertEqual(directory.status(ALICE), ALIVE)
 
-    def test_claim_about_unknown_peer(self) -> None:
-        """A claim about a peer that is not in the directory is not taken, and is no fault."""
+    def test_claim_about_an_unknown_peer_is_ignored_without_error(self) -> None:
         directory = Directory()
         directory.merge(record(BOB, NOW_MS))
         before = directory.state()
         self.assertTrue(directory.merge(claim(BOB, ALICE.peer, NOW_MS)))
         self.assertEqual(directory.state(), before)
 
-    def test_claim_by_stranger(self) -> None:
-        """Who is not in the directory can accuse nobody."""
+    def test_claim_by_an_unknown_accuser_is_ignored(self) -> None:
         directory = Directory()
         directory.merge(record(ALICE, NOW_MS))
         self.assertTrue(directory.merge(claim(BOB, ALICE.peer, NOW_MS)))
         self.assertEqual(directory.status(ALICE), ALIVE)
         self.assertEqual(directory.turn.counts["claim_by_unknown"], 1)
 
-    def test_forged_record(self) -> None:
-        """A record that its peer did not sign poisons nothing, and is the fault of whoever sent it."""
+    def test_forged_record_is_rejected_and_changes_nothing(self) -> None:
         directory = Directory()
         directory.merge(record(ALICE, NOW_MS))
         before = directory.state()
@@ -290,8 +279,7 @@ class RefusedTests(SynchronousTestCase):
         self.assertFalse(directory.merge(forged(record(BOB, NOW_MS))))
         self.assertEqual(directory.state(), before)
 
-    def test_every_field_is_signed(self) -> None:
-        """No field of a record or claim can be changed without its signer."""
+    def test_changing_any_field_invalidates_the_signature(self) -> None:
         directory = Directory()
         directory.merge(record(ALICE, NOW_MS), record(BOB, NOW_MS))
         base = record(ALICE, NOW_MS + 1)
@@ -309,20 +297,17 @@ class RefusedTests(SynchronousTestCase):
         self.assertEqual(directory.status(ALICE), ALIVE)
         self.assertEqual(directory.members.entries[ALICE.peer].record, record(ALICE, NOW_MS))
 
-    def test_other_network(self) -> None:
-        """What was signed for another network is a forgery here."""
+    def test_record_signed_for_another_network_is_rejected(self) -> None:
         stranger = Puppet(0x11, network="other")
         self.assertFalse(Directory().merge(record(stranger, NOW_MS)))
 
-    def test_forged_claim(self) -> None:
-        """Nobody is declared failed in another's name."""
+    def test_forged_claim_is_rejected(self) -> None:
         directory = Directory()
         directory.merge(record(ALICE, NOW_MS), record(BOB, NOW_MS))
         self.assertFalse(directory.merge(forged(claim(BOB, ALICE.peer, NOW_MS))))
         self.assertEqual(directory.status(ALICE), ALIVE)
 
-    def test_disputed(self) -> None:
-        """A record or claim whose signature some peers take is no news here, nor held against whoever passes it on."""
+    def test_disputed_signature_is_ignored_without_blaming_the_forwarder(self) -> None:
         directory = Directory()
         directory.merge(record(ALICE, NOW_MS), record(BOB, NOW_MS))
         before = directory.state()
@@ -339,8 +324,7 @@ class RefusedTests(SynchronousTestCase):
             directory.merge(disputed(record(BOB, NOW_MS + number)), source=ALICE)
         self.assertLessEqual(directory.verifier.calls["disputed"], LAN.facts_burst + 6)
 
-    def test_full(self) -> None:
-        """Over the greatest number of peers no more are admitted; those that are there still change."""
+    def test_full_directory_rejects_new_peers_but_updates_known_peers(self) -> None:
         directory = Directory(attrs.evolve(LAN, max_peers=2))
         directory.merge(record(ALICE, NOW_MS))
         directory.merge(record(BOB, NOW_MS))
@@ -349,8 +333,7 @@ class RefusedTests(SynchronousTestCase):
         directory.merge(record(ALICE, NOW_MS, "left"))
         self.assertEqual(directory.status(ALICE), LEFT)
 
-    def test_full_of_departed(self) -> None:
-        """In a full directory the departed make room for the living, who has departed first before the others."""
+    def test_full_directory_evicts_the_oldest_departed_peer_for_a_live_peer(self) -> None:
         directory = Directory(attrs.evolve(LAN, max_peers=3))
         directory.merge(record(ALICE, NOW_MS))
         directory.merge(record(BOB, NOW_MS))
@@ -367,18 +350,18 @@ class RefusedTests(SynchronousTestCase):
 
 
 def peer(number: int) -> Puppet:
-    """One of many peers."""
+    """Return a puppet whose id is derived from any `number`."""
     puppet = Puppet(0x11)
     puppet.signer = CheapSigner(f"{number:064x}")
     puppet.peer = puppet.signer.peer
     return puppet
 
 
-class RateTests(SynchronousTestCase):
-    """How much one peer may change at once. What is over that is not lost, if it is true: it may come again."""
+class UpdateRateLimitTests(SynchronousTestCase):
+    """The rate limits on one peer's updates. A dropped update can be accepted when it arrives again."""
 
     def setUp(self) -> None:
-        """A directory with room for a few changes at once, and many peers in it."""
+        """Create a directory with small bursts and many peers."""
         rates = attrs.evolve(LAN, facts_burst=3, facts_interval=10.0, introductions_burst=5, introductions_interval=2.0)
         self.directory = Directory(rates)
         self.many = [peer(number) for number in range(1, 20)]
@@ -386,17 +369,16 @@ class RateTests(SynchronousTestCase):
         self.directory.news()
 
     def failed(self) -> int:
-        """How many are thought to have failed."""
+        """Count the peers listed as failed."""
         return len(list(self.directory.members.others(FAILED)))
 
     def accuse(self, accuser: Puppet, puppets: Sequence[Puppet]) -> int:
-        """Accuse these; how many claims were passed on."""
+        """Merge a claim against each puppet, and return how many were queued for flooding."""
         for puppet in puppets:
             self.assertTrue(self.directory.merge(claim(accuser, puppet.peer, NOW_MS)))
         return len(self.directory.news())
 
-    def test_accusations(self) -> None:
-        """An accuser is believed so often at once, then once each interval; what is over that is only counted."""
+    def test_claims_are_rate_limited_and_the_excess_is_counted(self) -> None:
         self.assertEqual((self.accuse(ALICE, self.many), self.failed()), (3, 3))
         self.assertEqual(self.directory.turn.counts["claims_over_rate"], 16)
         self.directory.pass_time(21)
@@ -404,19 +386,16 @@ class RateTests(SynchronousTestCase):
         self.directory.pass_time(1000)
         self.assertEqual(self.accuse(ALICE, self.many), 3)
 
-    def test_accusers_apart(self) -> None:
-        """One that accuses too often keeps no other accuser from being believed."""
+    def test_claim_limit_is_per_accuser(self) -> None:
         self.accuse(ALICE, self.many)
         self.assertEqual(self.accuse(BOB, self.many[10:13]), 3)
 
-    def test_accusations_in_a_page(self) -> None:
-        """It makes no difference whether claims come one by one or in a page."""
+    def test_claim_limit_also_applies_within_a_page(self) -> None:
         claims = [claim(ALICE, puppet.peer, NOW_MS) for puppet in self.many]
         self.directory.merge(*(record(puppet, NOW_MS) for puppet in self.many), *claims)
         self.assertEqual(self.failed(), 3)
 
-    def test_unchecked(self) -> None:
-        """A claim over the rate costs no check of its signature, and a forged one costs the accuser nothing."""
+    def test_excess_claims_are_not_verified_and_forgeries_are_not_charged(self) -> None:
         for puppet in self.many[:5]:
             self.assertFalse(self.directory.merge(forged(claim(ALICE, puppet.peer, NOW_MS))))
         self.assertEqual(self.accuse(ALICE, self.many[:3]), 3)
@@ -424,14 +403,14 @@ class RateTests(SynchronousTestCase):
         self.assertTrue(self.directory.merge(forged(claim(ALICE, self.many[4].peer, NOW_MS))))
         self.assertEqual(self.directory.verifier.calls.total(), 0)
 
-    def test_own_accusations(self) -> None:
-        """We accuse no more often ourselves: others would not believe it."""
+    def test_own_claims_are_rate_limited_too(self) -> None:
+        """Other peers would drop the excess."""
         for puppet in self.many:
             self.directory.members.accuse(puppet.peer)
         self.assertEqual((self.failed(), len(self.directory.news())), (3, 3))
 
-    def test_failed_before_it_was_known(self) -> None:
-        """A newcomer learns of all that have failed before, though few have found that out."""
+    def test_claims_about_previously_unknown_peers_are_not_rate_limited(self) -> None:
+        """A joining peer must learn of all earlier failures, even if only a few peers detected them."""
         fresh = Directory(self.directory.turn.config)
         claims = [claim(ALICE, puppet.peer, NOW_MS) for puppet in self.many]
         fresh.merge(record(ALICE, NOW_MS), *(record(puppet, NOW_MS) for puppet in self.many), *claims)
@@ -444,8 +423,7 @@ class RateTests(SynchronousTestCase):
         fresh.merge(claim(ALICE, BOB.peer, NOW_MS))
         self.assertEqual(fresh.status(BOB), FAILED)
 
-    def test_refuting(self) -> None:
-        """Who accuses us time and again makes us refute no more often, nor keeps us from it by accusing others."""
+    def test_claims_against_us_have_a_separate_rate_limit(self) -> None:
         self.accuse(ALICE, self.many)
         for _ in range(10):
             self.directory.merge(claim(ALICE, OWN, self.directory.members.own.incarnation))
@@ -454,8 +432,7 @@ class RateTests(SynchronousTestCase):
         self.directory.merge(claim(ALICE, OWN, self.directory.members.own.incarnation))
         self.assertEqual(self.directory.turn.counts["refuted"], 4)
 
-    def test_new_records_of_one_peer(self) -> None:
-        """A peer that says something new of itself all the time is heard at this rate; its last word counts later."""
+    def test_records_of_one_peer_are_rate_limited_and_the_latest_is_accepted_later(self) -> None:
         for number in range(1, 11):
             self.assertTrue(self.directory.merge(record(ALICE, NOW_MS + number)))
         self.assertEqual((len(self.directory.news()), self.directory.turn.counts["records_over_rate"]), (3, 7))
@@ -463,8 +440,7 @@ class RateTests(SynchronousTestCase):
         self.directory.merge(record(ALICE, NOW_MS + 10))
         self.assertEqual(self.directory.members.entries[ALICE.peer].record, record(ALICE, NOW_MS + 10))
 
-    def test_accused_by_many(self) -> None:
-        """That others accuse a peer takes nothing of its own ration: it is heard when it refutes."""
+    def test_claims_against_a_peer_do_not_use_up_its_record_limit(self) -> None:
         claims = sorted((claim(accuser, ALICE.peer, NOW_MS) for accuser in self.many), key=claim_order)
         for said in claims:
             self.directory.merge(said)
@@ -472,15 +448,13 @@ class RateTests(SynchronousTestCase):
             self.directory.merge(record(ALICE, NOW_MS + number))
         self.assertEqual(self.directory.members.entries[ALICE.peer].record.incarnation, NOW_MS + 3)
 
-    def test_claim_beside_a_record_over_the_rate(self) -> None:
-        """A claim about the record that is held counts, whatever comes beside it."""
+    def test_claim_about_the_held_record_counts_despite_a_rate_limited_record(self) -> None:
         for number in range(1, 4):
             self.directory.merge(record(ALICE, NOW_MS + number))
         self.directory.merge(record(ALICE, NOW_MS + 4), claim(BOB, ALICE.peer, NOW_MS + 3))
         self.assertEqual(self.directory.status(ALICE), FAILED)
 
-    def test_nothing_left(self) -> None:
-        """What is rationed takes memory only for as long as there is something to wait for."""
+    def test_rate_limit_state_expires(self) -> None:
         self.accuse(ALICE, self.many)
         self.directory.merge(record(ALICE, NOW_MS + 1))
         self.directory.merge(record(CAROL, NOW_MS), source=ALICE)
@@ -493,8 +467,7 @@ class RateTests(SynchronousTestCase):
         left = [len(b._full_at) for b in (rations._accusations, rations._renewals, rations._introductions)]
         self.assertEqual(left, [0, 0, 0])
 
-    def test_introductions(self) -> None:
-        """One neighbour introduces so many at once, then one each interval; the others are not even checked."""
+    def test_introductions_are_rate_limited_per_source_before_verification(self) -> None:
         unknown = [peer(number) for number in range(100, 120)]
         self.directory.verifier.calls.clear()
         for puppet in unknown:
@@ -507,8 +480,7 @@ class RateTests(SynchronousTestCase):
         self.directory.merge(*(record(puppet, NOW_MS) for puppet in unknown), source=ALICE)
         self.assertEqual(len(self.directory.news()), 2)
 
-    def test_introduces_itself(self) -> None:
-        """Who comes itself needs nobody to introduce it, and what is known already needs no introduction."""
+    def test_own_record_of_the_source_and_known_peers_are_not_introductions(self) -> None:
         unknown = [peer(number) for number in range(100, 120)]
         self.directory.merge(*(record(puppet, NOW_MS) for puppet in unknown), source=ALICE)
         self.directory.news()
@@ -516,8 +488,7 @@ class RateTests(SynchronousTestCase):
         self.directory.merge(record(BOB, NOW_MS + 1), source=ALICE)
         self.assertEqual([fact.peer for fact in self.directory.news()], [CAROL.peer, BOB.peer])
 
-    def test_not_admitted(self) -> None:
-        """Introducing those who are not admitted, since they departed long ago, costs nothing."""
+    def test_long_departed_peers_do_not_use_up_the_introduction_limit(self) -> None:
         for number in range(100, 120):
             self.directory.merge(record(peer(number), NOW_MS - 2 * DAY_MS, "left"), source=ALICE)
         self.directory.merge(record(CAROL, NOW_MS), source=ALICE)
@@ -525,10 +496,9 @@ class RateTests(SynchronousTestCase):
 
 
 class TokenBucketTests(SynchronousTestCase):
-    """Token buckets, one for each key."""
+    """Token buckets by key."""
 
-    def test_burst_and_rate(self) -> None:
-        """So many at once, then one each interval, and never more than the burst."""
+    def test_bucket_allows_the_burst_then_one_per_interval(self) -> None:
         buckets = TokenBuckets(3, 2.0)
 
         def take(now: float) -> int:
@@ -540,8 +510,7 @@ class TokenBucketTests(SynchronousTestCase):
 
         self.assertEqual([take(now) for now in (0, 0, 1.9, 2, 5, 6, 1000)], [3, 0, 0, 1, 1, 1, 3])
 
-    def test_forgotten_when_full(self) -> None:
-        """A bucket takes memory only while it is not full."""
+    def test_full_buckets_are_dropped_on_expiry(self) -> None:
         buckets = TokenBuckets(3, 2.0)
         for key in range(10):
             buckets.take(key, float(key))
@@ -550,11 +519,10 @@ class TokenBucketTests(SynchronousTestCase):
         self.assertTrue(buckets.has(0, 6.0))
 
 
-class OwnTests(SynchronousTestCase):
-    """What a peer says of itself, and against others' words."""
+class OwnRecordTests(SynchronousTestCase):
+    """The local peer's own record, refutations and claims."""
 
-    def test_refutes_claim(self) -> None:
-        """Who is declared failed says again that it is alive, above what was claimed, and all hear of it."""
+    def test_failure_claim_against_us_is_refuted_with_a_higher_incarnation(self) -> None:
         directory = Directory()
         own = directory.members.own
         directory.merge(record(ALICE, NOW_MS))
@@ -571,8 +539,8 @@ class OwnTests(SynchronousTestCase):
         other.merge(refutation)
         self.assertEqual(other.members.entries[OWN].status, ALIVE)
 
-    def test_refutes_earlier_life(self) -> None:
-        """Who restarts with a clock that runs behind goes above what the network remembers of it, `left` included."""
+    def test_higher_record_from_an_earlier_run_is_refuted(self) -> None:
+        """This happens after a restart with a clock that is behind, even if the record's state is `left`."""
         directory = Directory()
         earlier = record(Puppet(0x80), NOW_MS + DAY_MS, "left")
         self.assertEqual(earlier.peer, OWN)
@@ -581,9 +549,11 @@ class OwnTests(SynchronousTestCase):
         self.assertEqual(directory.members.entries[OWN].status, ALIVE)
         self.assertEqual(directory.news(), [directory.members.own])
 
-    def test_two_with_one_key(self) -> None:
-        """Two processes with one key would contradict each other for ever: each answers a few times, then once a
-        minute, but at once where the other one has left, or is held to have failed. Each is told of the other."""
+    def test_duplicate_identity_is_reported_and_refuted_at_a_limited_rate(self) -> None:
+        """Two processes with one key would otherwise refute each other indefinitely.
+
+        A record that has left or failed is refuted regardless of the limit.
+        """
         directory, twin = Directory(), Puppet(0x80)
         met: list[None] = []
         directory.members.on_twin = lambda: met.append(None)
@@ -603,8 +573,7 @@ class OwnTests(SynchronousTestCase):
         directory.merge(record(twin, above), claim(ALICE, OWN, above))
         self.assertEqual((counts["refuted"], directory.status(twin)), (6, ALIVE))
 
-    def test_highest_incarnation(self) -> None:
-        """Who has our key can't use up all incarnations: nobody believes those, and we can still leave."""
+    def test_duplicate_identity_cannot_exhaust_our_incarnations(self) -> None:
         for state in (ALIVE, LEFT):
             directory, twin = Directory(), Puppet(0x80)
             directory.merge(record(twin, 2**53 - 2))
@@ -618,8 +587,7 @@ class OwnTests(SynchronousTestCase):
                 self.assertLess(said.incarnation, 2**53)
             self.assertEqual(directory.members.own.state, LEFT)
 
-    def test_old_words_about_oneself(self) -> None:
-        """An earlier word about oneself needs no answer."""
+    def test_old_updates_about_us_are_not_refuted(self) -> None:
         directory = Directory()
         directory.merge(record(ALICE, NOW_MS))
         directory.news()
@@ -627,8 +595,7 @@ class OwnTests(SynchronousTestCase):
         directory.merge(claim(ALICE, OWN, NOW_MS - 1))
         self.assertEqual((directory.news(), directory.turn.counts["refuted"]), ([], 0))
 
-    def test_leaving_is_not_refuted(self) -> None:
-        """Who has left and hears that it is dead says again that it left, and does not come alive."""
+    def test_refutation_after_leaving_keeps_the_state_left(self) -> None:
         directory = Directory()
         directory.merge(record(ALICE, NOW_MS))
         directory.members.leave()
@@ -636,16 +603,14 @@ class OwnTests(SynchronousTestCase):
         self.assertEqual(directory.members.own.state, "left")
         self.assertGreater(directory.members.own.incarnation, NOW_MS + 10_000)
 
-    def test_withdrawn(self) -> None:
-        """Who is about to join another network is in no directory, and says nothing."""
+    def test_withdrawn_record_is_neither_listed_nor_flooded(self) -> None:
         directory = Directory()
         directory.members.introduce("10.0.0.9", 5050, above=NOW_MS)
         directory.members.withdraw()
         self.assertEqual((directory.news(), list(directory.members.entries)), ([], []))
         self.assertEqual(directory.members.digest.hashes(), {})
 
-    def test_accusing(self) -> None:
-        """An accusation is signed, dated and flooded, and stands in one's own directory at once."""
+    def test_own_claim_is_dated_flooded_and_applied_locally_once(self) -> None:
         directory = Directory()
         directory.merge(record(ALICE, NOW_MS))
         directory.news()
@@ -659,8 +624,8 @@ class OwnTests(SynchronousTestCase):
         self.assertEqual(directory.news(), [])
 
 
-class ToldTests(SynchronousTestCase):
-    """What the application is told: changes of the directory, each once."""
+class ChangeEventTests(SynchronousTestCase):
+    """Each change of the directory is reported to the application once."""
 
     def setUp(self) -> None:
         self.directory = Directory()
@@ -668,12 +633,11 @@ class ToldTests(SynchronousTestCase):
         self.directory.told()
 
     def told(self, *facts: Fact) -> list[Kind]:
-        """What is told of these facts."""
+        """Merge the updates, and return the kinds of the events about Alice."""
         self.directory.merge(*facts)
         return [kind for kind, peer in self.directory.told() if peer == ALICE.peer]
 
-    def test_a_life(self) -> None:
-        """Joined, failed, back again, left: each change is told once, in this order."""
+    def test_join_failure_return_and_leave_are_each_reported_once(self) -> None:
         self.assertEqual(self.told(record(ALICE, NOW_MS)), [Kind.JOINED])
         self.assertEqual(self.told(record(ALICE, NOW_MS)), [])
         self.assertEqual(self.told(claim(BOB, ALICE.peer, NOW_MS)), [Kind.FAILED])
@@ -683,55 +647,48 @@ class ToldTests(SynchronousTestCase):
         self.assertEqual(self.told(record(ALICE, NOW_MS + 3, "left")), [Kind.LEFT])
         self.assertEqual(self.told(record(ALICE, NOW_MS + 3, "left")), [])
 
-    def test_failed_then_left(self) -> None:
-        """A peer that had failed and turns out to have left is not told of again."""
+    def test_leave_after_failure_is_not_reported(self) -> None:
         self.told(record(ALICE, NOW_MS))
         self.told(claim(BOB, ALICE.peer, NOW_MS))
         self.assertEqual(self.told(record(ALICE, NOW_MS, "left")), [])
 
-    def test_left_before_it_was_known(self) -> None:
-        """A peer that is first heard of as having left never joined."""
+    def test_peer_first_seen_as_left_is_not_reported(self) -> None:
         self.assertEqual(self.told(record(ALICE, NOW_MS, "left")), [])
         self.assertEqual(self.directory.status(ALICE), LEFT)
 
-    def test_compat(self) -> None:
-        """A new address is told, so that lists of nodes show it."""
+    def test_address_change_is_reported_as_joined(self) -> None:
         self.told(record(ALICE, NOW_MS))
         self.directory.merge(record(ALICE, NOW_MS + 1, address=("10.9.9.9", 9)))
         [changed] = [told for told in self.directory.turn.take() if isinstance(told, Changed)]
         self.assertEqual((changed.kind, changed.ip_addr, changed.port), (Kind.JOINED, "10.9.9.9", 9))
 
 
-class FutureTests(SynchronousTestCase):
-    """Times that lie too far ahead of our clock: their clock is wrong, or ours."""
+class FutureTimestampTests(SynchronousTestCase):
+    """Timestamps too far ahead of our clock, which mean that one of the two clocks is wrong."""
 
     def setUp(self) -> None:
-        """Alice and Bob are known."""
+        """Make Alice and Bob known."""
         self.directory = Directory()
         self.directory.merge(record(ALICE, NOW_MS), record(BOB, NOW_MS))
 
-    def test_record(self) -> None:
-        """A record is believed up to the bound, and above it neither stored nor held against who brings it."""
+    def test_record_beyond_the_clock_limit_is_ignored_without_error(self) -> None:
         for ahead, is_believed in ((-1, True), (0, True), (1, False)):
             directory = Directory()
             self.assertTrue(directory.merge(record(ALICE, LATEST + ahead)))
             self.assertEqual(directory.status(ALICE), ALIVE if is_believed else "", ahead)
             self.assertEqual(directory.turn.counts["records_from_the_future"], not is_believed)
 
-    def test_record_of_one_known(self) -> None:
-        """What is known of a peer stands against its record from the future, and a claim about that counts."""
+    def test_future_record_does_not_replace_the_held_record_or_block_a_claim(self) -> None:
         self.directory.merge(record(ALICE, LATEST + 1), claim(BOB, ALICE.peer, NOW_MS))
         self.assertEqual(self.directory.members.entries[ALICE.peer].record.incarnation, NOW_MS)
         self.assertEqual(self.directory.status(ALICE), FAILED)
 
-    def test_as_time_goes_by(self) -> None:
-        """It is believed once it is no longer so far ahead."""
+    def test_future_record_is_accepted_once_within_the_limit(self) -> None:
         self.directory.pass_time(1)
         self.directory.merge(record(CAROL, LATEST + 1000))
         self.assertEqual(self.directory.status(CAROL), ALIVE)
 
-    def test_claim_of_ours(self) -> None:
-        """One that was believed while our own clock was far ahead gives way to what the others say."""
+    def test_claim_accepted_under_a_fast_clock_yields_to_a_correct_claim(self) -> None:
         members = self.directory.members
         self.directory.turn.ahead = 10 * LAN.clock_ahead
         self.directory.merge(claim(BOB, ALICE.peer, NOW_MS, (LATEST + 1) / 1000))
@@ -739,16 +696,15 @@ class FutureTests(SynchronousTestCase):
         self.directory.merge(claim(BOB, ALICE.peer, NOW_MS, NOW_MS / 1000))
         self.assertEqual(members.entries[ALICE.peer].claim.time, NOW_MS)
 
-    def test_claim(self) -> None:
-        """A claim from the future says nothing."""
+    def test_claim_beyond_the_clock_limit_is_ignored(self) -> None:
         self.assertTrue(self.directory.merge(claim(BOB, ALICE.peer, NOW_MS, (LATEST + 1) / 1000)))
         self.assertEqual(self.directory.status(ALICE), ALIVE)
         self.assertEqual(self.directory.turn.counts["claims_from_the_future"], 1)
         self.directory.merge(claim(BOB, ALICE.peer, NOW_MS, LATEST / 1000))
         self.assertEqual(self.directory.status(ALICE), FAILED)
 
-    def test_own(self) -> None:
-        """A record of ours from the future, which nobody believes, is not exceeded: nor would anybody believe that."""
+    def test_own_record_beyond_the_clock_limit_is_not_exceeded(self) -> None:
+        """Other peers would reject the higher incarnation too."""
         self.directory.merge(record(Puppet(0x80), LATEST + 1))
         self.assertEqual(self.directory.members.own.incarnation, NOW_MS)
         self.directory.members.introduce("10.0.0.1", 5050, above=LATEST + 1)
@@ -756,8 +712,7 @@ class FutureTests(SynchronousTestCase):
         self.directory.members.introduce("10.0.0.1", 5050, above=LATEST - 1)
         self.assertEqual(self.directory.members.own.incarnation, LATEST)
 
-    def test_kept(self) -> None:
-        """What was kept while our own clock was wrong is not taken over into a life in which it is right."""
+    def test_future_record_stored_under_a_wrong_clock_is_not_restored(self) -> None:
         later = Directory()
         later.pass_time(1)
         later.merge(record(ALICE, LATEST + 1), record(BOB, LATEST))
@@ -767,17 +722,17 @@ class FutureTests(SynchronousTestCase):
         self.assertEqual((directory.status(ALICE), directory.status(BOB)), ("", ALIVE))
 
 
-class RangeTests(SynchronousTestCase):
-    """Peers by address range."""
+class AddressRangeTests(SynchronousTestCase):
+    """Eviction and selection by address range."""
 
     def invented(self, number: int, host: str) -> Record:
-        """A record of a peer that somebody has made up."""
+        """Return the record of an invented peer at `host`."""
         signer = CheapSigner(f"{number:08x}".rjust(64, "e"))
         data = wire.record_bytes(NETWORK, signer.peer, NOW_MS, "alive", host, 5050, "")
         return Record(signer.peer, NOW_MS, "alive", host, 5050, signer.sign(data))
 
     def flooded(self, count: int, order: int = 1) -> Directory:
-        """A directory for 50 others that 20 honest peers, each in a /16 of its own, are in, and a flood of one /16."""
+        """Return a directory for 50 peers after 20 honest peers from separate /16s and a flood from one /16."""
         directory = Directory(attrs.evolve(LAN, max_peers=51))
         for number in range(20):
             directory.merge(self.invented(number, f"20.{number}.1.1"))
@@ -785,8 +740,7 @@ class RangeTests(SynchronousTestCase):
             directory.merge(self.invented(1000 + number, f"66.6.{number % 256}.1"))
         return directory
 
-    def test_full_of_one_range(self) -> None:
-        """A flood of invented peers of one /16 drives out none in another range, and those join all the same."""
+    def test_flood_from_one_range_neither_evicts_nor_blocks_other_ranges(self) -> None:
         for count in (30, 31, 3000):
             directory = self.flooded(count)
             hosts = [record.ip_addr for record in directory.members.others()]
@@ -797,8 +751,7 @@ class RangeTests(SynchronousTestCase):
         hosts = [record.ip_addr for record in directory.members.others()]
         self.assertEqual((len(hosts), sum(host.startswith("20.") for host in hosts)), (50, 30))
 
-    def test_equal(self) -> None:
-        """Full directories are equal, in whatever order the flood came: so comparing them ends."""
+    def test_full_directories_converge_for_any_order_of_the_flood(self) -> None:
         one, other = self.flooded(500), self.flooded(500, order=-1)
         self.assertEqual(one.members.digest.root(), other.members.digest.root())
         held = [entry.record for entry in one.members.entries.values() if entry.record.peer != OWN]
@@ -806,8 +759,7 @@ class RangeTests(SynchronousTestCase):
         other.merge(*held)
         self.assertEqual(other.members.digest.root(), before)
 
-    def test_tried_before_new(self) -> None:
-        """In the range that is flooded those stay that a dial of ours has found."""
+    def test_dialled_peer_survives_a_flood_of_its_range(self) -> None:
         directory = Directory(attrs.evolve(LAN, max_peers=11))
         tried = Puppet(0xFF)
         directory.merge(record(tried, NOW_MS))
@@ -817,16 +769,14 @@ class RangeTests(SynchronousTestCase):
         self.assertEqual(directory.status(tried), ALIVE)
         self.assertEqual(directory.members.where.living, 10)
 
-    def test_rationed(self) -> None:
-        """One for whom there is no room counts as a first record of its source: refusing it costs as much."""
+    def test_record_rejected_for_lack_of_room_counts_as_an_introduction(self) -> None:
         directory = self.flooded(30)
         config = directory.turn.config
         for number in range(config.introductions_burst + 10):
             directory.merge(self.invented(0x10000 + number, "66.6.0.9"), source=BOB)
         self.assertEqual(directory.turn.counts["records_over_rate"], 10)
 
-    def test_told(self) -> None:
-        """The application is told of each that is forgotten."""
+    def test_evicted_peer_is_reported_as_forgotten(self) -> None:
         directory = self.flooded(30)
         self.assertEqual([peer for kind, peer in directory.told() if kind is Kind.FORGOTTEN], [])
         directory.merge(self.invented(20, "20.20.1.1"))
@@ -834,8 +784,7 @@ class RangeTests(SynchronousTestCase):
         self.assertEqual(len(forgotten), 1)
         self.assertNotIn(forgotten[0], directory.members.entries)
 
-    def test_compat(self) -> None:
-        """Who was found at one address was not found at another one."""
+    def test_address_change_clears_the_tried_status(self) -> None:
         directory = Directory()
         directory.merge(record(ALICE, NOW_MS))
         directory.members.where.found(ALICE.peer)
@@ -844,8 +793,7 @@ class RangeTests(SynchronousTestCase):
         directory.merge(record(ALICE, NOW_MS + 2, address=("10.0.2.1", 5050)))
         self.assertNotIn(ALICE.peer, directory.members.where.tried)
 
-    def test_sample(self) -> None:
-        """Of a sample one range gets half, whatever its number; those that were found, up to a quarter, stay."""
+    def test_sample_limits_one_range_to_about_half_and_keeps_tried_peers(self) -> None:
         directory = Directory(attrs.evolve(LAN, max_known=20))
         for number in range(20):
             directory.merge(self.invented(number, f"20.{number}.1.1"))
@@ -857,8 +805,7 @@ class RangeTests(SynchronousTestCase):
         self.assertEqual((len(hosts), sum(host.startswith("66.") for host in hosts)), (20, 11))
         self.assertLessEqual({f"20.{number}.1.1" for number in range(5)}, {*hosts})
 
-    def test_spread(self) -> None:
-        """A thousand of one range are drawn as rarely as one of another."""
+    def test_large_range_is_drawn_no_more_often_than_a_small_range(self) -> None:
         directory = Directory()
         for number in range(9):
             directory.merge(self.invented(number, f"20.{number}.1.1"))
@@ -871,8 +818,8 @@ class RangeTests(SynchronousTestCase):
         ]
         self.assertTrue(all(sum(record.ip_addr.startswith("20.") for record in records) >= 3 for records in named))
 
-    def test_spread_tried(self) -> None:
-        """Every other time those come first that were found: inventing addresses in many ranges does not help."""
+    def test_tried_peers_are_drawn_first_half_of_the_time(self) -> None:
+        """An attacker therefore cannot dominate by inventing addresses in many ranges."""
         directory = Directory()
         directory.merge(record(ALICE, NOW_MS))
         directory.members.where.found(ALICE.peer)
@@ -881,8 +828,7 @@ class RangeTests(SynchronousTestCase):
         firsts = [next(directory.members.where.drawn_by_range()).peer for _ in range(1000)]
         self.assertTrue(430 < firsts.count(ALICE.peer) < 570, firsts.count(ALICE.peer))
 
-    def test_one_range(self) -> None:
-        """Where all are in one range nothing is different from a draw by chance."""
+    def test_all_peers_are_drawn_if_they_share_one_range(self) -> None:
         directory = Directory()
         for number in range(50):
             directory.merge(self.invented(number, f"10.0.1.{number}"))
@@ -891,7 +837,7 @@ class RangeTests(SynchronousTestCase):
 
 
 class ExpiryTests(SynchronousTestCase):
-    """How long a departed peer is remembered."""
+    """The retention of departed peers."""
 
     keep = 100.0
 
@@ -901,35 +847,31 @@ class ExpiryTests(SynchronousTestCase):
         self.directory.merge(claim(BOB, ALICE.peer, NOW_MS, BEGINNING + 10))
 
     def left_after(self, seconds: float) -> tuple[int, set[str]]:
-        """How many are forgotten at that time, and who is left."""
+        """Expire at `seconds` after the start, and return the number of forgotten peers and the remaining ids."""
         self.directory.turn.timers.advance(BEGINNING + seconds, 1e9)
         forgotten = self.directory.members.expire()
         return len(forgotten), set(self.directory.state())
 
-    def test_forgotten_in_time(self) -> None:
-        """Those who left or failed are forgotten when their time is over, counted from then; the living are not."""
+    def test_departed_peers_expire_counted_from_their_departure(self) -> None:
         self.assertEqual(self.left_after(100), (0, {ALICE.peer, BOB.peer, CAROL.peer}))
         self.assertEqual(self.left_after(100.5), (1, {ALICE.peer, BOB.peer}))
         self.assertEqual(self.left_after(110), (0, {ALICE.peer, BOB.peer}))
         self.assertEqual(self.left_after(110.5), (1, {BOB.peer}))
         self.assertEqual(self.left_after(1e6), (0, {BOB.peer}))
 
-    def test_digest(self) -> None:
-        """A directory that has forgotten is like one that never knew."""
+    def test_expired_peers_leave_no_trace_in_the_digest(self) -> None:
         self.left_after(1000)
         fresh = Directory(attrs.evolve(LAN, departed_keep=self.keep))
         fresh.merge(record(BOB, NOW_MS))
         self.assertEqual(self.directory.members.digest.root(), fresh.members.digest.root())
 
-    def test_not_learnt_again(self) -> None:
-        """Who is forgotten is not learnt again from one whose memory is longer."""
+    def test_expired_peer_is_not_learned_again(self) -> None:
         self.left_after(1000)
         self.directory.merge(record(CAROL, NOW_MS, "left"))
         self.directory.merge(record(ALICE, NOW_MS), claim(BOB, ALICE.peer, NOW_MS, BEGINNING + 10))
         self.assertEqual(set(self.directory.state()), {BOB.peer})
 
-    def test_learnt_in_time(self) -> None:
-        """Who departed not longer ago than that is learnt; no longer ago, and no later ahead, by clocks that differ."""
+    def test_departed_peer_is_learned_only_within_the_retention_window(self) -> None:
         for ahead, learnt in ((-100.001, False), (-100.0, True), (0.0, True), (100.0, True), (100.001, False)):
             fresh = Directory(attrs.evolve(LAN, departed_keep=self.keep))
             fresh.merge(record(CAROL, NOW_MS + round(ahead * 1000), "left"))
@@ -938,8 +880,7 @@ class ExpiryTests(SynchronousTestCase):
             known = {ALICE.peer, BOB.peer, CAROL.peer} if learnt else {BOB.peer}
             self.assertEqual(set(fresh.state()), known, ahead)
 
-    def test_far_future(self) -> None:
-        """A time far ahead keeps nobody in the directory for ever: it is then counted from when we heard of it."""
+    def test_future_departure_expires_counted_from_its_arrival(self) -> None:
         self.directory.merge(record(CAROL, LATEST, "left"))
         self.directory.merge(record(ALICE, NOW_MS + 1))
         self.directory.merge(claim(BOB, ALICE.peer, NOW_MS + 1, LATEST / 1000))
@@ -947,8 +888,7 @@ class ExpiryTests(SynchronousTestCase):
         self.assertEqual(self.left_after(100), (0, {ALICE.peer, BOB.peer, CAROL.peer}))
         self.assertEqual(self.left_after(100.5), (2, {BOB.peer}))
 
-    def test_far_future_is_not_learnt_again(self) -> None:
-        """Nor do others who still remember bring it back, time and again."""
+    def test_expired_future_departure_is_not_learned_again(self) -> None:
         facts = [record(CAROL, LATEST, "left"), record(ALICE, NOW_MS), claim(BOB, ALICE.peer, NOW_MS, LATEST / 1000)]
         self.directory.merge(*facts)
         self.left_after(1000)

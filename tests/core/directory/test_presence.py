@@ -1,4 +1,4 @@
-"""Who was a member when one of our own broadcasts went out."""
+"""Tests for tracking which peers were members at each of our broadcasts."""
 
 from __future__ import annotations
 
@@ -12,11 +12,10 @@ PEERS = "abc"
 
 
 class PresenceTests(SynchronousTestCase):
-    """Peers come and go while we talk."""
+    """Peers join and leave between broadcasts."""
 
     @given(st.lists(st.sampled_from([*PEERS, "say"]), max_size=30))
-    def test_any_order(self, steps: list[str]) -> None:
-        """Of each broadcast it is known who was there; what happens while nothing is said takes no room."""
+    def test_members_at_each_broadcast_are_known_for_any_order_of_events(self, steps: list[str]) -> None:
         presence, there, then = Presence(), set[str](), list[set[str]]()
         for step in steps:
             if step == "say":
@@ -31,8 +30,7 @@ class PresenceTests(SynchronousTestCase):
         self.assertEqual([set(presence.at(moment)) for moment in range(len(then))], then)
         self.assertEqual(set(presence.at(len(then))), there)
 
-    def test_twice(self) -> None:
-        """News that says nothing new changes nothing."""
+    def test_redundant_arrival_or_departure_changes_nothing(self) -> None:
         presence = Presence()
         presence.went("a")
         presence.came("a")
@@ -40,8 +38,7 @@ class PresenceTests(SynchronousTestCase):
         presence.came("a")
         self.assertEqual((presence.at(0), presence.at(1)), (["a"], ["a"]))
 
-    def test_bound(self) -> None:
-        """Of a peer that comes and goes without end only its last turns are remembered."""
+    def test_history_of_a_flapping_peer_is_bounded(self) -> None:
         presence = Presence()
         for _ in range(1_000):
             presence.came("a")
@@ -51,8 +48,7 @@ class PresenceTests(SynchronousTestCase):
         self.assertEqual((presence.at(1_998), presence.at(1_999), presence.at(0)), (["a"], [], []))
         self.assertLess(len(presence._changes["a"]), 20)
 
-    def test_expire(self) -> None:
-        """Those are forgotten who had gone before all that may be asked for, and the eldest of too many."""
+    def test_expire_drops_peers_departed_before_the_cutoff_and_the_oldest_excess(self) -> None:
         presence = Presence()
         for peer in "abcd":
             presence.came(peer)

@@ -1,4 +1,4 @@
-"""Peers by address range."""
+"""Tests for the index of peers by address range."""
 
 from __future__ import annotations
 
@@ -16,24 +16,22 @@ changes = st.lists(st.tuples(st.integers(0, 9), st.none() | st.sampled_from([*HO
 
 
 def filled(*hosts: str) -> Ranges:
-    """A peer at each of these hosts."""
+    """Return an index with one peer at each host."""
     ranges = Ranges()
     for number, host in enumerate(hosts):
         ranges.add(f"{number}", host)
     return ranges
 
 
-class RangesTests(SynchronousTestCase):
-    """A set of peers."""
+class RangeIndexTests(SynchronousTestCase):
+    """Grouping, sampling and finding the largest range."""
 
-    def test_range(self) -> None:
-        """A /16 and a /24 of IPv4, a /32 and a /64 of IPv6; all names are in one range."""
+    def test_range_is_a_wide_and_a_narrow_prefix_and_names_share_one(self) -> None:
         self.assertEqual(range_of("192.0.2.1"), ("192.0.0.0/16", "192.0.2.0/24"))
         self.assertEqual(range_of("2001:db8:1:2::3"), ("2001:db8::/32", "2001:db8:1:2::/64"))
         self.assertEqual(range_of("one.example"), range_of("another.example"))
 
-    def test_diverse(self) -> None:
-        """Two /24 are diverse, two hosts in one or two names are not."""
+    def test_index_is_diverse_only_with_several_ranges(self) -> None:
         for hosts, is_diverse in (
             ((), False),
             (("192.0.2.1", "192.0.2.2"), False),
@@ -44,8 +42,7 @@ class RangesTests(SynchronousTestCase):
         ):
             self.assertEqual(filled(*hosts).is_diverse, is_diverse, hosts)
 
-    def test_draw(self) -> None:
-        """First one of each /16, then one of each /24, whatever the number of peers there."""
+    def test_draw_yields_one_peer_per_wide_group_then_per_narrow_group(self) -> None:
         hosts = ["20.0.0.1", "20.1.0.1", *(f"66.6.{third}.{last}" for third in range(4) for last in range(100))]
         first = Counter[str]()
         for seed in range(300):
@@ -55,13 +52,11 @@ class RangesTests(SynchronousTestCase):
             first[drawn[0] if drawn[0] in ("0", "1") else "66"] += 1
         self.assertTrue(all(70 < times < 130 for times in first.values()), first)
 
-    def test_fullest(self) -> None:
-        """Of the /16 with the most peers the /24 with the most, though one of another /16 may have more."""
+    def test_fullest_is_the_largest_narrow_group_of_the_largest_wide_group(self) -> None:
         ranges = filled(*["20.0.0.1"] * 5, *["66.6.1.1"] * 4, *["66.6.2.1"] * 3)
         self.assertEqual(set(ranges.fullest()), {"5", "6", "7", "8"})
 
-    def test_crowd(self) -> None:
-        """A /24 over the bound, or else a /16 over it, or else nobody."""
+    def test_oversized_group_prefers_a_narrow_group_over_a_wide_group(self) -> None:
         ranges = filled(*["20.0.0.1"] * 5, *["66.6.1.1"] * 4, *["66.6.2.1"] * 3)
         self.assertEqual(len(ranges.crowd(3)), 4)
         self.assertEqual(len(ranges.crowd(6)), 7)
@@ -69,8 +64,7 @@ class RangesTests(SynchronousTestCase):
         self.assertEqual(Ranges().crowd(0), [])
 
     @given(changes)
-    def test_changes(self, changes: list[tuple[int, str | None]]) -> None:
-        """Whoever comes, moves and goes, the set is as if those who are left had come alone."""
+    def test_index_after_any_changes_equals_a_fresh_index(self, changes: list[tuple[int, str | None]]) -> None:
         ranges, left = Ranges(), dict[str, str]()
         for number, host in changes:
             if host is None:

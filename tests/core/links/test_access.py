@@ -1,4 +1,4 @@
-"""Who may join: proofs of the network's key, and lists of peers and addresses."""
+"""Tests for admission control: proofs of the network key, and allow and deny lists."""
 
 from __future__ import annotations
 
@@ -21,27 +21,25 @@ OLD, NEW, OTHER = (derive_key(secret, NETWORK) for secret in (b"old" * 16, b"new
 BINDING = b"\x07" * 32
 HOST = "10.0.1.16"
 STEPS = ((OLD,), (OLD, NEW), (NEW, OLD), (NEW,))
-"""How a network changes its key, without a moment in which two neighbouring steps do not understand each other."""
+"""The steps of a key rotation. Peers at adjacent steps always accept each other."""
 
 
 def listed(*texts: str) -> PeerList:
-    """A list of ids, addresses and ranges."""
+    """Build a list from peer ids, addresses and ranges."""
     ids = [text for text in texts if len(text) == 64]
     return PeerList.of(ids, [ipaddress.ip_network(text) for text in texts if len(text) != 64])
 
 
 class ProofTests(SynchronousTestCase):
-    """A proof is good for one end of one connection."""
+    """A proof is valid for only one end of one connection."""
 
-    def test_derived(self) -> None:
-        """The same secret makes another key in each network, and none of them is the secret."""
+    def test_same_secret_derives_a_different_key_for_each_network(self) -> None:
         secret = b"secret" * 8
         keys = {derive_key(secret, network) for network in ("p2p", "p2p2", "test")}
         self.assertEqual(len(keys), 3)
         self.assertEqual({len(key) for key in keys}, {32})
 
-    def test_all_of_it_counts(self) -> None:
-        """Whatever is different makes another proof."""
+    def test_proof_depends_on_every_input(self) -> None:
         good = (OLD, Role.DIALLER, OWN, peer_id(1), "exporter 00")
         others = (
             (NEW, *good[1:]),
@@ -53,8 +51,7 @@ class ProofTests(SynchronousTestCase):
         proofs = {admission(*arguments) for arguments in (good, *others)}
         self.assertEqual(len(proofs), 6)
 
-    def test_which_key(self) -> None:
-        """Which of several keys was proven is found, or what is wrong."""
+    def test_proven_key_returns_the_matching_key_or_the_refusal_reason(self) -> None:
         for proven, accepted in product((OLD, NEW, OTHER), STEPS):
             proof = admission(proven, Role.DIALLER, OWN, peer_id(1), "exporter 00")
             found = Access(accepted).proven_key(proof, Role.DIALLER, OWN, peer_id(1), "exporter 00")
@@ -64,8 +61,7 @@ class ProofTests(SynchronousTestCase):
         self.assertEqual(Access().proven_key("", *arguments), b"")
         self.assertEqual(Access().proven_key("0" * 64, *arguments), Objection.KEY_UNWANTED)
 
-    def test_not_shown(self) -> None:
-        """No key is in what is printed of a link or of the rules."""
+    def test_secrets_do_not_appear_in_reprs(self) -> None:
         stage = Stage(access=Access((OLD,)))
         line = TLSLine.inbound(stage, Puppet(0x10))
         line.send(line.keyed_hello(OLD))
@@ -78,18 +74,18 @@ class ProofTests(SynchronousTestCase):
 
 
 class TLSLine(Line):
-    """A connection that proves whose key the puppet holds."""
+    """A connection whose transport authenticates the puppet."""
 
     binding = BINDING
 
     @classmethod
     def inbound(cls, stage: Stage, puppet: Puppet, binding: bytes = BINDING, host: str = HOST) -> TLSLine:
-        """The puppet connects."""
+        """Connect from the puppet to the core."""
         return cls._up(stage, puppet, None, binding, host)
 
     @classmethod
     def dialled(cls, stage: Stage, puppet: Puppet, dial: Dial, binding: bytes = BINDING) -> TLSLine:
-        """The puppet is what a dial of the core finds."""
+        """Connect the puppet as the result of the core's dial."""
         return cls._up(stage, puppet, dial, binding, dial.host)
 
     @classmethod
@@ -104,27 +100,26 @@ class TLSLine(Line):
         return line
 
     def admission(self, key: bytes, role: Role = Role.DIALLER) -> str:
-        """The puppet's proof that it has a key."""
+        """Return the puppet's proof of the network key."""
         return admission(key, role, self.puppet.peer, OWN, f"exporter {self.binding.hex()}")
 
     def keyed_hello(self, key: bytes, role: Role = Role.DIALLER) -> wire.Hello:
-        """The puppet's HELLO, with that proof."""
+        """Return the puppet's HELLO with a proof of `key`."""
         return self.hello_with(self.admission(key, role))
 
     def hello_with(self, proof: str) -> wire.Hello:
-        """The puppet's HELLO, with any proof."""
+        """Return the puppet's HELLO with an arbitrary proof."""
         return msgspec.structs.replace(self.hello(), admission=proof)
 
 
 class AccessCase(SynchronousTestCase):
-    """What the tests of refusals have in common."""
+    """Shared helpers for the admission tests."""
 
     def setUp(self) -> None:
-        """A puppet."""
         self.puppet = Puppet(0x10)
 
     def check_refused(self, line: Line, why: Objection) -> None:
-        """It was told nothing but that it is not admitted, and our user why."""
+        """Assert that the puppet received only "not-admitted", and that the local report gives `why`."""
         self.assertEqual(
             [frame for frame in line.peek() if not isinstance(frame, wire.Hello)], [wire.Bye("not-admitted")]
         )
@@ -134,23 +129,22 @@ class AccessCase(SynchronousTestCase):
         self.assertFalse(line.stage.core.membership.is_alive(line.puppet.peer))
 
     def check_open(self, line: Line) -> None:
-        """The link is open."""
+        """Assert that the link is open."""
         self.assertIsNone(line.ended)
         self.assertTrue(line.stage.core.links.by_id[line.number].is_open)
 
     def dial_of(self, stage: Stage, puppet: Puppet) -> Dial:
-        """The core learns of a puppet and dials it."""
+        """Add the puppet to the directory, and return the core's dial to it."""
         stage.core.membership.merge([puppet.record()])
         stage.pass_time(3)
         [dial] = [dial for dial in stage.take_dials() if (dial.host, dial.port) == puppet.address][:1]
         return dial
 
 
-class KeyTests(AccessCase):
-    """Only who has a key of the network is admitted, where the connection proves who the peers are."""
+class TLSKeyTests(AccessCase):
+    """Over TLS, only peers with a network key are admitted."""
 
-    def test_inbound(self) -> None:
-        """Who proves the key is answered by a proof of the same key, for the other end."""
+    def test_inbound_proof_is_answered_with_a_proof_of_the_same_key(self) -> None:
         for keys, key in ((STEPS[0], OLD), (STEPS[1], OLD), (STEPS[1], NEW), (STEPS[2], OLD), (STEPS[3], NEW)):
             stage = Stage(access=Access(keys))
             line = TLSLine.inbound(stage, self.puppet)
@@ -163,8 +157,7 @@ class KeyTests(AccessCase):
             self.check_open(line)
             self.assertEqual(stage.refused, [])
 
-    def test_outbound(self) -> None:
-        """We prove our first key to whom we dial, once the connection has proven who it is, and accept any of ours."""
+    def test_dialler_proves_its_first_key_and_accepts_any_of_its_keys(self) -> None:
         for keys, answer in product(STEPS, (OLD, NEW)):
             stage = Stage(access=Access(keys))
             line = TLSLine.dialled(stage, self.puppet, self.dial_of(stage, self.puppet))
@@ -179,8 +172,7 @@ class KeyTests(AccessCase):
                 self.assertEqual(stage.refused[-1].why, Objection.WRONG_KEY)
                 self.assertIsNotNone(line.ended)
 
-    def test_refused(self) -> None:
-        """With another key, or none, or one where none is wanted, nobody hears anything of us but that."""
+    def test_wrong_missing_or_unexpected_key_receives_only_a_refusal(self) -> None:
         for keys, key, why in (
             ((OLD,), OTHER, Objection.WRONG_KEY),
             ((OLD,), None, Objection.NO_KEY),
@@ -192,8 +184,7 @@ class KeyTests(AccessCase):
             self.assertEqual([type(frame) for frame in line.peek()], [wire.Bye])
             self.check_refused(line, why)
 
-    def test_captured(self) -> None:
-        """A proof that was seen on one connection is worth nothing on another one."""
+    def test_proof_replayed_on_another_connection_is_refused(self) -> None:
         stage = Stage(access=Access((OLD,)))
         first = TLSLine.inbound(stage, self.puppet)
         proof = first.admission(OLD)
@@ -203,15 +194,13 @@ class KeyTests(AccessCase):
         first.send(first.hello_with(proof))
         self.check_open(first)
 
-    def test_anothers(self) -> None:
-        """A proof that somebody else has made for itself is worth nothing."""
+    def test_proof_made_by_another_peer_is_refused(self) -> None:
         stage = Stage(access=Access((OLD,)))
         line, other = TLSLine.inbound(stage, self.puppet), TLSLine.inbound(stage, Puppet(0x20))
         line.send(line.hello_with(other.admission(OLD)))
         self.check_refused(line, Objection.WRONG_KEY)
 
-    def test_reflected(self) -> None:
-        """Whom we dial can't send our own proof back, nor one that a dialler made."""
+    def test_reflected_proof_or_proof_for_the_wrong_role_is_refused(self) -> None:
         stage = Stage(access=Access((OLD,)))
         for reflect in (True, False):
             puppet = Puppet(0x30 + reflect)
@@ -222,23 +211,20 @@ class KeyTests(AccessCase):
             assert line.ended is not None
             self.assertEqual((line.ended.reason, stage.refused[-1].why), (Reason.NOT_ADMITTED, Objection.WRONG_KEY))
 
-    def test_unbound(self) -> None:
-        """A connection that has nothing of its own to bind a proof to is not used with a key."""
+    def test_connection_without_channel_binding_is_refused_if_a_key_is_set(self) -> None:
         for keys, reason in (((OLD,), Reason.NO_TLS), ((), None)):
             stage = Stage(access=Access(keys))
             line = TLSLine.inbound(stage, self.puppet, binding=b"")
             self.assertEqual(line.ended.reason if line.ended else None, reason)
 
-    def test_somebody_elses_record(self) -> None:
-        """The key does not let anybody in under another name."""
+    def test_network_key_does_not_allow_using_another_peers_record(self) -> None:
         stage = Stage(access=Access((OLD,)))
         line = TLSLine.inbound(stage, self.puppet)
         line.send(msgspec.structs.replace(line.keyed_hello(OLD), record=Puppet(0x20).record()))
         assert line.ended is not None
         self.assertEqual(line.ended.reason, Reason.BAD_SIGNATURE)
 
-    def test_own_address(self) -> None:
-        """Who has dialled itself hears that, though its own lists do not have it."""
+    def test_self_dial_reports_own_address_even_if_not_on_the_allow_list(self) -> None:
         stage = Stage(access=Access((OLD,), allow=listed(peer_id(0x20))), joined=False)
         stage.perform(stage.core.join([("10.0.0.1", 5050)], stage.now))
         [dial] = stage.take_dials()
@@ -253,21 +239,20 @@ class KeyTests(AccessCase):
 
 
 class PlaintextKeyTests(AccessCase):
-    """The same where the peers prove their keys themselves: the network's key is bound to both nonces."""
+    """Without TLS, the proof of the network key is bound to both nonces."""
 
     def admission(self, line: Line, theirs: str, key: bytes, role: Role) -> str:
-        """The puppet's proof that it has a key."""
+        """Return the puppet's proof of the network key."""
         nonces = (line.nonce, theirs) if role is Role.DIALLER else (theirs, line.nonce)
         return admission(key, role, line.puppet.peer, OWN, "nonces {} {}".format(*nonces))
 
     def proof(self, line: Line, hello: wire.Frame, key: bytes | None, role: Role = Role.DIALLER) -> wire.Proof:
-        """The puppet's PROOF of both keys."""
+        """Return the puppet's PROOF of its own key and the network key."""
         assert isinstance(hello, wire.Hello)
         proof = "" if key is None else self.admission(line, hello.nonce, key, role)
         return msgspec.structs.replace(line.puppet.proof(OWN, hello.nonce, line.nonce), admission=proof)
 
-    def test_inbound(self) -> None:
-        """The dialled end proves nothing before the dialler has, and then the same key."""
+    def test_dialled_peer_proves_the_same_key_only_after_the_dialler(self) -> None:
         for keys, key in product(STEPS, (OLD, NEW)):
             stage = Stage(access=Access(keys))
             line = stage.connect(self.puppet)
@@ -285,8 +270,7 @@ class PlaintextKeyTests(AccessCase):
             self.assertEqual(proof.admission, expected)
             self.check_open(line)
 
-    def test_outbound(self) -> None:
-        """Whom we dial hears our proof first, and must give its own."""
+    def test_dialler_proves_first_and_requires_a_proof_in_return(self) -> None:
         for keys, answer in product(STEPS, (OLD, NEW, None)):
             stage = Stage(access=Access(keys))
             line = stage.connect(self.puppet, self.dial_of(stage, self.puppet))
@@ -303,8 +287,7 @@ class PlaintextKeyTests(AccessCase):
                 assert line.ended is not None
                 self.assertEqual(line.ended.reason, Reason.NOT_ADMITTED)
 
-    def test_refused(self) -> None:
-        """Without the key, or with one where none is wanted, the link does not open."""
+    def test_missing_or_unexpected_key_is_refused(self) -> None:
         for keys, key, why in (((OLD,), None, Objection.NO_KEY), ((), OLD, Objection.KEY_UNWANTED)):
             stage = Stage(access=Access(keys))
             line = stage.connect(self.puppet)
@@ -313,8 +296,7 @@ class PlaintextKeyTests(AccessCase):
             line.send(self.proof(line, hello, key))
             self.check_refused(line, why)
 
-    def test_captured(self) -> None:
-        """A proof that was overheard is worth nothing on another connection, nor is our own sent back."""
+    def test_replayed_or_reflected_proof_is_refused(self) -> None:
         stage = Stage(access=Access((OLD,)))
         first = stage.connect(self.puppet)
         first.send(first.hello())
@@ -332,8 +314,7 @@ class PlaintextKeyTests(AccessCase):
             line.send(msgspec.structs.replace(self.proof(line, hello, None), admission=stolen))
             self.check_refused(line, Objection.WRONG_KEY)
 
-    def test_early_proof(self) -> None:
-        """A proof in HELLO, where it is bound to nothing yet, counts for nothing."""
+    def test_unbound_proof_in_hello_is_ignored(self) -> None:
         stage = Stage(access=Access((OLD,)))
         line = stage.connect(self.puppet)
         line.send(
@@ -345,10 +326,9 @@ class PlaintextKeyTests(AccessCase):
 
 
 class ReloadTests(AccessCase):
-    """The rules change while links are up."""
+    """The admission rules change while links are open."""
 
-    def test_rotation(self) -> None:
-        """In any two neighbouring steps each may dial the other."""
+    def test_peers_at_adjacent_rotation_steps_can_dial_each_other(self) -> None:
         for here, there in [(n, n + d) for n in range(4) for d in (-1, 0, 1) if 0 <= n + d < 4]:
             stage = Stage(access=Access(STEPS[here]))
             inbound = TLSLine.inbound(stage, self.puppet)
@@ -365,8 +345,7 @@ class ReloadTests(AccessCase):
             line.send(line.keyed_hello(proven, Role.DIALLED))
             self.check_open(line)
 
-    def test_retired(self) -> None:
-        """A link ends as soon as the key that opened it is not valid any more; others go on."""
+    def test_retiring_a_key_closes_only_the_links_that_used_it(self) -> None:
         stage = Stage(access=Access(STEPS[1]))
         old, new = TLSLine.inbound(stage, self.puppet), TLSLine.inbound(stage, Puppet(0x20), b"\x09" * 32)
         old.send(old.keyed_hello(OLD))
@@ -378,8 +357,7 @@ class ReloadTests(AccessCase):
         self.assertEqual(stage.refused[-1].why, Objection.KEY_RETIRED)
         self.check_open(new)
 
-    def test_opened_and_closed(self) -> None:
-        """A network that gets its first key, or gives up its last, drops the links that were made before."""
+    def test_adding_the_first_or_removing_the_last_key_closes_existing_links(self) -> None:
         for before, after, why in (((), (OLD,), Objection.NO_KEY), ((OLD,), (), Objection.KEY_UNWANTED)):
             stage = Stage(access=Access(before))
             line = TLSLine.inbound(stage, self.puppet)
@@ -389,8 +367,7 @@ class ReloadTests(AccessCase):
             self.assertEqual(line.ended.reason if line.ended else None, Reason.NOT_ADMITTED)
             self.assertEqual(stage.refused[-1].why, why)
 
-    def test_denied_later(self) -> None:
-        """Whoever is denied now is hung up on, be it by its id or by where it is, open or not."""
+    def test_new_deny_entry_closes_matching_links_even_during_the_handshake(self) -> None:
         for deny in (self.puppet.peer, HOST, "10.0.0.0/8"):
             stage = Stage()
             line, silent = TLSLine.inbound(stage, self.puppet), TLSLine.inbound(stage, self.puppet)
@@ -402,8 +379,7 @@ class ReloadTests(AccessCase):
                 self.assertEqual(each.ended.reason if each.ended else None, Reason.NOT_ADMITTED)
             self.check_open(bystander)
 
-    def test_forgiven(self) -> None:
-        """Who refused us is dialled again at once when our rules have changed."""
+    def test_rule_change_clears_the_backoff_for_a_peer_that_refused_us(self) -> None:
         stage = Stage(access=Access((OLD,)))
         line = TLSLine.dialled(stage, self.puppet, self.dial_of(stage, self.puppet))
         line.send(wire.Bye("not-admitted"))
@@ -413,11 +389,10 @@ class ReloadTests(AccessCase):
         self.assertTrue(stage.core.links.may_dial(record))
 
 
-class ListTests(AccessCase):
-    """Peers are let in, or not, by their id and by their address."""
+class AccessListTests(AccessCase):
+    """Peers are admitted or refused by id and by address."""
 
-    def test_admitted(self) -> None:
-        """An allow list lets in whom it names by id or by address; who is denied stays out in any case."""
+    def test_allow_list_admits_by_id_or_address_and_deny_list_overrides_it(self) -> None:
         allow = listed(self.puppet.peer, "192.0.2.0/24")
         for peer, host, deny, why in (
             (self.puppet, "10.9.9.9", (), None),
@@ -438,8 +413,7 @@ class ListTests(AccessCase):
             else:
                 self.check_refused(line, why)
 
-    def test_plaintext(self) -> None:
-        """Without TLS a peer is refused by the id that it claims, and let in only by one that it proves."""
+    def test_without_tls_claimed_id_can_refuse_but_only_proven_id_admits(self) -> None:
         stage = Stage(access=Access(allow=listed(self.puppet.peer), deny=listed(peer_id(0x20))))
         for number, why in ((0x20, Objection.DENIED), (0x30, Objection.NOT_ALLOWED)):
             line = stage.connect(Puppet(number))
@@ -451,14 +425,12 @@ class ListTests(AccessCase):
         self.assertEqual(thief.ended.reason if thief.ended else None, Reason.BAD_SIGNATURE)
         self.check_open(stage.meet(self.puppet))
 
-    def test_found_by_dialling(self) -> None:
-        """Who turns out to be somebody else, whom we do not admit, is not even introduced to us."""
+    def test_denied_peer_found_by_a_dial_is_refused(self) -> None:
         stage = Stage(access=Access(deny=listed(peer_id(0x20))))
         line = TLSLine.dialled(stage, Puppet(0x20), self.dial_of(stage, self.puppet))
         self.check_refused(line, Objection.DENIED)
 
-    def test_not_dialled(self) -> None:
-        """Whom the lists leave out we do not dial, for whatever purpose, and do not declare failed."""
+    def test_excluded_peer_is_neither_dialled_nor_declared_failed(self) -> None:
         for access in (
             Access(deny=listed(self.puppet.peer)),
             Access(deny=listed(self.puppet.address[0])),
@@ -472,24 +444,21 @@ class ListTests(AccessCase):
             self.assertEqual(stage.told(Kind.FAILED), [])
             self.assertEqual(stage.core.detection.suspicions, {})
 
-    def test_probes_go_to_others(self) -> None:
-        """The probes that it does not get others get."""
+    def test_probes_skip_excluded_peers_and_go_to_other_peers(self) -> None:
         stage = Stage(access=Access(deny=listed(self.puppet.peer)))
         other = Puppet(0x20)
         stage.core.membership.merge([self.puppet.record(), other.record()])
         stage.pass_time(1 + 1.2 * LAN.probe_interval)
         self.assertEqual({(dial.host, dial.port) for dial in stage.take_dials()}, {other.address})
 
-    def test_genesis(self) -> None:
-        """A genesis at an address that we deny ourselves is not dialled, and the user hears why."""
+    def test_denied_genesis_address_is_not_dialled_and_the_reason_is_reported(self) -> None:
         stage = Stage(access=Access(deny=listed("10.0.1.0/24")), joined=False)
         stage.perform(stage.core.join([self.puppet.address], stage.now))
         stage.pass_time(10)
         self.assertEqual(stage.take_dials(), [])
         self.assertEqual({change.reason for change in stage.changes if change.kind is Kind.RETRY}, {"not-admitted"})
 
-    def test_name(self) -> None:
-        """Behind a name any address may be: it is dialled, and judged once it is known."""
+    def test_host_name_is_dialled_and_checked_once_resolved(self) -> None:
         for access in (Access(deny=listed("10.0.1.0/24")), Access(allow=listed("192.0.2.0/24"))):
             stage = Stage(access=access, joined=False)
             stage.perform(stage.core.join([("peer.example", 7)], stage.now))
@@ -498,8 +467,9 @@ class ListTests(AccessCase):
             self.assertEqual(line.ended.reason if line.ended else None, Reason.NOT_ADMITTED)
 
     @given(st.lists(st.ip_addresses(network="10.0.0.0/24") | st.ip_addresses(v=6)), st.integers(0, 8))
-    def test_ranges(self, hosts: list[ipaddress.IPv4Address | ipaddress.IPv6Address], shorter: int) -> None:
-        """Whoever is in one of the ranges is named, and nobody else."""
+    def test_list_matches_exactly_the_hosts_in_its_ranges(
+        self, hosts: list[ipaddress.IPv4Address | ipaddress.IPv6Address], shorter: int
+    ) -> None:
         prefixes = [(host, host.max_prefixlen - shorter) for host in hosts[::2]]
         ranges = [ipaddress.ip_network(prefix, strict=False) for prefix in prefixes]
         found = PeerList.of((), ranges)
@@ -509,18 +479,17 @@ class ListTests(AccessCase):
                 self.assertEqual(found.names("", str(host)), any(host in each for each in ranges))
 
 
-class NotDeadTests(AccessCase):
-    """Who refuses us, or whom we refuse, is there."""
+class RefusalIsNotFailureTests(AccessCase):
+    """A refusal of admission by either side shows that the peer is alive."""
 
     def refuse(self, stage: Stage, found: Puppet | None = None, is_tls: bool = True) -> None:
-        """A dial of the core to the puppet finds it, or another one, which does not admit us."""
+        """Answer the core's dial with a refusal, from the expected puppet or from `found`."""
         dial = self.dial_of(stage, self.puppet)
         line: Line
         line = TLSLine.dialled(stage, found or self.puppet, dial) if is_tls else stage.connect(self.puppet, dial)
         line.send(wire.Bye("not-admitted"))
 
-    def test_answers(self) -> None:
-        """Who answers that it does not admit us is not suspected, with TLS or without, and our user hears of it."""
+    def test_peer_that_refuses_us_is_reported_but_not_suspected(self) -> None:
         for is_tls in (True, False):
             stage = Stage()
             self.refuse(stage, is_tls=is_tls)
@@ -530,14 +499,12 @@ class NotDeadTests(AccessCase):
                 [(each.peer, each.why) for each in stage.refused], [(self.puppet.peer, Objection.REFUSES_US)]
             )
 
-    def test_another(self) -> None:
-        """Somebody else at its address, who does not admit us, can't speak for it."""
+    def test_refusal_by_a_different_peer_does_not_clear_the_expected_peer(self) -> None:
         stage = Stage()
         self.refuse(stage, found=Puppet(0x30))
         self.assertEqual([*stage.core.detection.suspicions], [self.puppet.peer])
 
-    def test_witness(self) -> None:
-        """Asked about it we say that it is there, if that is proven, and otherwise nothing; nor do we later."""
+    def test_witness_reports_a_refusing_peer_as_reached_only_if_authenticated(self) -> None:
         for is_tls, said in ((True, [True]), (False, [])):
             stage = Stage()
             asker = stage.befriend(Puppet(0x20))
@@ -553,8 +520,7 @@ class NotDeadTests(AccessCase):
             verdicts = [frame.reached for frame in asker.take_kind(wire.Verdict) if isinstance(frame, wire.Verdict)]
             self.assertEqual(verdicts, said)
 
-    def test_denied_witness(self) -> None:
-        """Asked about somebody whom we deny we say nothing."""
+    def test_witness_sends_no_verdict_on_a_denied_peer(self) -> None:
         stage = Stage(access=Access(deny=listed(self.puppet.peer)))
         asker = stage.befriend(Puppet(0x20))
         stage.core.membership.merge([self.puppet.record()])
@@ -562,8 +528,7 @@ class NotDeadTests(AccessCase):
         stage.pass_time(10)
         self.assertEqual(asker.take_kind(wire.Verdict), [])
 
-    def test_neighbour(self) -> None:
-        """A neighbour that is denied, or denies us, from now on is lost, and not suspected."""
+    def test_neighbour_lost_through_a_refusal_is_not_suspected(self) -> None:
         for by_us in (True, False):
             stage = Stage()
             line = stage.befriend(self.puppet)
@@ -577,8 +542,7 @@ class NotDeadTests(AccessCase):
             [down] = [change for change in stage.changes if change.kind is Kind.LINK_DOWN]
             self.assertEqual(down.reason, "not-admitted")
 
-    def test_suspicion_ends(self) -> None:
-        """Whom we had suspected before we denied it we do not declare failed."""
+    def test_denying_a_suspect_ends_the_suspicion(self) -> None:
         stage = Stage()
         stage.fail(self.dial_of(stage, self.puppet))
         self.assertEqual([*stage.core.detection.suspicions], [self.puppet.peer])
@@ -587,8 +551,7 @@ class NotDeadTests(AccessCase):
         self.assertEqual(stage.core.detection.suspicions, {})
         self.assertEqual(stage.told(Kind.FAILED), [])
 
-    def test_pause(self) -> None:
-        """Who refuses us is dialled more and more rarely."""
+    def test_refusing_peer_is_redialled_with_backoff(self) -> None:
         stage = Stage()
         dials = []
         stage.core.membership.merge([self.puppet.record()])

@@ -1,4 +1,4 @@
-"""Arrivals: at each bound, below and above it."""
+"""Tests for each limit on inbound connections, below and above the limit."""
 
 from __future__ import annotations
 
@@ -13,22 +13,21 @@ from twisted_p2p.core.config import LAN
 
 
 class ArrivalCase(SynchronousTestCase):
-    """A peer that others connect to."""
+    """Shared helpers for a peer that receives connections."""
 
     def stage(self, **settings: Any) -> Stage:
-        """With these settings."""
+        """Create a peer with these settings."""
         return Stage(attrs.evolve(LAN, **settings))
 
     def ended(self, *lines: Line) -> list[Reason | None]:
-        """How these have ended."""
+        """Return why each link was closed, or None if it is open."""
         return [None if line.ended is None else line.ended.reason for line in lines]
 
 
-class HostTests(ArrivalCase):
-    """Links from one address, and from one range of them."""
+class HostLimitTests(ArrivalCase):
+    """The limits per address and per address range."""
 
-    def test_host(self) -> None:
-        """So many links from one address; then each newcomer takes the place of the eldest that is not open."""
+    def test_host_limit_evicts_the_oldest_link_still_in_its_handshake(self) -> None:
         stage = self.stage(max_links_host=3)
         one = stage.meet(Puppet(1), host="192.0.2.1")
         two, three = (stage.connect(Puppet(number), host="192.0.2.1") for number in (2, 3))
@@ -38,8 +37,7 @@ class HostTests(ArrivalCase):
         other = stage.connect(Puppet(5), host="192.0.2.2")
         self.assertEqual(self.ended(one, three, four, other), [None] * 4)
 
-    def test_neighbours_stay(self) -> None:
-        """Where all are neighbours it is the newcomer that goes."""
+    def test_host_limit_rejects_the_new_link_if_all_links_are_neighbours(self) -> None:
         stage = self.stage(max_links_host=2)
         lines = [stage.meet(Puppet(number), host="192.0.2.1") for number in (1, 2)]
         for line in lines:
@@ -47,8 +45,7 @@ class HostTests(ArrivalCase):
         newcomer = stage.connect(Puppet(3), host="192.0.2.1")
         self.assertEqual(self.ended(*lines, newcomer), [None, None, Reason.TOO_MANY])
 
-    def test_group(self) -> None:
-        """So many from one /24 or /64."""
+    def test_range_limit_applies_per_slash_24_or_slash_64(self) -> None:
         for hosts in (("192.0.2.{}", "192.0.3.1"), ("2001:db8::{}", "2001:db8:0:1::1")):
             stage = self.stage(max_links_group=3)
             lines = [stage.connect(Puppet(number), host=hosts[0].format(number)) for number in (1, 2, 3)]
@@ -58,21 +55,19 @@ class HostTests(ArrivalCase):
             stage.connect(Puppet(4), host=hosts[0].format(4))
             self.assertEqual(self.ended(*lines), [Reason.TOO_MANY, None, None])
 
-    def test_this_machine(self) -> None:
-        """Programs on this machine share an address, and do not count as one."""
+    def test_loopback_is_exempt_from_host_limits(self) -> None:
         stage = self.stage(max_links_host=2, max_links_group=2, arrivals_burst=2)
         lines = [stage.connect(Puppet(number), host="127.0.0.1") for number in range(1, 9)]
         self.assertEqual(self.ended(*lines), [None] * 8)
 
-    def test_own_address(self) -> None:
-        """Nor do those that share our own address: others on this machine, or behind the same router."""
+    def test_own_address_is_exempt_from_host_limits(self) -> None:
+        """Other peers on this machine or behind the same NAT share it."""
         stage = self.stage(max_links_host=2, max_links_group=2, arrivals_burst=2)
         own = stage.core.membership.own.ip_addr
         lines = [stage.connect(Puppet(number), host=own) for number in range(1, 9)]
         self.assertEqual(self.ended(*lines), [None] * 8)
 
-    def test_place_is_given_back(self) -> None:
-        """Who has gone does not count any more."""
+    def test_closed_link_frees_its_slot(self) -> None:
         stage = self.stage(max_links_host=1)
         for number in range(1, 5):
             line = stage.connect(Puppet(number), host="192.0.2.1")
@@ -80,11 +75,10 @@ class HostTests(ArrivalCase):
             line.close()
 
 
-class HandshakeTests(ArrivalCase):
-    """Handshakes in flight."""
+class HandshakeLimitTests(ArrivalCase):
+    """The limit on pending handshakes."""
 
-    def test_eldest_goes(self) -> None:
-        """Over the bound who waits longest goes, and whoever is open stays."""
+    def test_handshake_limit_evicts_the_oldest_pending_handshake(self) -> None:
         stage = self.stage(max_handshakes=2)
         opened = [stage.meet(Puppet(number)) for number in (1, 2, 3)]
         slow = [stage.connect(Puppet(number)) for number in (4, 5)]
@@ -92,8 +86,7 @@ class HandshakeTests(ArrivalCase):
         newcomer = stage.meet(Puppet(6))
         self.assertEqual(self.ended(*opened, *slow, newcomer), [None, None, None, Reason.TOO_MANY, None, None])
 
-    def test_most_crowded_goes(self) -> None:
-        """Who comes from elsewhere is not pushed out by a range that sends many."""
+    def test_handshake_limit_evicts_from_the_largest_range(self) -> None:
         stage = self.stage(max_handshakes=4)
         honest = stage.connect(Puppet(1), host="198.51.100.1")
         many = [stage.connect(Puppet(number), host=f"192.0.2.{number}") for number in range(2, 30)]
@@ -102,11 +95,10 @@ class HandshakeTests(ArrivalCase):
         self.assertEqual(self.ended(*many[-3:]), [None] * 3)
 
 
-class RateTests(ArrivalCase):
-    """Connections one after another."""
+class ConnectionRateTests(ArrivalCase):
+    """The connection rate limit per address."""
 
-    def test_rate(self) -> None:
-        """An address that comes too often is sent away unheard, until it has rested."""
+    def test_address_over_its_rate_is_aborted_until_the_limit_recovers(self) -> None:
         stage = self.stage(arrivals_burst=3, arrivals_interval=10.0)
         for number in (1, 2, 3):
             line = stage.connect(Puppet(number), host="192.0.2.1")
@@ -119,11 +111,10 @@ class RateTests(ArrivalCase):
         self.assertIsNone(stage.connect(Puppet(6), host="192.0.2.1").ended)
 
 
-class AllTests(ArrivalCase):
-    """Links in all."""
+class TotalLimitTests(ArrivalCase):
+    """The limit on all links."""
 
-    def test_crowd_pays(self) -> None:
-        """One of the range that has most links goes, and no other."""
+    def test_total_limit_evicts_only_from_the_largest_range(self) -> None:
         stage = self.stage(max_links=5)
         honest = [stage.meet(Puppet(number), host=f"198.51.{number}.1") for number in (1, 2)]
         many = [stage.connect(Puppet(number), host="192.0.2.1") for number in range(10, 20)]
@@ -131,8 +122,7 @@ class AllTests(ArrivalCase):
         self.assertEqual(len(stage.core.links.by_id), 5)
         self.assertEqual(self.ended(*many), [Reason.TOO_MANY] * 7 + [None] * 3)
 
-    def test_only_neighbours(self) -> None:
-        """Neighbours are not given up for strangers."""
+    def test_total_limit_never_evicts_a_neighbour(self) -> None:
         stage = self.stage(max_links=2, active_max=2)
         lines = [stage.befriend(Puppet(number)) for number in (1, 2)]
         newcomer = stage.connect(Puppet(3))

@@ -1,4 +1,4 @@
-"""What is dialled on the word of others."""
+"""Tests for the limits on dials to addresses learned from other peers."""
 
 from __future__ import annotations
 
@@ -20,17 +20,17 @@ CONFIG = attrs.evolve(
 VICTIM = "198.51.100.7"
 
 
-class RationTests(SynchronousTestCase):
-    """How often."""
+class FailedDialLimiterTests(SynchronousTestCase):
+    """The rate limits on failed dials."""
 
     def setUp(self) -> None:
-        """A peer in a range of its own."""
+        """Create a limiter for a peer that is alone in its range."""
         self.turn = Turn(CONFIG, random.Random(1))
         self.turn.timers.advance(BEGINNING, 1e9)
         self.dials = Ration(self.turn, lambda: "192.0.2.1")
 
     def dial_all(self, *hosts: str) -> int:
-        """Dial these in vain; how many of them we may."""
+        """Charge a failed dial to each host that is allowed, and return their number."""
         done = 0
         for host in hosts:
             if self.dials.may(host):
@@ -38,8 +38,7 @@ class RationTests(SynchronousTestCase):
                 done += 1
         return done
 
-    def test_of_a_range(self) -> None:
-        """Up to the bound, and no more, to one /24, whichever hosts there; then one each interval."""
+    def test_failed_dials_are_rate_limited_per_range(self) -> None:
         hosts = [f"198.51.100.{number}" for number in range(1, 101)]
         self.assertEqual(self.dial_all(*hosts), 3)
         self.turn.timers.advance(BEGINNING + 4.9, 1e9)
@@ -49,8 +48,7 @@ class RationTests(SynchronousTestCase):
         self.dials.expire()
         self.assertEqual(self.dial_all(*hosts), 0)
 
-    def test_in_all(self) -> None:
-        """Up to the bound to all ranges together."""
+    def test_failed_dials_are_rate_limited_across_all_ranges(self) -> None:
         hosts = [f"66.{number}.1.1" for number in range(100)]
         self.assertEqual(self.dial_all(*hosts), 7)
         self.assertFalse(self.dials.may_any())
@@ -58,20 +56,17 @@ class RationTests(SynchronousTestCase):
         self.assertTrue(self.dials.may_any())
         self.assertEqual(self.dial_all(*hosts), 1)
 
-    def test_found(self) -> None:
-        """Dials that find whom they are for cost nothing."""
+    def test_successful_dials_are_not_limited(self) -> None:
         for _ in range(100):
             self.assertEqual(self.dial_all(VICTIM), 1)
             self.dials.found(VICTIM)
 
-    def test_own_range(self) -> None:
-        """Those to our own range, and to this machine, are not counted."""
+    def test_own_range_and_loopback_are_exempt(self) -> None:
         hosts = [f"192.0.2.{number}" for number in range(100)] + ["127.0.0.1"] * 100
         self.assertEqual(self.dial_all(*hosts), 200)
         self.assertEqual(self.dial_all(VICTIM), 1)
 
-    def test_many_records(self) -> None:
-        """The dials a minute at somebody who is no peer are as many for a thousand records as for some."""
+    def test_dials_to_a_third_party_are_bounded_for_any_number_of_records(self) -> None:
         dials = []
         for records in (1, 10, 100, 500):
             stage = Stage(seed=records)
@@ -88,27 +83,24 @@ class RationTests(SynchronousTestCase):
                     count += dial.host == VICTIM
                     stage.fail(dial)
             dials.append(count)
-            print("DIALS", records, count)
         self.assertLessEqual(max(dials), LAN.vain_dials_burst + 60 / LAN.vain_dials_interval)
         self.assertGreaterEqual(min(dials), 1)
 
 
-class SenseTests(SynchronousTestCase):
-    """Which addresses."""
+class PlausibleAddressTests(SynchronousTestCase):
+    """The addresses that a peer is willing to dial."""
 
     def may(self, own: str, *hosts: str) -> list[bool]:
-        """For each of these hosts whether a peer at `own` dials it on the word of others."""
+        """Return, for each host, whether a peer at `own` considers it plausible."""
         dials = Ration(Turn(LAN, random.Random(1)), lambda: own)
         return [dials.is_sensible(host) for host in hosts]
 
-    def test_nobodys(self) -> None:
-        """Nobody dials what is no single host's."""
+    def test_unusable_addresses_are_never_dialled(self) -> None:
         hosts = ("0.0.0.0", "::", "224.0.0.1", "ff02::1", "255.255.255.255", "::ffff:0.0.0.0", "240.0.0.1")
         for own in ("127.0.0.1", "10.0.0.1", "8.8.8.8"):
             self.assertEqual(self.may(own, *hosts), [False] * len(hosts))
 
-    def test_private(self) -> None:
-        """Who listens on a public address does not dial private ones; who does not, may live there."""
+    def test_private_addresses_are_dialled_only_by_non_public_peers(self) -> None:
         private = ("10.0.0.1", "192.168.1.1", "127.0.0.1", "::1", "169.254.169.254", "fe80::1", "::ffff:10.0.0.1")
         for own in ("8.8.8.8", "2606:4700::1"):
             self.assertEqual(self.may(own, *private), [False] * len(private))
@@ -116,8 +108,7 @@ class SenseTests(SynchronousTestCase):
         for own in ("127.0.0.1", "192.168.1.2", "a.example"):
             self.assertEqual(self.may(own, *private, "9.9.9.9"), [True] * 8)
 
-    def test_link_local(self) -> None:
-        """Another machine names its own network card in a link-local address: it is dialled by ours."""
+    def test_link_local_address_is_dialled_through_the_local_interface(self) -> None:
         stage, other = Stage(), Puppet(0x20)
         other.address = "fe80::2%wlan0", 5050
         for join, own, dialled in (
@@ -131,8 +122,7 @@ class SenseTests(SynchronousTestCase):
             stage.perform(stage.core.wake(stage.now))
             self.assertIn(dialled, [dial.host for dial in stage.take_dials()])
 
-    def test_as_if_unreachable(self) -> None:
-        """A peer that says it is at such an address is found to have failed, and not a connection is tried."""
+    def test_peer_at_an_unusable_address_is_declared_failed_without_a_dial(self) -> None:
         stage = Stage()
         line = stage.befriend(Puppet(0x10))
         ghost = Puppet(0x20)

@@ -1,4 +1,4 @@
-"""Connections: who gets in, who is dropped, when, and what the other end is told."""
+"""Tests for the handshake, framing errors, slow readers and the closing of links."""
 
 from __future__ import annotations
 
@@ -18,15 +18,15 @@ from twisted_p2p.store.log.streamlog import MemoryLog
 
 
 class LinkCase(SynchronousTestCase):
-    """What the tests of links have in common."""
+    """Shared helpers for the link tests."""
 
     def setUp(self) -> None:
-        """A genesis, and a puppet."""
+        """Create a genesis and a puppet."""
         self.stage = Stage()
         self.puppet = Puppet(0x10)
 
     def check_ended(self, line: Line, reason: Reason, said: bool = True) -> None:
-        """The core has hung up, and has told the other end why if `said`."""
+        """Assert that the core closed the link for `reason`, with a #BYE if `said` is true."""
         self.assertIsNotNone(line.ended)
         assert line.ended is not None
         self.assertEqual(line.ended.reason, reason)
@@ -35,7 +35,7 @@ class LinkCase(SynchronousTestCase):
         self.assertNotIn(line.number, self.stage.core.links.by_id)
 
     def check_open(self, line: Line) -> None:
-        """The link is open."""
+        """Assert that the link is open."""
         self.assertIsNone(line.ended)
         self.assertTrue(self.stage.core.links.by_id[line.number].is_open)
 
@@ -43,8 +43,7 @@ class LinkCase(SynchronousTestCase):
 class HandshakeTests(LinkCase):
     """Two HELLOs and two proofs open a link."""
 
-    def test_inbound(self) -> None:
-        """Who connects speaks first; we answer with our HELLO and proof, and open once we have the other's."""
+    def test_inbound_link_answers_hello_and_opens_after_the_proof(self) -> None:
         line = self.stage.connect(self.puppet)
         self.assertEqual(line.take(), [])
         line.send(line.hello())
@@ -58,8 +57,7 @@ class HandshakeTests(LinkCase):
         line.send(self.puppet.proof(OWN, hello.nonce, line.nonce))
         self.check_open(line)
 
-    def test_outbound(self) -> None:
-        """Who dials speaks first."""
+    def test_dialler_sends_hello_first(self) -> None:
         other = Puppet(0x20)
         self.stage.befriend(self.puppet).send(wire.JoinedInNetwork(other.record()))
         self.stage.pass_time(2)
@@ -72,8 +70,7 @@ class HandshakeTests(LinkCase):
         self.assertIsInstance(line.take()[0], wire.Proof)
         self.check_open(line)
 
-    def test_nonces_differ(self) -> None:
-        """No two links have the same nonce, so no proof is good for two."""
+    def test_each_link_has_a_unique_nonce(self) -> None:
         nonces = []
         for number in range(1, 20):
             line = self.stage.connect(Puppet(number))
@@ -81,13 +78,11 @@ class HandshakeTests(LinkCase):
             nonces += [frame.nonce for frame in line.take_kind(wire.Hello) if isinstance(frame, wire.Hello)]
         self.assertEqual(len(set(nonces)), 19)
 
-    def test_stranger_is_no_member(self) -> None:
-        """A newcomer that has not joined yet is not in our directory."""
+    def test_peer_that_has_not_joined_is_not_added_to_the_directory(self) -> None:
         self.stage.meet(self.puppet, baseline=False)
         self.assertNotIn(self.puppet.peer, self.stage.core.membership.entries)
 
-    def test_member_is_learnt(self) -> None:
-        """A member of whom we had not heard is in our directory as soon as it has proved its key."""
+    def test_unknown_member_is_added_to_the_directory_after_its_proof(self) -> None:
         line = self.stage.connect(self.puppet)
         line.send(line.hello())
         self.assertNotIn(self.puppet.peer, self.stage.core.membership.entries)
@@ -97,16 +92,14 @@ class HandshakeTests(LinkCase):
         self.assertTrue(self.stage.core.membership.is_alive(self.puppet.peer))
         self.assertEqual(self.stage.told(Kind.JOINED), [(Kind.JOINED, self.puppet.peer)])
 
-    def test_deadline(self) -> None:
-        """Who connects and does not introduce itself is dropped after the handshake time-out, not before."""
+    def test_silent_connection_is_closed_at_the_handshake_timeout(self) -> None:
         line = self.stage.connect(self.puppet)
         self.stage.pass_time(LAN.handshake_timeout - 0.01)
         self.assertIsNone(line.ended)
         self.stage.pass_time(0.02)
         self.check_ended(line, Reason.HANDSHAKE_TIMEOUT)
 
-    def test_deadline_without_proof(self) -> None:
-        """Who says HELLO, or talks in words that we do not know, but proves nothing, is dropped as soon."""
+    def test_hello_and_unknown_frames_do_not_extend_the_handshake_timeout(self) -> None:
         line = self.stage.connect(self.puppet)
         line.send(line.hello())
         line.take()
@@ -115,60 +108,52 @@ class HandshakeTests(LinkCase):
             line.send_lines(b'{"title":"#NEWS"}')
         self.check_ended(line, Reason.HANDSHAKE_TIMEOUT)
 
-    def test_deadline_is_over(self) -> None:
-        """An open link is not subject to the handshake's deadline."""
+    def test_handshake_timeout_does_not_apply_to_an_open_link(self) -> None:
         line = self.stage.befriend(self.puppet)
         self.stage.pass_time(LAN.handshake_timeout + 1)
         self.check_open(line)
 
 
-class RefusalTests(LinkCase):
-    """Who does not keep to the handshake is dropped, and told why."""
+class HandshakeViolationTests(LinkCase):
+    """A peer that violates the handshake is disconnected with a reason."""
 
     def say(self, **changes: object) -> Line:
-        """Connect, and say a HELLO with these changes."""
+        """Connect, and send a HELLO with these fields changed."""
         line = self.stage.connect(self.puppet)
         line.send(msgspec.structs.replace(line.hello(), **changes))  # type: ignore[arg-type]
         return line
 
-    def test_wrong_version(self) -> None:
-        """A peer of another version of the protocol is told so."""
+    def test_wrong_protocol_version_is_refused(self) -> None:
         for version in (0, 2, 2**53 - 1):
             self.check_ended(self.say(version=version), Reason.WRONG_VERSION)
 
-    def test_wrong_network(self) -> None:
-        """A peer of another network is told so."""
+    def test_wrong_network_name_is_refused(self) -> None:
         self.check_ended(self.say(network="other"), Reason.WRONG_NETWORK)
 
-    def test_own_id(self) -> None:
-        """Who has reached itself hears so, and is not told of as a peer."""
+    def test_self_connection_is_refused_and_not_reported_as_a_peer(self) -> None:
         line = self.stage.connect(Puppet(0x80))
         line.send(line.hello())
         self.check_ended(line, Reason.OWN_ADDRESS)
         self.assertEqual(self.stage.told(Kind.JOINED, Kind.LINK_UP), [])
 
-    def test_bad_record(self) -> None:
-        """A record that its peer did not sign is refused before anything is said to it."""
+    def test_record_with_a_bad_signature_is_refused_before_our_hello(self) -> None:
         for change in ({"peer": peer_id(0x20)}, {"port": 1}, {"incarnation": 9}, {"sig": "0" * 128}):
             record = msgspec.structs.replace(self.puppet.record(), **change)  # type: ignore[arg-type]
             line = self.say(record=record)
             self.assertEqual([type(frame) for frame in line.peek()], [wire.Bye])
             self.check_ended(line, Reason.BAD_SIGNATURE)
 
-    def test_record_of_another_network(self) -> None:
-        """A record signed for another network is refused, though the HELLO names ours."""
+    def test_record_signed_for_another_network_is_refused(self) -> None:
         self.check_ended(self.say(record=Puppet(0x10, "other").record()), Reason.BAD_SIGNATURE)
 
-    def test_bad_proof(self) -> None:
-        """Who can't prove its key is dropped."""
+    def test_invalid_proof_is_refused(self) -> None:
         line = self.stage.connect(self.puppet)
         line.send(line.hello())
         line.take()
         line.send(wire.Proof("0" * 128))
         self.check_ended(line, Reason.BAD_SIGNATURE)
 
-    def test_replayed_proof(self) -> None:
-        """A proof that was overheard on one link is worth nothing on the next."""
+    def test_proof_replayed_from_another_link_is_refused(self) -> None:
         first = self.stage.connect(self.puppet)
         first.send(first.hello())
         [hello] = first.take_kind(wire.Hello)
@@ -182,8 +167,7 @@ class RefusalTests(LinkCase):
         self.check_ended(second, Reason.BAD_SIGNATURE)
         self.check_open(first)
 
-    def test_proof_for_another(self) -> None:
-        """A proof that was given to another peer is worth nothing to us, nor is our own sent back."""
+    def test_proof_addressed_to_another_peer_is_refused(self) -> None:
         for judge, prover in ((peer_id(0x20), self.puppet), (self.puppet.peer, Puppet(0x80))):
             line = self.stage.connect(self.puppet)
             line.send(line.hello())
@@ -192,30 +176,26 @@ class RefusalTests(LinkCase):
             line.send(prover.proof(judge, hello.nonce, line.nonce))
             self.check_ended(line, Reason.BAD_SIGNATURE)
 
-    def test_reflected_proof(self) -> None:
-        """Who sends our own proof back proves nothing."""
+    def test_reflected_proof_is_refused(self) -> None:
         line = self.stage.connect(self.puppet)
         line.send(line.hello())
         [proof] = line.take_kind(wire.Proof)
         line.send(proof)
         self.check_ended(line, Reason.BAD_SIGNATURE)
 
-    def test_proof_first(self) -> None:
-        """A proof before the HELLO is a fault."""
+    def test_proof_before_hello_is_a_bad_frame(self) -> None:
         line = self.stage.connect(self.puppet)
         line.send(wire.Proof("0" * 128))
         self.check_ended(line, Reason.BAD_FRAME)
 
-    def test_second_hello(self) -> None:
-        """A peer introduces itself once; a second HELLO ends the link, and nothing becomes of it."""
+    def test_second_hello_is_a_bad_frame(self) -> None:
         line = self.stage.connect(self.puppet)
         line.send(line.hello())
         line.take()
         line.send(line.hello())
         self.check_ended(line, Reason.BAD_FRAME)
 
-    def test_hello_and_proof_after_data(self) -> None:
-        """On an open link there is neither a HELLO nor a proof any more; the link ends, and the directory stays."""
+    def test_hello_or_proof_on_an_open_link_is_a_bad_frame_without_effect(self) -> None:
         root = None
         for number, frame in enumerate([self.puppet.record(5), None]):
             line = self.stage.meet(self.puppet)
@@ -229,8 +209,7 @@ class RefusalTests(LinkCase):
             self.check_ended(line, Reason.BAD_FRAME)
             self.assertEqual(self.stage.core.membership.digest.root(), root, number)
 
-    def test_data_before_hello(self) -> None:
-        """Data from a stranger ends the link and does nothing."""
+    def test_data_before_hello_closes_the_link_without_effect(self) -> None:
         root = self.stage.core.membership.digest.root()
         other = Puppet(0x20)
         for frame in (
@@ -251,8 +230,7 @@ class RefusalTests(LinkCase):
         self.assertEqual(self.stage.core.membership.digest.root(), root)
         self.assertEqual((self.stage.received, self.stage.take_dials()), ([], []))
 
-    def test_data_before_proof(self) -> None:
-        """Data from somebody who has not proved its key ends the link and does nothing."""
+    def test_data_before_proof_closes_the_link_without_effect(self) -> None:
         line = self.stage.connect(self.puppet)
         line.send(line.hello())
         line.take()
@@ -260,8 +238,7 @@ class RefusalTests(LinkCase):
         self.check_ended(line, Reason.BAD_FRAME)
         self.assertEqual(self.stage.core.overlay.active, {})
 
-    def test_claiming_anothers_id(self) -> None:
-        """Who claims the id of a neighbour of ours without its key gets nowhere, and the neighbour notices nothing."""
+    def test_impersonating_a_neighbour_fails_and_does_not_disturb_it(self) -> None:
         live = self.stage.befriend(self.puppet)
         thief = self.stage.connect(Puppet(0x10))
         thief.send(thief.hello(life=5))
@@ -276,8 +253,7 @@ class RefusalTests(LinkCase):
         self.stage.broadcast("still there?")
         self.assertEqual(live.take_seqs(), [1])
 
-    def test_too_many(self) -> None:
-        """Over the limit one that is no neighbour has to go, and it is told why."""
+    def test_link_limit_evicts_a_non_neighbour_with_a_reason(self) -> None:
         stage = Stage(attrs.evolve(LAN, max_links=2))
         one, two = stage.befriend(Puppet(1)), stage.meet(Puppet(2))
         three = stage.connect(Puppet(3))
@@ -287,10 +263,9 @@ class RefusalTests(LinkCase):
 
 
 class FramingTests(LinkCase):
-    """What is no frame ends the link it came on, and no other."""
+    """An invalid line closes only the link on which it arrived."""
 
-    def test_bad_frame(self) -> None:
-        """After a line that is no frame nothing that came with it is heard any more."""
+    def test_lines_after_a_bad_frame_are_ignored(self) -> None:
         good = self.stage.befriend(Puppet(0x20))
         line = self.stage.befriend(self.puppet)
         line.send_lines(self.puppet.bundle(1), b"GET / HTTP/1.1", self.puppet.bundle(2), wire.encode(wire.Ping(1)))
@@ -299,29 +274,25 @@ class FramingTests(LinkCase):
         self.check_open(good)
         self.assertEqual(good.take_seqs(), [1])
 
-    def test_unknown_title(self) -> None:
-        """A frame of a later version is counted, and the link goes on."""
+    def test_unknown_frame_type_is_counted_and_the_link_stays_open(self) -> None:
         line = self.stage.befriend(self.puppet)
         line.send_lines(b'{"title":"#NEWS","n":1}', self.puppet.bundle(1))
         self.assertEqual(self.stage.counts["unknown_title"], 1)
         self.assertEqual(self.stage.seqs(self.puppet.stream), [1])
         self.check_open(line)
 
-    def test_ends_of_lines(self) -> None:
-        """Lines may end in CR LF, and empty ones are skipped."""
+    def test_crlf_is_accepted_and_empty_lines_are_skipped(self) -> None:
         line = self.stage.befriend(self.puppet)
         line.send_lines(b"", self.puppet.bundle(1) + b"\r", b"", wire.encode(wire.AskNodesToConnect()) + b"\r")
         self.assertEqual(self.stage.seqs(self.puppet.stream), [1])
         self.assertEqual([type(frame) for frame in line.take()], [wire.ConnectableNodes])
 
-    def test_line_too_long(self) -> None:
-        """Who sends a line that is too long is told so and dropped."""
+    def test_overlong_line_closes_the_link_with_a_reason(self) -> None:
         line = self.stage.meet(self.puppet)
         self.stage.perform(self.stage.core.link_fault(line.number, Reason.LINE_TOO_LONG, self.stage.now))
         self.check_ended(line, Reason.LINE_TOO_LONG)
 
-    def test_after_the_end(self) -> None:
-        """What the shell still reports of a link that has ended changes nothing."""
+    def test_events_for_a_closed_link_are_ignored(self) -> None:
         line = self.stage.befriend(self.puppet)
         line.send_lines(b"junk")
         line.take()
@@ -336,12 +307,12 @@ class FramingTests(LinkCase):
 
 
 class SlowReaderTests(LinkCase):
-    """Who asks and does not read lets the answers wait in our memory. There is a bound for each, and one for all."""
+    """Responses to peers that do not read stay in memory, so they are limited per link and in total."""
 
     size = 200_000
 
     def setUp(self) -> None:
-        """A directory of some kilobytes; each link may let so much wait, and all together twice that."""
+        """Create a directory of a few kilobytes, with a backlog limit of `size` per link and twice that in total."""
         super().setUp()
         limits = attrs.evolve(LAN, control_max=self.size, control_total=2 * self.size)
         self.stage = Stage(limits)
@@ -353,28 +324,25 @@ class SlowReaderTests(LinkCase):
             line.written.clear()
 
     def ask(self, line: Line, size: int) -> None:
-        """Ask for the directory until so much has been written."""
+        """Request the directory until `size` bytes have been written."""
         while line.ended is None and sum(map(len, line.written)) < size:
             line.send(wire.GiveNodesInNetwork())
 
     def reasons(self) -> list[Reason | None]:
-        """Why these links have ended."""
+        """Return why each link was closed, or None if it is open."""
         return [line.ended and line.ended.reason for line in self.lines]
 
-    def test_each(self) -> None:
-        """One that lets too much wait is ended as stuck."""
+    def test_link_over_its_backlog_limit_is_closed_as_stuck(self) -> None:
         self.ask(self.lines[0], 2 * self.size)
         self.assertEqual(self.reasons(), [Reason.STUCK, None, None, None])
 
-    def test_all_together(self) -> None:
-        """If too much waits for all of them together the one for which the most waits is ended, and the others stay."""
+    def test_total_backlog_limit_closes_only_the_largest_backlog(self) -> None:
         for line, share in zip(self.lines, (0.4, 0.5, 0.75, 0.6), strict=True):
             line.congest()
             self.ask(line, round(share * self.size))
         self.assertEqual(self.reasons(), [None, None, Reason.STUCK, None])
 
-    def test_congested_later(self) -> None:
-        """It counts from when the link takes no more, however much was written before."""
+    def test_backlog_counts_towards_the_total_once_the_link_is_congested(self) -> None:
         for line, share in zip(self.lines, (0.4, 0.5, 0.75, 0.6), strict=True):
             self.ask(line, round(share * self.size))
         for line in self.lines:
@@ -382,14 +350,12 @@ class SlowReaderTests(LinkCase):
             line.congest()
         self.assertEqual(self.reasons(), [None, None, Reason.STUCK, None])
 
-    def test_fast_readers(self) -> None:
-        """Any number of links that read what was written may ask for as much as they like."""
+    def test_uncongested_links_do_not_count_towards_the_total(self) -> None:
         for line in self.lines:
             self.ask(line, round(0.9 * self.size))
         self.assertEqual(self.reasons(), [None, None, None, None])
 
-    def test_pongs(self) -> None:
-        """What was answered by a pong was read, and waits no more."""
+    def test_pong_clears_the_backlog(self) -> None:
         for line in self.lines:
             line.congest()
             self.ask(line, round(0.6 * self.size))
@@ -397,8 +363,7 @@ class SlowReaderTests(LinkCase):
             self.stage.pass_time(1.2 * LAN.ping_interval)
         self.assertEqual(self.reasons(), [None, None, None, None])
 
-    def test_ended_while_being_served(self) -> None:
-        """A neighbour that is ended as stuck while it is being served from the log takes no other with it."""
+    def test_closing_a_stuck_link_during_catch_up_does_not_affect_other_links(self) -> None:
         self.stage = Stage(attrs.evolve(LAN, control_max=5_000, retention_count=1))
         for text in "abc":
             self.stage.broadcast(text)
@@ -414,25 +379,22 @@ class SlowReaderTests(LinkCase):
         self.assertEqual(other.take_seqs(), [4])
 
 
-class EndTests(LinkCase):
-    """How links end, and that nothing of them is left."""
+class LinkClosingTests(LinkCase):
+    """Links close with the right reason, and leave no state behind."""
 
-    def test_linger(self) -> None:
-        """A link without a purpose is closed after a while."""
+    def test_idle_link_is_closed_after_the_linger_time(self) -> None:
         line = self.stage.meet(self.puppet)
         self.stage.pass_time(LAN.linger - 0.1)
         self.check_open(line)
         self.stage.pass_time(0.2)
         self.check_ended(line, Reason.DONE)
 
-    def test_neighbours_stay(self) -> None:
-        """A neighbour's link stays, however long."""
+    def test_neighbour_link_is_not_closed_when_idle(self) -> None:
         line = self.stage.befriend(self.puppet)
         self.stage.pass_time(3 * LAN.linger)
         self.check_open(line)
 
-    def test_bye(self) -> None:
-        """The reason that the other end gives is the one that the application is told."""
+    def test_reason_in_bye_is_reported_to_the_application(self) -> None:
         for reason in (Reason.LEAVING, Reason.DISPLACED, Reason.STUCK):
             line = self.stage.befriend(self.puppet)
             line.send(wire.Bye(reason.value))
@@ -441,34 +403,29 @@ class EndTests(LinkCase):
             self.assertEqual(self.stage.changes[-1].kind, Kind.LINK_DOWN)
             self.assertEqual(self.stage.changes[-1].reason, reason.value)
 
-    def test_bye_of_a_later_version(self) -> None:
-        """A reason that we do not know is "closed"."""
+    def test_unknown_bye_reason_is_reported_as_closed(self) -> None:
         line = self.stage.befriend(self.puppet)
         line.send(wire.Bye("bored"))
         self.assertEqual(self.stage.changes[-1].reason, "closed")
 
-    def test_bye_in_the_handshake(self) -> None:
-        """Who refuses us says why before any HELLO."""
+    def test_bye_is_accepted_before_hello(self) -> None:
         line = self.stage.connect(self.puppet)
         line.send(wire.Bye("too-many-links"))
         self.assertEqual(line.ended, Hangup(line.number, Reason.TOO_MANY))
 
-    def test_after_bye(self) -> None:
-        """What follows a BYE in the same read is not heard."""
+    def test_lines_after_bye_are_ignored(self) -> None:
         line = self.stage.befriend(self.puppet)
         line.send_lines(wire.encode(wire.Bye("leaving")), self.puppet.bundle(1))
         self.assertEqual(self.stage.seqs(self.puppet.stream), [])
 
-    def test_closed_without_a_word(self) -> None:
-        """A connection that breaks is told once, as closed."""
+    def test_lost_connection_is_reported_once_as_closed(self) -> None:
         line = self.stage.befriend(self.puppet)
         line.close()
         line.close()
         downs = [change for change in self.stage.changes if change.kind is Kind.LINK_DOWN]
         self.assertEqual([(change.peer, change.reason) for change in downs], [(self.puppet.peer, "closed")])
 
-    def test_no_deadlines_left(self) -> None:
-        """After any number of links have come and gone in any way, no deadline of theirs is left."""
+    def test_closed_links_leave_no_timers(self) -> None:
         before = len(self.stage.core.turn.timers)
         for number in range(1, 6):
             self.stage.connect(Puppet(number)).close()
@@ -481,8 +438,7 @@ class EndTests(LinkCase):
         self.assertEqual(self.stage.core.links.by_id, {})
         self.assertLessEqual(len(self.stage.core.turn.timers), before)
 
-    def test_own_address_is_remembered(self) -> None:
-        """An address at which a peer has found itself is not dialled again."""
+    def test_address_that_leads_to_self_is_not_redialled(self) -> None:
         address = ("192.0.2.1", 5050)
         stage = Stage(joined=False)
         stage.perform(stage.core.join([address, ("192.0.2.2", 5050)], stage.now))
@@ -504,11 +460,10 @@ class EndTests(LinkCase):
         self.assertNotIn(address, dialled)
 
 
-class RepeatTests(SynchronousTestCase):
-    """A run of the core is a function of its inputs."""
+class DeterminismTests(SynchronousTestCase):
+    """The core's behaviour is a function of its inputs."""
 
-    def test_same_inputs(self) -> None:
-        """Two cores with the same seed and the same inputs ask for the same."""
+    def test_same_seed_and_inputs_produce_the_same_actions(self) -> None:
         runs = []
         for _ in range(2):
             core = PeerCore(

@@ -1,4 +1,4 @@
-"""Penalties and bans."""
+"""Tests for penalty points and bans."""
 
 from __future__ import annotations
 
@@ -18,18 +18,18 @@ JUNK = b"junk"
 
 
 class ConductCase(SynchronousTestCase):
-    """A peer among others, some of whom break the rules."""
+    """Shared helpers for a peer that faces protocol violations."""
 
     def setUp(self) -> None:
-        """With the settings as they are."""
+        """Create a peer with the default settings."""
         self.stage = Stage()
 
     def evolve(self, **settings: Any) -> None:
-        """With other settings."""
+        """Replace the peer with one that has these settings."""
         self.stage = Stage(attrs.evolve(LAN, **settings))
 
     def offend(self, puppet: Puppet, times: int, host: str = "") -> Line:
-        """It breaks the rules, and comes again."""
+        """Make the puppet connect and send a bad frame, `times` times."""
         for _ in range(times):
             line = self.stage.meet(puppet, host=host)
             line.send_lines(JUNK)
@@ -37,17 +37,16 @@ class ConductCase(SynchronousTestCase):
         return line
 
     def refusal(self, puppet: Puppet, host: str = "") -> str:
-        """What it is told when it comes, instead of a HELLO; "" if it is let in."""
+        """Connect the puppet, and return the reason for its refusal, or "" if it is admitted."""
         line = self.stage.connect(puppet, host=host)
         line.send(line.hello())
         return "".join(frame.reason for frame in line.take() if isinstance(frame, wire.Bye))
 
 
 class BanTests(ConductCase):
-    """A peer that breaks the rules again and again is not let in for a while."""
+    """A peer that repeatedly violates the protocol is banned temporarily."""
 
-    def test_third_offence(self) -> None:
-        """Two are forgiven, the third is not; it is told why, and the application until when."""
+    def test_third_violation_causes_a_ban_that_is_reported(self) -> None:
         self.offend(ALICE, 2)
         self.assertEqual((self.refusal(ALICE), self.stage.bans), ("", []))
         self.offend(ALICE, 1)
@@ -55,17 +54,15 @@ class BanTests(ConductCase):
         self.assertEqual(self.refusal(ALICE), "banned")
         self.assertEqual(self.refusal(BOB), "")
 
-    def test_ends(self) -> None:
-        """After its time it is let in."""
+    def test_ban_ends_after_ban_time(self) -> None:
         self.offend(ALICE, 3)
         self.stage.pass_time(LAN.ban_time - 1)
         self.assertEqual(self.refusal(ALICE), "banned")
         self.stage.pass_time(2)
         self.assertEqual(self.refusal(ALICE), "")
 
-    def test_clock_set(self) -> None:
-        """A ban is as long as it was to be, also if the clock is put right meanwhile, by most of a day or by two."""
-        for ahead in (-80_000.0, 172_800.0):  # whoever is further behind meets nobody
+    def test_setting_the_clock_does_not_change_the_ban_duration(self) -> None:
+        for ahead in (-80_000.0, 172_800.0):  # a clock further behind prevents any link
             self.evolve()
             self.stage.core.turn.ahead = ahead
             self.offend(ALICE, 3)
@@ -76,8 +73,7 @@ class BanTests(ConductCase):
             self.stage.pass_time(2)
             self.assertEqual(self.refusal(ALICE), "")
 
-    def test_twice_as_long(self) -> None:
-        """Each ban is twice as long as the one before, up to a longest; after that time it counts no more."""
+    def test_ban_duration_doubles_up_to_the_maximum_and_then_resets(self) -> None:
         self.evolve(ban_max=3 * LAN.ban_time)
         terms = []
         for _ in range(4):
@@ -89,15 +85,13 @@ class BanTests(ConductCase):
         self.offend(ALICE, 3)
         self.assertEqual(self.stage.bans[-1].until - self.stage.now, LAN.ban_time)
 
-    def test_decays(self) -> None:
-        """Who breaks the rules now and then is not banned."""
+    def test_occasional_violations_decay_without_a_ban(self) -> None:
         for _ in range(20):
             self.offend(ALICE, 1)
             self.stage.pass_time(LAN.penalty_half_life)
         self.assertEqual(self.stage.bans, [])
 
-    def test_not_asked(self) -> None:
-        """We do not ask it to be our neighbour either."""
+    def test_banned_peer_is_not_sent_neighbour_requests(self) -> None:
         self.offend(ALICE, 3)
         self.stage.befriend(BOB).send(wire.JoinedInNetwork(ALICE.record()))
         self.stage.pass_time(LAN.probe_interval * 10)
@@ -105,8 +99,7 @@ class BanTests(ConductCase):
         purposes = {attempt.purpose for attempt in attempts if attempt.peer == ALICE.peer}
         self.assertEqual(purposes, {Purpose.PROBE})
 
-    def test_unproven_key(self) -> None:
-        """What somebody does in another's name, without its key, is not held against that one."""
+    def test_violations_under_an_unproven_id_do_not_penalise_that_peer(self) -> None:
         for _ in range(10):
             line = self.stage.connect(BOB)
             line.send(line.hello())
@@ -114,9 +107,7 @@ class BanTests(ConductCase):
             self.assertEqual(line.ended and line.ended.reason, Reason.BAD_SIGNATURE)
         self.assertEqual((self.refusal(BOB), self.stage.bans), ("", []))
 
-    def test_proven_by_the_connection(self) -> None:
-        """Where the connection proves the key, who is banned is told so before it has said a word, and can offend no
-        more."""
+    def test_banned_peer_is_refused_as_soon_as_tls_authenticates_it(self) -> None:
         self.offend(ALICE, 3)
         line = self.stage.connect(ALICE)
         self.stage.perform(self.stage.core.link_secured(line.number, ALICE.peer, self.stage.now))
@@ -127,8 +118,7 @@ class BanTests(ConductCase):
         self.stage.perform(self.stage.core.link_secured(other.number, BOB.peer, self.stage.now))
         self.assertIsNone(other.ended)
 
-    def test_bounded(self) -> None:
-        """The list of bans, and that of penalties, have room for so many; what matters least gives way."""
+    def test_ban_and_penalty_tables_are_bounded(self) -> None:
         self.evolve(bans_max=2, penalties_max=3)
         for number in range(1, 9):
             self.offend(Puppet(number), 1)
@@ -140,11 +130,10 @@ class BanTests(ConductCase):
         self.assertEqual([*self.stage.core.conduct._terms], [Puppet(number).peer for number in (2, 3, 4)])
 
 
-class AddressTests(ConductCase):
-    """Many keys behind one address."""
+class AddressBanTests(ConductCase):
+    """Violations by many keys from one address."""
 
-    def test_address(self) -> None:
-        """It is banned after so many more offences, by whatever keys, and then refused before a word is heard."""
+    def test_address_is_banned_after_many_violations_and_refused_before_the_handshake(self) -> None:
         for number in range(1, 25):
             self.offend(Puppet(number), 1, host="192.0.2.1")
         self.assertEqual(self.stage.bans, [])
@@ -154,8 +143,7 @@ class AddressTests(ConductCase):
         self.assertEqual((line.ended, line.written), (Hangup(line.number, Reason.TOO_MANY, abort=True), []))
         self.assertEqual(self.refusal(BOB, host="192.0.2.2"), "")
 
-    def test_silence(self) -> None:
-        """Connections that never say a word count, too, a little."""
+    def test_many_handshake_timeouts_ban_an_address(self) -> None:
         self.evolve(penalty_half_life=1e9)
         for _ in range(251):
             self.assertEqual(self.stage.bans, [])
@@ -164,22 +152,21 @@ class AddressTests(ConductCase):
         self.stage.pass_time(LAN.handshake_timeout * 2)
         self.assertEqual([ban.subject for ban in self.stage.bans], ["192.0.2.1"])
 
-    def test_this_machine(self) -> None:
-        """This machine's address is never banned: other programs on it have done nothing."""
+    def test_loopback_is_never_banned(self) -> None:
         for number in range(1, 80):
             self.offend(Puppet(number), 1, host="127.0.0.1")
         self.assertEqual(self.stage.bans, [])
         self.assertEqual(self.refusal(BOB, host="127.0.0.1"), "")
 
-    def test_own_address(self) -> None:
-        """Nor is our own, which others on this machine have, or behind the same router."""
+    def test_own_address_is_never_banned(self) -> None:
+        """Other peers on this machine or behind the same NAT share it."""
         own = self.stage.core.membership.own.ip_addr
         for number in range(1, 80):
             self.offend(Puppet(number), 1, host=own)
         self.assertEqual((self.stage.bans, self.refusal(BOB, host=own)), ([], ""))
 
-    def test_shared_address(self) -> None:
-        """Nor is one at which a peer is said to be, and nothing is held against it: others there are banned by key."""
+    def test_address_of_an_innocent_member_is_not_banned(self) -> None:
+        """Offenders at that address are still banned by id."""
         self.stage.befriend(BOB).send(wire.JoinedInNetwork(ALICE.record(address=("192.0.2.1", 5050))))
         for number in range(1, 9):
             self.offend(Puppet(number), 3, host="192.0.2.1")
@@ -189,8 +176,7 @@ class AddressTests(ConductCase):
         self.offend(ALICE, 1, host="192.0.2.1")
         self.assertEqual(self.stage.bans[-1].subject, "192.0.2.1")
 
-    def test_dialled(self) -> None:
-        """What is found at an address that others told is not held against that address, where it is no peer."""
+    def test_dialled_server_that_is_not_a_peer_is_not_penalised(self) -> None:
         self.stage.befriend(BOB)
         for number in range(1, 60):
             self.stage.core.links.dial(Purpose.PROBE, ("192.0.2.1", 22), Puppet(number).peer)
@@ -203,11 +189,10 @@ class AddressTests(ConductCase):
         self.assertEqual((self.stage.bans, self.refusal(ALICE, host="192.0.2.1")), ([], ""))
 
 
-class SetTests(ConductCase):
-    """What the user, or an earlier life, has banned."""
+class ExternalBanTests(ConductCase):
+    """Bans set by the user, by an earlier run or by a remote peer."""
 
-    def test_set(self) -> None:
-        """Whoever is on the list loses its links, and is refused; whoever is not starts anew."""
+    def test_set_bans_disconnects_listed_peers_and_clears_lifted_bans(self) -> None:
         self.offend(ALICE, 3)
         line = self.stage.befriend(BOB)
         until = self.stage.now + 60
@@ -217,8 +202,7 @@ class SetTests(ConductCase):
         self.offend(ALICE, 2)
         self.assertEqual(len(self.stage.bans), 1)
 
-    def test_who_bans_us_is_there(self) -> None:
-        """A peer that has banned us is not dead for that: nobody is told so."""
+    def test_peer_that_bans_us_is_not_suspected(self) -> None:
         self.stage.meet(BOB).send(wire.JoinedInNetwork(ALICE.record()))
         for _ in range(200):
             self.stage.pass_time(LAN.probe_interval / 10)

@@ -1,4 +1,4 @@
-"""Pings: a silent peer is noticed, and a slow one is left alone."""
+"""Tests that pings detect a silent peer and tolerate a slow peer."""
 
 from __future__ import annotations
 
@@ -10,24 +10,23 @@ from twisted_p2p.core.config import LAN
 
 PING_TIMEOUT = LAN.ping_interval * 1.2 + LAN.ping_timeout
 UNNOTICED = LAN.refill_interval * 1.2
-"""Of a stop only what follows the first deadline is noticed; there is always one within this time."""
+"""The maximum undetected part of a stall. A stall is measured from the first timer, which is due within this time."""
 
 
 class PingTests(LinkCase):
-    """Every link watches itself."""
+    """Keepalive pings on neighbour links."""
 
     def pings(self, line: Line) -> list[int]:
-        """The numbers of the pings that came since this was last called; all else is forgotten."""
+        """Consume all received frames, and return the numbers of the pings."""
         return [frame.n for frame in line.take_all() if isinstance(frame, wire.Ping)]
 
     def silent(self) -> Line:
-        """A neighbour that does not answer pings."""
+        """Return a neighbour that does not answer pings."""
         line = self.stage.befriend(self.puppet)
         line.answers = False
         return line
 
-    def test_answer(self) -> None:
-        """A ping is answered with its number, after everything that came before it."""
+    def test_ping_is_answered_in_order_with_its_number(self) -> None:
         line = self.stage.befriend(self.puppet)
         line.send(wire.AskNodesToConnect(), wire.Ping(77), wire.AskNodesToConnect())
         kinds = [type(frame) for frame in line.take_all()]
@@ -35,8 +34,7 @@ class PingTests(LinkCase):
         line.send(wire.Ping(0))
         self.assertEqual(line.take_all(), [wire.Pong(0)])
 
-    def test_date(self) -> None:
-        """The first answer, and each eighth after it, has the date."""
+    def test_first_and_every_eighth_pong_carry_the_date(self) -> None:
         line = self.stage.befriend(self.puppet)
         line.send(*map(wire.Ping, range(1, 18)))
         pongs = [frame for frame in line.take_all() if isinstance(frame, wire.Pong)]
@@ -44,8 +42,7 @@ class PingTests(LinkCase):
         self.assertEqual([pong.n for pong in pongs if pong.date == date], [1, 9, 17])
         self.assertEqual([pong for pong in pongs if pong.date is None and pong.n % 8 == 1], [])
 
-    def test_clock(self) -> None:
-        """How wrong a clock is, is never exaggerated: what an answer has taken counts in its favour."""
+    def test_clock_offset_estimate_discounts_the_round_trip(self) -> None:
         for number, ahead, least in ((0x30, 90.0, 89.0), (0x40, -90.0, -90.0), (0x50, 0.5, 0.0), (0x60, -0.0, 0.0)):
             puppet = Puppet(number)
             line = self.stage.befriend(puppet)
@@ -58,8 +55,7 @@ class PingTests(LinkCase):
             assert link.timing.ahead is not None
             self.assertLess(abs(link.timing.ahead - least), 0.11)
 
-    def test_regular(self) -> None:
-        """A neighbour is pinged once in each interval, and lives as long as it answers."""
+    def test_responsive_neighbour_is_pinged_each_interval_and_stays_connected(self) -> None:
         line = self.stage.befriend(self.puppet)
         self.stage.pass_time(100)
         self.check_open(line)
@@ -68,8 +64,7 @@ class PingTests(LinkCase):
         [number] = self.pings(line)
         self.assertGreater(number, 100 / (LAN.ping_interval * 1.2) - 1)
 
-    def test_in_turn(self) -> None:
-        """Of many idle links each is asked in its turn, a few at a time, and a silent one is found as surely."""
+    def test_idle_links_are_pinged_in_rotation_and_silence_is_still_detected(self) -> None:
         lines = [self.stage.befriend(Puppet(number)) for number in range(0x30, 0x38)]
         self.stage.pass_time(100)
         for line in lines:
@@ -84,8 +79,7 @@ class PingTests(LinkCase):
         for line in lines:
             self.check_ended(line, Reason.PING_TIMEOUT, said=False)
 
-    def test_silent(self) -> None:
-        """A neighbour that says nothing is dropped at the deadline, at once and without a word."""
+    def test_silent_neighbour_is_aborted_at_the_timeout_without_bye(self) -> None:
         line = self.silent()
         self.stage.pass_time(PING_TIMEOUT)
         self.check_ended(line, Reason.PING_TIMEOUT, said=False)
@@ -93,8 +87,7 @@ class PingTests(LinkCase):
         self.assertTrue(line.ended.abort)
         self.assertIn((Kind.LINK_DOWN, self.puppet.peer), self.stage.told(Kind.LINK_DOWN))
 
-    def test_not_before_the_deadline(self) -> None:
-        """An answer that comes just in time is good."""
+    def test_pong_just_before_the_timeout_keeps_the_link(self) -> None:
         line = self.silent()
         while not (pings := self.pings(line)):
             self.stage.pass_time(0.1)
@@ -104,8 +97,7 @@ class PingTests(LinkCase):
         self.stage.pass_time(LAN.ping_interval * 0.7)
         self.check_open(line)
 
-    def test_talks_but_never_answers(self) -> None:
-        """A peer that sends bundles and pings of its own but never answers ours is dropped at the deadline."""
+    def test_peer_that_sends_bundles_but_no_pongs_times_out(self) -> None:
         line = self.silent()
         seq = 0
         for _ in range(round(PING_TIMEOUT * 10) + 1):
@@ -116,10 +108,9 @@ class PingTests(LinkCase):
         self.check_ended(line, Reason.PING_TIMEOUT, said=False)
         self.assertGreater(len(self.stage.seqs(self.puppet.stream)), 50)
 
-    def test_one_end_asks(self) -> None:
-        """Where the other end of an idle link asks in time, we ask now and then only; where much is sent, we do."""
+    def test_incoming_pings_reduce_our_pings_only_on_an_idle_link(self) -> None:
         little, much = b'{"title":"#MORE"}', b'{"title":"#MORE","x":"%b"}' % (b"x" * 3_000)
-        asks = [wire.encode(wire.AskNodesToConnect())] * 10  # of which the answers are much longer
+        asks = [wire.encode(wire.AskNodesToConnect())] * 10  # these have much longer responses
         for number, lines, least, most in ((0x30, [little], 15, 25), (0x40, [much], 40, 60), (0x50, asks, 40, 60)):
             line = self.stage.befriend(Puppet(number))
             self.stage.pass_time(LAN.ping_interval * 1.2)
@@ -131,8 +122,7 @@ class PingTests(LinkCase):
             [asked] = self.pings(line)
             self.assertTrue(least <= asked <= most, (least, asked, most))
 
-    def test_asks_but_never_answers(self) -> None:
-        """Nor does it help on an idle link to ask all the time."""
+    def test_peer_that_sends_pings_but_no_pongs_times_out(self) -> None:
         line = self.silent()
         for n in range(round(PING_TIMEOUT * 10) + 1):
             if line.ended is None:
@@ -140,8 +130,7 @@ class PingTests(LinkCase):
                 self.stage.pass_time(0.1)
         self.check_ended(line, Reason.PING_TIMEOUT, said=False)
 
-    def test_wrong_number(self) -> None:
-        """A pong with a number that was never asked, or that was answered before, counts for nothing."""
+    def test_pong_with_a_wrong_number_does_not_prevent_the_timeout(self) -> None:
         line = self.silent()
         while not (pings := self.pings(line)):
             self.stage.pass_time(0.1)
@@ -150,8 +139,7 @@ class PingTests(LinkCase):
         self.stage.pass_time(LAN.ping_timeout)
         self.check_ended(line, Reason.PING_TIMEOUT, said=False)
 
-    def test_old_pong(self) -> None:
-        """Who repeats its first answer is dropped once the second is due."""
+    def test_repeated_old_pong_does_not_prevent_the_timeout(self) -> None:
         line = self.silent()
         while not (pings := self.pings(line)):
             self.stage.pass_time(0.1)
@@ -162,15 +150,13 @@ class PingTests(LinkCase):
                 self.stage.pass_time(0.1)
         self.check_ended(line, Reason.PING_TIMEOUT, said=False)
 
-    def test_unsolicited(self) -> None:
-        """A pong that nobody asked for is counted, and no fault."""
+    def test_unsolicited_pong_is_counted_without_closing_the_link(self) -> None:
         line = self.stage.befriend(self.puppet)
         line.send(wire.Pong(1), wire.Pong(5))
         self.assertEqual(self.stage.counts["pong_unasked"], 2)
         self.check_open(line)
 
-    def test_a_late_wake_judges_nobody(self) -> None:
-        """Who stood still itself, and finds its pings unanswered, gives the others as long again."""
+    def test_local_stall_extends_the_ping_timeout(self) -> None:
         line = self.silent()
         while not (pings := self.pings(line)):
             self.stage.pass_time(0.1)
@@ -184,8 +170,7 @@ class PingTests(LinkCase):
         self.stage.pass_time(LAN.ping_timeout)
         self.check_open(line)
 
-    def test_a_late_wake_only_puts_off(self) -> None:
-        """After a stop of ours a dead neighbour is dropped all the same, a time-out later."""
+    def test_dead_neighbour_still_times_out_after_a_local_stall(self) -> None:
         line = self.silent()
         while not self.pings(line):
             self.stage.pass_time(0.1)
@@ -193,8 +178,7 @@ class PingTests(LinkCase):
         self.stage.pass_time(PING_TIMEOUT)
         self.check_ended(line, Reason.PING_TIMEOUT, said=False)
 
-    def test_handshake_and_a_late_wake(self) -> None:
-        """Who connected just before we stood still has its whole time for the handshake."""
+    def test_local_stall_extends_the_handshake_timeout(self) -> None:
         line = self.stage.connect(self.puppet)
         self.stage.stand_still(60)
         self.stage.pass_time(LAN.handshake_timeout - UNNOTICED)
@@ -202,8 +186,7 @@ class PingTests(LinkCase):
         self.stage.pass_time(UNNOTICED)
         self.check_ended(line, Reason.HANDSHAKE_TIMEOUT)
 
-    def test_slow_reader(self) -> None:
-        """A neighbour that takes little but talks is kept for two minutes; then it is given up as stuck."""
+    def test_congested_but_active_neighbour_is_stuck_only_after_paused_timeout(self) -> None:
         line = self.silent()
         line.congest()
         for _ in range(round(LAN.paused_timeout) - 1):
@@ -216,15 +199,13 @@ class PingTests(LinkCase):
         line.written = [written for written in line.written if b"#BYE" in written]
         self.check_ended(line, Reason.STUCK, said=False)
 
-    def test_stuck_and_silent(self) -> None:
-        """A neighbour that takes nothing and says nothing is given up at the ping's deadline."""
+    def test_congested_and_silent_neighbour_is_stuck_at_the_ping_timeout(self) -> None:
         line = self.silent()
         line.congest()
         self.stage.pass_time(PING_TIMEOUT)
         self.check_ended(line, Reason.STUCK, said=False)
 
-    def test_trip(self) -> None:
-        """The time there and back is known after the first answer; a slower one counts for little."""
+    def test_rtt_follows_faster_samples_and_damps_slower_samples(self) -> None:
         line = self.silent()
         link = self.stage.core.links.by_id[line.number]
         self.assertEqual(link.timing.trip, float("inf"))

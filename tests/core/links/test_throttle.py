@@ -1,4 +1,4 @@
-"""How fast a link may talk: at each bound, below and above it."""
+"""Tests for each rate limit of a link, below and above the limit."""
 
 from __future__ import annotations
 
@@ -18,11 +18,10 @@ from twisted_p2p.core.config import LAN
 ALICE, BOB = Puppet(0x10), Puppet(0x20)
 
 
-class BucketTests(SynchronousTestCase):
-    """A token bucket that may be overdrawn."""
+class OverdraftBucketTests(SynchronousTestCase):
+    """A token bucket that can be overdrawn."""
 
-    def test_overdrawn(self) -> None:
-        """What is missing takes its time to come back, and no more than the burst does."""
+    def test_overdraft_is_repaid_at_the_rate_and_refill_stops_at_the_burst(self) -> None:
         bucket = Bucket(10, 2.0)
         self.assertEqual(bucket.spend(10, 100.0), 0.0)
         self.assertEqual(bucket.spend(3, 100.0), 1.5)
@@ -31,8 +30,9 @@ class BucketTests(SynchronousTestCase):
         self.assertEqual(bucket.spend(1, 10_000.0), 0.5)
 
     @given(st.lists(st.tuples(st.floats(0, 10), st.integers(0, 50)), max_size=50))
-    def test_rate(self, spent: list[tuple[float, int]]) -> None:
-        """Who waits as it is told never has more than the burst and what the rate gives, and one helping over that."""
+    def test_caller_that_waits_exceeds_burst_plus_rate_by_at_most_one_spend(
+        self, spent: list[tuple[float, int]]
+    ) -> None:
         bucket, now, total = Bucket(20, 5.0), 0.0, 0
         for after, tokens in spent:
             now += after
@@ -42,26 +42,26 @@ class BucketTests(SynchronousTestCase):
 
 
 class PaceCase(SynchronousTestCase):
-    """A peer and its neighbour."""
+    """Shared helpers for a peer with one neighbour."""
 
     def befriend(self, **settings: Any) -> tuple[Stage, Line]:
-        """The neighbour has sent what it takes to become one; with these settings."""
+        """Create a peer with these settings, and a neighbour with unused rate limits."""
         stage = Stage(attrs.evolve(LAN, **settings))
         line = stage.befriend(ALICE)
         self.forget(stage, line)
         return stage, line
 
     def forget(self, stage: Stage, line: Line) -> None:
-        """What has been sent so far does not count."""
+        """Reset the link's rate limits."""
         stage.core.links.by_id[line.number].pace = None
         stage.pauses.clear()
 
 
-class SlowedTests(PaceCase):
-    """Over a soft bound less is read, and nothing is lost."""
+class BackpressureTests(PaceCase):
+    """Exceeding a soft limit pauses reading, and loses no data."""
 
     def check_pause(self, stage: Stage, line: Line, lines: list[bytes], seconds: float) -> None:
-        """At the bound nothing happens; a line more, and nothing is read for so long."""
+        """Assert that only the last line exceeds the limit, and pauses reading for `seconds`."""
         line.send_lines(*lines[:-1])
         self.assertEqual(stage.pauses, [])
         line.send_lines(lines[-1])
@@ -70,40 +70,34 @@ class SlowedTests(PaceCase):
         self.assertAlmostEqual(pause.seconds, seconds, places=3)
         self.assertIsNone(line.ended)
 
-    def test_lines(self) -> None:
-        """Bundles: so many lines."""
+    def test_exceeding_the_line_limit_pauses_reading(self) -> None:
         stage, line = self.befriend(lines_burst=10, lines_rate=4.0)
         self.check_pause(stage, line, [ALICE.bundle(seq) for seq in range(1, 12)], 0.25)
         self.assertEqual(stage.seqs(ALICE.stream), list(range(1, 12)))
 
-    def test_bytes(self) -> None:
-        """So many bytes."""
+    def test_exceeding_the_byte_limit_pauses_reading(self) -> None:
         lines = [ALICE.bundle(seq, "x" * 500) for seq in range(1, 5)]
         size = sum(map(len, lines))
         stage, line = self.befriend(bytes_burst=size - 1, bytes_rate=10.0)
         self.check_pause(stage, line, lines, 0.1)
 
-    def test_control(self) -> None:
-        """So many lines that are no bundles; bundles do not count."""
+    def test_control_line_limit_pauses_reading_and_excludes_bundles(self) -> None:
         stage, line = self.befriend(control_burst=10, control_rate=5.0)
         line.send_lines(*(ALICE.bundle(seq) for seq in range(1, 50)))
         self.check_pause(stage, line, [wire.encode(wire.Frontier([]))] * 11, 0.2)
 
-    def test_control_bytes(self) -> None:
-        """So many bytes of them."""
+    def test_exceeding_the_control_byte_limit_pauses_reading(self) -> None:
         frame = wire.encode(wire.JoinedInNetwork(BOB.record()))
         stage, line = self.befriend(control_bytes_burst=5 * len(frame), control_bytes_rate=float(len(frame)))
         self.check_pause(stage, line, [frame] * 6, 1.0)
 
-    def test_stranger(self) -> None:
-        """Of who is no neighbour each line counts as ten."""
+    def test_control_line_from_a_non_neighbour_counts_ten_times(self) -> None:
         stage = Stage(attrs.evolve(LAN, control_burst=50, control_rate=10.0))
         line = stage.meet(ALICE)
         self.forget(stage, line)
         self.check_pause(stage, line, [wire.encode(wire.Frontier([]))] * 6, 1.0)
 
-    def test_rests_and_answers_late(self) -> None:
-        """Who is not read from is not held to be dead meanwhile."""
+    def test_paused_link_does_not_time_out_during_the_pause(self) -> None:
         stage, line = self.befriend(control_burst=10, control_rate=1.0)
         line.answers = False
         line.send_lines(*[wire.encode(wire.Frontier([]))] * 40)
@@ -114,10 +108,9 @@ class SlowedTests(PaceCase):
 
 
 class FloodingTests(PaceCase):
-    """Over the hard bound the link is ended."""
+    """Exceeding the hard limit closes the link."""
 
-    def test_requests(self) -> None:
-        """So many frames that a peer sends for itself."""
+    def test_request_flood_closes_the_link(self) -> None:
         frames = (wire.Ping(1), wire.AskRandomNode(), wire.Graft([]), wire.Roots("0" * 16, "0" * 16))
         for frame in frames:
             _, line = self.befriend(requests_burst=20, requests_rate=1.0)
@@ -126,47 +119,43 @@ class FloodingTests(PaceCase):
             line.send(frame)
             self.assertEqual(line.ended, Hangup(line.number, Reason.FLOODING))
 
-    def test_suspects_and_answers(self) -> None:
-        """Who is told of thousands of peers that are not there asks about each, and whoever is asked answers."""
+    def test_suspects_verdicts_and_pongs_do_not_count_as_flooding(self) -> None:
+        """A correct peer that learns of thousands of dead peers sends a frame about each."""
         _, line = self.befriend(requests_burst=20, requests_rate=1.0)
         for frame in (wire.Suspect(BOB.peer, 1), wire.Verdict(BOB.peer, 1, reached=True), wire.Pong(1)):
             line.send(*[frame] * 100)
         self.assertIsNone(line.ended)
 
-    def test_unknown_titles(self) -> None:
-        """Frames of a later version count as well."""
+    def test_unknown_frames_count_as_flooding(self) -> None:
         _, line = self.befriend(requests_burst=20, requests_rate=1.0)
         line.send_lines(*[b'{"title":"#LATER"}'] * 21)
         self.assertEqual(line.ended and line.ended.reason, Reason.FLOODING)
 
-    def test_slowly(self) -> None:
-        """At the rate it may go on for ever."""
+    def test_requests_below_the_rate_never_close_the_link(self) -> None:
         stage, line = self.befriend(requests_burst=20, requests_rate=1.0)
         for _ in range(100):
             line.send(wire.AskRandomNode())
             stage.pass_time(2.0)
         self.assertIsNone(line.ended)
 
-    def test_floods_of_others(self) -> None:
-        """What a neighbour passes on is not held against it, however much it is."""
+    def test_forwarded_frames_do_not_count_as_flooding(self) -> None:
         _, line = self.befriend(requests_burst=20, requests_rate=1.0)
         line.send(*[wire.JoinedInNetwork(BOB.record())] * 100)
         line.send(*[wire.Frontier([])] * 100)
         self.assertIsNone(line.ended)
 
 
-class ServiceTests(PaceCase):
-    """What is sent again from the log."""
+class RetransmissionLimitTests(PaceCase):
+    """The rate limit on bundles served from the log."""
 
     def graft(self, stage: Stage, line: Line, position: int) -> list[int]:
-        """It asks for a stream from there on; the seqs that it gets."""
+        """Request Bob's stream from `position`, and return the sequence numbers received."""
         line.take()
         line.send(wire.Graft([(*BOB.stream, position)]))
         stage.pass_time(0.1)
         return line.take_seqs()
 
-    def test_again(self) -> None:
-        """Who asks for the same again and again gets it so often, and then at the rate."""
+    def test_repeated_grafts_are_served_up_to_the_burst_and_then_at_the_rate(self) -> None:
         stage, line = self.befriend(served_burst=25, served_rate=1.0, grafts_again=10_000)
         stage.befriend(BOB).send_lines(*(BOB.bundle(seq) for seq in range(1, 11)))
         stage.pass_time(1)
@@ -180,8 +169,7 @@ class ServiceTests(PaceCase):
         stage.pass_time(6)
         self.assertEqual(self.graft(stage, line, 1), list(range(1, 11)))
 
-    def test_others(self) -> None:
-        """It is another one's loss in nothing, and new bundles come to it all the same."""
+    def test_limit_affects_neither_other_neighbours_nor_new_bundles(self) -> None:
         stage, line = self.befriend(served_burst=5, served_rate=0.001)
         bob = stage.befriend(BOB)
         bob.send_lines(*(BOB.bundle(seq) for seq in range(1, 11)))

@@ -161,8 +161,9 @@ class Whereabouts:
         return (self._living[peer] for peer in self.hidden.draw(self.rng))
 
     def drawn_by_range(self) -> Iterator[Record]:
-        """Iterate over reachable peers, one from each address range in turn. Half of the time, `tried` peers come
-        first.
+        """Iterate over reachable peers, one from each address range in turn.
+
+        Half of the time, the `tried` peers come first.
 
         Bitcoin Core's addrman selects similarly. If all peers are in one range, the order is uniformly random.
         """

@@ -103,7 +103,7 @@ class Membership:
         return [self.entries[peer].record for peer in self._departed]
 
     def is_ahead(self, time: int) -> bool:
-        """Return whether `time`, in ms since 1970, is so far ahead of our clock that one of the clocks must be wrong."""
+        """Return whether `time`, in ms since 1970, is so far ahead of our clock that a clock must be wrong."""
         return time > (self.turn.date + self.turn.config.clock_ahead) * 1000
 
     def is_alive(self, peer: str) -> bool:
@@ -185,7 +185,7 @@ class Membership:
         return "&".join(filter(None, (more_of(self.standing), self.about)))
 
     def describe(self, about: str) -> None:
-        """Set the application's metadata, which the next record will carry. `publish_metadata` creates such a record."""
+        """Set the application's metadata for the next record, which `publish_metadata` can create."""
         self.about = about
 
     def say_about(self) -> bool:
@@ -391,9 +391,7 @@ class Membership:
         return True
 
     def _make_room(self, entry: PeerEntry) -> bool:
-        """Make room for a live peer by evicting the oldest departed peer, or else a live peer. Return whether it
-        worked.
-        """
+        """Evict the oldest departed peer, or else a live peer, for a live `entry`. Return whether there is room."""
         if entry.status != ALIVE:
             return False
         if self._departed:

@@ -134,7 +134,7 @@ class Ranges:
         return wide.near[wide.ladder.top[1]]
 
     def crowd(self, most: int) -> list[str]:
-        """Return the peers of a narrow group, or else a wide group, with more than `limit` peers; [] if there is none."""
+        """Return the peers of a narrow group, or else a wide group, larger than `limit`; [] if there is none."""
         if not self._wides or self._ladder.top[0] <= most:
             return []
         wide, fullest = self._wides[self._ladder.top[1]], self.fullest()

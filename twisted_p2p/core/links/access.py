@@ -30,9 +30,7 @@ class Role(str, enum.Enum):
 
 
 def derive_key(secret: bytes, network: str) -> bytes:
-    """Derive the 32-byte key for a network's proofs. Networks with the same secret but different names get different
-    keys.
-    """
+    """Derive the 32-byte key for a network's proofs. One secret yields a different key for each network name."""
     return hmac.digest(secret, f"p2p network key\n{network}".encode(), "sha256")
 
 

@@ -26,7 +26,9 @@ OFFENCES = {
     Reason.HANDSHAKE_TIMEOUT: 4.0,
     Reason.NO_TLS: 4.0,
 }
-"""Penalty points by the reason for closing a link. 100 points cause a ban, usually at the third violation in minutes.
+"""Penalty points by the reason for closing a link. 
+
+A peer is banned at 100 points, usually at its third violation within a few minutes.
 """
 _ENOUGH = 100.0
 _OF_ADDRESS = 10
