@@ -406,7 +406,7 @@ class PollState(enum.Enum):
 class Polled:
     """The responses to the scatter-gather poll `caller`, as encoded JSON by peer id.
 
-    While the state is RUNNING, `answers` holds only the new responses. The final `PollResult` holds all of them.
+    While the state is RUNNING, `answers` holds only the new responses. The final `PollUpdate` holds all of them.
     """
 
     caller: int

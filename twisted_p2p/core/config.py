@@ -238,7 +238,7 @@ class Config:
     # --- joining
     retry_first: float = 0.5
     retry_max: float = 5.0
-    """The backoff between join attempts. 
+    """The backoff between join attempts.
 
     It doubles from the first value to the maximum, and is multiplied by a random factor between 0.5 and 1.5.
     """
@@ -250,7 +250,7 @@ class Config:
     It cannot exceed the default, because the number of messages in a bundle is limited.
     """
     line_max: int = 1_048_576
-    """The maximum length of a line on the wire, excluding the newline. 
+    """The maximum length of a line on the wire, excluding the newline.
 
     All peers of a network must use the same value.
     """
@@ -265,7 +265,7 @@ class Config:
     All peers of a network must use the same value.
     """
     burst: int = 65_536
-    """The bytes of messages written to one link per turn. 
+    """The bytes of messages written to one link per turn.
 
     The rest follows in the next turn of the event loop, so that pings get through.
     """

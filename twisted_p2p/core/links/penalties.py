@@ -26,7 +26,7 @@ OFFENCES = {
     Reason.HANDSHAKE_TIMEOUT: 4.0,
     Reason.NO_TLS: 4.0,
 }
-"""Penalty points by the reason for closing a link. 
+"""Penalty points by the reason for closing a link.
 
 A peer is banned at 100 points, usually at its third violation within a few minutes.
 """
