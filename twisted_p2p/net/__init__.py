@@ -1,1 +1,1 @@
-"""The shell that runs a `PeerCore` on a Twisted reactor."""
+"""The I/O shell that runs a `PeerCore` on a Twisted reactor."""

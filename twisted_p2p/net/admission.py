@@ -25,7 +25,7 @@ from twisted_p2p.store.networkstate import NetworkStateFile, fingerprint
 
 MAX_FINGERPRINTS = 32
 _OTHER_NETWORK = (
-    "This peer belongs to another network already: start a new one for this invitation, with another --data-dir."
+    "This peer already belongs to another network. To use this invitation, start a new peer with another --data-dir."
 )
 _ROTATED = " If its own network has a new key, ask for an invitation from a member that this peer has met."
 _MERGE = " To merge the two open networks instead, join by address, with --join HOST:PORT."
@@ -180,7 +180,7 @@ class Admission:
         self._set_pending(attrs.evolve(before, invitation=invitation, was_unused=is_unused) if is_stored else None)
 
     def _check_open_network(self, invitation: Invitation, core: PeerCore) -> bool:
-        """Return whether an open network's invitation is recognised as ours; False if nothing tells.
+        """Return whether an open network's invitation is recognised as ours; False if there is no evidence either way.
 
         Raises:
             JoinError: Its ids or its founder show that the network is not ours.

@@ -1,4 +1,4 @@
-"""The bans of a peer, from the core and from the file in the data directory."""
+"""Tracks the bans that the core issues, and persists them in the data directory."""
 
 from __future__ import annotations
 
@@ -19,38 +19,39 @@ class BanList:
     """The bans of one peer.
 
     Args:
-        file: where they are kept; None: nowhere.
-        most: how many are kept there.
+        file: Persists the bans; None keeps them in memory only.
+        max_bans: The maximum number of bans in the file.
+
     Raises:
-        DataDirError: the file can't be read.
+        DataDirError: The file cannot be read.
     """
 
     def __init__(self, file: BansFile | None, most: int) -> None:
         self._file, self._most = file, most
         self._bans: dict[str, Banned] = {}
         self._made: dict[str, None] = {}
-        """Those that were made in this life, by the date that was thought right."""
+        """The subjects banned in this run. Their expiry times depend on a wall clock that may still be corrected."""
         self._told = BoundedLog("Further bans", "more peers or addresses were banned.")
         self.use(self.read())
 
     def standing(self, date: float) -> list[Banned]:
-        """The bans that have not ended."""
+        """Return the bans that have not expired."""
         return [ban for ban in self._bans.copy().values() if ban.until > date]
 
     def times(self) -> dict[str, float]:
-        """Until when each ban lasts, in seconds since 1970."""
+        """Return the expiry time of each ban, in seconds since 1970."""
         return {ban.subject: ban.until for ban in self._bans.values()}
 
     def read(self) -> list[Banned]:
-        """The bans in the file, which the user may have changed. Raises DataDirError."""
+        """Read the bans from the file, which the user may have edited. Raises DataDirError."""
         return [*self._bans.values()] if self._file is None else self._file.read()
 
     def use(self, bans: list[Banned]) -> None:
-        """Replace all bans by these."""
+        """Replace all bans."""
         self._bans = {ban.subject: ban for ban in bans}
 
     def clock_set(self, by: float) -> None:
-        """The date was set forward by so many seconds, or back: the bans of this life last as long as they were to."""
+        """Shift the bans of this run after a wall clock step of `by` seconds, so that they keep their duration."""
         moved = {
             subject: attrs.evolve(ban, until=ban.until + by)
             for subject, ban in self._bans.items()
@@ -64,7 +65,7 @@ class BanList:
                 _log.error("Bans may end too early or too late after a restart. {error}", error=error)
 
     def lift(self, subject: str) -> bool:
-        """End the ban of a peer or an address; whether there was one. Raises DataDirError."""
+        """Lift the ban of a peer or an address, and return whether it existed. Raises DataDirError."""
         if subject not in self._bans:
             return False
         if self._file is not None:
@@ -73,14 +74,14 @@ class BanList:
         return True
 
     def add(self, ban: Banned, held: Container[str], now: float, date: float) -> None:
-        """Add a ban; of the others those are kept that are `held` still. `now`: in steady seconds."""
+        """Add a ban, and drop those whose subject is not in `still_banned`. `now` is monotonic time in seconds."""
         self._bans[ban.subject] = ban
         self._made[ban.subject] = None
         self._bans = {subject: each for subject, each in self._bans.items() if subject in held}
         self._made = {subject: None for subject in self._made if subject in self._bans}
-        self._told.say(now, "Banned, until when, and why: {ban}", ban=ban_line(ban))
+        self._told.say(now, "Banned (subject, expiry, reason): {ban}", ban=ban_line(ban))
         if self._file is not None:
             try:
                 self._file.add(ban, date, self._most)
             except DataDirError as error:
-                _log.error("This ban ends with this process. {error}", error=error)
+                _log.error("Cannot store the ban, so it ends when this process exits. {error}", error=error)

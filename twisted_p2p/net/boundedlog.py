@@ -1,4 +1,4 @@
-"""Log lines that others can cause: some are written, then only their number, so that no disk fills up."""
+"""Rate-limits the log lines that remote peers can trigger, so that they cannot fill the disk."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ from twisted.python.failure import Failure
 
 LINES = 10
 PERIOD = 60.0
-"""So many lines of a kind are logged in so many seconds, and further ones counted."""
+"""At most `MAX_LINES` lines of one kind are logged per `PERIOD` seconds. Further lines are only counted."""
 REMEMBERED = 1_000
-"""How many log lines a `Recent` remembers at most."""
+"""The maximum number of entries in a `RepeatFilter`."""
 _QUOTED = 40
 """Characters of a suppressed line that its summary quotes."""
 
@@ -24,10 +24,10 @@ _log = Logger(namespace="p2p")
 
 @attrs.define
 class Budget:
-    """How many lines may still be logged.
+    """The number of lines that may still be logged in the current period.
 
     Args:
-        more: a sentence for the log, with the number {n} of those that were not, once others may be again.
+        summary_format: Logged when the next period starts, with the number of suppressed lines as {n}.
     """
 
     _more: str
@@ -36,14 +36,14 @@ class Budget:
     _lines: int = 0
 
     def look(self, now: float) -> None:
-        """Begin a new period, if it is time."""
+        """Start a new period if the current one has ended, and log the summary of the suppressed lines."""
         if now >= self._since + PERIOD:
             if self.unlogged:
                 _log.info(self._more, n=self.unlogged)
             self._since, self._lines, self.unlogged = now, 0, 0
 
     def take(self, now: float) -> bool:
-        """Whether one more may be logged; else it is counted."""
+        """Return whether another line may be logged. If not, count it as suppressed."""
         self.look(now)
         if self._lines < LINES:
             self._lines += 1
@@ -54,22 +54,22 @@ class Budget:
 
 @attrs.define
 class Recent:
-    """Remembers what was logged lately, and about whom, so that it is not repeated too soon.
+    """Remembers recent log lines by subject and topic, to suppress repetitions.
 
     Args:
-        pause: seconds until the same may be logged again.
+        interval: Seconds until the same line may be logged again.
     """
 
     _pause: float
     _logged: dict[tuple[str, str], float] = attrs.field(factory=dict)
-    """For each peer or address, and what was said about it: when it was logged last, the longest ago first."""
+    """When each (peer or address, topic) was last logged, oldest first."""
 
     def has(self, whom: str, what: str, now: float) -> bool:
-        """Whether this was logged so lately that it is not to be repeated."""
+        """Return whether this line was logged too recently to be repeated."""
         return now < self._logged.get((whom, what), float("-inf")) + self._pause
 
     def add(self, whom: str, what: str, now: float) -> None:
-        """Remember that this was logged."""
+        """Record that this line was logged."""
         self._logged.pop((whom, what), None)
         self._logged[whom, what] = now
         if len(self._logged) > REMEMBERED:
@@ -77,32 +77,32 @@ class Recent:
 
 
 class BoundedLog:
-    """Logs lines of one kind.
+    """A rate-limited log for one kind of line.
 
     Args:
-        further: what is no longer logged: the beginning of a sentence.
-        unlogged_were: what the further ones were: the end of a sentence that begins with their number.
+        subject: Names the suppressed lines. It starts the sentence that announces the suppression.
+        summary: Ends the sentence that starts with the number of suppressed lines.
     """
 
     def __init__(self, further: str, unlogged_were: str) -> None:
         self._further, self._budget = further, Budget("{n} " + unlogged_were)
 
     def say(self, now: float, text: str, **values: object) -> bool:
-        """Log this line, or only count it. Returns whether it was logged."""
+        """Log the line, or only count it if the limit is reached. Return whether it was logged."""
         is_logged = self._budget.take(now)
         if is_logged:
             _log.info(text, **values)
         elif self._budget.unlogged == 1:
-            _log.info("{what} are not logged, but counted, for {period:g} s.", what=self._further, period=PERIOD)
+            _log.info("{what} are counted instead of logged for {period:g} s.", what=self._further, period=PERIOD)
         return is_logged
 
 
 class RateLimitedLog:
-    """Logs each format string at most `LINES` times in `PERIOD` seconds, and counts the rest. Thread-safe.
+    """Logs each format string at most `MAX_LINES` times in `PERIOD` seconds, and counts the rest. Thread-safe.
 
     Args:
-        logger: gets the lines that pass.
-        now: returns monotonic seconds.
+        logger: Receives the lines that pass.
+        now: Returns monotonic seconds.
     """
 
     def __init__(self, logger: Logger, now: Callable[[], float] = time.monotonic) -> None:

@@ -1,4 +1,4 @@
-"""How much is read from a connection at once, and may wait to be written: more if it carries much, and fast."""
+"""Adapts a connection's read size and write buffer to its throughput."""
 
 from __future__ import annotations
 
@@ -9,20 +9,20 @@ import attrs
 from twisted_p2p.net.tlswrites import MUCH
 
 LITTLE = 2**16
-"""Twisted's own size. One message of 64 KiB fills it: the next ones would wait, and be read out of the log again."""
+"""Twisted's default. One 64 KiB message fills it, so later messages would wait and be read back from the log."""
 LONG = 2**13
-"""Bytes of a line, on average, from which on many are read at once: a thousand short ones take a tenth of a second."""
+"""The average line length in bytes above which large reads are used. A thousand short lines take 0.1 s to process."""
 SOON, LATE = 0.25, 1.0
-"""Seconds in which a full buffer has to empty to grow, and after which it shrinks: pings wait behind what is in it."""
+"""Drain times in seconds below which a full buffer grows, and above which it shrinks, because pings queue behind it."""
 
 
 @attrs.define(eq=False)
 class Buffer:
-    """The buffer of one connection, which doubles up to `MUCH`. Twisted has one size for both directions.
+    """The buffer size of one connection, which doubles up to `MAX_BUFFER_SIZE`. Twisted uses it for both directions.
 
     Args:
-        connection: the one below TLS.
-        clock: the reactor.
+        connection: The transport below TLS.
+        clock: The reactor.
     """
 
     _connection: Any
@@ -33,11 +33,11 @@ class Buffer:
 
     @classmethod
     def of(cls, transport: Any, clock: Any) -> Buffer:
-        """The one of this transport, with TLS or without."""
+        """Create the buffer for a transport, with or without TLS."""
         return cls(getattr(transport, "transport", None) or transport, clock)
 
     def read(self, size: int, lines: int) -> None:
-        """One read had so many bytes, and has completed so many lines."""
+        """Adapt the size after a read of `size` bytes that completed `lines` lines."""
         if size * 4 < self.size * 3:
             return
         if lines * LONG > size:
@@ -46,11 +46,11 @@ class Buffer:
             self._set(2 * self.size)
 
     def filled(self) -> None:
-        """More waits to be written than may."""
+        """Record that the write buffer is full."""
         self._full_since = self._clock.seconds()
 
     def emptied(self) -> None:
-        """All of it has gone out."""
+        """Adapt the size to the time that the write buffer took to drain."""
         if self._full_since is None:
             return
         took, self._full_since = self._clock.seconds() - self._full_since, None

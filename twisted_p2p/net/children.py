@@ -1,4 +1,4 @@
-"""Helps processes that are forked from this one, which inherit sockets and files that they must not use."""
+"""Runs clean-up hooks in forked child processes, which inherit sockets and files that they must not use."""
 
 from __future__ import annotations
 
@@ -13,48 +13,47 @@ from twisted_p2p.system import machine
 T = TypeVar("T")
 
 ELSEWHERE = (
-    "This peer runs in the process that started it, and not in this one, which was forked from it: start a peer here,"
-    " after the fork."
+    "This peer runs in the parent process and cannot be used in a forked child. Start a new peer after the fork."
 )
-"""The error of calls in a child that want to use a peer of its parent."""
+"""The error message for a call in a child process to a peer of its parent."""
 
 _forsaking: weakref.WeakKeyDictionary[Any, Callable[[Any], object]] = weakref.WeakKeyDictionary()
 _process = os.getpid()
 
 
 def in_children(owner: T, forsake: Callable[[T], object]) -> None:
-    """Have `forsake(owner)` called in each process that is forked from this one, before anything else runs there.
+    """Call `hook(owner)` in each forked child process, before any other code runs there.
 
-    This ends when the owner is garbage-collected. In the child only the thread that has forked goes on. Locks that
-    other threads had at that moment stay locked for ever, so `forsake` has to replace them.
+    The registration ends when the owner is garbage-collected. Only the forking thread survives in the child. Locks that
+    other threads held at the fork stay locked forever, so `hook` must replace them.
     """
     _forsaking[owner] = forsake
 
 
 def is_left_behind(reactor: Any) -> bool:
-    """Whether a reactor stays with the parent. Call this in a child.
+    """Return whether a reactor stays with the parent process. Call this in the child.
 
-    A daemon forks before its reactor runs, so its reactor goes on in the child.
+    A daemon forks before its reactor runs, so its reactor continues in the child.
     """
     return getattr(reactor, "running", False) is True
 
 
 def notice() -> None:
-    """Check whether this process is a child by now. Some servers fork in C, and do not tell Python."""
+    """Run the hooks if the process id has changed. Some servers fork in C without notifying Python."""
     if os.getpid() != _process:
         _forked()
 
 
 def keep_for_ever(inherited: object) -> None:
-    """Never free an object, not even at the end of the process.
+    """Prevent an object from ever being freed, even at interpreter exit.
 
-    To free a connection of SQLite is to close it, and a child must not do that to a connection of its parent.
+    Freeing an SQLite connection closes it, and a child must not close a connection of its parent.
     """
     ctypes.pythonapi.Py_IncRef(ctypes.py_object(inherited))
 
 
 def _forked() -> None:
-    global _process  # there is one
+    global _process  # process-wide state
     _process = os.getpid()
     for owner, forsake in [*_forsaking.items()]:
         forsake(owner)

@@ -1,4 +1,4 @@
-"""`Connections`: makes and ends the connections of one peer. It tells the core what happens on them."""
+"""Opens and closes the connections of one peer, and reports their events to the core."""
 
 from __future__ import annotations
 
@@ -21,21 +21,21 @@ from twisted_p2p.net.wrongprotocol import StrangerLog
 
 
 class Connections:
-    """The connections of one peer, each with the number by which the core knows it.
+    """The connections of one peer, indexed by the link ids that the core uses.
 
     Args:
-        clock: the reactor, with steady timers.
-        config: the settings of the peer.
-        credentials: what the peer proves its key with; None: nothing is encrypted.
-        turns: call the core.
-        tally: counts bytes.
-        pieces: gets the connections that are for pieces of files alone.
-        may_connect: returns whether somebody may connect from an address.
-        made: called for each new connection, before the core hears of it.
+        clock: The reactor, with monotonic timers.
+        config: The settings of the peer.
+        credentials: The peer's TLS credentials; None disables encryption.
+        turns: Runs calls into the core.
+        tally: Counts bytes.
+        pieces: Takes over the connections that carry only file pieces.
+        may_connect: Returns whether connections from a host are allowed.
+        on_connection: Called for each new connection, before the core is notified.
 
     Attributes:
-        links: the connections by their numbers.
-        listener: the factory for connections that others make.
+        links: The connections by link id.
+        listener: The factory for inbound connections.
     """
 
     def __init__(
@@ -61,16 +61,16 @@ class Connections:
         self._dialer = self._make_dialer()
         self.listener = self._make_factory(None)
         self._ended: Callable[[], object] | None = None
-        """Called once the last connection has ended; None: new ones are welcome."""
+        """Called when the last connection has closed. None while new connections are accepted."""
 
     def _make_dialer(self) -> Dialer:
         return Dialer(self.clock, self._make_factory, self._dial_failed, self._resolver, self._misses.missed)
 
     def _make_factory(self, dial: int | None, answers: bool = False) -> Any:
-        """A factory for connections that others make to us, or for one dial of ours.
+        """Return a factory for inbound connections, or for one outbound dial.
 
         Args:
-            answers: we play the part of the one who was dialled.
+            answers: Take the listener's role although this peer dials, as one side does in hole punching.
         """
         factory = LinkFactory(self, dial)
         if self._credentials is None:
@@ -78,10 +78,10 @@ class Connections:
         return TLSFactory(self.clock, self._credentials, dial is not None and not answers, factory, self.stranger)
 
     def transports(self) -> list[Any]:
-        """The transports of all connections."""
+        """Return the transports of all connections."""
         return [link.transport for link in self.links.values()]
 
-    # --- what the core asks for
+    # --- actions of the core
 
     def write(self, action: Write) -> None:
         """Send lines."""
@@ -94,19 +94,19 @@ class Connections:
         self._dialer.dial(action)
 
     def hang_up(self, action: Hangup) -> None:
-        """End a connection."""
+        """Close a connection."""
         link = self.links.get(action.link)
         if link is not None:
             link.hang_up(action.abort)
 
     def pause(self, action: Pause) -> None:
-        """Read nothing on a connection for a while."""
+        """Pause reading from a connection, to apply backpressure."""
         link = self.links.get(action.link)
         if link is not None and not link.hung_up:
             link.rest(action.seconds)
 
     def hand_over(self, action: HandOver) -> None:
-        """A connection is for pieces of files from now on, or there is none."""
+        """Turn a connection into a piece link, or report that the piece link could not be opened."""
         link = self.links.get(action.link)
         taken = self._pieces.handed(action, None if link is None else link.transport)
         if link is None:
@@ -117,13 +117,16 @@ class Connections:
             taken.pause()
 
     def relay(self, action: Relay) -> None:
-        """Join two connections. Where one has ended already the core is about to hear of that, and ends the other."""
+        """Join two connections into a relay circuit.
+
+        If one has already closed, the core is about to be notified, and closes the other.
+        """
         one, two = self.links.get(action.link), self.links.get(action.other)
         if one is not None and two is not None:
             splice(one, two, self._relays)
 
     def go_on_within(self, action: Within) -> None:
-        """A connection with a door carries another one from now on."""
+        """Start a tunnelled connection inside a connection to a relay."""
         link = self.links.get(action.link)
         if link is None or link.hung_up:
             self._dial_failed(action.dial, Reason.CLOSED)
@@ -132,10 +135,10 @@ class Connections:
         link.hand_over(tunnel)
         tunnel.begin(self._make_factory(action.dial, action.answers).buildProtocol(None))
 
-    # --- what a `LinkProtocol` tells
+    # --- events from `LinkProtocol`
 
     def link_made(self, link: LinkProtocol) -> None:
-        """A connection is there."""
+        """Register a new connection and notify the core."""
         if self._ended is not None or self._turns.failure is not None:
             link.transport.abortConnection()
             return
@@ -143,7 +146,7 @@ class Connections:
         link.begin(self._numbers)
         self.links[self._numbers] = link
         self._made()
-        # Forwarded letters and relayed connections share one rate limit. Recovery may have replaced the core.
+        # Relayed messages and relay circuits share one rate limit. Recovery may have replaced the core.
         self._turns.core.letters.throttle.charge = self._relays.carried
         here, there = link.transport.getHost(), link.transport.getPeer()
         host, ports = getattr(there, "host", ""), (getattr(here, "port", 0), getattr(there, "port", 0))
@@ -151,32 +154,32 @@ class Connections:
         self._turns.run(lambda core, now: core.link_up(link.number, link.dial, now, host, proves, ports))
 
     def link_secured(self, link: LinkProtocol, peer: str, binding: bytes) -> None:
-        """The connection has proven whose key the other end holds; `binding` is what only this connection has."""
+        """Report the peer id that TLS has authenticated. `binding` is the connection's unique channel binding."""
         self._turns.run(lambda core, now: core.link_secured(link.number, peer, now, binding))
 
     def is_open(self, link: LinkProtocol) -> bool:
-        """Whether the other end has introduced itself and proven its key."""
+        """Return whether the remote peer has completed the handshake and proven its key."""
         known = self._turns.core.links.by_id.get(link.number)
         return known is not None and known.is_open
 
     def lines_received(self, link: LinkProtocol, lines: list[bytes]) -> None:
-        """Whole lines have arrived."""
+        """Pass complete lines to the core."""
         self._tally.bytes_in += len(lines) + sum(map(len, lines))
         self._turns.run(lambda core, now: core.lines_received(link.number, lines, now))
 
     def stranger(self, link: LinkProtocol, spoke: str) -> None:
-        """The first bytes of a connection are those of another protocol, and no frame can come of them."""
+        """Reject a connection whose first bytes belong to another protocol."""
         if link.dial is None:
             client = link.transport.getPeer()
             self._strangers.met(client.host, client.port, spoke, self.clock.seconds())
         self._turns.run(lambda core, now: core.link_fault(link.number, Reason.BAD_FRAME, now))
 
     def line_too_long(self, link: LinkProtocol) -> None:
-        """The other end does not keep to the protocol."""
+        """Report a line that exceeds the limit as a protocol violation."""
         self._turns.run(lambda core, now: core.link_fault(link.number, Reason.LINE_TOO_LONG, now))
 
     def congested(self, link: LinkProtocol) -> None:
-        """The buffer of a connection is full: perhaps by the last frames before it becomes one for pieces."""
+        """Report a full write buffer. The last frames before a handover to a piece link may have filled it."""
 
         def tell(core: PeerCore, now: float) -> Actions:
             if link.taker is not None:
@@ -186,11 +189,11 @@ class Connections:
         self._turns.run(tell)
 
     def drained(self, link: LinkProtocol) -> None:
-        """The buffer of a connection is empty."""
+        """Report that the write buffer has drained."""
         self._turns.run(lambda core, now: core.drained(link.number, now))
 
     def link_lost(self, link: LinkProtocol, reason: Reason) -> None:
-        """A connection is gone."""
+        """Unregister a closed connection and notify the core."""
         was_known = self.links.pop(link.number, None) is not None
         if self._ended is None:
             if was_known:
@@ -202,17 +205,17 @@ class Connections:
         self._turns.run(lambda core, now: core.dial_failed(dial, now, reason))
 
     def explain(self, changed: Changed) -> Changed:
-        """Add what the last dial has met to a change that says that nobody could be reached."""
+        """Add the last dial error to a change that reports an unreachable address."""
         return self._misses.explain(changed)
 
     def was_refused(self, address: tuple[str, int]) -> bool:
-        """Whether there is a machine at this address, and no peer, as far as dials have met."""
+        """Return whether the last failed dial to this address was refused: the host is up, but no peer listens."""
         return self._misses.was_refused(address)
 
-    # --- the end
+    # --- shutdown
 
     def cut(self) -> None:
-        """End all connections at once, and give up all dials: the core that knows them is dropped."""
+        """Abort all connections and dials, because the core that owns them is being discarded."""
         links = [*self.links.values()]
         self.links.clear()
         self._dialer.stop()
@@ -221,20 +224,20 @@ class Connections:
             link.transport.abortConnection()
 
     def close(self, ended: Callable[[], object]) -> None:
-        """Dial nobody any more, and take no new connections. `ended` is called once all that there are have ended."""
+        """Stop dialling and accepting connections. Call `on_closed` once all existing connections have closed."""
         self._ended = ended
         self._dialer.stop()
         if not self.links:
             ended()
 
     def stop(self) -> None:
-        """Look up no more names."""
+        """Stop the DNS resolver."""
         self._resolver.stop()
 
     def forsake(self) -> None:
-        """This process was forked from that of the peer, which goes on there: close our copies of the connections.
+        """Close a forked child's copies of the sockets. The peer continues in the parent process.
 
-        A connection whose end is held open here would not end for the others where that process is killed.
+        Otherwise, remote peers would not see the connections close when the parent is killed.
         """
         for transport in self.transports():
             if hasattr(transport, "socket"):

@@ -1,4 +1,4 @@
-"""What dials have met that have reached nobody, as the operating system tells it. Users read it in a sentence."""
+"""Records the operating system's errors for failed dials, so that messages to the user can name the cause."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from twisted.python.failure import Failure
 from twisted_p2p.core.actions import Changed, Dial, Met, Reason
 
 ADDRESSES_MAX = 64
-"""Addresses of which it is kept what was met there; the oldest goes first."""
+"""The maximum number of addresses whose last error is kept. The oldest is evicted first."""
 _TOLD = {
     errno.ECONNREFUSED: Met.REFUSED,
     errno.EHOSTUNREACH: Met.NO_WAY,
@@ -23,12 +23,12 @@ _TOLD = {
 
 @attrs.define
 class Misses:
-    """Keeps for each address what the last dial has met there. It outlives the dialler, which is made anew at times."""
+    """The last dial error for each address. It outlives the `Dialer`, which is sometimes replaced."""
 
     _met: dict[tuple[str, int], Met] = attrs.field(factory=dict)
 
     def missed(self, failure: Failure, dial: Dial) -> Failure:
-        """A connection could not be made. Returns the failure, as an errback has to."""
+        """Record a failed connection attempt. Return the failure, for use as an errback."""
         if not failure.check(CancelledError):
             address = dial.host, dial.port
             self._met.pop(address, None)
@@ -38,11 +38,11 @@ class Misses:
         return failure
 
     def was_refused(self, address: tuple[str, int]) -> bool:
-        """Whether the last dial that has failed there has found a machine on which nobody listens at this port."""
+        """Return whether the last failed dial to this address was refused: the host is up, but the port is closed."""
         return self._met.get(address) is Met.REFUSED
 
     def explain(self, changed: Changed) -> Changed:
-        """Add what was met to a change that says that nobody could be reached."""
+        """Add the last dial error to a change that reports an unreachable address."""
         met = self._met.get((changed.ip_addr, changed.port))
         is_known = met is not None and changed.reason == Reason.UNREACHABLE.value
         return attrs.evolve(changed, met=met.value) if met is not None and is_known else changed

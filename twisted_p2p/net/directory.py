@@ -1,4 +1,4 @@
-"""The addresses of all peers, for the application."""
+"""Gives the application a view of the network's members and their addresses."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ NodeInfo = dict[str, str | int]
 
 
 class PeerDirectory(Service):
-    """Who is in the network, and at which address; it follows what the core tells, and passes it on."""
+    """The network's members and their addresses. It applies the core's changes and forwards them to subscribers."""
 
     log = Logger()
     name = "directory"
@@ -27,19 +27,19 @@ class PeerDirectory(Service):
         self._failures = RateLimitedLog(self.log)
 
     def subscribe(self, callback: Callable[[Changed], object]) -> None:
-        """Call `callback` with every change: of the directory, of the neighbours, of our own standing."""
+        """Call `callback` with every change of the directory, the neighbours or this peer's own status."""
         self._subscribers.append(callback)
 
     def unsubscribe(self, callback: Callable[[Changed], object]) -> None:
-        """Call this callback no more."""
+        """Remove a callback that `subscribe` has added."""
         self._subscribers.remove(callback)
 
     def set_own(self, peer: str, address: tuple[str, int]) -> None:
-        """Put ourselves into the directory."""
+        """Add the local peer to the directory."""
         self._addresses[peer] = address
 
     def update(self, changed: Changed) -> None:
-        """Take in a change, then tell it."""
+        """Apply a change, then notify the subscribers."""
         if changed.kind is Kind.JOINED:
             self._addresses[changed.peer] = (changed.ip_addr, changed.port)
         elif changed.kind in (Kind.LEFT, Kind.FAILED, Kind.FORGOTTEN):
@@ -51,15 +51,15 @@ class PeerDirectory(Service):
         for callback in list(self._subscribers):
             try:
                 callback(changed)
-            except BaseException:  # noqa: BLE001  # an application's callback may raise anything, and stops nothing
-                self._failures.failure("A callback for changes failed")
+            except BaseException:  # noqa: BLE001  # an application callback may raise anything; continue
+                self._failures.failure("A change callback raised an exception")
 
     def nodes(self) -> list[NodeInfo]:
-        """Every peer in the network, ourselves included. May be called in any thread."""
+        """Return every peer in the network, including the local peer. Thread-safe."""
         return [_entry(peer, address) for peer, address in self._addresses.copy().items()]
 
     def neighbours(self) -> list[NodeInfo]:
-        """The peers that we are linked with. May be called in any thread."""
+        """Return the neighbours of the local peer. Thread-safe."""
         return [_entry(peer, self._addresses.get(peer, ("", 0))) for peer in self._neighbours.copy()]
 
 

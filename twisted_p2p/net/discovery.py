@@ -1,4 +1,4 @@
-"""Where others of the network may listen near a peer: on its machine, and on the local network."""
+"""Discovers peers of the same network on this machine and on the LAN."""
 
 from __future__ import annotations
 
@@ -20,12 +20,12 @@ _log = Logger()
 
 
 class Surroundings:
-    """Lets others near a peer find it, and finds them.
+    """Advertises a peer locally, and discovers other local peers.
 
     Args:
-        here: the list of the peers on this machine.
-        find_own: returns the addresses of this machine, that by which it reaches the Internet first.
-        find_lans: returns the LANs to which this machine is attached.
+        local_peers: The registry of the peers on this machine.
+        find_own: Returns this machine's addresses, with the source address of the default route first.
+        find_lans: Returns the LANs to which this machine is attached.
     """
 
     def __init__(
@@ -41,14 +41,14 @@ class Surroundings:
         self._keys: Callable[[], Sequence[bytes]] = tuple
 
     def enter(self, network: str, keys: Callable[[], Sequence[bytes]], address: Address) -> None:
-        """Let other programs on this machine find a peer.
+        """Make the peer discoverable by other programs on this machine.
 
         Args:
-            keys: returns the keys of the network; none if it is open.
-            address: where these programs reach the peer.
+            keys: Returns the network keys; none for an open network.
+            address: The address at which these programs reach the peer.
         """
         self._network = network
-        # In an open network everybody has the key that is made of its name.
+        # An open network uses a key that is derived from its name alone.
         self._keys = lambda: keys() or (derive_key(b"", network),)
         self._here.leave()
         self._here.enter(network, self._marks()[0], address)
@@ -59,12 +59,12 @@ class Surroundings:
             self._nearby = Nearby(reactor, lambda: self._keys(), port)
 
     def be_at(self, hosts: Sequence[str]) -> None:
-        """These are the addresses of this machine now."""
+        """Update the addresses of this machine on which LAN discovery runs."""
         if self._nearby is not None:
             self._nearby.be_at(hosts)
 
     def look_around(self) -> Deferred[list[Address]]:
-        """Find the others: those on this machine, and those on the local network."""
+        """Return the addresses of other peers on this machine and on the LAN."""
         found = self._here.others(self._network, self._marks())
         if self._nearby is None:
             return succeed(found)
@@ -72,22 +72,22 @@ class Surroundings:
         return near.addCallback(lambda near: [*dict.fromkeys([*found, *near])])
 
     def _not_asked(self, failure: Failure) -> list[Address]:
-        """Nobody could be asked, as where no port is left for the question. This is said once."""
+        """Log the first failure to send a LAN query, for example because no UDP port is available."""
         if not self._has_failed:
             self._has_failed = True
-            _log.warn("Nobody near this peer could be asked: {why}", why=failure.getErrorMessage())
+            _log.warn("Cannot send a LAN discovery query: {why}", why=failure.getErrorMessage())
         return []
 
     def _marks(self) -> list[str]:
         return [proof(key, "mark")[:16] for key in self._keys()]
 
     def leave(self) -> None:
-        """The peer stops."""
+        """Unregister the peer and stop LAN discovery."""
         self._here.leave()
         if self._nearby is not None:
             self._nearby.stop()
             self._nearby = None
 
     def forsake(self) -> None:
-        """This process was forked from that of the peer, which goes on there."""
+        """Release a forked child's copy of the registration. The peer continues in the parent process."""
         self._here.forsake()

@@ -1,7 +1,7 @@
-"""Finds peers of the same network near this machine, by one question to everybody on the local network.
+"""Discovers peers of the same network on the LAN with a multicast query.
 
-Question and answer prove the network's key. So others on the same Wi-Fi can't lead a peer astray, and learn from nobody
-that a peer is there. docs/internals/protocol/core.md describes both.
+Queries and replies are authenticated with the network key. Other hosts on the same Wi-Fi therefore cannot misdirect a
+peer, and get no reply that reveals one. docs/internals/protocol/core.md specifies both messages.
 """
 
 from __future__ import annotations
@@ -27,14 +27,13 @@ from twisted_p2p.net.multicast import GroupMemberships
 from twisted_p2p.net.ownaddress import GROUP
 
 PAUSE, TIMES = 0.1, 10
-"""Seconds between two looks for answers, and how many there are. Wi-Fi holds a question to everybody back for up to a
-third of a second."""
+"""Seconds between checks for replies, and the number of checks. Wi-Fi delays multicast by up to a third of a second."""
 AGAIN = 4
-"""At which look the question is sent once more: Wi-Fi loses some, and never repeats what is for everybody."""
+"""The check at which the query is repeated. Wi-Fi loses some multicast packets and never retransmits them."""
 MOST = 16
-"""How many answers are taken."""
+"""The maximum number of replies accepted per query."""
 LONGEST = 512
-"""Bytes of the longest question or answer that is read."""
+"""The maximum size of a query or reply, in bytes."""
 RECONCILE_INTERVAL = 5.0
 """Seconds between two checks of the multicast memberships."""
 _NONCE = 32
@@ -44,15 +43,15 @@ _log = Logger()
 
 
 def proof(key: bytes, *said: str) -> str:
-    """What proves that somebody who has the network's key has said this."""
+    """Return the HMAC of the fields, which proves that the sender has the network key."""
     return hmac.digest(key, "\n".join(("p2p nearby", *said)).encode(), "sha256").hex()
 
 
 def read(data: bytes) -> tuple[Any, str]:
-    """The first two items of a question or an answer; newer versions may have more. Raises ValueError."""
+    """Return the first two items of a query or reply; newer versions may send more. Raises ValueError."""
     said = json.loads(data[:LONGEST]) if len(data) <= LONGEST else None
     if not (isinstance(said, list) and len(said) > 1 and isinstance(said[1], str) and said[1].isascii()):
-        raise ValueError("This is neither a question nor an answer.")
+        raise ValueError("The datagram is not a discovery query or reply.")
     return said[0], said[1]
 
 
@@ -120,7 +119,7 @@ class _Asker(DatagramProtocol):
     """Collects the replies to queries. One socket serves all queries, since Twisted logs each new one.
 
     Attributes:
-        open: for each question that is not over, by its nonce, the addresses of those who have answered.
+        pending: The addresses that have replied to each pending query, by its nonce.
     """
 
     noisy = False
@@ -146,12 +145,12 @@ class _Asker(DatagramProtocol):
 
 
 class Nearby:
-    """Asks and answers for one peer that others on the local network can reach.
+    """Sends and answers LAN discovery queries for one peer.
 
     Args:
-        reactor: for timers and datagrams.
-        keys: returns the keys of the network, of which this peer proves the first.
-        port: where the peer listens for connections; None if it only sends queries, and answers none.
+        reactor: Provides timers and UDP sockets.
+        keys: Returns the network keys. Queries are authenticated with the first.
+        port: The peer's TCP listen port; None if it only sends queries, and answers none.
     """
 
     def __init__(self, reactor: Any, keys: Callable[[], Sequence[bytes]], port: int | None) -> None:
@@ -168,7 +167,7 @@ class Nearby:
             self._reconcile()
 
     def be_at(self, hosts: Sequence[str]) -> None:
-        """These are the addresses of this machine now."""
+        """Update the addresses of this machine, and the multicast memberships."""
         self._hosts = self._listener.hosts = [*hosts]
         if self._memberships is not None:
             self._memberships.reconcile(self._hosts)
@@ -208,10 +207,10 @@ class Nearby:
                 _multicast(socket, query, self._hosts)
 
     def find(self) -> Deferred[list[tuple[str, int]]]:
-        """Ask who is there. The Deferred fires with the addresses of all others that have answered.
+        """Send a query. The Deferred fires with the addresses of the other peers that have replied.
 
         Raises:
-            CannotListenError: there is no socket left for the question.
+            CannotListenError: No socket is available for the query.
         """
         if self._asking is None:
             self._asking = self._reactor.listenMulticast(0, self._asker)
@@ -220,7 +219,7 @@ class Nearby:
         done: Deferred[list[tuple[str, int]]] = Deferred()
 
         def look(times: int, is_answered: bool) -> None:
-            """Look for answers. After the first ones, others have one pause more."""
+            """Check for replies. After the first reply, wait one more interval for further peers."""
             others = [each for each in found if each[0] not in self._hosts or each[1] != self._port]
             if is_answered or times == TIMES or self._asking is None:
                 del self._asker.open[nonce]
@@ -235,7 +234,7 @@ class Nearby:
         return done
 
     def stop(self) -> None:
-        """Answer nobody any more."""
+        """Stop discovery and close its sockets."""
         if self._timer is not None:
             self._timer.cancel()
         if self._memberships is not None:

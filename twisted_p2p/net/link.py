@@ -1,4 +1,4 @@
-"""Splits what arrives on a connection into lines, up to a limit, and reports if the other end reads too slowly."""
+"""The Twisted protocol of a link: splits input into lines of bounded length, and reports write backpressure."""
 
 from __future__ import annotations
 
@@ -25,49 +25,49 @@ if TYPE_CHECKING:
 
 
 LONG = 4_096
-"""Bytes from which on a line is long."""
+"""The length in bytes from which `find` locates line ends faster than `split`."""
 CLOSE_TIMEOUT = 2.0
-"""Seconds that a closed connection may take to send what was written; then it is aborted."""
+"""Seconds that a closing connection may take to flush its writes before it is aborted."""
 IGNORED_MAX = 4 * 2**20
-"""Bytes that are read from a peer that was hung up on, so that it hears why; some seconds of an honest peer's line."""
+"""Bytes discarded from a closing link, so that the peer can receive the reason: a few seconds of honest traffic."""
 
 
 class Taker(Protocol):
-    """Takes a connection over from the core: for pieces of files, or to carry another connection."""
+    """Takes over a connection from the core, for file pieces, a relay circuit or a tunnel."""
 
     def received(self, data: bytes) -> None:
-        """Bytes have come."""
+        """Handle received bytes."""
 
     def pause(self) -> None:
-        """The write buffer is full."""
+        """Stop writing, because the write buffer is full."""
 
     def go_on(self) -> None:
-        """The write buffer is empty again."""
+        """Resume writing, because the write buffer has drained."""
 
     def lost(self) -> None:
-        """The connection is gone."""
+        """Clean up after the connection has closed."""
 
 
 class LineSplitter:
-    """Cuts a byte stream into lines, however it arrives, in linear time and with memory for one line.
+    """Splits a byte stream into lines in linear time, buffering at most one line.
 
-    Twisted's line receivers take quadratic time for long lines in small reads, and deliver lines after one that was
-    too long.
+    Twisted's line receivers take quadratic time for long lines in small reads, and keep delivering after an overlong
+    line.
     """
 
     def __init__(self, limit: int) -> None:
         self.limit = limit
         self.overflowed = False
-        """A line was longer than `limit`, its end excluded; nothing after it is delivered."""
+        """Whether a line has exceeded `limit`, excluding its terminator. Nothing is delivered after that."""
         self._tail = bytearray()
 
     @property
     def waiting(self) -> int:
-        """Bytes of a line whose end has not come."""
+        """The length in bytes of the incomplete line."""
         return len(self._tail)
 
     def feed(self, data: bytes) -> list[bytes]:
-        """The lines that `data` completes, without their newlines."""
+        """Return the lines that `data` completes, without their newlines."""
         if self.overflowed:
             return []
         lines, tail = _cut(data)
@@ -88,11 +88,11 @@ class LineSplitter:
         return lines
 
     def clear(self) -> None:
-        """Drop what is left of a line."""
+        """Discard the incomplete line."""
         self._tail = bytearray()
 
     def _keep(self, data: bytes) -> None:
-        """The line that has begun goes on with this."""
+        """Append to the incomplete line."""
         self._tail += data
         if self._is_too_long(self._tail):
             self._overflow()
@@ -106,9 +106,9 @@ class LineSplitter:
 
 
 def _cut(data: bytes) -> tuple[list[bytes], bytes]:
-    """Its whole lines, and what is left.
+    """Return the complete lines in `data`, and the remainder.
 
-    `split` looks at each byte by itself, so it takes ten times as long for long lines; for short ones it is faster.
+    `split` examines each byte, so it is ten times slower than `find` for long lines, but faster for short ones.
     """
     lines, begin = list[bytes](), 0
     while (end := data.find(b"\n", begin)) >= 0:
@@ -122,7 +122,7 @@ def _cut(data: bytes) -> tuple[list[bytes], bytes]:
 
 @implementer(IPushProducer, IHandshakeListener)
 class LinkProtocol(WholeReads):
-    """One connection. It decides nothing: lines, pauses and the end go to `Connections`."""
+    """One connection. It makes no decisions, and reports all events to the `ConnectionManager`."""
 
     transport: ITCPTransport
     _buffer: Buffer
@@ -132,16 +132,16 @@ class LinkProtocol(WholeReads):
         self.number = 0
         self.hung_up = False
         self.taker: Taker | None = None
-        """The object that reads the connection once it carries no more frames of the core."""
+        """Receives the connection's data once it no longer carries frames for the core."""
         self._aborting: IDelayedCall | None = None
-        """Ends a connection that takes too long to close."""
+        """Aborts a connection that takes too long to close."""
         self._splitter = LineSplitter(connections.config.line_max)
         self._has_spoken = self._is_open = False
         self._ignored = 0
         self._resting: IDelayedCall | None = None
 
     def connectionMade(self) -> None:
-        """Small frames go out at once, and a full buffer is told to the core."""
+        """Disable Nagle's algorithm, enable TCP keepalive, and register for backpressure notifications."""
         self.transport.setTcpNoDelay(True)
         self.transport.setTcpKeepAlive(True)
         IConsumer(self.transport).registerProducer(self, True)
@@ -149,22 +149,22 @@ class LinkProtocol(WholeReads):
         self.connections.link_made(self)
 
     def begin(self, number: int) -> None:
-        """The core knows this connection by this number."""
+        """Set the id by which the core refers to this connection."""
         self.number = number
 
     def write(self, lines: list[bytes]) -> int:
-        """Write whole lines; how many bytes that were."""
+        """Write complete lines, and return the number of bytes written."""
         lines.append(b"")
         data = b"\n".join(lines)
         self.transport.write(data)
         return len(data)
 
     def hand_over(self, taker: Taker | None) -> None:
-        """From now on the connection is for this one alone."""
+        """Pass all further data and events of the connection to `handler`."""
         self.taker = taker
 
     def hang_up(self, abort: bool) -> None:
-        """Close the connection once all that was written has gone out; `abort`: at once."""
+        """Close the connection after flushing pending writes, or immediately if `abort` is true."""
         if self.hung_up:
             return
         self.hung_up = True
@@ -180,7 +180,7 @@ class LinkProtocol(WholeReads):
         self.transport.abortConnection()
 
     def handshakeCompleted(self) -> None:
-        """TLS has proven which peer is at the other end."""
+        """Report the peer that TLS has authenticated."""
         peer = proven_peer(self.transport)
         if self.dial is not None and not peer:
             self.connections.stranger(self, "TLS, not p2p")
@@ -188,7 +188,7 @@ class LinkProtocol(WholeReads):
         self.connections.link_secured(self, peer, binding(self.transport))
 
     def readReceived(self, data: bytes) -> None:
-        """Hand over the whole lines."""
+        """Pass the complete lines to the core, or the raw data to the handler."""
         if self.hung_up:
             self._ignored += len(data)
             if self._ignored > IGNORED_MAX:
@@ -211,14 +211,14 @@ class LinkProtocol(WholeReads):
             self.connections.line_too_long(self)
 
     def _is_long_for_a_stranger(self) -> bool:
-        """Whether it keeps us waiting for the end of a long line, though nobody knows yet who it is."""
+        """Return whether a client that has not yet authenticated is sending a line longer than `hello_max`."""
         if self._is_open or self._splitter.waiting <= self.connections.config.hello_max:
             return False
         self._is_open = self.connections.is_open(self)
         return not self._is_open
 
     def rest(self, seconds: float) -> None:
-        """Read nothing for so long: what comes meanwhile waits at the other end, once the kernel's buffers are full."""
+        """Pause reading for `seconds`. Once the kernel's buffers are full, this applies backpressure to the sender."""
         if self._resting is not None:
             self._resting.reset(seconds)
             return
@@ -230,8 +230,10 @@ class LinkProtocol(WholeReads):
         IPushProducer(self.transport).resumeProducing()
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        """The connection is gone. What waits to be read or written is freed at once, not with the next garbage:
-        somebody may leave megabytes in each of hundreds of connections before that is collected."""
+        """Report the closed connection, and free its buffers without waiting for the garbage collector.
+
+        A client could otherwise leave megabytes in each of hundreds of connections between two collections.
+        """
         self.end_read()
         if self.taker is not None:
             self.taker.lost()
@@ -245,7 +247,7 @@ class LinkProtocol(WholeReads):
         del self.transport, self._buffer
 
     def pauseProducing(self) -> None:
-        """The buffer is full: the other end reads slowly."""
+        """Report that the write buffer is full, because the remote end reads slowly."""
         if self.taker is not None:
             self.taker.pause()
         else:
@@ -253,7 +255,7 @@ class LinkProtocol(WholeReads):
             self.connections.congested(self)
 
     def resumeProducing(self) -> None:
-        """The buffer is empty again."""
+        """Report that the write buffer has drained."""
         if self.taker is not None:
             self.taker.go_on()
         else:
@@ -261,11 +263,11 @@ class LinkProtocol(WholeReads):
             self.connections.drained(self)
 
     def stopProducing(self) -> None:
-        """The connection is about to be lost; `connectionLost` tells."""
+        """Do nothing: `connectionLost` follows, and reports the loss."""
 
 
 class LinkFactory(Factory):
-    """Builds LinkProtocols: for whoever connects to us, or for one `dial` of ours."""
+    """Builds `LinkProtocol`s for inbound connections, or for one outbound `dial`."""
 
     noisy = False
 
@@ -273,7 +275,7 @@ class LinkFactory(Factory):
         self.connections, self.dial = connections, dial
 
     def buildProtocol(self, addr: IAddress | None) -> LinkProtocol | None:
-        """A protocol for one new connection; None, and it is closed, for an address that may not connect to us."""
+        """Return a protocol for a new connection, or None to close a connection from a denied address."""
         if self.dial is None and not self.connections.may_connect(getattr(addr, "host", "")):
             return None
         protocol = LinkProtocol(self.connections, self.dial)

@@ -1,4 +1,4 @@
-"""`Place`: where a peer listens, at which address others reach it, and how those near it find it."""
+"""Manages a peer's listening port, its advertised address and its local discovery."""
 
 from __future__ import annotations
 
@@ -24,20 +24,20 @@ MAX_LAN_ADDRESSES = 3
 
 
 class Place:
-    """The place of one peer in its networks: a port, an address, and the peers nearby.
+    """The listening port, advertised address and local discovery of one peer.
 
     Args:
-        reactor: for packets.
-        clock: the reactor, with steady timers.
-        surroundings: finds other peers near this one, and lets them find it.
-        links: returns the transports of all connections with other peers.
-        moved: called when others reach the peer at another address than before.
-        state: remembers a randomly chosen port and the trusted LANs.
+        reactor: Provides the UDP sockets for discovery.
+        clock: The reactor, with monotonic timers.
+        discovery: Advertises this peer locally, and discovers other local peers.
+        links: Returns the transports of all connections with other peers.
+        on_address_changed: Called when the advertised address has changed.
+        state: Remembers a randomly chosen port and the trusted LANs.
 
     Attributes:
-        address: (host, port) at which others reach the peer.
-        port: the port on which it listens.
-        lans: the LANs on which unknown peers of an open network are accepted.
+        address: The advertised (host, port).
+        port: The listening port.
+        lans: The LANs on which unknown peers of an open network are accepted.
     """
 
     log = Logger()
@@ -65,14 +65,14 @@ class Place:
 
     @property
     def is_open(self) -> bool:
-        """Whether the peer listens on its port."""
+        """Whether the port is open."""
         return self._listening is not None
 
     def open(self, factory: Any) -> None:
-        """Listen, and find out the address. Raises CannotListen.
+        """Open the port and determine the advertised address. Raises CannotListen.
 
         Args:
-            factory: for the connections that others make.
+            factory: The protocol factory for inbound connections.
         """
         settings = self._settings
         self._listening = self._listen(factory)
@@ -116,7 +116,7 @@ class Place:
         return host not in (self._bound_host, *self._lan_hosts()) and bool(self.lans.containing(host))
 
     def on_link_open(self, host: str) -> None:
-        """Trust the attached LANs if this is the peer's first meeting."""
+        """Trust the attached LANs if this is the peer's first link."""
         self.lans.trust_first("" if host in self._lan_hosts() else host)
 
     def is_foreign(self, host: str) -> bool:
@@ -124,18 +124,18 @@ class Place:
         return host not in self._lan_hosts() and self.lans.is_foreign(host)
 
     def _moved(self) -> None:
-        """This machine has other addresses."""
+        """Update discovery and the advertised address after the machine's addresses have changed."""
         if self._own is None:
             return
         self.lans.invalidate()
         self._surroundings.be_at(self._own.all)
         if self._settings.finds_address and self.address != (self._own.host, self.port):
             self.address = self._own.host, self.port
-            self.log.info("Others reach this peer at {host} from now on.", host=self._own.host)
+            self.log.info("This peer's advertised address is now {host}.", host=self._own.host)
             self._tell_moved()
 
     def look(self) -> None:
-        """Find the address now, if there was none: a connection shows that a network has come up."""
+        """Detect the address now if the machine had none: a new connection shows that a network has come up."""
         if self._own is not None and self._own.host == NOWHERE:
             self._own.look()
 
@@ -143,7 +143,7 @@ class Place:
         """Make the peer discoverable on this machine, and with `lan` on the LAN. Call again if the name or key changes.
 
         Args:
-            keys: returns the keys of the network; none if it is open.
+            keys: Returns the network keys; none for an open network.
         """
         host = NOWHERE if self._own is not None else self._settings.interface or NOWHERE
         self._surroundings.enter(network, keys, (host, self.port))
@@ -169,11 +169,11 @@ class Place:
         return self._surroundings.look_around()
 
     def disappear(self) -> None:
-        """Let nobody near this peer find it any more."""
+        """Stop being discoverable on this machine and on the LAN."""
         self._surroundings.leave()
 
     def close(self) -> Deferred[None] | None:
-        """Stop listening. Returns a Deferred if that takes a while."""
+        """Stop listening. Return a Deferred if the port closes asynchronously."""
         self._surroundings.leave()
         if self._own is not None:
             self._own.stop()
@@ -181,7 +181,7 @@ class Place:
         return None if port is None else port.stopListening()
 
     def forsake(self) -> None:
-        """This process was forked from that of the peer, which goes on there: close our copy of the port."""
+        """Close a forked child's copy of the port. The peer continues in the parent process."""
         port: Any = self._listening
         if hasattr(port, "socket"):
             port.socket.close()

@@ -1,4 +1,4 @@
-"""Opens the port of a peer, or explains why it can't."""
+"""Opens a peer's TCP port, and explains failures to the user."""
 
 from __future__ import annotations
 
@@ -19,13 +19,13 @@ from twisted_p2p.store.descriptors import is_listening
 from twisted_p2p.system import machine
 
 BACKLOG = 1024
-"""Connections that the kernel keeps for us while we are busy; Twisted's own 50 is short for a genesis."""
+"""The kernel's accept queue length. Twisted's default of 50 is too short for a genesis."""
 _FOR_OTHERS = 50
-"""Of the connections that a reactor can serve, so many are not for the port of the peer, but for its owner."""
+"""How many of the reactor's connections are reserved for the peer's owner, rather than the peer's port."""
 
 
 def listen(reactor: Any, port: int, interface: str, factory: Any) -> IListeningPort:
-    """Listen for connections; raises CannotListen."""
+    """Listen for TCP connections. Raises CannotListen."""
     try:
         return _listen(reactor, port, interface, factory)
     except CannotListenError as error:
@@ -34,7 +34,7 @@ def listen(reactor: Any, port: int, interface: str, factory: Any) -> IListeningP
 
 
 def _listen(reactor: Any, port: int, interface: str, factory: Any) -> IListeningPort:
-    """As `reactor.listenTCP`, with what that lacks on some systems. Raises CannotListenError."""
+    """Call `reactor.listenTCP`, with workarounds for macOS and Windows. Raises CannotListenError."""
     is_real = isinstance(getattr(reactor, "reactor", reactor), PosixReactorBase)
     if sys.platform == "darwin" and is_real and port:
         family = socket.AF_INET6 if ":" in interface else socket.AF_INET
@@ -50,19 +50,19 @@ def _listen(reactor: Any, port: int, interface: str, factory: Any) -> IListening
 
 
 def bounded(factory: Any, reactor: Any, spare: int = 0) -> Any:
-    """A factory that hangs up on newcomers where the reactor has a limit of connections; without a limit, the same one.
+    """Wrap a factory so that it refuses connections beyond the reactor's socket limit, if the system has one.
 
     Args:
-        spare: of the connections that are possible, so many are for other ports.
+        spare: The number of connections to reserve for other ports.
     """
     return BoundedDoor(factory, reactor, machine.SOCKETS_MAX - spare) if machine.SOCKETS_MAX else factory
 
 
 class ClaimedPort(Port):
-    """A port that no other program can have as well. On Windows Twisted's own does not see to that."""
+    """A port that no other program can bind at the same time. Twisted does not ensure that on Windows."""
 
     def createInternetSocket(self) -> socket.socket:
-        """Called before the port is bound."""
+        """Create the socket, and claim exclusive use before it is bound."""
         made: socket.socket = super().createInternetSocket()
         machine.claim_port(made)
         return made
@@ -70,11 +70,11 @@ class ClaimedPort(Port):
 
 @implementer(IProtocolFactory)
 class BoundedDoor:
-    """Hangs up on newcomers where a reactor can serve no more connections: one too many, and it would serve none.
+    """Refuses new connections at the reactor's socket limit. With one socket too many, the reactor would serve none.
 
     Args:
-        factory: makes the protocols of all others.
-        most: connections at once.
+        factory: Builds the protocols of accepted connections.
+        max_connections: The maximum number of concurrent connections.
     """
 
     def __init__(self, factory: IProtocolFactory, reactor: Any, most: int) -> None:
@@ -82,18 +82,18 @@ class BoundedDoor:
         self.doStart, self.doStop = factory.doStart, factory.doStop
 
     def buildProtocol(self, addr: IAddress) -> IProtocol | None:
-        """Somebody has connected."""
+        """Return a protocol, or None to close the connection if the limit is reached."""
         if len(self._reactor.getReaders()) >= self._most:
             return None
         return self._factory.buildProtocol(addr)
 
 
 def _advice(error: CannotListenError) -> str:
-    """What to do about a port that can't be opened."""
+    """Return advice for a port that cannot be opened."""
     if error.socketError.errno == errno.EADDRINUSE:
         if is_listening(error.interface, error.port):
-            return f"This very program has it: stop its peer there first ({FIND_OWN}), or choose another port."
-        return "Choose another port, or 0 for any free one; or stop the program that has it."
+            return f"This process already uses that port. Stop its peer first ({FIND_OWN}), or choose another port."
+        return "Choose another port (0 selects a free one), or stop the program that uses it."
     if error.socketError.errno == errno.EACCES:
         return machine.PORT_REFUSED
-    return "Choose an interface that this machine has."
+    return "Choose an interface address of this machine."

@@ -1,4 +1,4 @@
-"""Finds the address at which others in the local network reach this machine. It asks the system, and sends nothing."""
+"""Determines the address at which other hosts on the LAN reach this machine. It sends no packets."""
 
 from __future__ import annotations
 
@@ -16,26 +16,26 @@ from twisted_p2p.core.groups import is_this_machine
 from twisted_p2p.net.interfaces import DISCARD_PORT, interface_addresses, source_address
 
 NOWHERE = "127.0.0.1"
-"""The address of a machine that has no network."""
+"""The address used while the machine has no network."""
 GROUP = "239.255.50.50"
-"""A multicast address for one organisation (RFC 2365). Peers that look for others near them ask there."""
+"""The multicast group for LAN discovery, in the organisation-local scope (RFC 2365)."""
 _FAR = "192.0.2.1"
-"""An address that no machine has (RFC 5737), for the question which way leads out of the local network."""
+"""An address that is never assigned (RFC 5737), used to look up the default route."""
 EVERY = 5.0
-"""Seconds between two looks at the addresses of this machine."""
+"""Seconds between checks of the machine's addresses."""
 
 
 def address_towards(host: str) -> str:
-    """The address from which this machine would send something to a host, or to 127.0.0.1 if there is no way.
+    """Return the source address that this machine would use to reach a host, or 127.0.0.1 if there is no route.
 
     Args:
-        host: an address or a name. A name is looked up, which may take some seconds.
+        host: An address or a host name. Resolving a name may block for several seconds.
     """
     with contextlib.suppress(OSError, UnicodeError):
         family, kind, _, _, place = socket.getaddrinfo(host, DISCARD_PORT, type=socket.SOCK_DGRAM)[0]
         with socket.socket(family, kind) as probe:
             probe.connect(place)
-            # An address that is valid on one network card only has the name of the card behind it.
+            # Remove the zone that follows a link-local address.
             return str(probe.getsockname()[0]).partition("%")[0]
     return NOWHERE
 
@@ -60,11 +60,11 @@ def is_assigned(host: str) -> bool:
 
 
 class OwnAddress:
-    """Follows the address of this machine, which changes as a laptop goes from one network to another.
+    """Tracks this machine's address, which changes when a laptop moves between networks.
 
     Attributes:
-        host: the address at which others reach this machine, as far as it is known.
-        all: all addresses at which others may reach it.
+        host: The best known address at which other peers reach this machine.
+        all: All addresses at which other peers may reach it.
     """
 
     def __init__(
@@ -75,13 +75,13 @@ class OwnAddress:
         find: Callable[[], list[str]] = own_addresses,
         is_assigned: Callable[[str], bool] = is_assigned,
     ) -> None:
-        """Find the address; `start` begins to follow it.
+        """Determine the current address. Call `start` to track changes.
 
         Args:
-            links: returns the transports of all connections with other peers.
-            moved: called when an address of this machine has changed.
-            find: returns the addresses to announce.
-            is_assigned: returns whether the machine has an address that `find` does not list.
+            links: Returns the transports of all connections with other peers.
+            on_changed: Called when an address of this machine has changed.
+            find: Returns the addresses to announce.
+            is_assigned: Returns whether the machine has an address that `find` does not list.
         """
         self._clock, self._links, self._moved, self._find = clock, links, moved, find
         self._is_assigned = is_assigned
@@ -90,11 +90,11 @@ class OwnAddress:
         self._choose()
 
     def start(self) -> None:
-        """Look every few seconds."""
+        """Start checking the addresses periodically."""
         self._timer = self._clock.callLater(EVERY, self._follow)
 
     def stop(self) -> None:
-        """Look no more."""
+        """Stop the periodic checks."""
         if self._timer is not None and self._timer.active():
             self._timer.cancel()
         self._timer = None
@@ -104,7 +104,7 @@ class OwnAddress:
         self.look()
 
     def look(self) -> None:
-        """Find the address now. End the connections that have used one which this machine does not have any more."""
+        """Check the addresses now, and abort the connections whose local address no longer exists."""
         before = self.host, self.all
         gone = self._choose()
         if (self.host, self.all) != before:
@@ -113,9 +113,9 @@ class OwnAddress:
             link.abortConnection()
 
     def _choose(self) -> list[Any]:
-        """Choose the address, and return the transports of connections that can't carry anything any more.
+        """Choose the address, and return the transports whose local address no longer exists.
 
-        Others surely reach this machine where a connection with a peer on another machine ends.
+        The local address of a connection with another machine is preferred, because it is known to be reachable.
         """
         # An empty listing may be a brief loss of the carrier, or a lack of descriptors: keep what is still assigned.
         self.all = self._find() or [host for host in self.all if self._is_assigned(host)]
@@ -128,7 +128,7 @@ class OwnAddress:
                 used[host] += link.getPeer().host != host
             elif ":" not in host and not is_this_machine(host) and not is_assigned(host):
                 gone.append(link)
-        used = +used  # without those that only programs on this machine have used
+        used = +used  # drop the addresses that only local connections use
         if self.host not in used:
             self.host = next((host for host, _ in used.most_common(1)), (self.all or [NOWHERE])[0])
         return gone

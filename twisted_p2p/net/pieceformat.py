@@ -1,4 +1,4 @@
-"""The parts of files on links for pieces: how they are requested and announced, and what reads them."""
+"""Defines the request and response headers of piece links, and the interface for reading file parts."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from twisted_p2p.core.files.manifest import PIECES_MAX
 
 Bytes = bytes | bytearray
 Read = Callable[[int, int], Deferred[bytes | None]]
-"""Reads a part of a file: called with the first byte and the number of bytes. Gives None if the file has changed."""
+"""Reads from a file, given the offset and the length. The result is None if the file has changed."""
 
 
 class Part(NamedTuple):
-    """A part of a file that this peer can give: its length, what reads it, and which piece it proposes to give next."""
+    """A file part that this peer can serve: its length, its reader, and the piece that the peer proposes next."""
 
     size: int
     read: Read
@@ -24,21 +24,25 @@ class Part(NamedTuple):
 
 
 Find = Callable[[str, int | str], Part | None]
-"""Finds a part of a file by the file's id and the number or name of the part; None: it is not here."""
+"""Looks up a part by file id and piece number or part name. Returns None if this peer does not have it."""
 
 
 class Question(msgspec.Struct, frozen=True, tag_field="title", tag="#PIECE"):
-    """The line with which the asker requests a part of a file: a piece by its number, or "list" or "held"."""
+    """Requests a part of a file: a piece by its number, or "list" or "held"."""
 
     file: str
     part: int | str
 
 
 class Given(msgspec.Struct, frozen=True, tag_field="title", tag="#GIVEN", omit_defaults=True):
-    """The line before the bytes of an answer. `bytes`: how many follow; `next`: the piece that the giver proposes.
-    `room`: how many questions may wait at the giver; 0: as many as at any.
+    """The line that precedes the bytes of a response.
 
-    Both are only hints, so they have no type here: an invalid one is dropped, and the answer stays readable.
+    `next` and `room` are only hints, so they are untyped: an invalid value is dropped, and the response stays readable.
+
+    Attributes:
+        bytes: The number of bytes that follow.
+        next: The piece that the uploader proposes.
+        room: How many requests may be queued at the uploader; 0 means the minimum that every uploader accepts.
     """
 
     bytes: int

@@ -1,4 +1,4 @@
-"""A connection for pieces of files only: one end requests them, the other one sends them in chunks."""
+"""Piece links: dedicated connections on which a downloader requests file pieces and an uploader streams them."""
 
 from __future__ import annotations
 
@@ -23,28 +23,29 @@ from twisted_p2p.net.pieceformat import Bytes, Find, Given, Question, Read, read
 from twisted_p2p.net.tlswrites import make_bulky
 
 CHUNK = 2**18
-"""Bytes that are read from a file, and written, at once."""
+"""Bytes per file read and per write."""
 AHEAD = 4
-"""Chunks that are read before the other end takes them."""
+"""The number of chunks that are read from disk before the connection can accept them."""
 DISK_PATIENCE = 3.0
-"""Seconds after which an answer that waits for a disk is given up, so that those behind it get on."""
+"""Seconds after which a response that waits for the disk is abandoned, to unblock the responses behind it."""
 LINE_MAX = 1_024
-"""Bytes of the longest line: a question, or what announces an answer."""
+"""The maximum length in bytes of a request line or response header."""
 FOREIGN_MAX = 1_000
-"""Lines without a meaning that are accepted on one link. Some may be on their way when it becomes a link for pieces."""
+"""How many unrecognised lines a link tolerates. Some may be in flight when it becomes a piece link."""
 QUESTIONS, QUESTIONS_LEAST = 64, 16
-"""Questions that may wait on one link where we give, and at any giver."""
+"""How many requests this peer queues per link, and how many every uploader must accept."""
 CHUNK_MIN, CHUNK_TIME = 2**10, 0.25
-"""If the setting `pieces_rate` limits how fast we give: the least number of bytes in one write, and the seconds that a
-write may take at that rate. Short writes let all links take turns, so that no asker gives up."""
+"""With a `pieces_rate` limit: the minimum size of a write in bytes, and its target duration in seconds at that rate.
+
+Short writes share the bandwidth among all links, so that no downloader times out.
+"""
 ASKED_PATIENCE, IDLE = 30.0, 60.0
-"""Seconds after which a link ends: without a byte of an answer that we wait for; without a question from the other end,
-or room to write to it."""
+"""Seconds until a link is closed: without a byte of an awaited response; and without a request or write progress."""
 UNUSED = 5.0
-"""Seconds after which a link on which the other end takes no pieces counts as unused, and may have to make room."""
+"""Seconds without an uploaded piece after which a link counts as unused, and may be evicted."""
 
 READY = encode(Pieces(give=True))
-"""The line that a dialler who gives sends once more when it is ready. The other end sends no question before."""
+"""The line that a dialling uploader repeats when it is ready. The downloader sends no request before that."""
 
 OPEN_PATIENCE = 10.0
 """Seconds to wait for a link to open."""
@@ -55,17 +56,17 @@ _encode = msgspec.json.Encoder().encode
 
 
 class _Asked:
-    """A question of ours, and the bytes of its answer that have come so far."""
+    """A request of ours, with the response bytes received so far."""
 
     def __init__(self, question: Question, most: int, on_bytes: Callable[[], object] | None) -> None:
         self.done: Deferred[Bytes] = Deferred(lambda _: None)
         self.question, self.most, self.on_bytes = question, most, on_bytes
-        # One buffer and not a list of chunks, because the other end could send each byte in a chunk of its own.
+        # A single buffer instead of a list of chunks, because the uploader could send each byte as a separate chunk.
         self.data = bytearray()
 
 
 class _Chunk:
-    """Bytes to be written: first a line, or nothing, and then a part of a file, which may still be read."""
+    """A queued write: an optional header line, followed by file data that may still be being read."""
 
     def __init__(self, line: bytes, is_piece: bool) -> None:
         self.line, self.is_piece = line, is_piece
@@ -74,15 +75,15 @@ class _Chunk:
 
 
 class PieceLink:
-    """A link that is used for pieces of files only, at one of its two ends: the asker or the giver.
+    """One end of a piece link: either the downloader or the uploader.
 
     Args:
-        transport: writes, and is aborted; it says by `pause` and `go_on` how much it takes.
-        find: where we give; None: we ask.
-        waits: nothing may be asked before the other end has said that it is ready.
-        pace: how fast we give.
-        tell_unused: where we give: called with True if nobody takes a piece for a while, and with False if somebody
-            does again.
+        transport: The connection. Backpressure is reported through `on_congested` and `on_drained`.
+        find: Looks up the requested parts if this end uploads; None if it downloads.
+        waits_for_ready: Send no request until the uploader has sent `READY`.
+        rate_limiter: The token bucket that limits the upload rate.
+        report_unused: For an uploader: called with True when no piece has been sent for a while, and with False when
+            uploads resume.
     """
 
     def __init__(
@@ -97,45 +98,45 @@ class PieceLink:
     ) -> None:
         self.peer, self.has_ended = peer, False
         self._is_ready = not waits
-        """Whether questions may be sent."""
+        """Whether requests may be sent."""
         self.proposals: dict[str, int] = {}
-        """By file: the piece that the other end proposes to give next."""
+        """The piece that the uploader proposes next, by file id."""
         self._transport, self._clock, self._find, self._pace = transport, clock, find, pace
         self._chunk = CHUNK if pace is None else round(min(CHUNK, max(CHUNK_MIN, CHUNK_TIME * pace.rate)))
         self._resting: IDelayedCall | None = None
-        """Fires when we may write again; until then we wait because of the setting `pieces_rate`."""
+        """Ends a pause in writing that the `pieces_rate` limit has imposed."""
         self._write_much = make_bulky(transport)
         self._line = b""
-        """The beginning of a line whose end has not come."""
+        """The incomplete line."""
         self._foreign = 0
-        """How many lines without a meaning have come."""
+        """The number of unrecognised lines received."""
         self._asked: deque[_Asked] = deque()
         self._sent, self._room = 0, QUESTIONS_LEAST
-        """How many of these questions were sent, and how many may be: the other end takes only some at a time."""
+        """How many pending requests have been sent, and how many the uploader accepts at a time."""
         self._left = 0
-        """Bytes of the current answer that are still to come."""
+        """The remaining bytes of the current response."""
         self._questions: deque[Question] = deque()
         self._giving: tuple[int, int, Read] | None = None
-        """The answer that is being read: the next byte, the end, and what reads the file."""
+        """The response that is being read from disk: the next offset, the end offset and the reader."""
         self._ahead: deque[_Chunk] = deque()
-        """What is written next. The disk reads some chunks ahead, because each request to it costs time."""
+        """The write queue. Several chunks are read ahead, to hide the latency of each disk read."""
         self._is_writing = self._gives_piece = False
         self._slow: IDelayedCall | None = None
-        """Fires when a disk has taken too long for the next chunk."""
+        """Fires when the disk has taken too long for the next chunk."""
         self._paused = self._has_come = False
         self._late: IDelayedCall | None = clock.callLater(IDLE, self._is_late)
         self._tell_unused = tell_unused
         self._unused = None if tell_unused is None else clock.callLater(UNUSED, self._is_unused)
 
-    # --- asking
+    # --- downloading
 
     def get(
         self, file: str, part: int | str, size: int, on_bytes: Callable[[], object] | None = None
     ) -> Deferred[Bytes]:
-        """Ask for a part of so many bytes. Raises, by the Deferred, AskError, PeerLost.
+        """Request a part of `size` bytes. The Deferred fails with AskError or PeerLost.
 
         Args:
-            on_bytes: called whenever some of these bytes arrive.
+            on_bytes: Called whenever some of the part's bytes arrive.
         """
         asked = _Asked(Question(file, part), size, on_bytes)
         if self.has_ended:
@@ -148,18 +149,18 @@ class PieceLink:
         return asked.done
 
     def _send(self) -> None:
-        """Send as many questions as may wait at the other end."""
+        """Send as many pending requests as the uploader's window allows."""
         while self._is_ready and self._sent < min(self._room, len(self._asked)):
             asked = self._asked[self._sent]
             if asked.done.called:
-                # It was cancelled.
+                # The request was cancelled.
                 del self._asked[self._sent]
             else:
                 self._sent += 1
                 self._transport.write(_encode(asked.question) + b"\n")
 
     def _came(self, chunk: bytes) -> None:
-        """Bytes of the current answer have come."""
+        """Append bytes to the current response."""
         asked = self._asked[0]
         asked.data += chunk
         self._left -= len(chunk)
@@ -170,7 +171,7 @@ class PieceLink:
             self._answered()
 
     def _answered(self) -> None:
-        """All that the other end gives for the eldest question has come; it may be nothing."""
+        """Complete the oldest request. A short or empty response means that the uploader lacks the part."""
         asked = self._asked.popleft()
         self._sent -= 1
         self._wait(ASKED_PATIENCE if self._asked else IDLE)
@@ -180,12 +181,12 @@ class PieceLink:
         if len(asked.data) == asked.most:
             asked.done.callback(asked.data)
         else:
-            asked.done.errback(AskError("It has no such part of the file."))
+            asked.done.errback(AskError("The peer does not have that part of the file."))
 
-    # --- giving
+    # --- uploading
 
     def _go_on(self) -> None:
-        """Write what is asked for, as long as the other end takes it."""
+        """Write queued responses until backpressure, the rate limit or the disk forces a pause."""
         if self._is_writing:
             return
         self._is_writing = True
@@ -210,7 +211,7 @@ class PieceLink:
         self._is_writing = False
 
     def _pass_over(self, chunk: _Chunk) -> None:
-        """If an answer still waits for its first chunk, say that the part is not there: others wait behind it."""
+        """Report a part as missing if its first chunk is still being read, to avoid head-of-line blocking."""
         self._slow = None
         if self._ahead and self._ahead[0] is chunk and chunk.data is None and chunk.line:
             while self._ahead and (self._ahead[0] is chunk or not self._ahead[0].line):
@@ -225,7 +226,7 @@ class PieceLink:
         self._go_on()
 
     def _read_ahead(self) -> None:
-        """Have the next chunks read from the files."""
+        """Start disk reads until the write queue is full."""
         assert self._find is not None or not self._questions
         while len(self._ahead) < AHEAD and not self.has_ended:
             line = b""
@@ -252,9 +253,9 @@ class PieceLink:
             chunk.reading.addErrback(lambda failure: failure.trap(CancelledError))
 
     def _was_read(self, data: bytes | None, chunk: _Chunk) -> None:
-        """A chunk was read from its file."""
+        """Store a chunk that has been read from its file, and continue writing."""
         if not data:
-            # The number of bytes was announced already, so ending the link is the only way to say that they don't come.
+            # The header has announced the length, so closing the link is the only way to abort the response.
             self.end()
         else:
             chunk.data = data
@@ -262,7 +263,7 @@ class PieceLink:
             self._go_on()
 
     def _use(self) -> None:
-        """The link is in use: the other end takes pieces."""
+        """Mark the link as in use, because a piece has been sent."""
         if self._unused is not None:
             self._unused.reset(UNUSED)
         elif self._tell_unused is not None and not self.has_ended:
@@ -272,7 +273,7 @@ class PieceLink:
     def _is_unused(self) -> None:
         self._unused = None
         if self._resting or (self._ahead and self._ahead[0].data is None):
-            # The other end waits for us: because of our limit of bytes a second, or for our disk.
+            # The delay is ours: the downloader waits for our rate limit or our disk.
             self._unused = self._clock.callLater(UNUSED, self._is_unused)
         elif self._tell_unused is not None:
             self._tell_unused(True)
@@ -289,22 +290,22 @@ class PieceLink:
             self.end()
 
     def pause(self) -> None:
-        """The write buffer is full: write nothing until `go_on`."""
+        """Stop writing until `on_drained`, because the write buffer is full."""
         self._paused = True
 
     def go_on(self) -> None:
-        """The write buffer is empty again."""
+        """Resume writing, because the write buffer has drained."""
         self._paused = False
         if self._find is not None:
             self._wait(IDLE)
             self._go_on()
 
-    # --- both
+    # --- both directions
 
     def received(self, data: bytes) -> None:
-        """Bytes have come.
+        """Parse received bytes into lines and response data.
 
-        Nothing is copied but each line or chunk by itself: a read may have half a million lines.
+        Each line or chunk is copied only once, and never the rest of the read, which may hold half a million lines.
         """
         place = 0
         while place < len(data) and not self.has_ended:
@@ -324,11 +325,11 @@ class PieceLink:
                 self.end()
             else:
                 break
-        # Questions are answered after the whole read, so that too many at once end the link before they cost much.
+        # Serve requests only after the whole read, so that a flood closes the link before it causes much work.
         self._go_on()
 
     def _heard(self, line: bytes) -> None:
-        """A line has come: a question, the announcement of an answer, or one without a meaning on this link."""
+        """Handle a request, a response header or an unrecognised line."""
         if not self._is_ready and line == READY:
             self._is_ready = True
             self._send()
@@ -348,7 +349,7 @@ class PieceLink:
                 self.end()
 
     def _ignore(self) -> None:
-        """Ignore a line that was on its way when the link became one for pieces. End the link if there are too many."""
+        """Ignore a line that was in flight when the link became a piece link. Close the link if there are too many."""
         self._foreign += 1
         if self._foreign > FOREIGN_MAX:
             self.end()
@@ -367,7 +368,7 @@ class PieceLink:
             self._answered()
 
     def _is_late(self) -> None:
-        """Nothing was heard for too long. End the link, unless a long answer has been arriving meanwhile."""
+        """Close the link after a timeout, unless part of a long response has arrived in the meantime."""
         self._late = None
         if self._has_come:
             self._has_come = False
@@ -380,14 +381,14 @@ class PieceLink:
             self._late.reset(seconds)
 
     def end(self) -> None:
-        """End the connection."""
+        """Abort the connection."""
         if not self.has_ended:
             transport = self._transport
             self.lost()
             transport.abortConnection()
 
     def lost(self) -> None:
-        """The connection is gone."""
+        """Cancel all timers and disk reads, and fail the pending requests."""
         if self.has_ended:
             return
         self.has_ended, self._transport, self._giving = True, None, None
@@ -407,11 +408,11 @@ class PieceLink:
 
 
 class PieceLinks:
-    """All links for pieces of one peer.
+    """Opens and accepts the piece links of one peer.
 
     Args:
-        run: calls into the core.
-        rate: bytes a second that we give to all together; 0: as many as they take.
+        run: Runs a call into the core.
+        rate: The total upload limit in bytes per second; 0 means unlimited.
     """
 
     def __init__(self, run: Callable[[Callable[[PeerCore, float], Any]], None], clock: Any, rate: int = 0) -> None:
@@ -421,14 +422,14 @@ class PieceLinks:
         self._waiting: dict[str, Deferred[PieceLink]] = {}
 
     def serve(self, find: Find) -> None:
-        """Set the function that finds the parts of files that others request."""
+        """Set the function that looks up the file parts that other peers request."""
         self._find = find
 
     def open(self, peer: str, is_dialled: bool = True) -> Deferred[PieceLink]:
-        """A link on which this peer is asked for pieces; fails with PeerAway.
+        """Open a link for downloading pieces from `peer`. The Deferred fails with PeerAway.
 
         Args:
-            is_dialled: False: the peer dials us.
+            is_dialled: Whether this peer dials. If False, wait for `peer` to dial.
         """
         if peer in self._waiting:
             return fail(PeerAway())
@@ -441,18 +442,18 @@ class PieceLinks:
             try:
                 self._run(lambda core, now: core.carry(peer, False, now))
             except LogError:
-                # The log has failed, and this peer does nothing until it works again.
+                # The log has failed, and this peer is suspended until it recovers.
                 waiting.errback(PeerAway())
                 forget(None)
                 return waiting
         return waiting.addTimeout(OPEN_PATIENCE, self._clock, lambda *_: Failure(PeerAway()))
 
     def give(self, peer: str) -> None:
-        """Dial a peer that wants pieces, and can't dial us."""
+        """Dial a peer that wants pieces but cannot dial this peer."""
         self._run(lambda core, now: core.carry(peer, True, now))
 
     def handed(self, action: HandOver, transport: Any) -> PieceLink | None:
-        """A link is for pieces from now on, or could not be made."""
+        """Take over a connection as a piece link. A `transport` of None means that the link could not be opened."""
         if transport is None:
             waiting = None if action.give else self._waiting.pop(action.peer, None)
             if waiting is not None:
@@ -463,7 +464,7 @@ class PieceLinks:
                 transport.write(READY + b"\n")
 
             def tell_unused(is_unused: bool) -> None:
-                # When the log has failed there are no links, so nothing needs to be told.
+                # After a log failure the core has no links, so it needs no notification.
                 with contextlib.suppress(LogError):
                     self._run(lambda core, now: core.set_unused(action.link, is_unused, now))
 
@@ -474,7 +475,7 @@ class PieceLinks:
 
 
 def _tell_opened(waiting: Deferred[PieceLink] | None, link: PieceLink) -> None:
-    """Give a new link to whoever waits for it. If nobody does any more, end the link."""
+    """Pass a new link to the waiting caller, or close it if the caller has stopped waiting."""
     if waiting is None or waiting.called:
         link.end()
     else:

@@ -1,4 +1,4 @@
-"""Chooses the event loop that serves most connections on this system."""
+"""Selects the reactor that supports the most connections on this system."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Any
 
 
 def make_reactor() -> Any:
-    """A reactor for a thread of its own: that of `epoll` on Linux, of `kqueue` on macOS, else of `select`."""
+    """Create a reactor for a dedicated thread: `epoll` on Linux, `kqueue` on macOS, and `select` elsewhere."""
     if hasattr(select, "epoll"):
         from twisted.internet.epollreactor import EPollReactor
 
@@ -23,9 +23,9 @@ def make_reactor() -> Any:
 
 
 def install_reactor() -> None:
-    """Have the process's own reactor be such a one, unless there is one already.
+    """On macOS, install `kqueue` as the global reactor unless a reactor is already installed.
 
-    On macOS Twisted takes `select`, which serves a thousand connections at most.
+    Twisted's default there is `select`, which supports only about a thousand connections.
     """
     if sys.platform == "darwin" and "twisted.internet.reactor" not in sys.modules:
         from twisted.internet.main import installReactor

@@ -1,4 +1,4 @@
-"""Tries a log again that has failed, each time after twice as long."""
+"""Retries a failed message log with exponential backoff."""
 
 from __future__ import annotations
 
@@ -12,15 +12,15 @@ from twisted_p2p.errors import LogError
 from twisted_p2p.net.retries import Repeats
 
 RECOVER_FIRST, RECOVER_MAX = 1.0, 30.0
-"""Seconds until a log that has failed is tried again: at first, and at most."""
+"""The initial and the maximum delay, in seconds, before a failed log is retried."""
 
 
 class Recovery:
-    """Waits for the next try, and tells the user why.
+    """Schedules the retries of a failed message log, and logs the cause.
 
     Args:
-        clock: for the waiting.
-        retry: called when it is time.
+        clock: Provides the timer.
+        retry: Called when a retry is due.
     """
 
     log = Logger()
@@ -29,19 +29,19 @@ class Recovery:
         self._clock, self._retry = clock, retry
         self._pause = RECOVER_FIRST
         self._works_since: float | None = 0.0
-        """Since when the log works, if it does."""
+        """When the log last recovered; None while it is failing."""
         self._failures = Repeats()
         self.waiting: IDelayedCall | None = None
-        """The next try, if there is to be one."""
+        """The scheduled retry, if there is one."""
 
     def failed(self, error: LogError, now: float) -> None:
-        """The log has failed: try again later. If it had worked for a while, the pause is the shortest one."""
+        """Schedule a retry after a log failure. The backoff is reset if the log had worked for a while."""
         has_worked = self._works_since is not None and now - self._works_since > RECOVER_MAX
         self._pause, self._works_since = RECOVER_FIRST if has_worked else min(2 * self._pause, RECOVER_MAX), None
         if has_worked:
             self._failures.clear()
         if self._failures.count(str(error), now):
-            self.log.critical("{error} This peer stands still, and tries again in {n:g} s.", error=error, n=self._pause)
+            self.log.critical("{error} This peer is suspended, and retries in {n:g} s.", error=error, n=self._pause)
         self.waiting = self._clock.callLater(self._pause, self._try_again)
 
     def _try_again(self) -> None:
@@ -49,12 +49,12 @@ class Recovery:
         self._retry()
 
     def works(self, now: float) -> None:
-        """The log works again."""
-        self.log.info("The log works again.")
+        """Record that the log has recovered."""
+        self.log.info("The message log has recovered.")
         self._works_since = now
 
     def stop(self) -> None:
-        """Do not try again."""
+        """Cancel the scheduled retry."""
         if self.waiting is not None:
             self.waiting.cancel()
             self.waiting = None

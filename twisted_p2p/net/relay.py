@@ -1,7 +1,7 @@
-"""What a connection becomes that carries another one.
+"""Relay circuits and tunnels, which connect two peers that cannot dial each other.
 
-At the door, which two peers have dialled, a `Splice` passes on what comes from each to the other. At each of these two
-peers a `Tunnel` is the transport of the link between them. That link has TLS of its own, so the door reads nothing.
+Both peers dial the relay, where a pair of `CircuitEnd`s forwards bytes between the two connections. At each peer, a
+`Tunnel` is the transport of the end-to-end link. That link has its own TLS session, so the relay cannot read it.
 """
 
 from __future__ import annotations
@@ -23,24 +23,23 @@ if TYPE_CHECKING:
 
 _LITTLE = 2**14
 _TURN = 0.25
-"""Seconds that one read may take at the rate of all relays together: so all take turns, and none waits for long."""
+"""The duration in seconds of one read at the total relay rate. It is short, so that all circuits get a fair share."""
 IDLE = 120.0
-"""Seconds without a byte after which a door ends two connections that it has joined. If one of the peers is there it
-gives up earlier, by itself."""
+"""Seconds without traffic after which the relay closes a circuit. A peer that is still alive times out earlier."""
 _BEHIND_DOOR = IPv4Address("TCP", "", 0)
-"""Where a peer is that we reach through a door: we can't know its address."""
+"""The placeholder address of a relayed peer, whose real address is unknown."""
 
 
 def _below(transport: Any) -> Any:
-    """The connection below TLS, if there is TLS."""
+    """Return the transport below TLS, or the transport itself if it has no TLS."""
     return getattr(transport, "transport", None) or transport
 
 
 class Pace:
-    """How fast all relays of one peer together carry bytes.
+    """A token bucket that limits the total bandwidth of all relay circuits of one peer.
 
     Args:
-        rate: bytes a second; 0: as many as come.
+        rate: The limit in bytes per second; 0 means unlimited.
     """
 
     def __init__(self, clock: Any, rate: int, tally: Tally) -> None:
@@ -49,13 +48,13 @@ class Pace:
         self._bucket = Bucket(self.read_size, rate) if rate else None
 
     def carried(self, size: int) -> float:
-        """So many bytes were passed on; the seconds to wait before the next ones from there."""
+        """Account for `size` forwarded bytes, and return the seconds to wait before reading more from their source."""
         self._tally.relayed += size
         return 0.0 if self._bucket is None else self._bucket.spend(size, self.clock.seconds())
 
 
 def splice(one: LinkProtocol, two: LinkProtocol, pace: Pace) -> None:
-    """Pass on what comes on each of these links to the other one, until one of them ends."""
+    """Forward bytes between two links in both directions, until one of them closes."""
     first, second = Splice(one, pace), Splice(two, pace)
     first.other, second.other = second, first
     first.watch()
@@ -64,7 +63,7 @@ def splice(one: LinkProtocol, two: LinkProtocol, pace: Pace) -> None:
 
 
 class Splice:
-    """One of two links at the door, which have each other as `other`."""
+    """One of the two links of a relay circuit. `other` is the opposite end."""
 
     other: Splice
 
@@ -72,13 +71,14 @@ class Splice:
         self._link: LinkProtocol | None = link
         self._pace = pace
         self._rests = self._is_held = False
-        """`_rests`: it has brought more than its share; `_is_held`: the other end takes no more at the moment."""
+        """`_is_throttled`: this end has exceeded the rate limit. `_is_blocked`: the other end's write buffer is full.
+        """
         self._has_come = False
         self._watching: IDelayedCall | None = None
         _below(link.transport).bufferSize = pace.read_size
 
     def received(self, data: bytes) -> None:
-        """Bytes have come."""
+        """Forward received bytes, and pause reading if they exceed the rate limit."""
         self._has_come = True
         self.other.write(data)
         rest = self._pace.carried(len(data))
@@ -88,7 +88,7 @@ class Splice:
             self._read_or_not()
 
     def watch(self) -> None:
-        """End both links once nothing has come on either of them for long."""
+        """Start the timer that closes both links once the circuit is idle."""
         self._watching = self._pace.clock.callLater(IDLE, self._look)
 
     def _look(self) -> None:
@@ -101,7 +101,7 @@ class Splice:
             self.other.end()
 
     def write(self, data: bytes) -> None:
-        """Bytes have come at the other end."""
+        """Send bytes that were received at the other end."""
         if self._link is not None:
             self._link.transport.write(data)
 
@@ -110,7 +110,7 @@ class Splice:
         self._read_or_not()
 
     def hold(self, is_held: bool) -> None:
-        """The other link takes no more, or takes something again."""
+        """Pause or resume reading, as the other end's write buffer fills or drains."""
         self._is_held = is_held
         self._read_or_not()
 
@@ -123,15 +123,15 @@ class Splice:
             IPushProducer(self._link.transport).resumeProducing()
 
     def pause(self) -> None:
-        """This link takes no more: read nothing from the other one."""
+        """Stop reading from the other end, because this link's write buffer is full."""
         self.other.hold(True)
 
     def go_on(self) -> None:
-        """It takes something again."""
+        """Resume reading from the other end."""
         self.other.hold(False)
 
     def lost(self) -> None:
-        """This link is gone, so the other one ends once all has gone out."""
+        """Close the other end once its pending writes are flushed."""
         self._link = None
         for each in (self, self.other):
             if each._watching is not None:
@@ -140,14 +140,14 @@ class Splice:
         self.other.end()
 
     def end(self) -> None:
-        """End this link."""
+        """Close this link after flushing its pending writes."""
         if self._link is not None:
             self._link.hang_up(abort=False)
 
 
 @implementer(ITCPTransport, IConsumer, IPushProducer)
 class Tunnel:
-    """The transport of a link that goes through a door. `link` is ours with the door."""
+    """The transport of a relayed link. `link` is the connection to the relay."""
 
     def __init__(self, link: LinkProtocol) -> None:
         self._link: LinkProtocol | None = link
@@ -158,36 +158,36 @@ class Tunnel:
         self.disconnecting = False
 
     def begin(self, inside: Any) -> None:
-        """This protocol is what speaks with the other peer."""
+        """Connect the protocol that communicates with the remote peer."""
         self._inside = inside
         inside.makeConnection(self)
 
-    # --- what the link with the door says
+    # --- events from the link to the relay
 
     def received(self, data: bytes) -> None:
-        """Bytes of the other peer have come."""
+        """Pass bytes from the remote peer to the inner protocol."""
         self._inside.dataReceived(data)
 
     def pause(self) -> None:
-        """The door takes no more."""
+        """Pause the inner producer, because the link's write buffer is full."""
         if self._producer is not None:
             self._producer.pauseProducing()
 
     def go_on(self) -> None:
-        """It takes something again."""
+        """Resume the inner producer."""
         if self._producer is not None:
             self._producer.resumeProducing()
 
     def lost(self) -> None:
-        """The link with the door is gone."""
+        """Notify the inner protocol that the link to the relay has closed."""
         self._link = None
         self._inside.connectionLost(Failure(ConnectionDone()))
 
-    # --- what the link within does, as with any transport
+    # --- the transport interface for the inner protocol
 
     @property
     def bufferSize(self) -> int:
-        """Bytes that are read at once, and may wait to be written."""
+        """The read size and write buffer limit of the underlying connection, in bytes."""
         size: int = self._connection.bufferSize
         return size
 
@@ -196,70 +196,70 @@ class Tunnel:
         self._connection.bufferSize = size
 
     def write(self, data: bytes) -> None:
-        """Send bytes to the other peer."""
+        """Send bytes to the remote peer."""
         if self._link is not None:
             self._write(data)
 
     def writeSequence(self, parts: Any) -> None:
-        """Send all of these."""
+        """Send a sequence of byte strings."""
         self.write(b"".join(parts))
 
     def registerProducer(self, producer: Any, streaming: bool) -> None:
-        """Tell this one when the door takes no more."""
+        """Register the producer to pause while the link's write buffer is full."""
         self._producer = producer
 
     def unregisterProducer(self) -> None:
-        """Tell nobody."""
+        """Unregister the producer."""
         self._producer = None
 
     def pauseProducing(self) -> None:
-        """Read nothing for now."""
+        """Pause reading."""
         if self._link is not None:
             IPushProducer(self._link.transport).pauseProducing()
 
     def resumeProducing(self) -> None:
-        """Read on."""
+        """Resume reading."""
         if self._link is not None:
             IPushProducer(self._link.transport).resumeProducing()
 
     def stopProducing(self) -> None:
-        """Nobody wants to read any more."""
+        """Close the connection, because the consumer wants no more data."""
         self.loseConnection()
 
     def loseConnection(self) -> None:
-        """Close the connection once all has gone out."""
+        """Close the connection after flushing pending writes."""
         self.disconnecting = True
         if self._link is not None:
             self._link.hang_up(abort=False)
 
     def loseWriteConnection(self) -> None:
-        """A door joins whole connections, and no halves."""
+        """Close the whole connection, because relay circuits do not support half-close."""
         self.loseConnection()
 
     def abortConnection(self) -> None:
-        """Close the connection at once."""
+        """Close the connection immediately."""
         self.disconnecting = True
         if self._link is not None:
             self._link.transport.abortConnection()
 
     def getTcpNoDelay(self) -> bool:
-        """Whether small writes go out at once: a `LinkProtocol` has seen to that."""
+        """Return True: `LinkProtocol` has set TCP_NODELAY on the link to the relay."""
         return True
 
     def setTcpNoDelay(self, enabled: bool) -> None:
-        """The link with the door has this option already."""
+        """Do nothing: the link to the relay already has this option."""
 
     def getTcpKeepAlive(self) -> bool:
-        """Whether the kernel watches the connection: a `LinkProtocol` has seen to that."""
+        """Return True: `LinkProtocol` has set SO_KEEPALIVE on the link to the relay."""
         return True
 
     def setTcpKeepAlive(self, enabled: bool) -> None:
-        """The link with the door has this option already."""
+        """Do nothing: the link to the relay already has this option."""
 
     def getPeer(self) -> IPv4Address:
-        """Where the other peer is."""
+        """Return a placeholder, because the remote peer's address is unknown."""
         return _BEHIND_DOOR
 
     def getHost(self) -> IPv4Address:
-        """Where we are, as the other peer would see it."""
+        """Return a placeholder, because a tunnel has no local address."""
         return _BEHIND_DOOR

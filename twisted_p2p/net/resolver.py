@@ -1,4 +1,4 @@
-"""Looks up names in threads of its own, because `getaddrinfo` can't be interrupted."""
+"""Resolves host names in dedicated daemon threads, because `getaddrinfo` cannot be interrupted."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 AT_ONCE = 8
-"""Names that are looked up at the same time; further ones wait for their turn."""
+"""The maximum number of concurrent lookups. Further lookups are queued."""
 PATIENCE = 30.0
-"""Seconds after which no name server will answer any more: glibc asks three of them twice, for 5 s each."""
+"""Seconds after which no DNS response can be expected: glibc queries three servers twice, for 5 s each."""
 
 
 def addresses_of(name: str) -> list[str]:
-    """All addresses of a name, by what the system goes by: its hosts file, its name servers, and so on.
+    """Return all addresses of a host name, using the system resolver (hosts file, DNS and so on).
 
     Raises:
         OSError, UnicodeError
@@ -28,17 +28,17 @@ def addresses_of(name: str) -> list[str]:
 
 
 def _text(address: tuple[Any, ...]) -> str:
-    """A link-local address is one only together with its interface, which some Pythons tell apart from it."""
+    """Format a socket address. A link-local address needs its zone, which some Python versions return separately."""
     host, scope = str(address[0]), address[3] if len(address) > 3 else 0
     return f"{host}%{scope}" if scope and "%" not in host else host
 
 
 class Resolver:
-    """Looks names up for one peer.
+    """Resolves host names for one peer.
 
     Args:
-        look_up: as `addresses_of`; called in a thread.
-        start: calls a function in a new thread.
+        look_up: Like `addresses_of`. It is called in a thread.
+        start: Calls a function in a new thread.
     """
 
     def __init__(
@@ -49,18 +49,18 @@ class Resolver:
     ) -> None:
         self._reactor, self._look_up, self._start = reactor, look_up, start or _start_thread
         self._asking: dict[str, list[Deferred[list[str]]]] = {}
-        """The dials that wait for each name that is being looked up, or is to be: one thread is enough for it."""
+        """The Deferreds that wait for each running or queued lookup. Dials to the same name share one lookup."""
         self._lock = threading.Lock()
         self._queue: deque[str] = deque()
         self._threads = 0
         self._stopped = False
 
     def addresses(self, name: str) -> Deferred[list[str]]:
-        """All addresses of a name, of which there is at least one.
+        """Return a Deferred that fires with all addresses of a host name; there is at least one.
 
         Raises:
-            OSError, UnicodeError: by the Deferred: as `addresses_of`; also if the system allows no thread to ask in.
-            TimeoutError: by the Deferred: there was no answer in time.
+            OSError, UnicodeError: Through the Deferred, as for `addresses_of`, or if no thread can be started.
+            TimeoutError: Through the Deferred, if the lookup times out.
         """
         asks = name not in self._asking
         waiting = self._asking.setdefault(name, [])
@@ -72,7 +72,7 @@ class Resolver:
         return found
 
     def stop(self) -> None:
-        """Look up nothing more. A thread that is at it ends when it can, and tells nobody."""
+        """Discard the queued lookups. Running lookups finish in the background, and their results are dropped."""
         with self._lock:
             self._stopped = True
             self._queue.clear()
@@ -90,14 +90,14 @@ class Resolver:
             self._not_started()
 
     def _not_started(self) -> None:
-        """The system allows no further thread. Without any thread nobody would ever look up the names that wait."""
+        """Handle a failure to start a thread. If no thread is running, fail the queued lookups, which would hang."""
         with self._lock:
             self._threads -= 1
             names = [] if self._threads else [*self._queue]
             if names:
                 self._queue.clear()
         for name in names:
-            self._found(name, Failure(socket.gaierror(socket.EAI_MEMORY, "The system allows no thread to ask in.")))
+            self._found(name, Failure(socket.gaierror(socket.EAI_MEMORY, "Cannot start a thread for the DNS lookup.")))
 
     def _work(self) -> None:
         while (name := self._next()) is not None:
@@ -105,7 +105,7 @@ class Resolver:
                 result: list[str] | Failure = self._look_up(name)
             except Exception:  # noqa: BLE001  # without a result the name would never be looked up again
                 result = Failure()
-            # Once we have stopped the reactor may be gone, and its descriptors may be somebody else's.
+            # After `stop`, the reactor may be gone and its descriptors may have been reused.
             with self._lock:
                 if not self._stopped:
                     self._reactor.callFromThread(self._found, name, result)
@@ -118,7 +118,7 @@ class Resolver:
             return None
 
     def _found(self, name: str, result: list[str] | Failure) -> None:
-        """Tell all who wait for a name. One of them may give up another one, which is then removed from the list."""
+        """Fire all Deferreds that wait for a name. A callback may cancel another waiter, which then leaves the list."""
         for waiter in self._asking.pop(name):
             waiter.callback(list(result) if isinstance(result, list) else result)
 

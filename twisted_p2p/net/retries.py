@@ -1,4 +1,4 @@
-"""Logs what fails repeatedly: the first times at once, and then once an hour."""
+"""Rate-limits the log lines about repeated failures: the first few are logged at once, then one per hour."""
 
 from __future__ import annotations
 
@@ -6,21 +6,21 @@ import attrs
 from twisted.logger import Logger
 
 FIRST = 5
-"""So many attempts are told one by one. By then the pause between two has nearly stopped growing."""
+"""The number of failures that are logged individually. By then the retry backoff has nearly reached its maximum."""
 PERIOD = 3_600.0
-"""Seconds until the same is told again: a peer may run for months with the address of one that is gone."""
+"""Seconds until the same failure is logged again. A peer may retry a dead seed address for months."""
 
 _log = Logger(namespace="p2p")
 
 
 @attrs.define
 class _Told:
-    """What was told of one thing that fails.
+    """The logging state of one repeated failure.
 
     Attributes:
-        times: that it has failed.
-        untold: how many of them since the last line.
-        at: when that was.
+        failures: The total number of failures.
+        unlogged: The number of failures since the last log line.
+        logged_at: The time of the last log line.
     """
 
     times: int = 0
@@ -30,12 +30,12 @@ class _Told:
 
 @attrs.define
 class Repeats:
-    """How often the same was to be told."""
+    """Counts repeated failures by their text, and decides which to log."""
 
     _told: dict[str, _Told] = attrs.field(factory=dict)
 
     def count(self, text: str, now: float) -> int:
-        """Something is to be told once more. Returns how many times the line stands for; 0: do not log it."""
+        """Count a failure. Return the number of failures that its log line represents, or 0 to suppress the line."""
         told = self._told.setdefault(text, _Told())
         told.times += 1
         told.untold += 1
@@ -45,35 +45,35 @@ class Repeats:
         return times
 
     def is_last_single(self, text: str) -> bool:
-        """Whether it is told once an hour from now on."""
+        """Return whether this was the last failure to be logged individually."""
         return self._told[text].times == FIRST
 
     def clear(self) -> None:
-        """What was told works again: if it fails from now on, that is news."""
+        """Reset the counts after a success, so that the next failure is logged at once."""
         self._told.clear()
 
 
 @attrs.define
 class RetryLog:
-    """Logs why a network could not be joined."""
+    """Logs the failed attempts to join a network."""
 
     _repeats: Repeats = attrs.field(factory=Repeats)
 
     def failed(self, why: str, after: float, now: float) -> None:
-        """An attempt has failed.
+        """Log a failed attempt, subject to the rate limit.
 
         Args:
-            why: a sentence.
-            after: seconds until the next one; 0: it is made at once, with another address.
+            why: The reason, as a complete sentence.
+            after: Seconds until the next attempt; 0 if another address is tried immediately.
         """
         times = self._repeats.count(why, now)
         if times > 1:
-            _log.warn("{why} That was so {n} more times; trying on.", why=why, n=times)
+            _log.warn("{why} Failed {n} more times; still retrying.", why=why, n=times)
         elif times:
             when = f"in {after:.1f} s" if after else "with the next address"
-            end = ", and so on; this is now told once an hour" if self._repeats.is_last_single(why) else ""
+            end = "; further failures are logged once an hour" if self._repeats.is_last_single(why) else ""
             _log.warn("{why} Trying again {when}{end}.", why=why, when=when, end=end)
 
     def joined(self) -> None:
-        """What fails from now on is news."""
+        """Reset the rate limit after a successful join."""
         self._repeats.clear()

@@ -1,4 +1,4 @@
-"""Finds the router at home, and this machine's address on its network."""
+"""Finds the default gateway, and this machine's address on the gateway's LAN."""
 
 from __future__ import annotations
 
@@ -13,19 +13,19 @@ def _default_gateway(routes: Iterable[Route]) -> str | None:
 
 
 def router_in(routes: str) -> str | None:
-    """The default router in the text of /proc/net/route, on Linux; None if there is none."""
+    """Return the default gateway from the text of Linux's /proc/net/route, or None if there is none."""
     return _default_gateway(parse_linux_routes(routes))
 
 
 def router_said(output: str) -> str | None:
-    """The default router in the output of `netstat -rn`, on macOS and BSD; None if there is none."""
+    """Return the default gateway from the output of `netstat -rn` on macOS and BSD, or None if there is none."""
     return _default_gateway(parse_bsd_routes(output))
 
 
 def router_printed(output: str) -> str | None:
-    """The default router in the output of `route print`, on Windows; None if there is none.
+    """Return the default gateway from the output of `route print` on Windows, or None if there is none.
 
-    The columns are destination, netmask and gateway, in any language.
+    The columns are destination, netmask and gateway in every locale.
     """
     for line in output.splitlines():
         fields = line.split()
@@ -35,12 +35,12 @@ def router_printed(output: str) -> str | None:
 
 
 def find_router() -> str | None:
-    """The address of the router through which this machine reaches the Internet; None if there is none."""
+    """Return the address of the default gateway, or None if there is none."""
     return _default_gateway(read_routes())
 
 
 def address_towards(router: str) -> str:
-    """This machine's address in the network of the router. This sends nothing."""
+    """Return this machine's address on the router's LAN. This sends no packets."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         probe.connect((router, 9))
         return str(probe.getsockname()[0])

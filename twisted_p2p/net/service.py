@@ -1,4 +1,4 @@
-"""`PeerService`: runs one peer on a reactor, from its start to its end, and with a new core after a fault."""
+"""Runs one peer on a reactor from start to shutdown, and replaces its core after a failure."""
 
 from __future__ import annotations
 
@@ -53,22 +53,23 @@ from twisted_p2p.settings import Settings
 from twisted_p2p.store.identity import Ed25519Verifier
 
 OTHERS_NAMED = 2
-"""How many other peers an invitation names, in case this one is away."""
+"""How many other peers' addresses an invitation includes, in case the inviter is offline."""
 OTHER_IDS = 3
 """How many ids of other members an invitation has. A returning member needs to know one to accept a new key."""
 
 
 @implementer(IPeerShell)
 class PeerService(MultiService):
-    """The shell of one peer on real sockets. `Turns` call its core, and `Connections` has its links.
+    """The shell of one peer on real sockets. `TurnRunner` calls its core, and `ConnectionManager` owns its links.
 
     Args:
-        reactor: for timers and TCP; none is reached for globally.
-        date: what tells the date, if not the machine.
-        surroundings: what finds others near this peer.
+        reactor: Provides timers and TCP. The global reactor is never imported.
+        date: Returns wall clock time. The default is the system clock.
+        surroundings: Discovers peers on this machine and on the LAN.
+
     Raises:
-        AccessError: it can't be read who may join.
-        DataDirError: the data directory can't be used, or another process has it.
+        AccessError: The access rules cannot be read.
+        DataDirError: The data directory is unusable, or another process has locked it.
     """
 
     log = Logger()
@@ -93,16 +94,16 @@ class PeerService(MultiService):
             self._kept.close()
             raise
         self.offers = self._kept.offers
-        """The files that this peer shares, kept for its next start."""
+        """The files that this peer shares, persisted across restarts."""
         self.dictionaries = self._kept.dictionaries
-        """The entries of its dictionaries."""
+        """The persisted entries of its dictionaries."""
         self.message_log = self._kept.log
         self._signer, self._verifier = self._kept.signer, Ed25519Verifier()
         self.peer = self._signer.peer
         self._about = ""
-        """What the application says of itself."""
+        """The application's metadata for this peer."""
         self._mapped: tuple[str, int] | None = None
-        """The public address at which our router lets others connect to us."""
+        """The public address of the router's port mapping."""
         self.tally = Tally()
         self._turns = Turns(
             self._make_core(),
@@ -114,14 +115,14 @@ class PeerService(MultiService):
             failed=self._fail,
         )
         self._joins: dict[tuple[str, int], bool] = {}
-        """Addresses through which to join, and of each whether we are a genesis beside whoever is there."""
+        """The seed addresses, each with whether this peer also acts as a genesis when it joins through that address."""
         self._genesis = False
         self._joins_before: tuple[dict[tuple[str, int], bool], bool] | None = None
         """The previous values of `_joins` and `_genesis`, while a new peer tries an invitation to another network."""
         self._recovery = Recovery(self.clock, self._recover)
         self.listeners: list[Callable[[Told], object]] = []
         self.pieces = PieceLinks(self.run, self.clock, self.config.pieces_rate)
-        """Links for pieces of files alone."""
+        """The dedicated links for file pieces."""
         self.connections = Connections(
             self.clock,
             self.config,
@@ -153,41 +154,41 @@ class PeerService(MultiService):
             Renew: self._renew,
             Finished: self._close,
         }
-        """What performs each kind of action; the application is told all others."""
+        """The handler for each type of action. All other actions go to the listeners."""
         self._refusals = RefusalLog()
         self._leaving: Deferred[None] | None = None
         in_children(self, PeerService._forsake)
 
     @property
     def core(self) -> PeerCore:
-        """The core of this peer. After a fault it gets a new one."""
+        """The current core of this peer. It is replaced after a failure."""
         return self._turns.core
 
     @property
     def address(self) -> tuple[str, int]:
-        """(host, port) at which others reach this peer."""
+        """The advertised (host, port) of this peer."""
         return self._place.address
 
     @property
     def port(self) -> int:
-        """The port on which it listens."""
+        """The listening port."""
         return self._place.port
 
     @property
     def failure(self) -> LogError | None:
-        """The last error of the log, as long as nothing can be written to it: then this peer does nothing else."""
+        """The last error of the log while it is unwritable, or None. The peer is suspended while this is set."""
         return self._turns.failure
 
-    # --- what an application does
+    # --- application interface
 
     def start(self) -> None:
-        """Listen, and be a network of one.
+        """Start listening, as the only member of a network.
 
         Raises:
-            CannotListen: the port is taken, or the interface is not ours.
-            LogError: the log can't be opened.
-            DataDirError: it can't be noted in the data directory who has it.
-            JoinError: an invitation that was accepted before the start is for another network than the log.
+            CannotListen: The port is in use, or the interface does not belong to this machine.
+            LogError: The log cannot be opened.
+            DataDirError: The process id cannot be written to the data directory.
+            JoinError: An invitation that was accepted before the start is for a different network than the log.
         """
         try:
             self._place.open(self.connections.listener)
@@ -200,13 +201,13 @@ class PeerService(MultiService):
         self._appear()
         if self.core.lacks_key:
             self.log.warn(
-                "OPEN TO EVERYBODY: the network of this data directory had a key, and this peer is started without. "
-                "Strangers can join, and read all messages that it has kept. Start it with --network-key-file FILE "
-                "(in Python: network_key_file); if the network is to be open, with a new --data-dir."
+                "OPEN TO EVERYBODY: this data directory's network had a key, but the peer was started without one. "
+                "Anyone can join and read all stored messages. Start it with --network-key-file FILE (in Python: "
+                "network_key_file), or use a new --data-dir if the network should be open."
             )
 
     def _moved(self) -> None:
-        """Others reach this peer at another address."""
+        """Notify the core that the advertised address has changed."""
         self._turns.run(lambda core, now: core.moved(self.address, now))
 
     def _make_core(self) -> PeerCore:
@@ -216,7 +217,7 @@ class PeerService(MultiService):
             signer=self._signer,
             verifier=self._verifier,
             log=self.message_log,
-            # Nobody is to foresee nonces, nor whom we draw.
+            # Nonces and random choices of peers must be unpredictable.
             rng=random.SystemRandom(),
             history=self.settings.history,
             access=self._admission.access,
@@ -227,7 +228,7 @@ class PeerService(MultiService):
         )
 
     def _start_core(self, is_first: bool = False) -> None:
-        """Continue where the log ends; raises LogError."""
+        """Start the core from the state in the log. Raises LogError."""
         self.core.clock_set(self._time.ahead)
         actions = self.core.start(self.address, self._time.seconds(), self._time.boot)
         self.message_log.commit()
@@ -241,7 +242,7 @@ class PeerService(MultiService):
         self._place.appear(self._admission.network, lambda: self._admission.access.keys)
 
     def invitation(self, last_day: int, is_founder: bool) -> Invitation:
-        """What others need to join the network of this peer. Raises DataDirError."""
+        """Create an invitation to this peer's network. Raises DataDirError."""
         own, *others = self.core.reachable(OTHERS_NAMED)
         addresses = [*dict.fromkeys([own, *self._place.lan_addresses(), *others])]
         return self._admission.invitation(addresses, last_day, is_founder, self.core.some_members(OTHER_IDS))
@@ -271,7 +272,7 @@ class PeerService(MultiService):
             self._apply_admission(renews=self.core.is_unused)
 
     def _roll_back(self) -> None:
-        """Return to the state before the pending invitation, because its join was given up."""
+        """Return to the state before the pending invitation, because its join was abandoned."""
         self._admission.roll_back()
         before, self._joins_before = self._joins_before, None
         if before is not None:
@@ -295,19 +296,19 @@ class PeerService(MultiService):
             self._appear()
 
     def look_around(self) -> Deferred[list[tuple[str, int]]]:
-        """Find out where others of the network may listen near this peer, on its machine or on the local network."""
+        """Discover addresses at which peers of the network may listen, on this machine and on the LAN."""
         # The inviter may have a new address, so a peer that is not on the LAN itself still queries it for that.
         pending = self._admission.pending
         return self._place.look_around(queries_lan=pending is not None and is_on_lan(pending))
 
     def join(self, addresses: Sequence[tuple[str, int]], genesis: bool = False) -> None:
-        """Join through any of `addresses`, retrying until it works."""
+        """Join through any of `addresses`, retrying until the join succeeds."""
         self._joins |= {address: genesis or self._joins.get(address, False) for address in addresses}
         self._genesis |= genesis
         self._turns.run(lambda core, now: core.join(addresses, now, genesis))
 
     def withdraw(self, address: tuple[str, int]) -> None:
-        """Join through this address no more. A newcomer is what it was before."""
+        """Stop joining through this address. A peer that has not joined yet returns to its previous state."""
         self._joins.pop(address, None)
         self._turns.run(lambda core, now: core.withdraw(address, now))
         pending = self._admission.pending
@@ -315,26 +316,26 @@ class PeerService(MultiService):
             self._roll_back()
 
     def broadcast(self, encoded: Sequence[bytes]) -> None:
-        """Broadcast encoded groups of messages, in this order.
+        """Broadcast encoded groups of messages, in order.
 
         Raises:
-            LogError: they are not in the log, nor sent to anybody.
+            LogError: The messages were neither stored nor sent.
         """
         self._turns.run(lambda core, now: core.broadcast(list(encoded), now))
         if self.failure is not None:
             raise self.failure
 
     def mapped(self, address: tuple[str, int] | None) -> None:
-        """A router lets others in at this address, and hands them on to our port; None: no more."""
+        """Set the public address that the router forwards to this peer's port; None if the mapping is lost."""
         self._mapped = address
         self._turns.run(lambda core, now: core.mapped(address, now))
 
     def secret(self, purpose: str) -> bytes:
-        """32 bytes for a purpose, from which nobody learns the key of the peer."""
+        """Derive a 32-byte secret for a purpose. It reveals nothing about the peer's private key."""
         return self._signer.derive(purpose)
 
     def describe(self, about: str) -> None:
-        """Tell everybody what the application says of itself."""
+        """Publish the application's metadata for this peer."""
         self._about = about
         if not self._place.is_open:
             self.core.membership.describe(about)
@@ -342,20 +343,20 @@ class PeerService(MultiService):
             self._turns.run(lambda core, now: core.describe(about, now))
 
     def run(self, call: Callable[[PeerCore, float], Actions]) -> None:
-        """Call into the core, and perform what it asks for.
+        """Call into the core, and perform the resulting actions.
 
         Raises:
-            LogError: nothing has come of it.
+            LogError: The log has failed, and the call had no effect.
         """
         self._turns.run(call, is_awaited=True)
         if self.failure is not None:
             raise self.failure
 
     def reload(self) -> None:
-        """Read again who may join, and who is banned, and end the links that are not admitted any more.
+        """Reload the access rules and bans, and close the links that are no longer admitted.
 
         Raises:
-            AccessError, DataDirError: a file can't be read; all stays as it was.
+            AccessError, DataDirError: A file cannot be read. Nothing has changed.
         """
         access = self._admission.read()
         bans = self._bans.read()
@@ -365,7 +366,7 @@ class PeerService(MultiService):
         self._tell_bans()
 
     def leave(self) -> Deferred[None]:
-        """Leave gracefully and close everything, within the leave time-out and the close time-out."""
+        """Leave gracefully and close everything, within the leave timeout plus the close timeout."""
         if not self._place.is_open:
             return succeed(None)
         if self._leaving is None:
@@ -377,9 +378,9 @@ class PeerService(MultiService):
         return self._leaving
 
     def _forsake(self) -> None:
-        """In a process that was forked from ours: leave all to the one where the reactor runs, and hold nothing of it.
+        """Release a forked child's copies of the sockets and files, if the reactor runs in the parent process.
 
-        A link whose end is held open here would not end for the others where that one is killed.
+        Otherwise, remote peers would not see the links close when the parent is killed.
         """
         if is_left_behind(self._reactor):
             self.connections.forsake()
@@ -388,10 +389,10 @@ class PeerService(MultiService):
             keep_for_ever(self)
 
     def was_refused(self, address: tuple[str, int]) -> bool:
-        """Whether there is a machine at this address, and no peer, as far as dials have met."""
+        """Return whether the last failed dial to this address was refused: the host is up, but no peer listens."""
         return self.connections.was_refused(address)
 
-    # --- what the core asks for
+    # --- actions of the core
 
     def _perform(self, actions: Actions) -> None:
         if self._admission.is_unsettled:
@@ -412,17 +413,17 @@ class PeerService(MultiService):
         self.tally.refused[refused.why] += 1
         self._refusals.refused(refused, self._time.seconds())
 
-    # --- new cores
+    # --- replacing the core
 
     def _prepare(self, now: float) -> bool:
-        """Look before a turn whether the core can go on. Returns False if this peer ends instead; raises LogError."""
+        """Before a turn, handle clock steps and an outdated core. Return False if the peer stops. Raises LogError."""
         was_set = self._time.was_set(now)
         if was_set:
             self._clock_set(was_set)
         return not self.core.is_outdated(now) or self._begin_anew()
 
     def _clock_set(self, by: float) -> None:
-        """Somebody has set the machine's clock forward by so many seconds, or back."""
+        """Handle a wall clock step of `by` seconds, which is negative for a backward step."""
         how = "forward" if by > 0 else "back"
         self.log.info("The clock was set {how} by {by:.1f} s.", how=how, by=abs(by))
         self.core.clock_set(self._time.ahead)
@@ -430,10 +431,10 @@ class PeerService(MultiService):
         self._tell_bans()
 
     def _fail(self, error: LogError, undone: Actions = ()) -> None:
-        """The log did not take what the core has said. Drop the core, and begin anew once the log works.
+        """Discard the core after a log failure, and start a new one once the log recovers.
 
         Args:
-            undone: the actions of the turn that has failed.
+            undone: The actions of the failed turn.
         """
         self._turns.failure = error
         undone = [*undone, *self._turns.last_words()]
@@ -442,11 +443,11 @@ class PeerService(MultiService):
         if self._leaving is None:
             self._recovery.failed(error, self._time.seconds())
         else:
-            self.log.critical("{error} This peer ends without having taken leave.", error=error)
+            self.log.critical("{error} This peer is stopping without a graceful leave.", error=error)
             self._close()
 
     def _drop_core(self, reason: Reason, undone: Actions = ()) -> None:
-        """Hang up everywhere, and forget what the core would do; but the application hears how its questions end."""
+        """Abort all connections and abandon the core, but notify the application of the outcome of its requests."""
         neighbours = [*self.core.overlay.active]
         self._recovery.stop()
         self._turns.stop_timer()
@@ -457,8 +458,11 @@ class PeerService(MultiService):
             self._tell(lost)
 
     def _begin_anew(self) -> bool:
-        """The core can't go on: a new one, unless we leave anyway."""
-        self.log.info("This peer stood still until others forgot it, or started with a wrong date: it joins anew.")
+        """Replace an outdated core. Return False if the peer is leaving and closes instead."""
+        self.log.info(
+            "Rejoining: this peer was suspended for so long that other peers forgot it, or it started with a wrong "
+            "clock."
+        )
         self._drop_core(Reason.CLOSED)
         if self._leaving is not None:
             self._close()
@@ -467,7 +471,7 @@ class PeerService(MultiService):
         return True
 
     def _renew(self, action: Renew) -> None:
-        """A newcomer has given up its join: continue with a new core, as before the join."""
+        """Replace the core after an abandoned first join, to restore the state before that join."""
         self._drop_core(Reason.CLOSED)
         try:
             self._make_running()
@@ -475,7 +479,7 @@ class PeerService(MultiService):
             self._fail(error)
 
     def _make_running(self) -> None:
-        """Go on from the log, with a new core; raises LogError."""
+        """Start a new core from the log, and restore the port mapping and the joins. Raises LogError."""
         self._turns.core = self._make_core()
         self._start_core()
         if self._mapped is not None:
@@ -495,7 +499,7 @@ class PeerService(MultiService):
     # --- connections
 
     def _may_connect(self, host: str) -> bool:
-        """Whether somebody may connect from an address; if not, that costs us no more than to accept and close."""
+        """Return whether connections from a host are allowed. A refusal costs only an accept and a close."""
         if self._admission.access.may_connect("", host):
             return True
         self._refuse(Refused("", host, self._admission.access.listed_against("", host) or Objection.NOT_ALLOWED))
@@ -504,24 +508,24 @@ class PeerService(MultiService):
     # --- bans
 
     def bans(self) -> list[Banned]:
-        """Peers and addresses that are not let in for a while, since they have broken the rules again and again."""
+        """Return the peers and addresses that are temporarily banned for repeated protocol violations."""
         return self._bans.standing(self._time.date())
 
     def lift(self, subject: str) -> bool:
-        """End the ban of a peer or an address; whether there was one. Raises DataDirError."""
+        """Lift the ban of a peer or an address, and return whether it existed. Raises DataDirError."""
         is_lifted = self._bans.lift(subject)
         if is_lifted:
             self._tell_bans()
         return is_lifted
 
     def _tell_bans(self) -> None:
-        # A turn that goes on may ban somebody yet.
+        # Read the bans inside the call, because a turn in progress may still add one.
         self._turns.run(lambda core, now: core.set_bans(self._bans.times(), now))
 
-    # --- the end
+    # --- shutdown
 
     def _close(self, action: Finished | None = None) -> None:
-        """The core has left and hung up everywhere: wait until the last words are out."""
+        """Wait for the connections to flush and close, after the core has left and hung up."""
         self._recovery.stop()
         self._turns.end()
         self.connections.close(self._closed)
@@ -532,7 +536,7 @@ class PeerService(MultiService):
             maybeDeferred(self._let_go).addBoth(lambda result: leaving.callback(None))
 
     def _let_go(self) -> Deferred[None] | None:
-        """Let go of the port, the log and the data directory."""
+        """Release the port, the log and the data directory."""
         self.connections.stop()
         self._time.end()
         self._kept.close()

@@ -1,7 +1,7 @@
-"""Dials several addresses from one local port, so that a router lets all of them out from one port of its own, too.
+"""Dials several addresses from one local port, so that the NAT maps them to one external port for hole punching.
 
-Never from the port where this peer listens: a second peer would then get that port without an error, and half of its
-connections.
+The peer's listening port is never shared: a second peer could then bind it without an error, and would receive half of
+its connections.
 """
 
 from __future__ import annotations
@@ -17,13 +17,13 @@ from twisted_p2p.system import machine
 
 
 def can_share(reactor: Any) -> bool:
-    """Whether connections of this reactor can do so. Those of Windows's completion ports are made in another way."""
+    """Return whether this reactor can dial from a shared port. Windows's IOCP reactor creates sockets differently."""
     return isinstance(reactor, PosixReactorBase)
 
 
 class _Client(tcp.Client):
     def createInternetSocket(self) -> socket.socket:
-        """As Twisted has it; the port can be bound once more. `makeBinding` can do so from Twisted 26.10 on."""
+        """Create a socket whose port can be bound again. From Twisted 26.10, `makeBinding` can do this."""
         made: socket.socket = super().createInternetSocket()
         machine.share_port(made)
         return made
@@ -35,18 +35,18 @@ class _Connector(tcp.Connector):
 
 
 class SharedPort:
-    """Connects from one local port. `port`: 0 for any that others may have, too."""
+    """Makes connections from one local `port`; 0 selects a free port that later connections can share."""
 
     def __init__(self, reactor: Any, port: int) -> None:
         self._reactor, self._port = reactor, port
 
     def connectTCP(self, host: str, port: int, factory: Any, timeout: float = 30, bindAddress: Any = None) -> Any:
-        """As IReactorTCP has it.
+        """Implement `IReactorTCP.connectTCP`, binding the shared port.
 
-        A port that is the same at both ends is one on which the two have agreed, and not one that we have already.
+        If the local and remote ports are equal, the two peers have agreed on that port, and this peer may not own it.
         """
         if port == self._port and not machine.is_shareable(port):
-            raise ConnectBindError(string=f"Another program listens at port {port}.")
+            raise ConnectBindError(string=f"Another program is listening on port {port}.")
         local = "::" if ":" in host else ""
         connector = _Connector(host, port, factory, timeout, (local, self._port), self._reactor)
         connector.connect()

@@ -1,4 +1,4 @@
-"""`Kept`: what one peer keeps, in its data directory, or without one in memory."""
+"""Opens the storage of one peer: in its data directory, or in memory if it has none."""
 
 from __future__ import annotations
 
@@ -16,19 +16,19 @@ from twisted_p2p.store.log.streamlog import MemoryLog
 from twisted_p2p.store.sharedfilesdb import KeptOffers
 
 MEMORY_COUNT = 100_000
-"""Bundles that are kept at most where they are kept in memory: each takes some hundred bytes more than on disk."""
+"""The maximum number of bundles in an in-memory log. Each takes a few hundred bytes more than on disk."""
 
 
 class Kept:
-    """What one peer keeps. Without a data directory, only the first two are there, and end with the process.
+    """The storage of one peer. Without a data directory, only `signer` and `log` exist, and are not persisted.
 
     Attributes:
-        signer: the key of the peer.
-        log: its messages, not yet open.
-        path: the data directory.
-        offers: the files that the peer shares.
-        dictionaries: the entries of its dictionaries.
-        bans: who is not let in for a while.
+        signer: The peer's key.
+        log: The message log, not yet opened.
+        path: The data directory.
+        offers: The files that the peer shares.
+        dictionaries: The entries of its dictionaries.
+        bans: The file of temporary bans.
     """
 
     log: IMessageLog
@@ -52,12 +52,12 @@ class Kept:
             self.bans = BansFile(DataDir.bans_in(self.path))
 
     def say_pid(self) -> None:
-        """Note in the data directory which process has it. Raises DataDirError."""
+        """Record this process's id in the data directory. Raises DataDirError."""
         if self._folder is not None:
             self._folder.say_pid()
 
     def close(self) -> None:
-        """Close everything, and let other processes use the data directory."""
+        """Close all stores, and unlock the data directory."""
         self.log.close()
         if self.offers is not None:
             self.offers.close()
@@ -67,6 +67,6 @@ class Kept:
             self._folder.close()
 
     def forsake(self) -> None:
-        """This process was forked from that of the peer, which goes on there, and keeps the data directory."""
+        """Release a forked child's copy of the data directory lock, which the parent process keeps."""
         if self._folder is not None:
             self._folder.forsake()

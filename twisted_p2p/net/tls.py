@@ -1,7 +1,7 @@
-"""TLS 1.3 (RFC 8446) on a connection, with a certificate at both ends that is made from the peer's own key.
+"""Mutual TLS 1.3 (RFC 8446), with self-signed certificates made from the peers' own keys.
 
-There is no authority: a certificate says nothing but "whoever has made this connection holds this Ed25519 key", and the
-key is the peer's id. So the handshake proves who is at the other end.
+There is no certificate authority. A certificate only shows that the remote end holds an Ed25519 key, and that key is
+the peer's id, so the handshake authenticates the peer.
 """
 
 from __future__ import annotations
@@ -31,39 +31,39 @@ from twisted_p2p.net.wrongprotocol import what_it_spoke
 from twisted_p2p.store.identity import Ed25519Signer
 
 ALPN = b"p2p/1"
-"""What we speak inside (RFC 7301)."""
+"""The ALPN name of the inner protocol (RFC 7301)."""
 EXPORTER = b"EXPORTER-p2p-admission"
-"""The label of what proofs of the network's key are bound to (RFC 8446, section 7.5)."""
+"""The exporter label for the channel binding of network key proofs (RFC 8446, section 7.5)."""
 _CLIENT_HELLO = b"\x16"
 _RECORDS = (b"\x14", b"\x15", b"\x16", b"\x17")
-"""What a record of TLS begins with (RFC 8446, section 5.1)."""
+"""The content types with which a TLS record can start (RFC 8446, section 5.1)."""
 _FRAME = b"{"
-_BEGIN, _END = datetime(2000, 1, 1), datetime(9999, 12, 31)  # it never expires: the key does not either
+_BEGIN, _END = datetime(2000, 1, 1), datetime(9999, 12, 31)  # like the key, it never expires
 
 
 @implementer(IOpenSSLClientConnectionCreator, IOpenSSLServerConnectionCreator)
 class Credentials:
-    """What one peer shows at both ends of its connections."""
+    """The TLS context and certificate of one peer, for both the client and the server role."""
 
     def __init__(self, signer: Ed25519Signer) -> None:
         key = Ed25519PrivateKey.from_private_bytes(signer.seed)
         context = self._context = SSL.Context(SSL.TLS_METHOD)
         context.set_min_proto_version(SSL.TLS1_3_VERSION)
-        context.set_options(SSL.OP_NO_TICKET)  # connections are few and long: nothing is gained by resuming one
+        context.set_options(SSL.OP_NO_TICKET)  # connections are few and long-lived, so resumption gains nothing
         context.set_session_cache_mode(SSL.SESS_CACHE_OFF)
         context.use_privatekey(key)
         context.use_certificate(_certificate(key, signer.peer))
-        # Any certificate is as good as its key, of which the handshake asks for a signature.
+        # Accept any certificate. Only its key matters, and the handshake proves possession of that key.
         context.set_verify(SSL.VERIFY_PEER | SSL.VERIFY_FAIL_IF_NO_PEER_CERT, lambda *_: True)
         context.set_alpn_protos([ALPN])
         context.set_alpn_select_callback(lambda _, offered: ALPN if ALPN in offered else SSL.NO_OVERLAPPING_PROTOCOLS)
 
     def clientConnectionForTLS(self, protocol: TLSMemoryBIOProtocol) -> SSL.Connection:
-        """The TLS connection for a dial of ours."""
+        """Create the TLS connection for the client role."""
         return SSL.Connection(self._context, None)
 
     def serverConnectionForTLS(self, protocol: TLSMemoryBIOProtocol) -> SSL.Connection:
-        """The TLS connection for somebody who connects to us."""
+        """Create the TLS connection for the server role."""
         return SSL.Connection(self._context, None)
 
 
@@ -73,13 +73,13 @@ def _certificate(key: Ed25519PrivateKey, peer: str) -> x509.Certificate:
     return builder.serial_number(1).not_valid_before(_BEGIN).not_valid_after(_END).sign(key, None)
 
 
-# When `cryptography` makes its first certificate, it looks up Python's class of dates, and keeps it. Libraries that
-# hold the time still in tests put another class there for a while, so this certificate is made before they do.
+# `cryptography` caches Python's datetime class when it makes its first certificate. Test libraries that freeze time
+# replace that class temporarily, so make one certificate before they can.
 _certificate(Ed25519PrivateKey.generate(), "nobody")
 
 
 def proven_peer(transport: Any) -> str:
-    """Whose key the other end of a connection holds, once the handshake is done; "" if it is none that we know."""
+    """Return the id of the peer that the completed handshake has authenticated; "" for another ALPN or key type."""
     if transport.negotiatedProtocol != ALPN:
         return ""
     certificate = transport.getPeerCertificate()
@@ -88,96 +88,96 @@ def proven_peer(transport: Any) -> str:
 
 
 def binding(transport: Any) -> bytes:
-    """32 bytes that only the two ends of this connection know, and that no other connection has."""
+    """Return the channel binding: 32 bytes that are unique to this connection and known only to its two ends."""
     return bytes(transport.getHandle().export_keying_material(EXPORTER, 32))
 
 
 class WholeReads(Protocol):
-    """A protocol that is handed each read as a whole, and not each record of TLS, of 16 KiB at most, that is in it."""
+    """A protocol that receives each socket read as a whole, rather than one TLS record (up to 16 KiB) at a time."""
 
     _parts: list[bytes] | None = None
-    """What has come of a read that goes on."""
+    """The decrypted data of the read in progress."""
 
     def begin_read(self) -> None:
-        """What comes until `end_read` is of one read."""
+        """Start collecting the data of one read."""
         self._parts = []
 
     def end_read(self) -> None:
-        """That was all of it."""
+        """Deliver the collected data."""
         parts, self._parts = self._parts, None
         if parts:
             self.readReceived(b"".join(parts))
 
     def dataReceived(self, data: bytes) -> None:
-        """A read, or a part of one."""
+        """Collect the data during a read, and otherwise deliver it at once."""
         if self._parts is None:
             self.readReceived(data)
         else:
             self._parts.append(data)
 
     def readReceived(self, data: bytes) -> None:
-        """A whole read has come."""
+        """Handle the data of one whole read."""
         raise NotImplementedError
 
 
 class _Freed:
-    """A connection that has ended by an error is freed at once, with all that waited in it."""
+    """Frees a failed connection and its buffers immediately, without waiting for the garbage collector."""
 
     def _tlsShutdownFinished(self, reason: Failure | None) -> None:
-        """Twisted keeps the failure in a frame that is in its own traceback: a cycle, which holds the connection."""
-        super()._tlsShutdownFinished(reason)  # type: ignore[misc]  # of the class that this one is mixed into
+        """Break a cycle that keeps the connection alive: Twisted holds the failure in a frame of its own traceback."""
+        super()._tlsShutdownFinished(reason)  # type: ignore[misc]  # provided by the host class
         if reason is not None:
             reason.cleanFailure()
 
 
 class _Reads:
-    """Says where a read begins and ends, and looks by the first byte whether what comes is TLS at all."""
+    """Marks the start and end of each read, and checks whether the first byte is TLS."""
 
     transport: Any
     wrappedProtocol: Any
     first = b""
-    """The first byte from the other end; none before that."""
+    """The first byte received; empty until then."""
 
     def is_expected(self) -> bool:
-        """Whether the connection can go on, now that the first byte is there."""
+        """Return whether the connection may continue, given its first byte."""
         raise NotImplementedError
 
     def dataReceived(self, data: bytes) -> None:
-        """Bytes have come on the connection below."""
+        """Handle bytes from the underlying connection."""
         inside = self.wrappedProtocol
         if not self.first and data:
             self.first = data[:1]
             if not self.is_expected():
-                factory = self.factory  # type: ignore[attr-defined]  # of the class that this one is mixed into
+                factory = self.factory  # type: ignore[attr-defined]  # provided by the host class
                 factory.on_stranger(inside, what_it_spoke(data) or "no TLS")
                 self.transport.loseConnection()
                 return
         if isinstance(inside, WholeReads):
             inside.begin_read()
-        super().dataReceived(data)  # type: ignore[misc]  # the same
+        super().dataReceived(data)  # type: ignore[misc]  # provided by the host class
         if isinstance(inside, WholeReads):
             inside.end_read()
 
 
 class _Dialler(_Reads, Writes, _Freed, TLSMemoryBIOProtocol):
-    """One end of a connection that we have made."""
+    """The client end of a TLS connection."""
 
     def is_expected(self) -> bool:
-        """A peer without TLS says so in its own words, and is no stranger."""
+        """Accept TLS, and also a plaintext frame, which identifies a peer without TLS rather than another protocol."""
         return self.first in _RECORDS or self.first == _FRAME
 
     def why_lost(self) -> Reason:
-        """Why a connection is over on which TLS has failed."""
+        """Return the reason for a connection on which TLS has failed."""
         if self._handshakeDone or self.first == _FRAME:
             return Reason.NO_TLS
         return Reason.BAD_FRAME if self.first else Reason.CLOSED
 
 
 class _Listener(_Reads, Writes, _Freed, TLSMemoryBIOProtocol):
-    """One end of a connection that somebody has made to us."""
+    """The server end of a TLS connection."""
 
     def is_expected(self) -> bool:
-        """A peer without TLS is told why it gets nowhere, in its own words."""
+        """Accept only a TLS handshake. Send a plaintext peer a BYE frame with the reason."""
         if self.first == _FRAME:
             self.transport.write(encode(Bye(Reason.NO_TLS.value)) + b"\n")
         return self.first == _CLIENT_HELLO
@@ -187,8 +187,8 @@ class TLSFactory(TLSMemoryBIOFactory):
     """Wraps a factory's protocols in TLS.
 
     Args:
-        clock: for what is written in the same turn to travel together.
-        on_stranger: called with a protocol whose other end speaks something else, and what that is.
+        clock: Schedules the flush of coalesced writes.
+        on_wrong_protocol: Called with the wrapped protocol and a description, if the remote end uses another protocol.
     """
 
     noisy = False
@@ -206,19 +206,19 @@ class TLSFactory(TLSMemoryBIOFactory):
         self.on_stranger = on_stranger
         self.protocol = _Dialler if is_client else _Listener
 
-    def buildProtocol(  # type: ignore[override]  # as IFactory has it
+    def buildProtocol(  # type: ignore[override]  # matches IFactory
         self, addr: IAddress | None
     ) -> TLSMemoryBIOProtocol | None:
-        """A protocol for one new connection, if the factory inside makes one."""
+        """Return a TLS protocol for a new connection, or None if the wrapped factory refuses it."""
         wrapped = self.wrappedFactory.buildProtocol(addr)
         return None if wrapped is None else self.protocol(self, wrapped)
 
 
 def why_lost(transport: Any, failure: Failure) -> Reason:
-    """Why a connection is over that neither end has taken leave of.
+    """Return the reason for a connection that has closed without a BYE frame.
 
-    Whoever speaks another protocol, or hangs up without a word, may be no peer at all: only one that has answered as a
-    peer does is said to do without TLS.
+    A server that uses another protocol, or closes without sending anything, may not be a peer at all. NO_TLS is
+    reported for a dial only if the server has responded like a peer.
     """
     if not failure.check(SSL.Error):
         return Reason.CLOSED

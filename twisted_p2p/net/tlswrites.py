@@ -1,4 +1,4 @@
-"""How bytes are written to an encrypted connection: when, how many together, and with how few turns of the reactor."""
+"""Optimises TLS writes: coalesces small writes, encrypts large ones in bulk, and avoids reactor iterations."""
 
 from __future__ import annotations
 
@@ -13,19 +13,19 @@ from twisted.python.failure import Failure
 
 _RECORD = 2**14
 _PAUSE = 0.002
-"""Seconds after a write in which the next ones wait for the next turn of the reactor, to go out together."""
+"""Seconds after a write during which further writes are coalesced until the next reactor iteration."""
 _TOGETHER = 64_000
-"""So many bytes wait for nothing."""
+"""Coalesced data is flushed immediately once it exceeds this number of bytes."""
 MUCH = 2**19
-"""Bytes that are read at once of a connection that carries much, and that wait to be written to it."""
+"""The read size and write buffer limit of a high-throughput connection, in bytes."""
 
 
 class Writes:
-    """Writes at once after a pause, and together what is written soon after that.
+    """Sends a write on an idle connection immediately, and coalesces the writes that follow soon after.
 
-    A single frame goes out without waiting for the next turns of the reactor. Many small writes share a record of TLS.
-    Many records are encrypted at once, and handed on as a whole: Twisted does both for each record by itself, with all
-    that belongs to a write, which takes twice the time for much data.
+    A single frame does not wait for further reactor iterations, and many small writes share one TLS record. Large
+    writes are encrypted and passed on as a whole. Twisted runs its full write path for each record, which takes twice
+    as long for bulk data.
     """
 
     transport: Any
@@ -36,21 +36,21 @@ class Writes:
     def __init__(self, factory: Any, inside: Any) -> None:
         self._clock = factory.clock
         self._waiting: list[bytes] = []
-        """What goes out in the next turn of the reactor."""
+        """The data to send in the next reactor iteration."""
         self._size = 0
         self._flushing: IDelayedCall | None = None
         self._wrote = -_PAUSE
         self.is_bulky = False
-        """Nothing waits for more: it is written in large parts."""
-        super().__init__(factory, inside)  # type: ignore[call-arg]  # of the class that this one is mixed into
+        """Whether coalescing is disabled, because all writes are large."""
+        super().__init__(factory, inside)  # type: ignore[call-arg]  # provided by the host class
 
     def write(self, data: bytes) -> None:
-        """Send bytes to the other end."""
+        """Send bytes immediately, or queue them for the next flush."""
         if not self._waiting:
             now = self._clock.seconds()
             if self.is_bulky or now - self._wrote >= _PAUSE:
                 self._wrote = now
-                super().write(data)  # type: ignore[misc]  # the same
+                super().write(data)  # type: ignore[misc]  # provided by the host class
                 return
             self._flushing = self._clock.callLater(0, self._flush)
         self._waiting.append(data)
@@ -59,11 +59,11 @@ class Writes:
             self.flush()
 
     def writeSequence(self, parts: Iterable[bytes]) -> None:
-        """Send all of these."""
+        """Send a sequence of byte strings."""
         self.write(b"".join(parts))
 
     def flush(self) -> None:
-        """Send what waits."""
+        """Send the coalesced data now."""
         if self._flushing is not None:
             self._flushing.cancel()
             self._flush()
@@ -71,55 +71,55 @@ class Writes:
     def _flush(self) -> None:
         data, self._waiting, self._size, self._flushing = b"".join(self._waiting), [], 0, None
         self._wrote = self._clock.seconds()
-        super().write(data)  # type: ignore[misc]  # the same
+        super().write(data)  # type: ignore[misc]  # provided by the host class
 
     def loseConnection(self) -> None:
-        """Close the connection once all has gone out."""
+        """Close the connection after flushing pending writes."""
         self.flush()
-        super().loseConnection()  # type: ignore[misc]  # the same
+        super().loseConnection()  # type: ignore[misc]  # provided by the host class
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        """The connection is gone."""
+        """Discard the coalesced data, and cancel its flush."""
         if self._flushing is not None:
             self._flushing.cancel()
             self._flushing = None
         self._waiting = []
-        super().connectionLost(reason)  # type: ignore[misc]  # the same
+        super().connectionLost(reason)  # type: ignore[misc]  # provided by the host class
 
     def _write(self, data: bytes) -> None:
-        """What has to wait for the handshake is left to Twisted."""
+        """Encrypt and send in bulk. Twisted handles writes before the handshake and after the shutdown."""
         if self._lostTLSConnection or not self._handshakeDone:
-            super()._write(data)  # type: ignore[misc]  # the same
+            super()._write(data)  # type: ignore[misc]  # provided by the host class
         elif data:
             try:
                 write_all(self._tlsConnection, self.transport, data)
             except SSL.Error:
-                self._tlsShutdownFinished(Failure())  # type: ignore[attr-defined]  # the same
+                self._tlsShutdownFinished(Failure())  # type: ignore[attr-defined]  # provided by the host class
 
 
 def write_all(connection: SSL.Connection, below: Any, data: bytes) -> None:
-    """Encrypt `data`, and write it to the transport below; raises SSL.Error where the connection is about to end."""
+    """Encrypt `data` and write it to the underlying transport. Raises SSL.Error if the connection is closing."""
     connection.sendall(data)
-    # Each record has 22 bytes of its own, and an answer to the other end may have waited.
+    # Each record adds 22 bytes, and a TLS-level reply to the remote end may be pending.
     _send(below, connection.bio_read(len(data) + len(data) // 512 + _RECORD))
 
 
 def _send(below: Any, data: bytes) -> None:
-    """Write to a connection without TLS: at once, if nothing waits there, which saves two turns of the reactor."""
+    """Write directly to the socket if the transport's buffer is empty, which saves two reactor iterations."""
     if not getattr(below, "dataBuffer", True) and not getattr(below, "_tempDataLen", True):
         sent = below.writeSomeData(data)
         if sent == len(data):
             return
-        # An exception is left to the reactor: it meets it when it writes the rest.
+        # An error is left to the reactor, which encounters it when it writes the rest.
         if isinstance(sent, int):
             data = data[sent:]
     below.write(data)
 
 
 def make_bulky(transport: Any) -> Callable[[bytes], object]:
-    """Have a connection that is open carry much at little cost; what writes to it from then on, at once.
+    """Configure an open connection for bulk transfer, and return a function that writes to it without coalescing.
 
-    It raises SSL.Error where the connection is about to end.
+    The function raises SSL.Error if the connection is closing.
     """
     below = getattr(transport, "transport", None)
     if below is None:

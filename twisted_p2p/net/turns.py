@@ -1,4 +1,4 @@
-"""`Turns`: calls a `PeerCore`, and commits the log before anybody hears what has come of a call. It keeps one timer."""
+"""Runs the turns of a `PeerCore`, committing the log before a turn's results become visible, and owns its timer."""
 
 from __future__ import annotations
 
@@ -18,22 +18,22 @@ from twisted_p2p.errors import LogError
 from twisted_p2p.net.clocks import PeerClock
 
 Call = Callable[[PeerCore, float], Actions]
-"""Calls a core, with the time in steady seconds."""
+"""A call into the core. Its second argument is monotonic time in seconds."""
 
 
 class Turns:
-    """The turns of one peer: each is a call of its core, the commit of its log, and the actions of the core.
+    """Runs the turns of one peer. A turn calls the core, commits the log, and performs the core's actions.
 
-    A turn whose commit fails is undone, and nobody hears of it.
+    A turn whose commit fails is rolled back, and its results are never published.
 
     Args:
-        core: the core that is called; another one may take its place.
-        prepare: called before each turn with the time. It returns whether the core can be called; raises LogError.
-        perform: performs actions.
-        failed: called when a turn was not kept, with the error and the actions of the turn.
+        core: The core to call. The owner may replace it.
+        prepare: Called with the time before each turn. Returns whether the core may be called, or raises LogError.
+        perform: Performs actions.
+        on_failed: Called with the error and the actions of a turn that was not committed.
 
     Attributes:
-        failure: the last error of the log, as long as nothing can be written to it; no turn begins meanwhile.
+        failure: The last error of the log while it is unwritable. No turn starts while this is set.
     """
 
     log = Logger()
@@ -53,15 +53,15 @@ class Turns:
         self._prepare, self._perform, self._failed = prepare, perform, failed
         self.failure: LogError | None = None
         self._calls: deque[tuple[Call, bool]] = deque()
-        """Calls that wait for the end of this turn, and of each whether the application waits for what comes of it."""
+        """The calls queued behind the current turn, each with whether the application awaits its result."""
         self._is_busy = self._has_ended = False
         self._timer: IDelayedCall | None = None
 
     def run(self, call: Call, is_awaited: bool = False) -> None:
-        """Make a turn with this call. What comes up meanwhile waits until the turn is over.
+        """Run the call as a turn. A reentrant call is queued until the current turn has finished.
 
         Args:
-            is_awaited: the application waits for what comes of it.
+            is_awaited: The application awaits the result.
         """
         self._calls.append((call, is_awaited))
         if self._is_busy:
@@ -75,10 +75,10 @@ class Turns:
             self._set_timer()
 
     def _turn(self, call: Call) -> None:
-        """Make one turn.
+        """Run one turn.
 
-        An error that nobody foresaw is handled as one of the log: half a turn must not be kept, and what the core knows
-        may not be what the log has.
+        An unexpected exception is treated as a log failure: a partial turn must not be committed, and the core's state
+        may no longer match the log.
         """
         if self.failure is not None:
             return
@@ -95,28 +95,31 @@ class Turns:
             self._tally.committed(perf_counter() - began)
         except LogError as error:
             self._failed(error, actions)
-        except Exception:  # noqa: BLE001  # half a turn must not be kept, whatever has stopped it
-            self.log.failure("This is a mistake in twisted_p2p. What this peer was about to do is undone.")
-            self._failed(LogError("A mistake in twisted_p2p has stopped this peer; its log says which."), actions)
+        except Exception:  # noqa: BLE001  # a partial turn must not be committed, whatever the cause
+            self.log.failure("Internal error in twisted_p2p. The current operation was rolled back.")
+            self._failed(
+                LogError("An internal error in twisted_p2p has stopped this peer. See the log output for details."),
+                actions,
+            )
         else:
             self._perform(after)
 
     def last_words(self) -> Actions:
-        """Make the waiting calls whose end the application awaits, and drop the others. Returns the actions.
+        """Run the queued calls that the application awaits, drop the rest, and return the resulting actions.
 
-        A core that ends is called in this way: nothing is committed, but the core can still say which questions end.
+        This is for a core that is being discarded. Nothing is committed, but the core can still fail those requests.
         """
         now, actions = self._time.seconds(), list[Action]()
         while self._calls:
             call, is_awaited = self._calls.popleft()
             if is_awaited:
-                # Whatever has stopped the last turn may stop this one, too.
+                # The error that stopped the last turn may recur.
                 with suppress(Exception):
                     actions += call(self.core, now)
         return actions
 
     def _set_timer(self) -> None:
-        """Keep one delayed call, not later than the core's first deadline; an early one does no harm."""
+        """Keep one timer that fires no later than the core's earliest deadline. Firing early is harmless."""
         wake = None if self._has_ended or self.failure is not None else self.core.next_wake
         if wake is None:
             return
@@ -131,12 +134,12 @@ class Turns:
         self.run(lambda core, now: core.wake(now))
 
     def stop_timer(self) -> None:
-        """Forget the deadlines of a core that is dropped; the next turn sets the timer again."""
+        """Cancel the timer of a discarded core. The next turn sets it again."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
 
     def end(self) -> None:
-        """The peer has left: its core has no deadlines any more."""
+        """Cancel the timer permanently, because the peer has left."""
         self._has_ended = True
         self.stop_timer()

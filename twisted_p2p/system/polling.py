@@ -1,4 +1,4 @@
-"""Waits for descriptors of any kind, as `select.poll` does, also where Python has none."""
+"""Provides a portable `select.poll`, also where Python lacks it."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from typing import Protocol
 
 
 class Poll(Protocol):
-    """What `select.poll` makes."""
+    """The interface of the object that `select.poll` returns."""
 
     def register(self, fd: int, eventmask: int, /) -> object:
-        """Look at this descriptor, too."""
+        """Add a descriptor."""
 
     def poll(self, timeout: float | None = None, /) -> list[tuple[int, int]]:
-        """Wait until something happens, or for so many milliseconds; the descriptors, and what has happened there."""
+        """Wait for up to `timeout` milliseconds, and return the ready descriptors with their events."""
 
 
 POLLIN, POLLOUT = getattr(select, "POLLIN", 1), getattr(select, "POLLOUT", 4)
@@ -24,21 +24,21 @@ POLLHUP, POLLERR = getattr(select, "POLLHUP", 16), getattr(select, "POLLERR", 8)
 
 
 class SelectPoll:
-    """In place of `select.poll`, which gevent and eventlet take away, and some builds of Python for macOS lack."""
+    """Emulates `select.poll`, which gevent and eventlet remove, and some Python builds for macOS lack."""
 
     def __init__(self) -> None:
         self._wanted: dict[int, int] = {}
 
     def register(self, fd: int, eventmask: int, /) -> None:
-        """Look at this descriptor, too."""
+        """Add a descriptor."""
         # Only pipes and sockets signal a closed other end by being readable. Files and devices are readable anyway.
         if eventmask != POLLHUP or stat.S_IFMT(_mode(fd)) in (stat.S_IFIFO, stat.S_IFSOCK):
             self._wanted[fd] = eventmask
 
     def poll(self, timeout: float | None = None, /) -> list[tuple[int, int]]:
-        """Wait until something happens, or for so many milliseconds."""
+        """Wait for events, for up to `timeout` milliseconds."""
         writes = [file for file, events in self._wanted.items() if events == POLLOUT]
-        # The end of a pipe to which one writes can be "read" once its reader has gone.
+        # The write end of a pipe becomes "readable" when its reader has closed it.
         reads = [file for file, events in self._wanted.items() if events != POLLOUT]
         found = select.select(reads, writes, [], None if timeout is None else timeout / 1000)
         return [(file, self._wanted[file]) for ready in found for file in ready]
@@ -75,6 +75,6 @@ def _mode(fd: int) -> int:
 
 
 def make_poll() -> Poll:
-    """A new one, which looks at nothing yet."""
+    """Create an empty poll object."""
     made: Poll = getattr(select, "poll", SelectPoll)()
     return DeviceSafePoll(made) if sys.platform == "darwin" else made

@@ -1,4 +1,4 @@
-"""Files, folders and locks, as Linux, macOS and other Unixes have them."""
+"""Files, directories and locks on Linux, macOS and other Unix systems."""
 
 from __future__ import annotations
 
@@ -9,40 +9,40 @@ import os
 import sys
 from pathlib import Path
 
-assert sys.platform != "win32"  # so the type checker skips this file there
+assert sys.platform != "win32"  # makes the type checker skip this file on Windows
 
 NO_WAIT = os.O_NONBLOCK
-"""For `open_file`: never wait, as one would for the other end of a pipe."""
+"""A flag for `open_file`: never block, for example on a FIFO whose other end is not open."""
 NO_LINK = os.O_NOFOLLOW
-"""For `open_file`: raise OSError where there is a link in place of the file."""
+"""A flag for `open_file`: raise OSError if the path is a symbolic link."""
 
 
 def open_file(path: str | os.PathLike[str], flags: int, mode: int = 0o777) -> int:
-    """Open a file, as `os.open` does; others may rename and remove it meanwhile. Raises OSError.
+    """Open a file like `os.open`. Other processes may rename or delete it while it is open. Raises OSError.
 
     Args:
-        mode: who may use a file that is made: 0o600 is its owner alone.
+        mode: The permissions of a newly created file; 0o600 restricts it to its owner.
     """
     return os.open(path, flags, mode)
 
 
 def read_at(file: int, length: int, begin: int) -> bytes:
-    """Read from a place in a file, in any thread."""
+    """Read from a file at an offset. Thread-safe."""
     return os.pread(file, length, begin)
 
 
 def write_at(file: int, data: bytes | memoryview, begin: int) -> int:
-    """Write to a place in a file, in any thread. Returns how many bytes were taken."""
+    """Write to a file at an offset, and return the number of bytes written. Thread-safe."""
     return os.pwrite(file, data, begin)
 
 
 def set_mode(file: int, mode: int) -> None:
-    """Give an open file this mode, also where the umask of this process has taken some of it away."""
+    """Set the exact mode of an open file, regardless of the umask."""
     os.fchmod(file, mode)
 
 
 def make_folder(folder: Path) -> None:
-    """Make a folder for its owner alone, and those above it as usual; one that is there stays as it is."""
+    """Create a directory for its owner only, and its parents with the default mode. An existing one is unchanged."""
     if not folder.is_dir():
         folder.parent.mkdir(parents=True, exist_ok=True)
         folder.mkdir(mode=0o700, exist_ok=True)
@@ -50,24 +50,24 @@ def make_folder(folder: Path) -> None:
 
 
 def user() -> int:
-    """Who runs this process, as `st_uid` of a file says it."""
+    """Return the effective user id, for comparison with a file's `st_uid`."""
     return os.geteuid()
 
 
 def lock(file: int, is_shared: bool = False) -> None:
-    """Lock an open file for as long as it is open. Raises BlockingIOError where somebody else has locked it."""
+    """Lock a file until it is closed. Raises BlockingIOError if a conflicting lock exists."""
     fcntl.flock(file, (fcntl.LOCK_SH if is_shared else fcntl.LOCK_EX) | fcntl.LOCK_NB)
 
 
 def unlock(file: int) -> None:
-    """Let others lock an open file."""
+    """Release the lock on an open file."""
     fcntl.flock(file, fcntl.LOCK_UN)
 
 
 def sync(file: int) -> None:
-    """Wait until an open file is on the disk, also after a power failure."""
+    """Flush an open file to stable storage (fsync), so that it survives a power failure."""
     if sys.platform == "darwin":
-        # `fsync` leaves it in the disk's own cache there. Not each disk knows the other call, as one of a network.
+        # On macOS, `fsync` leaves data in the drive's cache. Some file systems, such as network ones, lack F_FULLFSYNC.
         with contextlib.suppress(OSError):
             fcntl.fcntl(file, fcntl.F_FULLFSYNC)
             return
@@ -75,7 +75,7 @@ def sync(file: int) -> None:
 
 
 def sync_folder(folder: Path) -> None:
-    """Wait until the names in a folder are on the disk, if its file system supports that."""
+    """Fsync a directory's entries, if its file system supports that."""
     opened = os.open(folder, os.O_RDONLY)
     try:
         sync(opened)
@@ -88,18 +88,18 @@ def sync_folder(folder: Path) -> None:
 
 
 def replace(old: str | os.PathLike[str], new: str | os.PathLike[str]) -> None:
-    """Give a file a name, and take it away from whatever has it."""
+    """Rename a file, replacing any existing file with the new name."""
     os.replace(old, new)
 
 
 def rename_new(old: str, new: str) -> None:
-    """Give a file a name that nothing has. Raises FileExistsError."""
+    """Rename a file without overwriting. Raises FileExistsError if the new name exists."""
     try:
         os.link(old, new, follow_symlinks=False)
     except FileExistsError:
         raise
     except OSError:
-        # Not every disk can have two names for a file.
+        # Some file systems do not support hard links.
         if os.path.lexists(new):
             raise FileExistsError(new) from None
         os.rename(old, new)
@@ -108,23 +108,24 @@ def rename_new(old: str, new: str) -> None:
 
 
 def changed(file: int | str, found: os.stat_result) -> int:
-    """When a file was changed last, in nanoseconds since 1970, as no program says by mistake; 0: not known.
+    """Return a file's last change time in nanoseconds since 1970, or 0 if unknown. Programs do not reset it, unlike
+    mtime.
 
     Args:
-        found: what `os.stat` has just said of it.
+        found: A fresh `os.stat` result for the file.
     """
     return found.st_ctime_ns
 
 
 def make_sparse(file: int) -> None:
-    """Have the holes in an open file take neither room nor time. Here they never do, if the disk can have holes."""
+    """Mark an open file as sparse. A no-op here: Unix files are sparse wherever the file system supports it."""
 
 
 def next_data(file: int, begin: int) -> int:
-    """Where something is written in a file, from `begin` on. Raises OSError with ENXIO where nothing is."""
+    """Return the first offset at or after `begin` that is not in a hole. Raises OSError with ENXIO if there is none."""
     return os.lseek(file, begin, os.SEEK_DATA)
 
 
 def size_on_disk(path: str) -> int:
-    """Bytes that a file takes; one with holes takes less than its length. Raises FileNotFoundError."""
+    """Return the allocated size in bytes, which is less than the length for a sparse file. Raises FileNotFoundError."""
     return os.stat(path).st_blocks * 512

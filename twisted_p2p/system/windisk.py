@@ -1,4 +1,4 @@
-"""Files, folders and locks, as Windows has them. `posixdisk` says what each function does."""
+"""Files, directories and locks on Windows. The functions are documented in `posixdisk`."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from pathlib import Path
 
 from twisted_p2p.system import winrights
 
-assert sys.platform == "win32"  # so the type checker skips this file elsewhere
+assert sys.platform == "win32"  # makes the type checker skip this file on other systems
 
 _kernel32 = ctypes.WinDLL("kernel32", use_last_error=True)
 
@@ -26,7 +26,7 @@ NO_LINK = 1 << 30
 
 _DISPOSITIONS = {0: 3, os.O_CREAT: 4, os.O_CREAT | os.O_EXCL: 1, os.O_CREAT | os.O_TRUNC: 2, os.O_TRUNC: 5}
 _SHARE_ALL = 7
-"""Others may read, write, rename and remove the file meanwhile, as on other systems. `os.open` forbids the last two."""
+"""Lets other processes read, write, rename and delete an open file, as on Unix. `os.open` forbids the last two."""
 _GROUP_AND_OTHERS = 0o077
 _NORMAL, _BACKUP_SEMANTICS = 0x80, 0x0200_0000
 
@@ -36,7 +36,7 @@ def open_file(path: str | os.PathLike[str], flags: int, mode: int = 0o777) -> in
         raise OSError(errno.ELOOP, os.strerror(errno.ELOOP), os.fspath(path))
     access = {os.O_RDONLY: 0x8000_0000, os.O_WRONLY: 0x4000_0000}.get(flags & 3, 0xC000_0000)
     disposition = _DISPOSITIONS[flags & (os.O_CREAT | os.O_EXCL | os.O_TRUNC)]
-    # A folder can be opened for reading, as on other systems, only with this flag.
+    # This flag is required to open a directory for reading, as on Unix.
     options = _BACKUP_SEMANTICS if flags & (os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC) == 0 else _NORMAL
     with contextlib.ExitStack() as stack:
         is_private = flags & os.O_CREAT and not mode & _GROUP_AND_OTHERS
@@ -56,7 +56,7 @@ def open_file(path: str | os.PathLike[str], flags: int, mode: int = 0o777) -> in
 
 
 _seeking = [threading.Lock() for _ in range(64)]
-"""Each for some descriptors: two threads must not move the place in one file, and a slow disk is to stop few others."""
+"""Striped locks: two threads must not seek in one file at once, but a slow disk should block few other files."""
 
 
 def read_at(file: int, length: int, begin: int) -> bytes:
@@ -72,7 +72,7 @@ def write_at(file: int, data: bytes | memoryview, begin: int) -> int:
 
 
 def set_mode(file: int, mode: int) -> None:
-    """There is no umask, so `open_file` has given the file its rights."""
+    """Do nothing: Windows has no umask, so `open_file` has already set the permissions."""
 
 
 def make_folder(folder: Path) -> None:
@@ -81,7 +81,7 @@ def make_folder(folder: Path) -> None:
         try:
             winrights.make_folder(folder)
         except FileExistsError:
-            # Another process may have been faster; else it is a file.
+            # Another process may have just created the directory. Otherwise the path is a file.
             if not folder.is_dir():
                 raise
 
@@ -101,7 +101,7 @@ class _Overlapped(ctypes.Structure):
 
 
 def _far() -> object:
-    """A byte that no file has: what is locked can't be read by others."""
+    """Return an offset beyond the end of any file. Locks are mandatory, so locking real data would block readers."""
     return ctypes.byref(_Overlapped(offset_high=0x7FFF_FFFF))
 
 
@@ -127,17 +127,17 @@ def sync(file: int) -> None:
 
 
 def sync_folder(folder: Path) -> None:
-    """NTFS has names in its journal, and no program can wait for them."""
+    """Do nothing: NTFS journals directory entries, and offers no way to flush them."""
 
 
 _HELD = (5, 32, _LOCK_VIOLATION)
-"""What Windows says of a file that another program has open: access denied, sharing violation, lock violation."""
+"""The errors for a file that another program has open: access denied, sharing violation and lock violation."""
 _TRIES = 8
-"""Within 1.3 seconds: virus scanners and search indexers look at a new file for some milliseconds."""
+"""The attempts span 1.3 s. Virus scanners and search indexers hold a new file open for a few milliseconds."""
 
 
 def _patiently(call: Callable[[], object]) -> None:
-    """Do something with a file that another program may hold open for a moment."""
+    """Call a file operation, retrying with exponential backoff while another program holds the file open."""
     for number in range(_TRIES):
         try:
             call()
@@ -172,7 +172,7 @@ _UNIX_EPOCH = 116_444_736_000_000_000
 
 
 def changed(file: int | str, found: os.stat_result) -> int:
-    """`st_ctime_ns` is when it was made."""
+    """Query the change time directly, because `st_ctime_ns` is the creation time on Windows."""
     if isinstance(file, str):
         try:
             opened = open_file(file, os.O_RDONLY)
@@ -189,10 +189,10 @@ def changed(file: int | str, found: os.stat_result) -> int:
 
 
 def _control(file: int, code: int, given: ctypes.Array[ctypes.c_int64] | None, told: object, size: int) -> int | None:
-    """Ask the disk something about an open file.
+    """Send a file system control code for an open file.
 
     Returns:
-        How many bytes of an answer there are; None: the disk does not know this question.
+        The size of the output in bytes, or None if the file system does not support the code.
     """
     length, more_data = wintypes.DWORD(), 234
     given_size = 0 if given is None else ctypes.sizeof(given)
@@ -201,16 +201,16 @@ def _control(file: int, code: int, given: ctypes.Array[ctypes.c_int64] | None, t
 
 
 def make_sparse(file: int) -> None:
-    """Otherwise NTFS writes zeros up to where something is written: with a large file that takes minutes."""
+    """Mark the file as sparse. Otherwise NTFS fills it with zeros up to each write, which can take minutes."""
     set_sparse = 0x0009_00C4
     _control(file, set_sparse, None, None, 0)
 
 
 def next_data(file: int, begin: int) -> int:
-    """A disk that does not tell is taken to have something everywhere."""
+    """Query the allocated ranges. If the file system does not report them, assume that the file has no holes."""
     query_ranges, end = 0x0009_40CF, os.fstat(file).st_size
     asked, told = (ctypes.c_int64 * 2)(begin, max(0, end - begin)), (ctypes.c_int64 * 2)()
-    # The first range is enough. That there are more is an error, with the first one in place.
+    # The first range is enough. If there are more, the call reports ERROR_MORE_DATA but still returns the first.
     found = _control(file, query_ranges, asked, told, ctypes.sizeof(told))
     if found == 0:
         raise OSError(errno.ENXIO, os.strerror(errno.ENXIO))

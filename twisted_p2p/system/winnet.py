@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from ctypes import wintypes
 from typing import Any
 
-assert sys.platform == "win32"  # so the type checker skips this file elsewhere
+assert sys.platform == "win32"  # makes the type checker skip this file on other systems
 
 _iphlpapi = ctypes.WinDLL("iphlpapi")
 

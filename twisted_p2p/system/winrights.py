@@ -1,4 +1,4 @@
-"""Who may use a file on Windows: access rights, which are lists of users and groups, in place of a mode."""
+"""Creates and checks Windows access control lists (ACLs), which take the place of Unix file modes."""
 
 from __future__ import annotations
 
@@ -13,19 +13,21 @@ from pathlib import Path
 
 import attrs
 
-assert sys.platform == "win32"  # so the type checker skips this file elsewhere
+assert sys.platform == "win32"  # makes the type checker skip this file on other systems
 
 _kernel32 = ctypes.WinDLL("kernel32", use_last_error=True)
 _advapi32 = ctypes.WinDLL("advapi32", use_last_error=True)
 _kernel32.LocalFree.argtypes = [ctypes.c_void_p]
 
 _USER_ALONE = "D:P(A;OICI;FA;;;{})(A;OICI;FA;;;SY)(A;OICI;FA;;;BA)"
-"""In Microsoft's Security Descriptor Definition Language: no rights come from the folder above. A user, the system and
-administrators, who could take any right, have all of them, also for what is made in such a folder.
+"""A private ACL in Microsoft's Security Descriptor Definition Language (SDDL).
 
-The user is named, and not the owner: what somebody makes as an administrator is owned by all administrators."""
+Nothing is inherited from the parent directory. The user, the system and the administrators (who could take any right
+anyway) have full access, also to new files in such a directory. It names the user instead of the owner, because a file
+that an administrator creates is owned by the Administrators group.
+"""
 _TRUSTED = frozenset(["S-1-5-18", "S-1-5-32-544", "S-1-3-4"])
-"""The system, administrators, and the owner."""
+"""The SIDs of the system, the administrators and the owner."""
 _READ = 0x0000_0001 | 0x8000_0000 | 0x1000_0000
 """FILE_READ_DATA, GENERIC_READ, GENERIC_ALL."""
 _SDDL_REVISION, _FILE_OBJECT, _DACL = 1, 1, 4
@@ -35,14 +37,18 @@ _EVERYONE = "S-1-1-0"
 
 
 class SecurityAttributes(ctypes.Structure):
-    """What functions that make something take."""
+    """The Win32 SECURITY_ATTRIBUTES structure."""
 
     _fields_ = [("length", wintypes.DWORD), ("descriptor", ctypes.c_void_p), ("inherits", wintypes.BOOL)]
 
 
 @contextlib.contextmanager
 def user_alone() -> Iterator[SecurityAttributes]:
-    """For what is made while the context lasts: the user of this process alone may use it. Raises OSError."""
+    """Yield security attributes that restrict a new file to the current user. They are valid only in the context.
+
+    Raises:
+        OSError
+    """
     descriptor = ctypes.c_void_p()
     if not _advapi32.ConvertStringSecurityDescriptorToSecurityDescriptorW(
         _USER_ALONE.format(_own_sid()), _SDDL_REVISION, ctypes.byref(descriptor), None
@@ -57,7 +63,7 @@ def user_alone() -> Iterator[SecurityAttributes]:
 
 
 def make_folder(folder: Path) -> None:
-    """Make a folder for the user of this process alone, as Python's `mkdir` does in newer versions. Raises OSError."""
+    """Create a directory for the current user only, as `mkdir` does in newer Python versions. Raises OSError."""
     with user_alone() as attributes:
         if not _kernel32.CreateDirectoryW(str(folder), ctypes.byref(attributes)):
             raise ctypes.WinError(ctypes.get_last_error())
@@ -65,11 +71,11 @@ def make_folder(folder: Path) -> None:
 
 @attrs.frozen
 class Right:
-    """One line of a file's access list.
+    """One entry of a file's ACL.
 
     Attributes:
-        sid: the security identifier of a user or group.
-        is_inherited: it comes from the folder.
+        sid: The security identifier of a user or group.
+        is_inherited: The entry is inherited from the directory.
     """
 
     sid: str
@@ -97,9 +103,9 @@ class _Ace(ctypes.Structure):
 
 
 def strangers(file: int) -> list[Right]:
-    """What gives others than its owner and administrators the right to read an open file. Raises OSError.
+    """Return the ACL entries that let users other than the owner and administrators read an open file.
 
-    A file whose disk knows no rights, as a USB stick, is everybody's.
+    A file on a file system without ACLs, such as a USB stick, is readable by everyone. Raises OSError.
     """
     access_list, descriptor = ctypes.POINTER(_Acl)(), ctypes.c_void_p()
     handle = wintypes.HANDLE(msvcrt.get_osfhandle(file))
@@ -139,7 +145,7 @@ def _text_of(sid: ctypes.c_void_p) -> str:
 
 
 def _own_sid() -> str:
-    """That of the user who runs this process."""
+    """Return the SID of the user who runs this process."""
     token, size = wintypes.HANDLE(), wintypes.DWORD()
     _kernel32.GetCurrentProcess.restype = wintypes.HANDLE
     process = wintypes.HANDLE(_kernel32.GetCurrentProcess())
@@ -150,18 +156,18 @@ def _own_sid() -> str:
         told = ctypes.create_string_buffer(size.value)
         if not _advapi32.GetTokenInformation(token, _TOKEN_USER, told, size, ctypes.byref(size)):
             raise ctypes.WinError(ctypes.get_last_error())
-        # It begins with a pointer to the identifier, which follows in the same buffer.
+        # TOKEN_USER starts with a pointer to the SID, which follows in the same buffer.
         return _text_of(ctypes.c_void_p.from_buffer(told))
     finally:
         _kernel32.CloseHandle(token)
 
 
 def advice(file: int, path: str) -> str:
-    """What to do about an open file that others can read; "" where there is nothing to be done. Raises OSError."""
+    """Return advice on restricting an open file that other users can read, or "" if it is private. Raises OSError."""
     rights = strangers(file)
     if not rights:
         return ""
     if rights == [Right(_EVERYONE, is_inherited=True)]:
-        return "keep it on a disk that knows access rights, as one with NTFS does, and in a folder of yours"
+        return "keep it on a file system with access control, such as NTFS, in a folder that you own"
     own = "".join(f" /remove:g *{right.sid}" for right in rights if not right.is_inherited)
-    return f'make it yours alone, by: icacls "{path}" /inheritance:r /grant:r "{getpass.getuser()}:F"{own}'
+    return f'restrict it to your user with: icacls "{path}" /inheritance:r /grant:r "{getpass.getuser()}:F"{own}'

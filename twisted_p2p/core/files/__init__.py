@@ -1,1 +1,1 @@
-"""Shared files: their pieces, and which piece to request from which peer."""
+"""File sharing: manifests of pieces, and the choice of which piece to request from which peer."""

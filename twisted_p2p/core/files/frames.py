@@ -1,4 +1,4 @@
-"""The frame that turns a link into one for pieces of files only."""
+"""The frame that turns a link into a dedicated link for file pieces."""
 
 from __future__ import annotations
 
@@ -6,6 +6,6 @@ from msgspec import Struct
 
 
 class Pieces(Struct, frozen=True, tag_field="title", tag="#PIECES"):
-    """Says that the link carries only pieces from now on. `give`: the dialler gives them; else it asks for them."""
+    """Dedicates the link to pieces. If `give` is true, the dialler uploads; otherwise it downloads."""
 
     give: bool = False

@@ -1,6 +1,6 @@
-"""The pieces of a shared file, each with a hash, so that each can be checked separately.
+"""Splits a shared file into hashed pieces, so that each piece can be verified independently.
 
-Source: BitTorrent v2 (BEP 52), with a flat list in place of its trees of hashes.
+Based on BitTorrent v2 (BEP 52), with a flat list of hashes instead of Merkle trees.
 """
 
 from __future__ import annotations
@@ -10,20 +10,20 @@ import hashlib
 import attrs
 
 PIECE = 2**18
-"""Bytes of a piece, in files that have up to `PIECES` of them."""
+"""The piece size in bytes, for files of up to `TARGET_PIECE_COUNT` pieces."""
 PIECES = 8_192
-"""Pieces of a file at most: where there would be more, pieces are twice as long, and twice again, up to `PIECE_MAX`."""
+"""The piece size is doubled, up to `MAX_PIECE_SIZE`, until a file has at most this many pieces."""
 PIECE_MAX = 2**24
-"""Bytes of the longest piece. A piece is kept in memory until it is complete and checked."""
+"""The maximum piece size in bytes. A piece stays in memory until it is complete and verified."""
 PIECES_MAX = 2**20
-"""Pieces of the longest file."""
+"""The number of pieces in the largest file."""
 FILE_MAX = PIECES_MAX * PIECE_MAX
-"""Bytes of the longest file. Its list of hashes has 32 MiB."""
+"""The maximum file size in bytes. The list of hashes of such a file takes 32 MiB."""
 HASH = 32
 
 
 def piece_size(size: int) -> int:
-    """How many bytes each piece of a file has; the last one may have fewer."""
+    """Return the piece size in bytes for a file of `size` bytes. The last piece may be shorter."""
     length = PIECE
     while length * PIECES < size and length < PIECE_MAX:
         length *= 2
@@ -31,18 +31,18 @@ def piece_size(size: int) -> int:
 
 
 def count_of(size: int) -> int:
-    """How many pieces a file has."""
+    """Return the number of pieces in a file of `size` bytes."""
     return -(-size // piece_size(size))
 
 
 @attrs.frozen
 class Manifest:
-    """The size of a file, and the SHA-256 of each of its pieces, one after the other."""
+    """The size of a file, and the concatenated SHA-256 hashes of its pieces."""
 
     size: int
     hashes: bytes = attrs.field(repr=False)
     id: str = attrs.field(init=False)
-    """The name of the file in the network. Whoever knows the id can check the size, all hashes, and so each piece."""
+    """The file's content address. It authenticates the size and all hashes, and therefore each piece."""
     piece: int = attrs.field(init=False, repr=False)
     count: int = attrs.field(init=False, repr=False)
 
@@ -54,33 +54,33 @@ class Manifest:
 
     @property
     def all(self) -> int:
-        """All pieces, as bits: what a peer has that has the whole file."""
+        """The bitset of all pieces."""
         return (1 << self.count) - 1
 
     def extent(self, number: int) -> tuple[int, int]:
-        """At which byte a piece begins, and how many bytes it has. The first piece has the number 0."""
+        """Return the offset and length of a piece, in bytes. Pieces are numbered from 0."""
         begin = number * self.piece
         return begin, min(self.piece, self.size - begin)
 
     def is_piece(self, number: int, data: bytes | bytearray | memoryview) -> bool:
-        """Whether these bytes are the piece with this number."""
+        """Return whether `data` matches the hash of this piece."""
         return hashlib.sha256(data).digest() == self.hash_of(number)
 
     def hash_of(self, number: int) -> bytes:
-        """The SHA-256 of the piece with this number."""
+        """Return the SHA-256 hash of a piece."""
         return self.hashes[HASH * number : HASH * number + HASH]
 
 
 def bits_to_bytes(bits: int, count: int) -> bytes:
-    """Convert a set of pieces to bytes for the network: piece 0 is the lowest bit of the first byte.
+    """Encode a set of pieces as a bitfield, in which piece 0 is the lowest bit of the first byte.
 
     Args:
-        bits: bit n is set if piece n is in the set.
-        count: how many pieces the file has.
+        bits: Bit n is set if piece n is in the set.
+        count: The number of pieces in the file.
     """
     return bits.to_bytes(-(-count // 8), "little")
 
 
 def bits_from_bytes(data: bytes | bytearray, count: int) -> int:
-    """Convert bytes from the network to a set of pieces. Bits beyond the last piece are ignored."""
+    """Decode a bitfield to a set of pieces. Bits beyond the last piece are ignored."""
     return int.from_bytes(data, "little") & ((1 << count) - 1)

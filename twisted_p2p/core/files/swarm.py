@@ -1,8 +1,8 @@
-"""Decides which piece of a file to request from which peer, while several peers fetch it at the same time.
+"""Selects which piece of a file to request from which peer, while several peers download it concurrently.
 
-Each piece is taken from one holder only, and drawn by chance: so those that fetch together soon have different ones,
-and take them from each other. From who has all, those come first that no other of them has yet; and since it takes a
-while until they hear that of each other, whoever has all proposes to each another piece.
+Each piece is requested from one holder, in random order, so that downloaders soon hold different pieces and can
+exchange them. From a seeder (a holder of the whole file), pieces that no other downloader has are requested first.
+Because that information spreads slowly, a seeder also proposes a different piece to each downloader.
 """
 
 from __future__ import annotations
@@ -12,19 +12,19 @@ import random
 import attrs
 
 LIES = 3
-"""Pieces with a wrong hash after which a holder is rejected."""
+"""The number of pieces with a wrong hash after which a holder is rejected."""
 SLOW = 5.0
-"""Seconds after which a piece that has not come may be requested from one more holder."""
+"""Seconds after which an outstanding piece may also be requested from another holder."""
 
 
 @attrs.define(eq=False, repr=False)
 class Swarm:
-    """The holders of one file, and what is still missing here. Sets of pieces are bits of an integer.
+    """Tracks the holders of one file and the missing pieces. Sets of pieces are integer bitsets.
 
     Attributes:
-        count: how many pieces there are.
-        held: what we have.
-        holders: what others have said that they have.
+        count: The number of pieces in the file.
+        held: The pieces that this peer has.
+        holders: The pieces that each other peer has announced.
     """
 
     count: int
@@ -32,7 +32,7 @@ class Swarm:
     held: int = 0
     holders: dict[str, int] = attrs.field(factory=dict)
     _awaited: dict[int, dict[str, float]] = attrs.field(factory=dict)
-    """By piece: from which holders it is awaited, and since when."""
+    """For each outstanding piece: the holders from which it was requested, and when."""
     _under_way: int = 0
     _lies: dict[str, int] = attrs.field(factory=dict)
 
@@ -43,29 +43,29 @@ class Swarm:
 
     @property
     def is_done(self) -> bool:
-        """Whether we have all pieces."""
+        """Whether this peer has all pieces."""
         return self.held == self.all
 
     def is_liar(self, peer: str) -> bool:
-        """Whether a holder has given too many pieces with a wrong hash."""
+        """Return whether a holder has sent too many pieces with a wrong hash."""
         return self._lies.get(peer, 0) >= LIES
 
     def has(self, peer: str, pieces: int) -> None:
-        """Note which pieces a holder has, as it says."""
+        """Record the pieces that a holder has announced."""
         self.holders[peer] = pieces & self.all
 
     def gone(self, peer: str) -> None:
-        """Forget a holder. The pieces that were awaited from it can be requested from others."""
+        """Remove a holder. Its outstanding pieces can then be requested from other holders."""
         self.holders.pop(peer, None)
         self._lies.pop(peer, None)
         for number in [number for number, asked in self._awaited.items() if peer in asked]:
             self._release(peer, number)
 
     def choose(self, peer: str, now: float, proposal: int | None = None) -> int | None:
-        """The next piece to take from this holder; None: it has none that is needed.
+        """Select the next piece to request from a holder. Return None if it has no piece that is needed.
 
         Args:
-            proposal: the one that it would like to give.
+            proposal: The piece that the holder proposes.
         """
         wanted = self.holders.get(peer, 0) & ~self.held
         free = wanted & ~self._under_way
@@ -91,7 +91,7 @@ class Swarm:
         return number
 
     def _may(self, peer: str, asked: dict[str, float], now: float) -> bool:
-        """Whether a piece may be requested from one more holder, because those that were asked are slow."""
+        """Return whether a piece may also be requested from `peer`, because the earlier requests are slow."""
         return peer not in asked and now - max(asked.values()) >= SLOW
 
     def _draw(self, pieces: int) -> int:
@@ -100,7 +100,7 @@ class Swarm:
         return (rest & -rest).bit_length() - 1
 
     def came(self, peer: str, number: int, is_good: bool) -> bool:
-        """Note that a piece has come from a holder. Returns whether it is right, and was missing until now."""
+        """Record a piece received from a holder. Return whether it is valid and was missing."""
         self._release(peer, number)
         if not is_good:
             self._lies[peer] = self._lies.get(peer, 0) + 1
@@ -119,17 +119,17 @@ class Swarm:
 
 @attrs.define(eq=False, repr=False)
 class Proposals:
-    """Chooses the pieces that a peer with the whole file proposes to those who fetch it: each time the next one."""
+    """Chooses the pieces that a seeder proposes to downloaders, in round-robin order."""
 
     count: int
     rng: random.Random
     _last: int = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        # By chance, so that several peers with the whole file begin with different pieces.
+        # Start at a random piece, so that several seeders propose different pieces.
         self._last = self.rng.randrange(self.count)
 
     def next(self) -> int:
-        """The piece to propose now."""
+        """Return the next piece to propose."""
         self._last = (self._last + 1) % self.count
         return self._last

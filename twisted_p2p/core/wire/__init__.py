@@ -1,9 +1,9 @@
-"""The wire format: every frame, its encoding and its limits. docs/internals/protocol/core.md explains them.
+"""The wire format: all frames, their encoding and their limits, as specified in docs/internals/protocol/core.md.
 
-A frame is one JSON object on one line. Its field `title` says which. Unknown fields are ignored, frames with an
-unknown title are counted and ignored, anything else that does not fit ends the link.
+A frame is one JSON object on one line, and its `title` field gives its type. Unknown fields are ignored, and frames
+with an unknown title are counted and ignored. Any other invalid line closes the link.
 
-All public names of this package's modules can be imported from here.
+This package re-exports all public names of its modules.
 """
 
 from twisted_p2p.core.wire.bundles import *

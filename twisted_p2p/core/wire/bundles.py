@@ -1,4 +1,4 @@
-"""The bundle, the frame that carries messages. There is only one way to write it, which is sent, signed and stored."""
+"""The bundle frame, which carries broadcast messages. Its one canonical encoding is signed, sent and stored."""
 
 from __future__ import annotations
 
@@ -15,11 +15,12 @@ from twisted_p2p.core.wire.fields import TOPIC_MAX, MessageId, Number, PeerId, S
 
 _BODY = b'"messages":'
 BUNDLE = b'{"title":"#BROADCAST",'
-"""How each bundle begins."""
+"""The prefix of every bundle."""
 GROUP_ID = slice(7, 71)
-"""Where a group has its id, as whoever encodes one writes it."""
+"""The position of the id in an encoded group."""
 MESSAGES_MAX = 16_384
-"""Messages of a bundle: as many as `bundle_bytes` has room for, if each is a digit. Those beyond are not delivered."""
+"""The most messages delivered from a bundle: as many one-digit values as fit in `bundle_bytes`. The rest are dropped.
+"""
 Value = TypeVar("Value")
 _END = ord("}")
 _NOTHING = msgspec.Raw(b"null")
@@ -33,11 +34,11 @@ _head = re.compile(
 
 
 class BadFrame(ValueError):
-    """A line that is no frame."""
+    """A line is not a valid frame."""
 
 
 class Broadcast(Struct, frozen=True, tag_field="title", tag="#BROADCAST"):
-    """A bundle. It has one spelling, that of `bundle_line`, and travels and is stored in it."""
+    """A bundle. It is sent and stored in the canonical encoding that `bundle_line` produces."""
 
     origin: PeerId
     epoch: Number
@@ -47,19 +48,21 @@ class Broadcast(Struct, frozen=True, tag_field="title", tag="#BROADCAST"):
 
     @property
     def stream(self) -> Stream:
-        """(origin, epoch)"""
+        """The stream of this bundle: (origin, epoch)."""
         return self.origin, self.epoch
 
 
 class Unreadable(Broadcast, frozen=True, tag_field="title", tag="#BROADCAST"):
-    """A bundle whose `messages` not every peer takes for JSON. Where its origin has signed it, no relay is to blame."""
+    """A bundle whose `messages` some peers cannot parse. If its origin signed it, forwarding peers are not at fault."""
 
 
 class Group(Struct, Generic[Value], frozen=True):
     """One element of a bundle's `messages`: messages that were broadcast together.
 
-    `id`: of the first; those of the others count up. `time`: seconds since 1970, of the origin's clock. `topic`: what
-    all of them are about.
+    Attributes:
+        id: The id of the first message. The following ids are consecutive.
+        time: Seconds since 1970, by the origin's clock.
+        topic: The topic of all messages in the group.
     """
 
     id: MessageId
@@ -69,42 +72,42 @@ class Group(Struct, Generic[Value], frozen=True):
 
 
 def bundle_line(origin: str, epoch: int, seq: int, sig: str, messages: bytes) -> bytes:
-    """The line of a bundle whose `messages` is an encoded JSON array."""
+    """Encode a bundle. `messages` is an encoded JSON array."""
     head = f'{{"title":"#BROADCAST","origin":"{origin}","epoch":{epoch},"seq":{seq},"sig":"{sig}","messages":'
     return b"%b%b}" % (head.encode(), messages)
 
 
 def read_bundle(line: bytes) -> Broadcast:
-    """The bundle of a line that was checked before; without messages if an earlier version did so, which took more.
+    """Decode a previously verified bundle. Messages that only an earlier, more lenient version accepted are omitted.
 
     Raises:
-        BadFrame: the line is damaged.
+        BadFrame: The line is corrupt.
     """
     bundle = decode_bundle(line)
     return msgspec.structs.replace(bundle, messages=_NOTHING) if isinstance(bundle, Unreadable) else bundle
 
 
 def signature_of(line: bytes) -> str:
-    """The signature of a bundle that was checked before."""
+    """Return the signature of a previously verified bundle."""
     head = _head(line)
     return "" if head is None else head.group(4).decode()
 
 
 def groups_of(line: bytes) -> list[bytes]:
-    """The encoded groups of messages of a bundle of our own."""
+    """Return the encoded message groups of one of our own bundles."""
     return [bytes(group) for group in _split(read_bundle(line).messages)]
 
 
 def decode_bundle(line: bytes) -> Broadcast:
-    """Its head is cut off by its one spelling, which costs less than to decode it and to see that it has that."""
+    """Decode a bundle. A regular expression reads the header: it is faster than JSON, and enforces canonical form."""
     head = _head(line)
     if head is None or line[-1] != _END:
-        raise BadFrame("a bundle in another spelling than its one")
+        raise BadFrame("the bundle is not canonically encoded")
     origin, epoch, seq, sig = head.groups()
     stream_epoch, number = int(epoch), int(seq)
     if stream_epoch >= 2**53 or number >= 2**52:
-        raise BadFrame("a bundle with too high a number")
-    body = memoryview(line)[head.end() : -1]  # no copy: what is delivered shares the bytes that the log keeps
+        raise BadFrame("the bundle's epoch or sequence number is too large")
+    body = memoryview(line)[head.end() : -1]  # zero-copy: delivered messages share the bytes that the log keeps
     try:
         messages = _checked(body) if len(line) <= 2 * DEPTH or not is_deep(line, DEPTH) else _NOTHING
     except msgspec.DecodeError:
@@ -115,7 +118,7 @@ def decode_bundle(line: bytes) -> Broadcast:
 
 
 def _checked(body: memoryview) -> msgspec.Raw:
-    """The JSON text that this is or begins with; it is gone through, which takes 33 bytes of stack a level.
+    """Validate and return the JSON text with which `body` starts. This takes 33 bytes of stack per nesting level.
 
     Raises:
         msgspec.DecodeError
@@ -123,7 +126,7 @@ def _checked(body: memoryview) -> msgspec.Raw:
     try:
         return _raw(body)
     except RecursionError:
-        # Python up to 3.11 goes by this limit, which is low. What is taken may not differ from Python to Python.
+        # Python up to 3.11 applies the low recursion limit here. All Python versions must accept the same bundles.
         limit = sys.getrecursionlimit()
         sys.setrecursionlimit(limit + DEPTH)
         try:

@@ -1,4 +1,4 @@
-"""Decodes lines to frames, and encodes frames."""
+"""Encodes frames as lines, and decodes and validates them."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ class _Titled(Struct, frozen=True):
 
 
 TALK = b'{"title":"#ASK",', b'{"title":"#ANSWER",', b'{"title":"#CANCEL",'
-"""How we begin what is for one peer alone."""
+"""The prefixes of the direct message frames, as our encoder writes them."""
 _encoder = msgspec.json.Encoder()
 _decoder: msgspec.json.Decoder[Frame] = msgspec.json.Decoder(Frame)
 _titled = msgspec.json.Decoder(_Titled)
@@ -27,21 +27,21 @@ TITLES = frozenset(str(kind.__struct_config__.tag) for kind in Frame.__args__)
 
 
 def encode(frame: Frame) -> bytes:
-    """The line of `frame`, without its newline."""
+    """Encode a frame as a line, without the newline."""
     return _encoder.encode(frame)
 
 
 def decode(line: bytes) -> Frame | None:
-    """The frame in `line`; None if it has a title that this version does not know.
+    """Decode a line. Return None for a frame whose title this version does not know.
 
     Raises:
-        BadFrame: it is not a JSON object with a title, lacks what that title requires, has a name twice, or lies too
-            deep in itself.
+        BadFrame: The line is not a JSON object with a title, does not match its title's schema, has a duplicate key, or
+            is nested too deeply.
     """
     if line.startswith(BUNDLE):
         return decode_bundle(line)
     if is_deep(line, FRAME_DEPTH):
-        raise BadFrame("too many lists and objects in one another")
+        raise BadFrame("the frame is nested too deeply")
     frame: Frame | None
     try:
         frame = _decoder.decode(line)
@@ -54,17 +54,17 @@ def decode(line: bytes) -> Frame | None:
             raise BadFrame(str(error)) from None
         frame = None
     if isinstance(frame, Broadcast):
-        raise BadFrame("a bundle in another spelling than its one")
+        raise BadFrame("the bundle is not canonically encoded")
     if _encoder.encode(frame) != line:
         _check_names(line)
     return frame
 
 
 def _check_names(line: bytes) -> None:
-    """No object may have a name twice: which of the two counts would differ from one decoder to the next.
+    """Reject duplicate keys, because decoders disagree on which of the two values counts.
 
-    It costs about what decoding does. What is spelled as our encoder does it, which writes no name twice, and bundles,
-    whose spelling is checked in any case, are spared it.
+    This costs about as much as decoding. It is skipped for lines that equal our encoder's output, which has no
+    duplicates, and for bundles, whose encoding is checked anyway.
     """
     try:
         _names.decode(line.decode())
@@ -74,7 +74,7 @@ def _check_names(line: bytes) -> None:
 
 def _distinct(pairs: list[tuple[str, Any]]) -> None:
     if len({name for name, _ in pairs}) < len(pairs):
-        raise ValueError("a name comes twice in one object")
+        raise ValueError("an object has a duplicate key")
 
 
 _names = json.JSONDecoder(object_pairs_hook=_distinct, parse_int=str, parse_float=str)

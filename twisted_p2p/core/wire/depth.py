@@ -5,10 +5,10 @@ from __future__ import annotations
 from itertools import accumulate
 
 FRAME_DEPTH, DEPTH = 500, 1_500
-"""Lists and objects in one another that a frame may have, and a bundle.
+"""The maximum nesting depth of arrays and objects in a frame, and in a bundle.
 
-Python 3.12 and 3.13 decode 9,999, each of which takes up to 470 bytes of stack: a thread with 1 MiB dies of 2,200. The
-lower the bound, the more bundles are looked into.
+Python 3.12 and 3.13 decode 9,999 levels, at up to 470 bytes of stack each, so 2,200 levels crash a thread with a 1 MiB
+stack. A lower limit would require more bundles to be scanned.
 """
 _FEW = 8
 _BRACKETS, _ALL_ELSE = bytes.maketrans(b"{}", b"[]"), bytes({*range(256)} - {*b'[]{}"'})
@@ -16,9 +16,9 @@ _STEPS = {ord("["): 1, ord("]"): -1}
 
 
 def is_deep(text: bytes, most: int) -> bool:
-    """Whether more than so many lists and objects lie in one another, up to where the text is no JSON.
+    """Return whether arrays and objects are nested deeper than `max_depth`, up to the point where the JSON is invalid.
 
-    Most lines have few of them in all, or none but around their texts; the search for those costs next to nothing.
+    Most lines have few brackets, or none outside their strings. Those cases are detected at almost no cost.
     """
     if len(text) <= 2 * most or not (_has_many(text, b"[") or _has_many(text, b"{")):
         return False

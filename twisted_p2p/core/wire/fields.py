@@ -22,14 +22,14 @@ Host = Annotated[str, Meta(pattern=HOST_PATTERN)]
 Word = Annotated[str, Meta(pattern=r"^[a-z0-9-]{1,40}\Z")]
 Hash = Annotated[str, Meta(pattern=r"^[0-9a-f]{16}\Z")]
 Admission = Annotated[str, Meta(pattern=r"^(?:[0-9a-f]{64})?\Z")]
-"""The proof that its sender has a key of the network (`links.access`); "" without one."""
+"""Proof that the sender has a network key (see `links.access`); "" if it has none."""
 Seen = Annotated[str, Meta(pattern=r"^[0-9A-Za-z._:%-]{0,253}\Z")]
-"""At which address the sender sees the other end; "" if it does not know."""
+"""The receiver's address as the sender observes it; "" if unknown."""
 MORE_MAX = 512
-"""Characters of what a record says beside its address."""
+"""The maximum length of a record's `more` field (its metadata), in characters."""
 NetworkName = Annotated[str, Meta(pattern=r"^[!-~]{1,64}\Z")]
 Bucket = Annotated[int, Meta(ge=0, lt=256)]
 Position = tuple[PeerId, Number, Count]
-"""(origin, epoch, the next seq wanted)"""
+"""A position in a stream: (origin, epoch, the next expected seq)."""
 TOPIC_MAX = 64
-"""Characters of a topic."""
+"""The maximum length of a topic, in characters."""

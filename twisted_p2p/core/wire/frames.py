@@ -28,11 +28,11 @@ from twisted_p2p.core.wire.fields import (
 )
 from twisted_p2p.core.wire.signed import Claim, Record
 
-# --- a link ------------------------------------------------------------------------------------------------------
+# --- links
 
 
 class Hello(Struct, frozen=True, tag_field="title", tag="#HELLO"):
-    """The first frame in each direction; the listener answers with its own."""
+    """The first frame in each direction. The listener sends its own in response to the dialler's."""
 
     version: Number
     network: NetworkName
@@ -46,41 +46,45 @@ class Hello(Struct, frozen=True, tag_field="title", tag="#HELLO"):
 
 
 class Proof(Struct, frozen=True, tag_field="title", tag="#PROOF"):
-    """The second frame in each direction: `proof_bytes`, signed."""
+    """The second frame in each direction: the signature of `proof_bytes`."""
 
     sig: Signature
     admission: Admission = ""
 
 
 class Bye(Struct, frozen=True, tag_field="title", tag="#BYE"):
-    """Why the sender is about to close the link."""
+    """Gives the reason why the sender is closing the link."""
 
     reason: Word
 
 
 class Ping(Struct, frozen=True, tag_field="title", tag="#PING"):
-    """Answered by a PONG with the same number, after everything that came before it."""
+    """Requests a PONG with the same number, which is sent after all earlier frames have been processed."""
 
     n: Number
 
 
 class Pong(Struct, frozen=True, omit_defaults=True, tag_field="title", tag="#PONG"):
-    """The answer to PING `n`. `date`: milliseconds since 1970, by the sender's clock."""
+    """The response to PING `n`. `date` is the sender's clock, in milliseconds since 1970."""
 
     n: Number
     date: Number | None = None
 
 
 class NotReached(Struct, frozen=True, tag_field="title", tag="#NOT_REACHED"):
-    """To a neighbour that has dialled its sender: a dial back did not get through."""
+    """Notifies a neighbour that has dialled the sender that the dial-back to it has failed."""
 
 
 class Punch(Struct, frozen=True, omit_defaults=True, tag_field="title", tag="#PUNCH"):
-    """Two peers that nobody can dial want to reach each other through a door, in the attempt `n`.
+    """Coordinates attempt `n` to connect two peers behind NAT through a relay, by hole punching or a relay circuit.
 
-    To the door: "`peer` and I"; from it: "`peer` and you". `relay`: the door is to join the connections that both have
-    with it, or has done so. `neighbour`: what for. `host`, `port`: from the door, where `peer` is to be dialled now.
-    Without any of these the answer is no.
+    A response with none of the optional fields is a refusal.
+
+    Attributes:
+        peer: To the relay: the peer that the sender wants to reach. From the relay: the receiver's counterpart.
+        relay: The relay should join the two peers' connections into a circuit, or has done so.
+        neighbour: The link is intended to be a neighbour link.
+        host, port: From the relay: the address at which to dial `peer` now.
     """
 
     n: Nonce
@@ -91,45 +95,46 @@ class Punch(Struct, frozen=True, omit_defaults=True, tag_field="title", tag="#PU
     port: Annotated[int, Meta(ge=0, le=PORT_MAX)] = 0
 
 
-# --- the join ----------------------------------------------------------------------------------------------------
+# --- joining
 
 
 class AskRandomNode(Struct, frozen=True, tag_field="title", tag="#ASK_RANDOM_NODE"):
-    """Asks for one peer, drawn uniformly from the directory."""
+    """Requests one peer, chosen uniformly at random from the directory."""
 
 
 class ResponseRandomNode(Struct, frozen=True, tag_field="title", tag="#RESPONSE_RANDOM_NODE"):
-    """That peer; null where there is none but the two of us."""
+    """The response to ASK_RANDOM_NODE. `node` is null if the directory has no third peer."""
 
     node: Record | None
 
 
 class AskNodesToConnect(Struct, frozen=True, tag_field="title", tag="#ASK_NODES_TO_CONNECT"):
-    """Asks for peers that a newcomer may connect to."""
+    """Requests peers to which a newcomer may connect."""
 
 
 class ConnectableNodes(Struct, frozen=True, tag_field="title", tag="#CONNECTABLE_NODES"):
-    """The answering peer, and some of those in its directory."""
+    """The response to ASK_NODES_TO_CONNECT: the sender, and some peers from its directory."""
 
     nodes: Annotated[list[Record], Meta(max_length=100)]
 
 
 class NodeConnAddr(Struct, frozen=True, tag_field="title", tag="#NODE_CONN_ADDR"):
-    """Asks to become neighbours on this link. `urgent`: HyParView's high priority, which may not be refused."""
+    """Requests to become neighbours on this link. `urgent` is HyParView's high priority, which must not be refused."""
 
     urgent: bool = False
 
 
 class NodeConnAnswer(Struct, frozen=True, tag_field="title", tag="#NODE_CONN_ANSWER"):
-    """Whether we are neighbours on this link from now on."""
+    """Accepts or refuses a neighbour request."""
 
     accepted: bool
 
 
 class History(Struct, frozen=True):
-    """Which earlier messages a newcomer wants: those of the last `age` seconds, or the newest `count` bundles.
+    """Selects the earlier messages that a newcomer wants: those of the last `age` seconds, or the newest `count`
+    bundles.
 
-    If both are None, it wants all that other peers still have.
+    If both are None, it selects all messages that other peers still retain.
     """
 
     age: Annotated[float, Meta(ge=0)] | None = None
@@ -137,7 +142,7 @@ class History(Struct, frozen=True):
 
 
 class GiveNodesInNetwork(Struct, frozen=True, tag_field="title", tag="#GIVE_NODES_IN_NETWORK"):
-    """Asks for the directory and the baseline of positions, of peers whose ids come after `after`."""
+    """Requests the directory and the baseline of stream positions, for the peer ids that sort after `after`."""
 
     after: Annotated[str, Meta(pattern=r"^(?:[0-9a-f]{64})?\Z")] = ""
     history: History | None = None
@@ -146,9 +151,9 @@ class GiveNodesInNetwork(Struct, frozen=True, tag_field="title", tag="#GIVE_NODE
 class NodesInNetwork(Struct, frozen=True, tag_field="title", tag="#NODES_IN_NETWORK"):
     """A page of the directory: records and failure claims.
 
-    In answer to GIVE_NODES_IN_NETWORK, and only there, it has `streams`: a part of the baseline of positions; `next`
-    is then what to ask for next as `after`, null after the last page. In answer to a DIGEST, `again` says that there is
-    more: send the DIGEST once more.
+    Only a response to GIVE_NODES_IN_NETWORK has `streams`, a part of the baseline of positions. Its `next` is the
+    `after` value for the next request, or null on the last page. In a response to a DIGEST, `again` means that there is
+    more data, and that the receiver should repeat the DIGEST.
     """
 
     nodes: Annotated[list[Record], Meta(max_length=2000)]
@@ -160,7 +165,9 @@ class NodesInNetwork(Struct, frozen=True, tag_field="title", tag="#NODES_IN_NETW
 
 
 class Shuffle(Struct, frozen=True, tag_field="title", tag="#SHUFFLE"):
-    """A random walk with some of the peers that its sender knows, itself the first; `hops` are still to go."""
+    """A HyParView shuffle: a random walk with `hops` remaining. `nodes` is its initiator, then some peers that it
+    knows.
+    """
 
     walk: Nonce
     hops: Annotated[int, Meta(ge=1, le=20)]
@@ -168,17 +175,17 @@ class Shuffle(Struct, frozen=True, tag_field="title", tag="#SHUFFLE"):
 
 
 class Shuffled(Struct, frozen=True, tag_field="title", tag="#SHUFFLED"):
-    """The answer from the end of a walk, as many peers at most; it goes back the way that the walk came."""
+    """The reply from the end of a shuffle walk, with at most as many peers. It returns along the walk's path."""
 
     walk: Nonce
     nodes: Annotated[list[Record], Meta(max_length=100)]
 
 
-# --- facts that are flooded --------------------------------------------------------------------------------------
+# --- flooded membership updates
 
 
 class JoinedInNetwork(Struct, frozen=True, tag_field="title", tag="#JOINED_IN_NETWORK"):
-    """A peer is alive, at this address. sender_ip and sender_port repeat the record's."""
+    """Announces that a peer is alive at an address. `sender_ip` and `sender_port` duplicate the record's address."""
 
     record: Record
     sender_ip: str = ""
@@ -186,40 +193,40 @@ class JoinedInNetwork(Struct, frozen=True, tag_field="title", tag="#JOINED_IN_NE
 
 
 class Disconnect(Struct, frozen=True, tag_field="title", tag="!DISCONNECT"):
-    """A peer has left."""
+    """Announces that a peer has left."""
 
     record: Record
 
 
 class FailedInNetwork(Struct, frozen=True, tag_field="title", tag="#FAILED_IN_NETWORK"):
-    """A peer is claimed to have failed."""
+    """Announces a claim that a peer has failed."""
 
     claim: Claim
 
 
-# --- failure detection -------------------------------------------------------------------------------------------
+# --- failure detection
 
 
 class Suspect(Struct, frozen=True, tag_field="title", tag="#SUSPECT"):
-    """Asks a neighbour to try to reach `peer`."""
+    """Asks a neighbour to probe `peer` (SWIM's indirect probe)."""
 
     peer: PeerId
     incarnation: Number
 
 
 class Verdict(Struct, frozen=True, tag_field="title", tag="#VERDICT"):
-    """The answer to SUSPECT."""
+    """The response to SUSPECT."""
 
     peer: PeerId
     incarnation: Number
     reached: bool
 
 
-# --- anti-entropy ------------------------------------------------------------------------------------------------
+# --- anti-entropy
 
 
 class Roots(Struct, frozen=True, tag_field="title", tag="#ROOTS"):
-    """Hashes of the whole directory and of all positions. `answer`: send yours."""
+    """The root hashes of the directory and of all positions. `answer` asks the receiver to send its own."""
 
     nodes: Hash
     streams: Hash
@@ -234,9 +241,9 @@ class Digest(Struct, frozen=True, tag_field="title", tag="#DIGEST"):
 
 
 class Positions(Struct, frozen=True, tag_field="title", tag="#POSITIONS"):
-    """The sender's positions. In answer to a DIGEST: all those in `buckets`, where the digests differ.
+    """The sender's stream positions. A response to a DIGEST has all positions in `buckets`, whose hashes differ.
 
-    `more`: another page of the same answer follows, with the same `buckets`.
+    `more` means that another page of the same response follows, with the same `buckets`.
     """
 
     streams: Annotated[list[Position], Meta(max_length=4000)]
@@ -245,26 +252,26 @@ class Positions(Struct, frozen=True, tag_field="title", tag="#POSITIONS"):
 
 
 class Frontier(Struct, frozen=True, tag_field="title", tag="#FRONTIER"):
-    """Lazy push: the sender's positions of streams that moved."""
+    """Plumtree's lazy push (IHAVE): the sender's positions in the streams that have advanced."""
 
     streams: Annotated[list[Position], Meta(max_length=4000)]
 
 
 class Graft(Struct, frozen=True, tag_field="title", tag="#GRAFT"):
-    """Send me these streams from these positions on, and push them from then on. `n` counts a link's GRAFTs."""
+    """Requests these streams from these positions, and makes the link eager. `n` numbers the GRAFTs of a link."""
 
     streams: Annotated[list[Position], Meta(max_length=4000)]
     n: Number = 0
 
 
 class Prune(Struct, frozen=True, tag_field="title", tag="#PRUNE"):
-    """Stop pushing on this link; `n` is the number of the last GRAFT that the sender has seen on it."""
+    """Makes the link lazy. `n` is the number of the last GRAFT that the sender has received on it."""
 
     n: Number
 
 
 class Floor(Struct, frozen=True, tag_field="title", tag="#FLOOR"):
-    """The answer to a GRAFT from `asked` on that can't be served: the sender holds only `first` to `next` - 1."""
+    """Responds to a GRAFT from `asked` that cannot be served: the sender holds only `first` to `next` - 1."""
 
     origin: PeerId
     epoch: Number
@@ -273,18 +280,20 @@ class Floor(Struct, frozen=True, tag_field="title", tag="#FLOOR"):
     next: Count
 
 
-# --- to one peer alone -------------------------------------------------------------------------------------------
+# --- direct messages and requests
 
 
 ERROR_MAX = 1_000
-"""Characters of the reason why there is no answer."""
+"""The maximum length of a response's error text, in characters."""
 _NULL = msgspec.Raw(b"null")
 BOX_MAX = 400_000
-"""Characters of a sealed letter: the longest message, and what is around it, in base64."""
+"""The maximum length of an encrypted relayed message: the largest message with its framing, in base64."""
 
 
 class Ask(Struct, frozen=True, tag_field="title", tag="#ASK"):
-    """A message to the other end alone, or, with `answer`, a question. `again`: it may have come by another link."""
+    """A direct message, or with `answer` a request. `again` marks a retransmission that another link may have
+    delivered.
+    """
 
     n: Count
     value: msgspec.Raw
@@ -294,7 +303,7 @@ class Ask(Struct, frozen=True, tag_field="title", tag="#ASK"):
 
 
 class Answer(Struct, frozen=True, tag_field="title", tag="#ANSWER"):
-    """The answer to ASK `n`, or the word that the message is there; with an `error` why there is none."""
+    """The response to ASK `n`, or the acknowledgement of a direct message. `error` says why there is no value."""
 
     n: Count
     value: msgspec.Raw = _NULL
@@ -302,31 +311,31 @@ class Answer(Struct, frozen=True, tag_field="title", tag="#ANSWER"):
 
 
 class Cancel(Struct, frozen=True, tag_field="title", tag="#CANCEL"):
-    """Nobody waits for the answer to ASK `n` any more."""
+    """Cancels ASK `n`: the sender no longer waits for the response."""
 
     n: Count
 
 
-# --- asking everybody --------------------------------------------------------------------------------------------
+# --- waves: receipts and scatter-gather requests
 
 MARK = 8
-"""Digits of a signature that tell a bundle from another one with its number, which only a fork has."""
+"""The number of signature digits that distinguish two bundles with the same seq, which occur only in a fork."""
 Place = tuple[PeerId, Number, Seq, Annotated[str, Meta(pattern=rf"^[0-9a-f]{{{MARK}}}\Z")]]
-"""A bundle: (origin, epoch, seq, the first digits of its signature)."""
+"""Identifies a bundle: (origin, epoch, seq, the first digits of its signature)."""
 NAMES_MAX = 400_000
-"""Characters of the names of peers in one frame."""
+"""The maximum length of a list of short peer ids in one frame, in characters."""
 Names = Annotated[str, Meta(pattern=r"^[0-9A-Za-z_-]*\Z", max_length=NAMES_MAX)]
-"""Peers, each by the first 48 bits of its id, as 8 characters."""
+"""A list of peers, each as the first 48 bits of its id, encoded in 8 characters."""
 
 
 QUESTION_MAX, REPLY_MAX = 16 * 1024, 4 * 1024
-"""Bytes of a question to everybody, and of each answer, as JSON."""
+"""The maximum JSON size in bytes of a scatter-gather request, and of each response."""
 Reply = tuple[PeerId, msgspec.Raw, Signature]
-"""An answer, signed by whose it is: `reply_bytes`."""
+"""A response to a scatter-gather request. The responder signs `reply_bytes`."""
 
 
 class Inquiry(Struct, frozen=True):
-    """A question of `peer` to everybody, signed by it: `inquiry_bytes`."""
+    """A scatter-gather request from `peer` to all peers. `peer` signs `inquiry_bytes`."""
 
     peer: PeerId
     value: msgspec.Raw
@@ -335,9 +344,15 @@ class Inquiry(Struct, frozen=True):
 
 
 class Wave(Struct, frozen=True, omit_defaults=True, tag_field="title", tag="#WAVE"):
-    """Passed on to everybody: who `has` this bundle? Or a question. `wait`: seconds for which answers are of use.
-    `all`: by all links to neighbours, not only by the eager ones. `repeats`: the name of the wave that had the question
-    first, and with which it is signed; that was `age` seconds ago."""
+    """A query that is forwarded to all peers: which of them have a bundle, or a scatter-gather request.
+
+    Attributes:
+        wait: Seconds for which responses are useful.
+        has: The bundle for which receipts are requested.
+        all: Forward on all neighbour links, not only the eager ones.
+        repeats: The id of the first wave that carried the request, which its signature covers.
+        age: Seconds since that first wave.
+    """
 
     wave: Hash
     wait: Annotated[float, Meta(ge=0, le=60)]
@@ -349,8 +364,14 @@ class Wave(Struct, frozen=True, omit_defaults=True, tag_field="title", tag="#WAV
 
 
 class Echo(Struct, frozen=True, omit_defaults=True, tag_field="title", tag="#ECHO"):
-    """Answers to a WAVE: `peers` that have it, and those for whom it is `lost`. `more`: others may follow. `cut`: a
-    link has ended by which answers to a question were still to come."""
+    """The aggregated responses to a WAVE.
+
+    Attributes:
+        peers: The peers that have the bundle.
+        lost: The peers for which the bundle is lost.
+        more: Further echoes may follow.
+        cut: A link has closed while responses to a request were outstanding on it.
+    """
 
     wave: Hash
     peers: Names = ""
@@ -361,7 +382,7 @@ class Echo(Struct, frozen=True, omit_defaults=True, tag_field="title", tag="#ECH
 
 
 class Letter(Struct, frozen=True, tag_field="title", tag="#LETTER"):
-    """One of the three frames above, sealed by `origin` for `to`; a peer between the two passes it on."""
+    """A relayed message: an ASK, ANSWER or CANCEL that `origin` has encrypted for `to`. A relay forwards it."""
 
     to: PeerId
     origin: PeerId
@@ -369,8 +390,10 @@ class Letter(Struct, frozen=True, tag_field="title", tag="#LETTER"):
 
 
 class Returned(Struct, frozen=True, omit_defaults=True, tag_field="title", tag="#RETURNED"):
-    """The sender of this can't pass on a LETTER to that peer; with a `reason`, its link with it has ended by that, and
-    what it has passed on before may be lost."""
+    """Reports that the relay cannot forward a LETTER to `to`.
+
+    With a `reason`, the relay's link to that peer has closed for that reason, and earlier messages may have been lost.
+    """
 
     to: PeerId
     reason: Word | None = None

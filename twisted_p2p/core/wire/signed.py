@@ -1,4 +1,4 @@
-"""The exact bytes that peers sign or encrypt: facts about peers, proofs, questions, bundles and letters."""
+"""Defines the bytes that peers sign or encrypt: records, claims, proofs, requests, bundles and relayed messages."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from twisted_p2p.core.wire.fields import MORE_MAX, Host, Number, PeerId, Port, S
 
 
 class Record(Struct, frozen=True):
-    """What a peer says of itself, signed by itself."""
+    """A peer's self-signed membership record."""
 
     peer: PeerId
     incarnation: Number
@@ -22,12 +22,12 @@ class Record(Struct, frozen=True):
     more: Annotated[str, Meta(pattern=rf"^[ !#-\[\]-~]{{0,{MORE_MAX}}}\Z")] = ""
 
     def signed_bytes(self, network: str) -> bytes:
-        """The bytes under the signature."""
+        """Return the bytes that the signature covers."""
         return record_bytes(network, self.peer, self.incarnation, self.state, self.ip_addr, self.port, self.more)
 
 
 class Claim(Struct, frozen=True):
-    """An accuser says that `peer`, at this incarnation, has failed. `time`: ms since 1970, of the accuser's clock."""
+    """An accuser's claim that this incarnation of `peer` has failed. `time` is in ms since 1970, by its clock."""
 
     peer: PeerId
     incarnation: Number
@@ -36,7 +36,7 @@ class Claim(Struct, frozen=True):
     sig: Signature
 
     def signed_bytes(self, network: str) -> bytes:
-        """The bytes under the signature."""
+        """Return the bytes that the signature covers."""
         return claim_bytes(network, self.peer, self.incarnation, self.accuser, self.time)
 
 
@@ -45,46 +45,47 @@ def _text(*parts: object) -> bytes:
 
 
 def record_bytes(network: str, peer: str, incarnation: int, state: str, host: str, port: int, more: str) -> bytes:
-    """What a peer signs to make a Record."""
+    """Return the bytes that a peer signs for a `Record`."""
     return _text("p2p record", network, peer, incarnation, state, host, port, more)
 
 
 def claim_bytes(network: str, peer: str, incarnation: int, accuser: str, time: int) -> bytes:
-    """What an accuser signs to make a Claim."""
+    """Return the bytes that an accuser signs for a `Claim`."""
     return _text("p2p claim", network, peer, incarnation, accuser, time)
 
 
 def proof_bytes(network: str, prover: str, judge: str, judges_nonce: str, provers_nonce: str) -> bytes:
-    """What a peer signs to prove to `judge`, on this one link, that it holds its key."""
+    """Return the bytes that `prover` signs to prove possession of its key to `verifier`, on one link."""
     return _text("p2p proof", network, prover, judge, judges_nonce, provers_nonce)
 
 
 def inquiry_bytes(network: str, peer: str, wave: str, topic: str, value: bytes) -> bytes:
-    """What a peer signs to ask everybody."""
+    """Return the bytes that a peer signs for a scatter-gather request."""
     return _text("p2p question", network, peer, wave, sha256(value).hexdigest(), topic)
 
 
 def reply_bytes(network: str, peer: str, wave: str, value: bytes) -> bytes:
-    """What a peer signs to answer that."""
+    """Return the bytes that a peer signs for its response to a scatter-gather request."""
     return _text("p2p answer", network, peer, wave, sha256(value).hexdigest())
 
 
 def bundle_bytes(network: str, origin: str, epoch: int, seq: int, messages: bytes) -> bytes:
-    """What an origin signs to make a bundle: the hash of its messages, since Ed25519's own is slow.
+    """Return the bytes that an origin signs for a bundle.
 
-    A bundle of 24 KB is checked in 20 us less, and signed in 70 us less.
+    The messages are prehashed with SHA-256, because Ed25519's own hash is slower. For a 24 KB bundle, this saves 20 us
+    in verifying and 70 us in signing.
     """
     return _text("p2p bundle", network, origin, epoch, seq, sha256(messages).hexdigest())
 
 
 def letter_head(network: str, life: int, own_life: int) -> bytes:
-    """What stands before the line in a letter: for which life of its reader it is, and from which of its writer."""
+    """Return the inner header of a relayed message, which binds it to one run of its recipient and of its sender."""
     return _text("p2p letter", network, life, own_life, "")
 
 
 def read_letter(network: str, text: bytes) -> tuple[int, int, bytes]:
-    """The two lives and the line; raises ValueError."""
+    """Return the recipient's run id, the sender's run id and the line of a relayed message. Raises ValueError."""
     kind, name, life, own_life, line = text.split(b"\n", 4)
     if (kind, name) != (b"p2p letter", network.encode()):
-        raise ValueError("a letter of another network")
+        raise ValueError("the relayed message belongs to another network")
     return int(life), int(own_life), line
