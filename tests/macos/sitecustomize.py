@@ -1,7 +1,7 @@
-"""Makes Python on Linux look like Python on macOS: `PYTHONPATH=tests/macos:. python -m twisted_p2p run`.
+"""Emulates macOS on Linux: `PYTHONPATH=tests/macos:. python -m twisted_p2p run`.
 
-It says that it is macOS, lacks what that lacks, and has `kqueue`, and those calls of the kernel that we use, on top of
-what Linux has. So what the package does on macOS alone can be run, but for the kernel's side of it.
+It sets `sys.platform`, removes the features that macOS lacks, and implements `kqueue` and the system calls that we use
+on top of their Linux counterparts. This runs the package's macOS code paths, but not the real kernel's behaviour.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any
 
-# Where Python of Linux has the settings with which it was built.
+# The module with the build configuration of the Linux Python.
 built = f"_sysconfigdata_{sys.abiflags}_linux_{sys.implementation._multiarch}"
 os.environ.setdefault("_PYTHON_SYSCONFIGDATA_NAME", built)
 sys.platform = "darwin"
-sys.modules["_scproxy"] = ModuleType("_scproxy")  # the proxies of its settings, for urllib
+sys.modules["_scproxy"] = ModuleType("_scproxy")  # system proxy settings, for urllib
 sys.modules["_scproxy"].__dict__.update(_get_proxies=dict, _get_proxy_settings=dict)
 del time.CLOCK_BOOTTIME
 fcntl.F_FULLFSYNC = 51
@@ -37,7 +37,7 @@ for name in [name for name in dir(select) if name.lower().startswith("epoll")]:
 
 
 class kevent:
-    """As `select.kevent`."""
+    """Emulates `select.kevent`."""
 
     def __init__(self, ident: Any, filter: int = READ, flags: int = ADD, fflags: int = 0, data: int = 0) -> None:
         self.ident = ident if isinstance(ident, int) else ident.fileno()
@@ -45,14 +45,14 @@ class kevent:
 
 
 class kqueue:
-    """As `select.kqueue`, for descriptors that can be read or written."""
+    """Emulates `select.kqueue`, with the read and write filters."""
 
     def __init__(self) -> None:
         self._epoll, self._filters = _epoll(), dict[int, set[int]]()
         self.fileno, self.close = self._epoll.fileno, self._epoll.close
 
     def control(self, changes: Any, most: int, timeout: float | None = None) -> list[kevent]:
-        """Change what is waited for, and wait for up to so many events."""
+        """Apply the changes, and wait for up to `most` events."""
         for change in changes or ():
             self._change(change.ident, change.filter, change.flags)
         found = []
@@ -84,7 +84,7 @@ select.KQ_EV_ADD, select.KQ_EV_DELETE, select.KQ_EV_EOF = ADD, DELETE, ENDED
 
 
 class poll:
-    """macOS never reports a descriptor for which no event is asked, not even that its other end has gone.
+    """Emulates `select.poll` of macOS, which never reports a descriptor with an empty event mask, even on hang-up.
 
     It reports POLLNVAL for devices such as /dev/null.
     """
@@ -98,7 +98,7 @@ class poll:
         return [(file, select.POLLNVAL) for file in self._devices] or self._poll.poll(timeout)
 
     def register(self, file: Any, events: int = select.POLLIN | select.POLLPRI | select.POLLOUT) -> None:
-        """Look at this descriptor, too."""
+        """Add a descriptor."""
         number = file if isinstance(file, int) else file.fileno()
         if events and os.path.realpath(f"/proc/self/fd/{number}") in ("/dev/null", "/dev/tty"):
             self._devices.append(number)
@@ -108,7 +108,7 @@ class poll:
 
 select.poll = poll
 
-import socket  # noqa: E402  # it loads asyncio's selectors, which choose by what `select` has
+import socket  # noqa: E402  # imported late, because `selectors` inspects `select` on import
 
 del socket.SO_PEERCRED
 
@@ -118,16 +118,16 @@ with contextlib.suppress(ImportError):
     import psutil  # noqa: F401
 sys.platform = "darwin"
 
-# --- calls of the kernel
+# --- system calls
 
 _CDLL = ctypes.CDLL
 
 
 class CDLL(_CDLL):
-    """Functions of the system's library, with those that only macOS has."""
+    """The C library, extended with the functions that only macOS has."""
 
     def sysctlbyname(self, name: bytes, text: Any, size: Any, new: None, new_size: ctypes.c_size_t) -> int:
-        """The one value that is asked for, which differs after each start of the machine."""
+        """Provide kern.bootsessionuuid, the only sysctl that the package reads. It changes with each boot."""
         boot = Path("/proc/sys/kernel/random/boot_id").read_text().strip().encode()
         if name != b"kern.bootsessionuuid" or size._obj.value <= len(boot):
             return -1

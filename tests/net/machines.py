@@ -21,7 +21,7 @@ from twisted_p2p.net.service import PeerService
 
 HOME = Lan("192.168.1.0/24", "192.168.1.1", "02:00:00:00:00:01")
 CAFE = Lan("192.168.1.0/24", "192.168.1.1", "02:00:00:00:00:02")
-"""Only the router's MAC address tells this LAN from `HOME`."""
+"""Only the router's MAC address distinguishes this LAN from `HOME`."""
 INTERNET = Lan("198.51.100.0/24", "198.51.100.1", "02:00:00:00:00:03")
 
 

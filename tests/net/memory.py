@@ -1,4 +1,4 @@
-"""PeerServices on a reactor in memory: TCP without sockets, and time that the test moves."""
+"""Runs `PeerService`s on an in-memory reactor, with TCP without sockets and a clock that the test advances."""
 
 from __future__ import annotations
 
@@ -23,41 +23,39 @@ BEGINNING = 1_600_000_000.0
 
 
 class Transport(StringTransport):
-    """A connection in memory that takes TCP's options."""
+    """An in-memory transport that records TCP options."""
 
     def __init__(self, *addresses: IAddress) -> None:
         super().__init__(*addresses)
         self.options: dict[str, bool] = {}
 
     def setTcpNoDelay(self, enabled: bool) -> None:
-        """Keep the option."""
         self.options["no delay"] = enabled
 
     def setTcpKeepAlive(self, enabled: bool) -> None:
-        """Keep the option."""
         self.options["keep alive"] = enabled
 
     def take(self) -> bytes:
-        """What was written since this was last called."""
+        """Return and clear the bytes written since the last call."""
         written = self.value()
         self.clear()
         return bytes(written)
 
 
 class Wire:
-    """One connection: two protocols with their transports. Nothing moves but by `pump`."""
+    """One connection: two protocols with their transports. Bytes move only when `pump` is called."""
 
     def __init__(self, client: Any, server: Any) -> None:
         self.protocols = [client, server]
         self.transports = [Transport(), Transport()]
         self.lost = [False, False]
         self.cut = False
-        """Nothing gets through any more, and no end is told."""
+        """Whether the connection silently drops all data, without notifying either end."""
         for protocol, transport in zip(self.protocols, self.transports, strict=True):
             protocol.makeConnection(transport)
 
     def pump(self) -> bool:
-        """Carry what was written, and closes, to the other end; whether anything moved."""
+        """Deliver written bytes and closes to the other end. Return whether anything was delivered."""
         moved = False
         for way in (0, 1):
             written = self.transports[way].take()
@@ -81,39 +79,39 @@ class Wire:
 
 
 def encoded(text: str) -> bytes:
-    """A message as it travels."""
+    """Return the wire encoding of a group with one message."""
     return b'{"id":"%b","time":1.5,"values":["%b"]}' % (b"0" * 64, text.encode())
 
 
 class Alone(Surroundings):
-    """Nobody is near, and nobody is asked. `hosts`: the addresses of this machine."""
+    """A discovery stub that finds no peers and sends no queries. `hosts` are the addresses of this machine."""
 
     def __init__(self, hosts: Sequence[str] = ()) -> None:
         super().__init__(find_own=lambda: [*hosts], find_lans=list)
 
     def enter(self, network: str, keys: object, address: tuple[str, int]) -> None:
-        """Nobody could find it."""
+        """Skip the registration on this machine."""
 
     def open(self, reactor: object, port: int | None) -> None:
-        """Nobody could ask."""
+        """Skip LAN discovery."""
 
     def look_around(self) -> Deferred[list[tuple[str, int]]]:
         return succeed([])
 
 
 class Net:
-    """A reactor in memory, and the PeerServices on it."""
+    """An in-memory reactor and the `PeerService`s that run on it."""
 
     def __init__(self) -> None:
         self.reactor = MemoryReactorClock()
         self.reactor.rightNow = BEGINNING
         self.ahead = 0.0
-        """Seconds by which the date is wrong that the machine has."""
+        """The error of the machine's wall clock, in seconds."""
         self.wires: list[Wire] = []
         self.told: dict[PeerService, list[Told]] = {}
 
     def service(self, port: int = 5050, config: Config = LAN, plaintext: bool = True, **settings: Any) -> PeerService:
-        """A service that is not started yet; what its application is told is kept."""
+        """Create a service without starting it, and record the events that it sends to its application."""
         options = Settings(port=port, config=config, plaintext=plaintext, **settings)
         service = PeerService(self.reactor, options, lambda: self.reactor.seconds() + self.ahead, Alone())
         self.told[service] = []
@@ -121,24 +119,24 @@ class Net:
         return service
 
     def heard(self, service: PeerService) -> list[bytes]:
-        """The bodies of the bundles that an application was handed."""
+        """Return the bodies of the bundles that were delivered to a service's application."""
         told = [told for told in self.told[service] if isinstance(told, Deliver)]
         return [bytes(bundle.messages) for deliver in told for bundle in deliver.bundles]
 
     def changes(self, service: PeerService) -> list[Changed]:
-        """The changes that an application was told."""
+        """Return the changes that were reported to a service's application."""
         return [told for told in self.told[service] if isinstance(told, Changed)]
 
     def kinds(self, service: PeerService) -> list[Kind]:
-        """The kinds of these changes."""
+        """Return the kinds of the reported changes."""
         return [changed.kind for changed in self.changes(service)]
 
     def reasons(self, service: PeerService) -> set[str]:
-        """Why an application could not join, or lost neighbours."""
+        """Return the reported reasons for failed joins and lost neighbours."""
         return {changed.reason for changed in self.changes(service) if changed.reason}
 
     def connect(self) -> None:
-        """Let every dial come about, or fail where nobody listens."""
+        """Complete all pending dials, and refuse those to ports without a listener."""
         clients, self.reactor.tcpClients[:] = self.reactor.tcpClients[:], []
         servers = {port: factory for port, factory, _, _ in self.reactor.tcpServers}
         for _, port, factory, _, _ in clients:
@@ -151,7 +149,7 @@ class Net:
                 factory.clientConnectionFailed(None, Failure(ConnectionRefusedError()))
 
     def run(self, seconds: float = 0.0) -> None:
-        """Let time pass, and all dials and bytes get through."""
+        """Advance the clock, completing all dials and delivering all bytes on the way."""
         end = self.reactor.seconds() + seconds
         while True:
             self.settle()
@@ -162,7 +160,7 @@ class Net:
         self.reactor.advance(max(0.0, end - self.reactor.seconds()))
 
     def settle(self) -> None:
-        """Let all dials and bytes get through, and no time pass."""
+        """Complete all dials and deliver all bytes, without advancing the clock."""
         moved = True
         while moved or self.reactor.tcpClients:
             self.connect()
@@ -172,15 +170,15 @@ class Net:
 
 
 class ServiceCase(SynchronousTestCase):
-    """Two services that join each other."""
+    """Provides two services that can join each other."""
 
     def setUp(self) -> None:
-        """Both are made; neither is started."""
+        """Create both services without starting them."""
         self.net = Net()
         self.one, self.two = self.net.service(5050), self.net.service(5051)
 
     def join(self) -> None:
-        """The first is a genesis, and the second has joined through it."""
+        """Start the first service as a genesis, and join the second through it."""
         self.one.start()
         self.one.join([], genesis=True)
         self.two.start()

@@ -1,4 +1,4 @@
-"""Who may join, with TLS and files, without sockets."""
+"""Tests for admission by network keys and access lists, with TLS and real files but without sockets."""
 
 from __future__ import annotations
 
@@ -24,36 +24,36 @@ OLD, NEW = "0123456789abcdef" * 4, "fedcba9876543210" * 4
 
 
 class AccessCase(SynchronousTestCase):
-    """Services with files that say who may join."""
+    """Creates services with access files."""
 
     def setUp(self) -> None:
-        """Nobody is there yet; what is logged is kept."""
+        """Create an empty network, and capture the log."""
         self.net = Net()
         self.logged: list[str] = []
         globalLogPublisher.addObserver(self.keep)
         self.addCleanup(globalLogPublisher.removeObserver, self.keep)
 
     def keep(self, event: LogEvent) -> None:
-        """Keep a line, and all that is in its event."""
+        """Record a log line together with all fields of its event."""
         self.logged.append(f"{formatEvent(event)} {event}")
 
     def file(self, *lines: str) -> Path:
-        """A file with these lines."""
+        """Create a file with these lines."""
         path = Path(self.mktemp()).absolute()
         self.write(path, *lines)
         return path
 
     def write(self, path: Path, *lines: str) -> None:
-        """Put other lines into it."""
+        """Replace the content of a file."""
         write_secret(path, "".join(f"{line}\n" for line in lines).encode())
 
     def service(self, port: int, *keys: str, plaintext: bool = False, **settings: Any) -> PeerService:
-        """A service with these network keys."""
+        """Create a service with these network keys."""
         file = self.file(*keys) if keys else None
         return self.net.service(port, plaintext=plaintext, network_key_file=file, **settings)
 
     def join(self, genesis: PeerService, newcomer: PeerService) -> bool:
-        """The newcomer joins through the genesis; whether that works."""
+        """Join the newcomer through the genesis, and return whether it succeeds."""
         genesis.start()
         genesis.join([], genesis=True)
         newcomer.start()
@@ -62,16 +62,15 @@ class AccessCase(SynchronousTestCase):
         return Kind.READY in self.net.kinds(newcomer)
 
     def check_silent(self) -> None:
-        """No key is in the log."""
+        """Assert that no key appears in the log."""
         for secret in (OLD, NEW):
             self.assertFalse([line for line in self.logged if secret in line])
 
 
-class KeyTests(AccessCase):
-    """Networks with a key, with TLS and without."""
+class NetworkKeyTests(AccessCase):
+    """Networks with a key, with and without TLS."""
 
-    def test_same_key(self) -> None:
-        """With the same key they join and talk."""
+    def test_peers_with_the_same_key_join_and_exchange_messages(self) -> None:
         for plaintext in (False, True):
             self.net = Net()
             one, two = self.service(5050, OLD, plaintext=plaintext), self.service(5051, OLD, plaintext=plaintext)
@@ -81,8 +80,7 @@ class KeyTests(AccessCase):
             self.assertTrue(any(isinstance(told, Deliver) for told in self.net.told[two]))
         self.check_silent()
 
-    def test_wrong_key(self) -> None:
-        """With another key, or with none, or one for a network without, they do not, and both logs say why."""
+    def test_mismatched_or_missing_key_is_refused_and_both_ends_log_the_reason(self) -> None:
         for plaintext in (False, True):
             for keys, others, why in (
                 ([OLD], [NEW], "its network key is none of ours"),
@@ -105,8 +103,7 @@ class KeyTests(AccessCase):
                 self.assertTrue("it does not admit this peer" in theirs or plaintext, theirs)
         self.check_silent()
 
-    def test_nothing_told(self) -> None:
-        """Who has no key gets nothing but a word out of a peer, whatever it says first."""
+    def test_client_without_the_key_receives_only_a_bye_frame(self) -> None:
         one = self.service(5050, OLD)
         one.start()
         one.join([], genesis=True)
@@ -126,8 +123,7 @@ class KeyTests(AccessCase):
         self.net.run(1)
         self.assertEqual(heard.received, b'{"title":"#BYE","reason":"not-admitted"}\n')
 
-    def test_binding(self) -> None:
-        """Both ends of a connection derive the same 32 bytes, and no two connections have the same."""
+    def test_channel_binding_is_shared_by_both_ends_and_unique_per_connection(self) -> None:
         values = []
         for _ in range(2):
             ends = []
@@ -144,8 +140,7 @@ class KeyTests(AccessCase):
         self.assertEqual({len(value) for value in values}, {32})
         self.assertNotEqual(*values)
 
-    def test_rotation(self) -> None:
-        """A link stays up while the key changes in steps; when its own is dropped at last it comes back."""
+    def test_link_survives_key_rotation_and_reconnects_when_its_key_is_dropped(self) -> None:
         one, two = self.service(5050, OLD), self.service(5051, OLD)
         self.assertTrue(self.join(one, two))
         for keys in ((OLD, NEW), (NEW, OLD)):
@@ -166,8 +161,7 @@ class KeyTests(AccessCase):
         self.assertTrue(any(isinstance(told, Deliver) for told in self.net.told[two]))
         self.check_silent()
 
-    def test_appended_to_its_line(self) -> None:
-        """A new key behind one that has no newline is refused, and the link stays up."""
+    def test_key_appended_without_a_newline_is_refused_and_the_link_stays_up(self) -> None:
         one, two = self.service(5050, OLD), self.service(5051, OLD)
         self.assertTrue(self.join(one, two))
         self.write(Path(str(one.settings.network_key_file)), OLD + NEW)
@@ -176,8 +170,7 @@ class KeyTests(AccessCase):
         self.assertEqual([*one.core.overlay.active], [two.peer])
         self.check_silent()
 
-    def test_bad_reload(self) -> None:
-        """A file that can't be read any more changes nothing."""
+    def test_reload_of_an_invalid_key_file_changes_nothing(self) -> None:
         one, two = self.service(5050, OLD), self.service(5051, OLD)
         self.assertTrue(self.join(one, two))
         self.write(Path(str(one.settings.network_key_file)), "short")
@@ -188,11 +181,11 @@ class KeyTests(AccessCase):
         self.assertRaises(AccessError, self.net.service, 5052, network_key_file="/does/not/exist")
 
 
-class ListTests(AccessCase):
+class AccessListTests(AccessCase):
     """Allow and deny lists."""
 
-    def test_denied(self) -> None:
-        """A neighbour that is denied is hung up on, and not let in again until it is forgiven; nobody fails by that."""
+    def test_denied_neighbour_is_disconnected_until_removed_from_the_list(self) -> None:
+        """Neither peer is reported as failed."""
         deny = self.file("# nobody yet")
         one, two = self.service(5050, deny_file=deny), self.service(5051)
         self.assertTrue(self.join(one, two))
@@ -208,8 +201,7 @@ class ListTests(AccessCase):
         self.assertEqual([*one.core.overlay.active], [two.peer])
         self.assertNotIn(Kind.FAILED, self.net.kinds(one) + self.net.kinds(two))
 
-    def test_allowed(self) -> None:
-        """Only those on the allow list are let in."""
+    def test_only_peers_on_the_allow_list_are_admitted(self) -> None:
         one, two, three = (self.service(5050 + n) for n in range(3))
         one = self.service(5053, allow_file=self.file(two.peer))
         self.assertTrue(self.join(one, two))
@@ -218,8 +210,7 @@ class ListTests(AccessCase):
         self.net.run(5)
         self.assertEqual(self.net.reasons(three), {"not-admitted"})
 
-    def test_accept(self) -> None:
-        """Who connects from a denied address is closed before a byte of TLS is read, and told of once in the log."""
+    def test_denied_address_is_closed_before_tls_and_logged_once(self) -> None:
         for plaintext in (False, True):
             self.net = Net()
             self.logged.clear()
@@ -230,5 +221,5 @@ class ListTests(AccessCase):
                 self.assertIsNone(factory.buildProtocol(IPv4Address("TCP", "192.0.2.9", number + 1024)))
             self.assertIsNotNone(factory.buildProtocol(IPv4Address("TCP", "192.0.3.9", 1024)))
             self.assertEqual(one.connections.links, {})
-            lines = [line for line in self.logged if "No link with somebody at 192.0.2.9" in line]
+            lines = [line for line in self.logged if "No link with an unidentified peer at 192.0.2.9" in line]
             self.assertEqual(len(lines), 1)

@@ -1,4 +1,4 @@
-"""Who is banned, in memory and in a file."""
+"""Tests for the ban list, in memory and in a file."""
 
 from pathlib import Path
 
@@ -13,15 +13,14 @@ A, B, C = (Banned(letter * 64, until, "FLOODING") for letter, until in (("a", 10
 
 
 class BanListTests(SynchronousTestCase):
-    """A list that begins with what is in its file."""
+    """`BanList`, which starts with the content of its file."""
 
     def setUp(self) -> None:
         self.folder = Path(self.mktemp())
         self.folder.mkdir()
         self.file = BansFile(self.folder / "bans")
 
-    def test_in_memory(self) -> None:
-        """Without a file there are those that were added, as long as the core holds them."""
+    def test_list_without_a_file_keeps_the_bans_that_the_core_still_holds(self) -> None:
         bans = BanList(None, 2)
         for ban in (A, B, C):
             bans.add(ban, (B.subject, ban.subject), 0.0, 0.0)
@@ -32,23 +31,20 @@ class BanListTests(SynchronousTestCase):
         self.assertFalse(bans.lift(B.subject))
         self.assertEqual(bans.standing(0.0), [C])
 
-    def test_next_life(self) -> None:
-        """What is in the file stands in the next life, and what was lifted does not."""
+    def test_bans_survive_a_restart_unless_lifted(self) -> None:
         bans = BanList(self.file, 9)
         for ban in (A, B):
             bans.add(ban, (A.subject, B.subject), 0.0, 0.0)
         self.assertTrue(bans.lift(A.subject))
         self.assertEqual(BanList(self.file, 9).standing(0.0), [B])
 
-    def test_most(self) -> None:
-        """The file keeps so many, and of the others those that last longest."""
+    def test_full_file_keeps_the_longest_lasting_bans(self) -> None:
         bans = BanList(self.file, 2)
         for ban in (A, C, B):
             bans.add(ban, (), 0.0, 0.0)
         self.assertEqual({ban.subject for ban in self.file.read()}, {B.subject, C.subject})
 
-    def test_read_again(self) -> None:
-        """What the user has taken out of the file goes once it is read, and used."""
+    def test_ban_removed_from_the_file_ends_after_a_reload(self) -> None:
         bans = BanList(self.file, 9)
         for ban in (A, B):
             bans.add(ban, (A.subject, B.subject), 0.0, 0.0)
@@ -57,8 +53,7 @@ class BanListTests(SynchronousTestCase):
         bans.use(bans.read())
         self.assertEqual(bans.standing(0.0), [B])
 
-    def test_clock_set(self) -> None:
-        """A ban lasts as long as it was to, also if the date is put right; one of a former life ends when it says."""
+    def test_clock_step_shifts_only_the_bans_of_the_current_run(self) -> None:
         BanList(self.file, 9).add(A, (A.subject,), 0.0, 0.0)
         bans = BanList(self.file, 9)
         bans.add(B, (A.subject, B.subject), 0.0, 0.0)
@@ -68,14 +63,12 @@ class BanListTests(SynchronousTestCase):
         bans.clock_set(-110.0)
         self.assertEqual(bans.times(), {A.subject: 10.0, B.subject: 10.0})
 
-    def test_no_file(self) -> None:
-        """A file that can't be written is no reason to let somebody in: the ban stands until the process ends."""
+    def test_ban_applies_in_memory_if_the_file_cannot_be_written(self) -> None:
         bans = BanList(BansFile(self.folder / "gone" / "bans"), 9)
         bans.add(A, (A.subject,), 0.0, 0.0)
         self.assertEqual(bans.standing(0.0), [A])
 
-    def test_damaged(self) -> None:
-        """A file that can't be read is said at once."""
+    def test_corrupt_file_raises_an_error_that_names_the_line(self) -> None:
         self.file.path.write_text("nonsense\n")
         error = self.assertRaises(DataDirError, BanList, self.file, 9)
         self.assertIn("Line 1 of", str(error))

@@ -1,4 +1,4 @@
-"""What a forked process does with what it inherits."""
+"""Tests for the hooks that run in forked child processes."""
 
 import gc
 import os
@@ -26,7 +26,7 @@ thing, seen = Thing(), []
 children.in_children(thing, lambda _: seen.append(os.getpid()))
 children.notice()
 assert not seen
-# As by a server in C: Python is told of nothing.
+# Fork like a server written in C, without notifying Python.
 child = ctypes.PyDLL(None).fork()
 if child == 0:
     told = list(seen)
@@ -38,15 +38,14 @@ raise SystemExit(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
 
 
 class Thing:
-    """Something to be inherited."""
+    """An object for a child process to inherit."""
 
 
-class ForkTests(SynchronousTestCase):
-    """A process is forked from one that has peers."""
+class ForkHookTests(SynchronousTestCase):
+    """A process with peers forks."""
 
-    @posix_only("nothing is forked on Windows")
-    def test_forsaken(self) -> None:
-        """What is inherited is left alone before anything else happens, in grandchildren too; here all stays."""
+    @posix_only("Windows has no fork")
+    def test_hooks_of_live_owners_run_in_children_and_grandchildren_but_not_the_parent(self) -> None:
         thing, other, seen = Thing(), Thing(), list[Any]()
         in_children(thing, lambda owner: seen.append(owner is thing))
         in_children(other, lambda _: seen.append("gone"))
@@ -54,8 +53,7 @@ class ForkTests(SynchronousTestCase):
         self.assertEqual(in_child(lambda: list(seen), lambda: in_child(lambda: list(seen))), [[True], [[True, True]]])
         self.assertEqual(seen, [])
 
-    def test_kept(self) -> None:
-        """What a child must not even free stays, whoever forgets it."""
+    def test_leaked_object_survives_garbage_collection(self) -> None:
         found = []
         for keep in (keep_for_ever, id):
             thing = Thing()
@@ -65,8 +63,7 @@ class ForkTests(SynchronousTestCase):
         gc.collect()
         self.assertEqual([reference() is None for reference in found], [False, True])
 
-    @posix_only("nothing is forked on Windows")
-    def test_untold(self) -> None:
-        """A server that forks in C, and tells Python nothing, is found out at the next call."""
+    @posix_only("Windows has no fork")
+    def test_fork_from_c_code_is_detected_at_the_next_check(self) -> None:
         environment = {**os.environ, "PYTHONPATH": str(ROOT)}
         subprocess.run([sys.executable, "-c", UNTOLD], env=environment, check=True)

@@ -1,4 +1,4 @@
-"""Timers of a peer keep to their delays, however the wall clock is set."""
+"""Tests that a peer's timers are immune to wall clock steps."""
 
 from __future__ import annotations
 
@@ -31,11 +31,10 @@ from twisted_p2p.net.clocks import (
 HOUR, DAY = 3600.0, 86_400.0
 
 
-class ReactorTests(SynchronousTestCase):
-    """An application's reactor, which goes by the wall clock."""
+class MonotonicReactorTests(SynchronousTestCase):
+    """The wrapper for an application's reactor, which uses the wall clock."""
 
     def setUp(self) -> None:
-        """One that a test moves on."""
         self.wall = MemoryReactorClock()
         self.wall.advance(1e9)
         self.passed = 0.0
@@ -43,18 +42,17 @@ class ReactorTests(SynchronousTestCase):
         self.called: list[str] = []
 
     def pass_time(self, seconds: float) -> None:
-        """Time passes, and both clocks show it."""
+        """Advance both clocks."""
         self.passed += seconds
         self.wall.advance(seconds)
 
     def step(self, seconds: float) -> None:
-        """The wall clock is set forward by so much, or back; what is due by it is called before we hear of it."""
+        """Step the wall clock. The reactor runs the calls that become due before the wrapper is notified."""
         self.wall.rightNow += seconds
         self.wall.advance(0)
         self.steady.clock_set()
 
-    def test_set_back(self) -> None:
-        """If the clock is set back by an hour a timer does not wait for an hour more."""
+    def test_backward_step_does_not_delay_a_timer(self) -> None:
         self.steady.callLater(5, self.called.append, "a")
         self.pass_time(2)
         self.step(-HOUR)
@@ -63,8 +61,7 @@ class ReactorTests(SynchronousTestCase):
         self.pass_time(0.1)
         self.assertEqual(self.called, ["a"])
 
-    def test_set_forward(self) -> None:
-        """If it is set forward by an hour no timer is early."""
+    def test_forward_step_does_not_fire_a_timer_early(self) -> None:
         self.steady.callLater(5, self.called.append, "a")
         self.step(HOUR)
         self.pass_time(4.9)
@@ -72,8 +69,7 @@ class ReactorTests(SynchronousTestCase):
         self.pass_time(0.1)
         self.assertEqual(self.called, ["a"])
 
-    def test_overdue(self) -> None:
-        """What became due before anybody noticed the step is called at once."""
+    def test_timer_that_became_due_before_the_step_was_detected_fires_at_once(self) -> None:
         self.steady.callLater(0, self.called.append, "a")
         self.wall.rightNow -= HOUR
         self.pass_time(1)
@@ -82,8 +78,7 @@ class ReactorTests(SynchronousTestCase):
         self.pass_time(0)
         self.assertEqual(self.called, ["a"])
 
-    def test_delayed_call(self) -> None:
-        """A call is a delayed call like any other: put off, brought forward, and cancelled, but once."""
+    def test_call_implements_delay_reset_and_cancel_of_idelayedcall(self) -> None:
         call = self.steady.callLater(5, self.called.append, "a")
         self.assertTrue(verifyObject(IDelayedCall, call))
         call.delay(5)
@@ -101,18 +96,16 @@ class ReactorTests(SynchronousTestCase):
         self.assertRaises(AlreadyCancelled, other.cancel)
         self.assertEqual((self.wall.getDelayedCalls(), self.steady.calls), ([], {}))
 
-    def test_is_the_reactor(self) -> None:
-        """In all other respects it is the application's reactor."""
+    def test_other_methods_and_interfaces_are_delegated_to_the_reactor(self) -> None:
         self.assertTrue(IReactorTCP.providedBy(self.steady))
         self.steady.listenTCP(5050, Factory())
         self.assertEqual(len(self.wall.tcpServers), 1)
 
 
-class WatchTests(SynchronousTestCase):
-    """Somebody looks whether the clock was set."""
+class ClockStepWatcherTests(SynchronousTestCase):
+    """The thread that detects clock steps."""
 
-    def test_tells(self) -> None:
-        """Each step is told once, in the reactor's thread; a clock that is a little off is not taken for one."""
+    def test_each_step_is_reported_once_in_the_reactor_thread_and_jitter_is_ignored(self) -> None:
         reactor = SteadyReactor(MemoryReactorClock(), lambda: 0.0)
         told: list[Callable[[], None]] = []
         reactor.callFromThread = told.append
@@ -131,19 +124,17 @@ class WatchTests(SynchronousTestCase):
         self.assertEqual(slept, [PERIOD] * 6)
 
 
-class ClocksTests(SynchronousTestCase):
-    """Which clocks a reactor's peers go by."""
+class ClockSelectionTests(SynchronousTestCase):
+    """The choice of clocks for each kind of reactor."""
 
-    def test_made_up(self) -> None:
-        """Time that a test makes up is both its seconds and its date."""
+    def test_fake_reactor_provides_both_monotonic_and_wall_time(self) -> None:
         reactor = MemoryReactorClock()
         reactor.advance(5)
         timers, seconds = timers_on(reactor)
         self.assertIs(timers, reactor)
         self.assertEqual((seconds(), date_of(reactor)()), (5, 5))
 
-    def test_real(self) -> None:
-        """An application's reactor stays as it is; one of ours goes by steady seconds, and needs nobody who looks."""
+    def test_application_reactor_is_wrapped_and_private_reactor_is_made_monotonic(self) -> None:
         reactor = SelectReactor()
         self.addCleanup(reactor.waker.connectionLost, None)
         before = reactor.seconds
@@ -154,21 +145,18 @@ class ClocksTests(SynchronousTestCase):
         self.assertEqual((*timers_on(reactor), date_of(reactor)), (reactor, steady, date))
         self.assertAlmostEqual(reactor.callLater(5, lambda: None).getTime(), steady() + 5, 0)
 
-    def test_waits_already(self) -> None:
-        """What waits when a reactor is made steady waits no longer for that."""
+    def test_pending_timer_keeps_its_delay_when_the_reactor_is_made_monotonic(self) -> None:
         reactor = SelectReactor()
         self.addCleanup(reactor.waker.connectionLost, None)
         call = reactor.callLater(5, lambda: None)
         make_steady(reactor)
         self.assertLess(abs(call.getTime() - steady() - 5), 1)
 
-    def test_boot(self) -> None:
-        """Steady seconds are of this start of the machine, in each process."""
+    def test_boot_number_is_stable_and_zero_for_a_fake_reactor(self) -> None:
         self.assertEqual((PeerClock(MemoryReactorClock()).boot, boot()), (0, boot()))
         self.assertLess(boot(), 2**48)
 
-    def test_was_set(self) -> None:
-        """A peer looks at the date now and then, and sees by how much it was set, once."""
+    def test_peer_clock_reports_the_size_of_each_step_once(self) -> None:
         reactor, ahead = MemoryReactorClock(), [0.0]
         clock = PeerClock(reactor, lambda: reactor.seconds() + ahead[0])
         clock.begin()
@@ -180,11 +168,11 @@ class ClocksTests(SynchronousTestCase):
         self.assertEqual(clock.ahead, -HOUR)
 
 
-class ServiceTests(SynchronousTestCase):
-    """Somebody sets the clock of a machine on which peers run."""
+class ServiceClockStepTests(SynchronousTestCase):
+    """The wall clock is stepped while peers are running."""
 
     def setUp(self) -> None:
-        """Two peers, neighbours of each other."""
+        """Start two neighbouring peers."""
         self.net = Net()
         self.one, self.two = self.net.service(5050), self.net.service(5051)
         self.one.start()
@@ -194,11 +182,10 @@ class ServiceTests(SynchronousTestCase):
         self.net.run(5)
 
     def kinds(self) -> set[Kind]:
-        """What both were told since they have joined."""
+        """Return the kinds of all changes reported to both applications."""
         return {told.kind for each in self.net.told.values() for told in each if isinstance(told, Changed)}
 
-    def test_set(self) -> None:
-        """Nobody is thought dead, nobody stands still, and what is said arrives, by whatever the clock is set."""
+    def test_clock_steps_cause_no_failures_suspensions_or_lost_messages(self) -> None:
         joined = self.kinds()
         for step in (-HOUR, HOUR, 60 * DAY, -120 * DAY, 60 * DAY):
             self.net.ahead += step
@@ -208,8 +195,7 @@ class ServiceTests(SynchronousTestCase):
         delivered = [told for told in self.net.told[self.two] if isinstance(told, Deliver)]
         self.assertEqual((len(delivered), self.kinds()), (5, joined))
 
-    def test_put_right(self) -> None:
-        """Who started two days ahead is refused until its clock is right, and then gets in."""
+    def test_peer_started_two_days_ahead_joins_once_its_clock_is_corrected(self) -> None:
         self.net.ahead = 2 * DAY
         three = self.net.service(5052)
         three.start()
@@ -220,8 +206,7 @@ class ServiceTests(SynchronousTestCase):
         self.net.run(20)
         self.assertEqual(len(self.one.core.membership.entries), 3)
 
-    def test_ban(self) -> None:
-        """Who is banned while the clock is ahead is let in when its time is over, and listed until then."""
+    def test_ban_issued_with_a_wrong_clock_keeps_its_duration_after_the_correction(self) -> None:
         self.net.ahead = 2 * DAY
         self.net.run(2)
         self.one.core.conduct._ban("192.0.2.1", Reason.FLOODING)

@@ -1,4 +1,4 @@
-"""The connections of a peer, without sockets."""
+"""Tests for a peer's connections, without sockets."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ from twisted_p2p.net.pieceformat import Part
 from twisted_p2p.net.pieces import CHUNK
 
 
-class ConnectionTests(ServiceCase):
-    """How connections come and go."""
+class ConnectionLifecycleTests(ServiceCase):
+    """Opening and closing connections."""
 
     @property
     def neighbours(self) -> Wire:
-        """The connection on which both are neighbours."""
+        """The connection that carries the neighbour link."""
         [number] = [link.id for link in self.two.core.overlay.active.values()]
         return next(
             w for w in self.net.wires if any(self._at(p) == (self.two.connections, number) for p in w.protocols)
@@ -32,16 +32,15 @@ class ConnectionTests(ServiceCase):
         return link.connections, link.number
 
     def stranger(self) -> Wire:
-        """Somebody that connects to the first service; what it is sent is kept in its transport."""
+        """Connect an unauthenticated client to the first service. Its transport records what it is sent."""
         self.one.start()
         self.one.join([], genesis=True)
         [(_, factory, _, _)] = self.net.reactor.tcpServers
         other = Net().service()
         return Wire(LinkFactory(other.connections).buildProtocol(None), factory.buildProtocol(None))
 
-    def test_unreachable(self) -> None:
-        """If nobody listens at the genesis address the application is told, and it is tried again, ever more rarely."""
-        self.two.core.turn.rng = random.Random(1)  # by chance it may be tried more often
+    def test_unreachable_genesis_is_reported_and_retried_with_backoff(self) -> None:
+        self.two.core.turn.rng = random.Random(1)  # other seeds may cause more retries
         self.two.start()
         self.two.join([("127.0.0.1", 5050)])
         self.net.run(120)
@@ -56,8 +55,7 @@ class ConnectionTests(ServiceCase):
         self.net.run(30)
         self.assertIn(Kind.READY, self.net.kinds(self.two))
 
-    def test_junk(self) -> None:
-        """Junk is answered by one word and a closed connection, and nothing is read after it."""
+    def test_invalid_input_gets_a_bye_and_nothing_more_is_read(self) -> None:
         stranger = self.stranger()
         server = stranger.protocols[1]
         server.dataReceived(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
@@ -67,15 +65,13 @@ class ConnectionTests(ServiceCase):
         server.dataReceived(b'{"title":"#PING","n":1}\n')
         self.assertEqual(stranger.transports[1].take(), b"")
 
-    def test_endless_line(self) -> None:
-        """A line without an end is dropped at the limit, with its reason."""
+    def test_unterminated_line_is_rejected_at_the_limit(self) -> None:
         stranger = self.stranger()
         stranger.protocols[1].dataReceived(b"x" * (LAN.line_max + 1))
         self.assertEqual(wire.decode(stranger.transports[1].take().strip()), wire.Bye("line-too-long"))
         self.assertTrue(stranger.transports[1].disconnecting)
 
-    def test_does_not_close(self) -> None:
-        """Who does not let the last words through is cut off after a while; the producer is gone by then."""
+    def test_connection_that_does_not_flush_is_aborted_after_the_close_timeout(self) -> None:
         stranger = self.stranger()
         stranger.protocols[1].dataReceived(b"junk\n")
         self.assertIsNone(stranger.transports[1].producer)
@@ -83,16 +79,14 @@ class ConnectionTests(ServiceCase):
         self.net.reactor.advance(CLOSE_TIMEOUT + 0.01)
         self.assertTrue(stranger.transports[1].disconnected)
 
-    def test_says_nothing(self) -> None:
-        """Who connects and says nothing is dropped at the deadline of the handshake."""
+    def test_silent_client_is_disconnected_at_the_handshake_timeout(self) -> None:
         stranger = self.stranger()
         self.net.run(LAN.handshake_timeout - 0.01)
         self.assertFalse(stranger.transports[1].disconnecting)
         self.net.run(0.02)
         self.assertTrue(stranger.transports[1].disconnecting)
 
-    def test_half_open(self) -> None:
-        """A connection on which nothing gets through any more is noticed at its deadline, and cut off at once."""
+    def test_half_open_connection_is_aborted_at_the_ping_timeout_and_replaced(self) -> None:
         self.join()
         cut = self.neighbours
         cut.cut = True
@@ -105,8 +99,7 @@ class ConnectionTests(ServiceCase):
         self.net.run(5)
         self.assertIsNot(self.neighbours, cut)
 
-    def test_congested(self) -> None:
-        """While a connection's buffer is full no payload is written to it; when it is empty all follows."""
+    def test_congested_link_gets_no_bundles_until_it_drains(self) -> None:
         self.join()
         link = self.one.connections.links[next(iter(self.one.core.spread.flows))]
         link.pauseProducing()
@@ -119,11 +112,10 @@ class ConnectionTests(ServiceCase):
         self.assertEqual(self.net.heard(self.two), [b"[%b]" % encoded("a"), b"[%b]" % encoded("b")])
 
 
-class PiecesTests(ServiceCase):
-    """A link becomes one for pieces of files alone."""
+class PieceHandoverTests(ServiceCase):
+    """A link becomes a piece link."""
 
-    def test_full(self) -> None:
-        """Where its buffer is full, since before or by the last frames, no piece is written until it is empty."""
+    def test_link_congested_before_or_during_the_handover_sends_no_piece_until_drained(self) -> None:
         self.join()
         piece = bytes(4 * CHUNK)
         part = Part(len(piece), lambda begin, most: succeed(piece[begin : begin + most]))

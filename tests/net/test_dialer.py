@@ -1,4 +1,4 @@
-"""Connecting to addresses and names."""
+"""Tests for dialling addresses and host names."""
 
 from __future__ import annotations
 
@@ -21,18 +21,17 @@ from twisted_p2p.net.resolver import PATIENCE, Resolver
 
 
 class Reactor(MemoryReactorClock):
-    """A reactor in memory that takes calls from threads, of which there are none here."""
+    """An in-memory reactor that supports `callFromThread`. These tests start no threads."""
 
     def callFromThread(self, function: Any, *arguments: Any) -> None:  # type: ignore[override]
-        """Make the call in the next turn."""
+        """Make the call in the next iteration."""
         self.callLater(0, function, *arguments)
 
 
 class DialerTests(SynchronousTestCase):
-    """Connections are made not too many at once."""
+    """`Dialer`, on an in-memory reactor."""
 
     def setUp(self) -> None:
-        """A dialer on a reactor in memory."""
         self.reactor = Reactor()
         self.reactor.rightNow = BEGINNING
         self.failed: list[tuple[int, Reason]] = []
@@ -50,7 +49,7 @@ class DialerTests(SynchronousTestCase):
         )
 
     def look_up(self, name: str) -> list[str]:
-        """The addresses of a name, or what getaddrinfo raises."""
+        """Return the addresses of a name, or raise the configured getaddrinfo error."""
         self.asked.append(name)
         found = self.names[name]
         if isinstance(found, Exception):
@@ -58,19 +57,18 @@ class DialerTests(SynchronousTestCase):
         return list(found)
 
     def hosts(self) -> list[str]:
-        """Where connections were begun so far."""
+        """Return the hosts of all connection attempts so far."""
         return [host for host, *_ in self.reactor.tcpClients]
 
     def refuse(self, number: int, error: Exception | None = None) -> None:
-        """That connection can't be made."""
+        """Fail the connection attempt with this index."""
         self.reactor.tcpClients[number][2].clientConnectionFailed(None, Failure(error or OSError()))
 
     def fail_dial(self, dial: int, reason: Reason) -> None:
-        """A dial has failed."""
+        """Record a failed dial."""
         self.failed.append((dial, reason))
 
-    def test_at_once(self) -> None:
-        """Further dials wait for their turn, and none is forgotten."""
+    def test_dials_beyond_the_concurrency_limit_are_queued(self) -> None:
         for number in range(AT_ONCE + 3):
             self.dialer.dial(Dial(number, "10.0.0.1", 5050, 4.0))
         self.assertEqual(len(self.reactor.tcpClients), AT_ONCE)
@@ -80,8 +78,7 @@ class DialerTests(SynchronousTestCase):
         self.assertEqual(len(self.reactor.tcpClients), AT_ONCE + 3)
         self.assertEqual(self.failed, [(number, Reason.UNREACHABLE) for number in range(3)])
 
-    def test_what_was_met(self) -> None:
-        """Four ways in which an address can't be reached are told apart, and each address keeps its own."""
+    def test_four_kinds_of_dial_error_are_recorded_per_address(self) -> None:
         met = {errno.ECONNREFUSED: "refused", errno.EHOSTUNREACH: "no-way", errno.ENETUNREACH: "no-network"}
         errors: list[Exception] = [ConnectError(number, "no") for number in met]
         for number, error in enumerate([*errors, TimeoutError()]):
@@ -95,30 +92,26 @@ class DialerTests(SynchronousTestCase):
         refused = [self.misses.was_refused((each.ip_addr, each.port)) for each in told]
         self.assertEqual(refused, [met == "refused" for met in explained])
 
-    def test_misses_are_bounded(self) -> None:
-        """Of many addresses only the last ones are kept."""
+    def test_dial_error_history_evicts_the_oldest_address(self) -> None:
         for number in range(MISSES_MAX + 1):
             self.misses.missed(Failure(ConnectError(errno.ECONNREFUSED)), Dial(number, "10.0.0.1", number + 1, 4.0))
         kept = [Changed(Kind.RETRY, "", "10.0.0.1", port, Reason.UNREACHABLE.value) for port in (1, 2)]
         self.assertEqual([self.misses.explain(each).met for each in kept], ["", "refused"])
 
-    def test_no_descriptor_left(self) -> None:
-        """A dial that could not even be tried is told from one that found nobody."""
+    def test_lack_of_local_resources_is_distinguished_from_an_unreachable_peer(self) -> None:
         ours = [ConnectBindError(number, "no") for number in (errno.EMFILE, errno.EADDRINUSE)]
         for number, error in enumerate((*ours, ConnectionRefusedError(111, "no"))):
             self.dialer.dial(Dial(number, "10.0.0.1", 5050, 4.0))
             self.reactor.tcpClients[number][2].clientConnectionFailed(None, Failure(error))
         self.assertEqual([why for _, why in self.failed], [Reason.NO_RESOURCES] * 2 + [Reason.UNREACHABLE])
 
-    def test_addresses(self) -> None:
-        """Literal addresses of both kinds are dialled as they are, with the core's time-out."""
+    def test_ipv4_and_ipv6_literals_are_dialled_directly_with_the_given_timeout(self) -> None:
         self.dialer.dial(Dial(1, "10.0.0.1", 5050, 4.0))
         self.dialer.dial(Dial(2, "::1", 5051, 5.0))
         dialled = [(host, port, timeout) for host, port, _, timeout, _ in self.reactor.tcpClients]
         self.assertEqual(dialled, [("10.0.0.1", 5050, 4.0), ("::1", 5051, 5.0)])
 
-    def test_stop(self) -> None:
-        """Once stopped nothing is dialled, what is under way is given up, and nobody is told of failures."""
+    def test_stop_cancels_all_dials_and_reports_no_failures(self) -> None:
         for number in range(AT_ONCE + 1):
             self.dialer.dial(Dial(number, "10.0.0.1", 5050, 4.0))
         self.dialer.stop()
@@ -126,15 +119,14 @@ class DialerTests(SynchronousTestCase):
         self.assertEqual((len(self.reactor.tcpClients), self.failed), (AT_ONCE, []))
         self.assertTrue(all(connector.stoppedConnecting for connector in self.reactor.connectors))
 
-    # --- names
+    # --- host names
 
     def dial(self, number: int, name: str, besides: tuple[str, ...] = ()) -> None:
-        """Dial a name, and let it be looked up."""
+        """Dial a host name, and let the lookup complete."""
         self.dialer.dial(Dial(number, name, 5050, 4.0, besides))
         self.reactor.advance(0)
 
-    def test_fastest(self) -> None:
-        """The addresses of a name are tried one after another, soon, and whichever answers first is taken."""
+    def test_addresses_of_a_name_are_raced_and_the_first_to_connect_wins(self) -> None:
         self.names["shop_genesis_1"] = ["10.0.0.1", "::1", "10.0.0.3"]
         self.dial(1, "shop_genesis_1")
         self.assertEqual(self.hosts(), ["10.0.0.1"])
@@ -145,8 +137,7 @@ class DialerTests(SynchronousTestCase):
         self.reactor.advance(60)
         self.assertEqual((len(self.hosts()), self.failed), (2, []))
 
-    def test_none_answers(self) -> None:
-        """Where one address fails the next one is tried at once, and only when all have failed the dial has."""
+    def test_failed_attempt_starts_the_next_and_the_dial_fails_only_after_the_last(self) -> None:
         self.names["peers"] = ["10.0.0.1", "10.0.0.2"]
         self.dial(1, "peers")
         self.refuse(0, ConnectionRefusedError(111, "no"))
@@ -154,16 +145,15 @@ class DialerTests(SynchronousTestCase):
         self.refuse(1, ConnectError(errno.EADDRNOTAVAIL, "no IPv6 here"))
         self.assertEqual(self.failed, [(1, Reason.UNREACHABLE)])
 
-    def test_looked_up_again(self) -> None:
-        """Each dial looks the name up anew: it may have moved."""
+    def test_each_dial_resolves_the_name_again(self) -> None:
+        """Its address may have changed."""
         for number, host in enumerate(["10.0.0.1", "10.0.0.2"]):
             self.names["peers"] = [host]
             self.dial(number, "peers")
             self.refuse(number)
         self.assertEqual((self.hosts(), self.asked), (["10.0.0.1", "10.0.0.2"], ["peers", "peers"]))
 
-    def test_besides(self) -> None:
-        """What the core wants no more is left out, be it of a name or an address itself."""
+    def test_excluded_addresses_are_skipped_for_names_and_literals(self) -> None:
         self.names["peers"] = ["10.0.0.1", "10.0.0.2"]
         self.dial(1, "peers", ("10.0.0.1",))
         self.assertEqual(self.hosts(), ["10.0.0.2"])
@@ -171,16 +161,14 @@ class DialerTests(SynchronousTestCase):
         self.dial(3, "10.0.0.1", ("10.0.0.1",))
         self.assertEqual(self.failed, [(2, Reason.NO_OTHER_ADDRESS), (3, Reason.NO_OTHER_ADDRESS)])
 
-    def test_many(self) -> None:
-        """Of a name with very many addresses one dial tries some."""
+    def test_dial_tries_a_bounded_number_of_addresses(self) -> None:
         self.names["peers"] = [f"10.0.0.{number}" for number in range(100)]
         self.dial(1, "peers")
         for number in range(ADDRESSES_MAX):
             self.refuse(number)
         self.assertEqual((len(self.hosts()), self.failed), (ADDRESSES_MAX, [(1, Reason.UNREACHABLE)]))
 
-    def test_not_found(self) -> None:
-        """That nobody has a name is told from that nobody could be asked, and from that we could not ask."""
+    def test_unknown_host_dns_failure_and_lack_of_resources_have_distinct_reasons(self) -> None:
         for number, (error, reason) in enumerate(
             [
                 (socket.gaierror(socket.EAI_NONAME, "no"), Reason.UNKNOWN_HOST),
@@ -190,7 +178,7 @@ class DialerTests(SynchronousTestCase):
                 *(
                     (socket.gaierror(getattr(socket, name), "no"), Reason.NO_RESOURCES)
                     for name in ("EAI_MEMORY", "EAI_SYSTEM")
-                    if hasattr(socket, name)  # Windows has only the first one
+                    if hasattr(socket, name)  # Windows has only EAI_MEMORY
                 ),
             ]
         ):
@@ -198,8 +186,7 @@ class DialerTests(SynchronousTestCase):
             self.dial(number, "x")
             self.assertEqual(self.failed[-1], (number, reason))
 
-    def test_no_answer(self) -> None:
-        """A lookup that does not end is given up."""
+    def test_hanging_lookup_times_out(self) -> None:
         hangs = Resolver(self.reactor, start=lambda run: None)
         dialer = Dialer(
             self.reactor, lambda dial, answers: Factory.forProtocol(Protocol), self.fail_dial, hangs, self.misses.missed

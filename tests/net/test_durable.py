@@ -1,4 +1,4 @@
-"""A peer on sockets with a data directory: it is the same one after a restart, and what it does when its disk fails."""
+"""Tests for a `PeerService` with a data directory: restarts, suspension and disk failures."""
 
 from __future__ import annotations
 
@@ -53,10 +53,10 @@ from twisted_p2p.store.log.sqlitelog import SqliteLog
 
 
 class DurableCase(SynchronousTestCase):
-    """Two peers; the first has a data directory."""
+    """Provides two peers, of which the first has a data directory."""
 
     def setUp(self) -> None:
-        """They have joined."""
+        """Start both peers and join them."""
         self.net = Net()
         self.folder = self.mktemp()
         self.one = self.net.service(5050, data_dir=self.folder)
@@ -69,7 +69,7 @@ class DurableCase(SynchronousTestCase):
         self.addCleanup(self.crash, self.one)
 
     def crash(self, service: PeerService) -> None:
-        """As by kill -9: nothing more is committed or told."""
+        """Simulate kill -9: nothing more is committed or reported."""
         if service.failure is None:
             service.message_log.rollback()
         service._recovery.stop()
@@ -79,27 +79,26 @@ class DurableCase(SynchronousTestCase):
         service._let_go()
 
     def say(self, service: PeerService, text: str) -> None:
-        """Broadcast, and let it get through."""
+        """Broadcast a message, and deliver it."""
         service.broadcast([encoded(text)])
         self.net.run()
 
 
-class BansTests(DurableCase):
-    """Who is banned stays so through a restart, and the user can lift it."""
+class PersistentBanTests(DurableCase):
+    """Bans survive a restart, and the user can lift them."""
 
     def offend(self) -> str:
-        """A peer breaks the rules three times; its id."""
+        """Make a new peer violate the protocol three times, and return its id."""
         [(_, factory, _, _)] = [server for server in self.net.reactor.tcpServers if server[0] == 5050]
         stranger = Net().service(5999)
         for _ in range(3):
             link = Wire(LinkFactory(stranger.connections).buildProtocol(None), factory.buildProtocol(None)).protocols[1]
-            self.one.core.links.by_id[link.number].proven = stranger.peer  # as TLS does
+            self.one.core.links.by_id[link.number].proven = stranger.peer  # as TLS would
             link.dataReceived(b"junk\n")
         self.assertTrue(link.hung_up)
         return stranger.peer
 
-    def test_kept(self) -> None:
-        """In the data directory."""
+    def test_ban_survives_a_restart_and_can_be_lifted(self) -> None:
         peer = self.offend()
         self.assertEqual([(ban.subject, ban.reason) for ban in self.one.bans()], [(peer, "bad-frame")])
         self.crash(self.one)
@@ -114,8 +113,7 @@ class BansTests(DurableCase):
         self.assertEqual(BansFile(DataDir.bans_in(self.folder)).read(), [])
         self.crash(again)
 
-    def test_lifted_in_the_file(self) -> None:
-        """What the user has taken out of the file is lifted once it is read again, also if another ban came between."""
+    def test_ban_removed_from_the_file_is_lifted_on_reload_despite_a_later_ban(self) -> None:
         peer = self.offend()
         file = BansFile(DataDir.bans_in(self.folder))
         file.lift(peer)
@@ -126,8 +124,7 @@ class BansTests(DurableCase):
         self.assertFalse(self.one.core.conduct.is_banned(peer))
         self.assertTrue(self.one.core.conduct.is_banned(other))
 
-    def test_damaged_at_the_start(self) -> None:
-        """If a line of the file is no ban, a peer does not start. It does as soon as the line is mended."""
+    def test_corrupt_ban_file_prevents_the_start_until_it_is_removed(self) -> None:
         folder = Path(self.mktemp()).absolute()
         self.crash(self.net.service(5052, data_dir=folder))
         (folder / "bans").write_text("nonsense\n")
@@ -135,8 +132,7 @@ class BansTests(DurableCase):
         (folder / "bans").unlink()
         self.crash(self.net.service(5052, data_dir=folder))
 
-    def test_reloaded_meanwhile(self) -> None:
-        """An application that has the files read again, in a turn that bans somebody, lifts nothing by that."""
+    def test_reload_during_a_turn_that_bans_a_peer_keeps_the_ban(self) -> None:
         ban = Banned("f" * 64, self.one.clock.seconds() + 99.0, "flooding")
 
         def turn(core: PeerCore, now: float) -> list[Action]:
@@ -148,8 +144,7 @@ class BansTests(DurableCase):
         self.assertEqual([held.subject for held in self.one.bans()], [ban.subject])
         self.assertTrue(self.one.core.conduct.is_banned(ban.subject))
 
-    def test_file_fails(self) -> None:
-        """If it can't be written the ban holds for this life."""
+    def test_ban_holds_for_the_current_run_if_the_file_cannot_be_written(self) -> None:
         os.mkdir(DataDir.bans_in(self.folder))
         peer = self.offend()
         self.assertTrue(self.one.core.conduct.is_banned(peer))
@@ -160,11 +155,10 @@ class BansTests(DurableCase):
 
 
 class RestartTests(DurableCase):
-    """It is the same peer."""
+    """Restarting with the same data directory."""
 
-    def test_same(self) -> None:
-        """It has its id, goes on with its stream, gets what it missed, and keeps nobody from the directory when it is
-        gone."""
+    def test_restarted_peer_keeps_its_id_and_stream_and_catches_up(self) -> None:
+        """The crashed process does not keep the data directory locked."""
         self.say(self.one, "a")
         self.crash(self.one)
         self.net.reactor.tcpServers[:] = [s for s in self.net.reactor.tcpServers if s[0] != 5050]
@@ -180,8 +174,8 @@ class RestartTests(DurableCase):
         self.assertEqual(len({stream for stream in self.two.core.positions.streams() if stream[0] == again.peer}), 1)
         self.crash(again)
 
-    def test_without_its_key(self) -> None:
-        """Who opens a network that had a key is warned, at each start until it has one again; an open one never was."""
+    def test_start_without_the_former_network_key_warns_each_time(self) -> None:
+        """A network that never had a key causes no warning."""
         folder, file = self.mktemp(), Path(self.mktemp())
         write_secret(file, b"k" * 32)
         lacking = []
@@ -198,8 +192,7 @@ class RestartTests(DurableCase):
         for path in Path(folder).iterdir():
             self.assertNotIn(b"k" * 32, path.read_bytes())
 
-    def test_in_use(self) -> None:
-        """Nobody else gets its directory while it runs; once it has left, anybody."""
+    def test_data_directory_is_locked_until_its_peer_leaves(self) -> None:
         error = self.assertRaises(DataDirError, self.net.service, 5052, data_dir=self.folder)
         self.assertIn("is in use by another peer", str(error))
         left = self.one.leave()
@@ -207,15 +200,13 @@ class RestartTests(DurableCase):
         self.successResultOf(left)
         self.crash(self.net.service(5052, data_dir=self.folder))
 
-    def test_port_taken(self) -> None:
-        """Who can't listen lets go of its directory."""
+    def test_failure_to_listen_releases_the_data_directory(self) -> None:
         folder, taken = self.mktemp(), CannotListenError("127.0.0.1", 5050, OSError(98, "Address already in use"))
         service = PeerService(RaisingMemoryReactor(listenException=taken), Settings(port=5050, data_dir=folder))
         self.assertRaises(CannotListen, service.start)
         self.crash(self.net.service(5050, data_dir=folder))
 
-    def test_damaged(self) -> None:
-        """A log that can't be opened is an error of `start`, which then lets go of port and directory."""
+    def test_corrupt_log_fails_the_start_and_releases_port_and_directory(self) -> None:
         folder = self.mktemp()
         service = self.net.service(5060, data_dir=folder)
         with open(os.path.join(folder, "messages.sqlite"), "wb") as file:
@@ -224,8 +215,8 @@ class RestartTests(DurableCase):
         self.assertIn("messages.sqlite", str(error))
         self.crash(self.net.service(5060, data_dir=folder))
 
-    def test_other_network(self) -> None:
-        """A data directory is of one network: in another one all that it has would be a bad signature."""
+    def test_data_directory_of_another_network_is_refused(self) -> None:
+        """All of its stored signatures would be invalid there."""
         self.crash(self.one)
         error = self.assertRaises(LogError, self.net.service(5060, data_dir=self.folder, network="other").start)
         self.assertIn("of the network p2p, not of other", str(error))
@@ -233,8 +224,7 @@ class RestartTests(DurableCase):
         again.start()
         self.crash(again)
 
-    def test_alone(self) -> None:
-        """What is broadcast alone is kept, too."""
+    def test_broadcast_without_other_peers_is_persisted(self) -> None:
         folder = self.mktemp()
         service = self.net.service(5070, data_dir=folder)
         service.start()
@@ -246,11 +236,10 @@ class RestartTests(DurableCase):
         self.crash(again)
 
 
-class SleepTests(DurableCase):
-    """Its process stands still."""
+class SuspensionTests(DurableCase):
+    """The peer's process is suspended."""
 
-    def test_for_days(self) -> None:
-        """When the others have forgotten it, it begins anew, with a new stream, and what is said just then is in it."""
+    def test_peer_suspended_for_days_rejoins_and_broadcasts_in_a_new_stream(self) -> None:
         self.say(self.one, "before")
         epoch = self.one.core.spread.epoch
         self.net.reactor.rightNow += 3 * 86_400
@@ -263,8 +252,7 @@ class SleepTests(DurableCase):
         self.say(self.one, "after")
         self.assertEqual(self.net.heard(self.two), [b"[%b]" % encoded("before"), b"[%b]" % encoded("after")])
 
-    def test_nobody_calls(self) -> None:
-        """It is a timer that finds out, as a rule; the old core is not called any more."""
+    def test_timer_detects_the_suspension_and_the_old_core_is_not_called_again(self) -> None:
         core = self.one.core
         self.net.reactor.rightNow += 3 * 86_400
         self.net.run(60)
@@ -272,26 +260,24 @@ class SleepTests(DurableCase):
         self.assertLess(core.turn.timers.now, self.net.reactor.seconds() - 86_400)
         self.assertEqual([*self.one.core.overlay.active], [self.two.peer])
 
-    def test_leave(self) -> None:
-        """Whom nobody remembers may go at once."""
+    def test_forgotten_peer_leaves_immediately(self) -> None:
         self.net.reactor.rightNow += 3 * 86_400
         left = self.one.leave()
         self.net.settle()
         self.successResultOf(left)
 
-    def test_for_a_while(self) -> None:
-        """Before that it goes on."""
+    def test_peer_suspended_for_one_day_keeps_its_core(self) -> None:
         core = self.one.core
         self.net.reactor.rightNow += 86_400
         self.net.run(60)
         self.assertIs(self.one.core, core)
 
 
-class FailureTests(DurableCase):
-    """The disk takes nothing any more."""
+class DiskFailureTests(DurableCase):
+    """The disk rejects writes."""
 
     def break_disk(self, *operations: str) -> None:
-        """From now on these operations of its log fail."""
+        """Make these operations of the first peer's log fail from now on."""
 
         def broken(*_: Any, **__: Any) -> Any:
             raise LogError("The disk is full.")
@@ -300,18 +286,17 @@ class FailureTests(DurableCase):
             self.patch(type(self.one.message_log), operation, broken)
 
     def work(self) -> None:
-        """The disk works again."""
+        """Undo all patches, so that the disk works again."""
         for patch in reversed(self._patches):
             patch.restore()
 
     def patch(self, obj: object, attribute: str, value: Any) -> Any:
-        """As ever, but can be undone before the end of the test."""
+        """Patch as usual, but remember the patch so that it can be undone during the test."""
         patch = super().patch(obj, attribute, value)
         self._patches = [*getattr(self, "_patches", []), patch]
         return patch
 
-    def test_broadcast(self) -> None:
-        """Its caller is told, nobody hears of it, and so it is until the log works again."""
+    def test_broadcast_raises_and_is_not_sent_while_the_log_fails(self) -> None:
         self.break_disk()
         self.assertRaises(LogError, self.one.broadcast, [encoded("lost")])
         self.net.run(0.5)
@@ -320,8 +305,8 @@ class FailureTests(DurableCase):
         self.assertEqual(self.net.kinds(self.one)[-1], Kind.LINK_DOWN)
         self.assertEqual(self.one.connections.links, {})
 
-    def test_waiting(self) -> None:
-        """Whoever waits to hear from others hears that nothing more comes: the next core knows of no question."""
+    def test_pending_polls_and_receipts_end_when_the_log_fails(self) -> None:
+        """The next core does not know about them."""
         self.say(self.one, "hello")
         self.one.run(lambda core, now: core.ask_all(7, "", b"1", 60.0, now))
         self.one.run(lambda core, now: core.who_has(8, "0" * 64, 60.0, now))
@@ -331,15 +316,15 @@ class FailureTests(DurableCase):
         self.assertEqual(told[-2:], [Seen(8, None), Polled(7, {}, PollState.UNFINISHED)])
 
     def ask_two(self) -> None:
-        """Ask the other peer something; the question has the key 5."""
+        """Send the other peer a request with the key 5."""
         self.one.run(lambda core, now: core.ask(self.two.peer, Question(5, b"1"), None, now))
 
     def ends(self) -> list[Answered]:
-        """What its application was told of its questions."""
+        """Return the request outcomes that were reported to the first peer's application."""
         return [told for told in self.net.told[self.one] if isinstance(told, Answered)]
 
-    def test_answer_in_the_last_turn(self) -> None:
-        """An answer that comes in the very turn that the log does not take is told: nobody will say it again."""
+    def test_response_received_in_the_failed_turn_is_still_delivered(self) -> None:
+        """The responder will not send it again."""
         self.ask_two()
         self.net.run(0.1)
         [asked] = [told for told in self.net.told[self.two] if isinstance(told, Asked)]
@@ -349,8 +334,7 @@ class FailureTests(DurableCase):
         self.assertIsNotNone(self.one.failure)
         self.assertEqual(self.ends(), [Answered(5, b'"yes"')])
 
-    def test_asked_in_a_callback(self) -> None:
-        """What an application asks while a turn goes on has an end, too, if the log fails before its own turn."""
+    def test_request_queued_by_a_callback_ends_if_the_log_fails_before_its_turn(self) -> None:
 
         def told(what: Told) -> None:
             self.net.told[self.one].append(what)
@@ -365,8 +349,7 @@ class FailureTests(DurableCase):
         self.assertIsNotNone(self.one.failure)
         self.assertEqual({each.key: each.fault for each in self.ends()}, {5: Fault.LOST, 6: Fault.AWAY})
 
-    def test_asked_between_two_cores(self) -> None:
-        """What is asked at the end of a core, when the next one can't begin, has an end, too."""
+    def test_request_made_between_two_cores_ends_if_the_new_core_cannot_start(self) -> None:
 
         def told(what: Told) -> None:
             self.net.told[self.one].append(what)
@@ -386,8 +369,7 @@ class FailureTests(DurableCase):
         self.net.run(RECOVER_MAX + 30)
         self.assertIsNone(self.one.failure)
 
-    def test_mistake_in_the_core(self) -> None:
-        """An error that nobody foresaw undoes its whole turn, is logged, and the peer goes on from its log."""
+    def test_unexpected_exception_rolls_back_the_turn_and_the_peer_recovers(self) -> None:
 
         def broken(*_: Any, **__: Any) -> None:
             raise ZeroDivisionError
@@ -401,8 +383,7 @@ class FailureTests(DurableCase):
         self.say(self.one, "b")
         self.assertEqual(self.net.heard(self.two), [b"[%b]" % encoded("a"), b"[%b]" % encoded("b")])
 
-    def test_mistake_again(self) -> None:
-        """The old core may fail again where it is to say how questions end: the peer recovers all the same."""
+    def test_peer_recovers_if_the_old_core_raises_again_while_failing_requests(self) -> None:
 
         def broken(*_: Any, **__: Any) -> None:
             raise ZeroDivisionError
@@ -424,9 +405,8 @@ class FailureTests(DurableCase):
         self.say(self.one, "b")
         self.assertEqual(self.net.heard(self.two), [b"[%b]" % encoded("b")])
 
-    def test_still_fails(self) -> None:
-        """A disk that takes a little, and then nothing again, does not work again; nor is that said."""
-        lines = self.logged("works again")
+    def test_recovery_is_not_logged_while_the_disk_fails_intermittently(self) -> None:
+        lines = self.logged("has recovered")
         self.break_disk()
         self.assertRaises(LogError, self.one.broadcast, [encoded("lost")])
         self.work()
@@ -447,8 +427,8 @@ class FailureTests(DurableCase):
         self.net.run(2 * RECOVER_MAX)
         self.assertEqual(len(lines), 1)
 
-    def test_port_is_open(self) -> None:
-        """The router that lets others in is asked once; its peer goes on to know by which port."""
+    def test_port_mapping_is_restored_in_the_new_core(self) -> None:
+        """The router is not asked again."""
         self.one.mapped(("203.0.113.7", 6060))
         self.break_disk()
         self.assertRaises(LogError, self.one.broadcast, [encoded("lost")])
@@ -458,8 +438,7 @@ class FailureTests(DurableCase):
         self.assertIsNot(self.one.core, core)
         self.assertEqual(self.one.core.reach._outer, ("203.0.113.7", 6060))
 
-    def test_no_link_for_pieces(self) -> None:
-        """Meanwhile no file is fetched from anybody; afterwards it is."""
+    def test_piece_links_cannot_be_opened_until_the_log_recovers(self) -> None:
         self.break_disk()
         self.assertRaises(LogError, self.one.broadcast, [encoded("lost")])
         self.failureResultOf(self.one.pieces.open(self.two.peer), PeerAway)
@@ -469,8 +448,8 @@ class FailureTests(DurableCase):
         self.net.run(1)
         self.successResultOf(opened).end()
 
-    def logged(self, words: str = "stands still") -> list[str]:
-        """Why it stands still, as the log has it; or other lines with these words."""
+    def logged(self, words: str = "is suspended") -> list[str]:
+        """Capture the log lines that contain `words`; by default, those that explain a suspension."""
         lines: list[str] = []
 
         def keep(event: LogEvent) -> None:
@@ -481,16 +460,15 @@ class FailureTests(DurableCase):
         self.addCleanup(globalLogPublisher.removeObserver, keep)
         return lines
 
-    def test_few_lines(self) -> None:
-        """What is the matter with a disk is logged a few times, and then seldom."""
+    def test_repeated_log_failures_are_logged_with_a_rate_limit(self) -> None:
         lines = self.logged()
         self.break_disk()
         self.assertRaises(LogError, self.one.broadcast, [encoded("lost")])
         self.net.run(20 * RECOVER_MAX)
         self.assertEqual(len(lines), FIRST)
 
-    def test_damaged(self) -> None:
-        """What a disk gives back changed is sent to nobody, so nobody is banned for it; what is whole is."""
+    def test_corrupt_bundle_is_not_forwarded_but_intact_ones_are(self) -> None:
+        """Forwarding it would get the peer banned."""
         lines = self.logged()
         for text in "abc":
             self.say(self.two, text)
@@ -510,8 +488,7 @@ class FailureTests(DurableCase):
         self.say(self.one, "after")
         self.assertEqual(self.net.heard(third)[-1], b"[%b]" % encoded("after"))
 
-    def test_works_again(self) -> None:
-        """It goes on by itself from what was kept, and gets what it missed, once."""
+    def test_recovered_peer_resumes_from_its_log_and_receives_missed_messages_once(self) -> None:
         self.say(self.two, "before")
         self.break_disk()
         self.say(self.two, "meanwhile")
@@ -525,8 +502,8 @@ class FailureTests(DurableCase):
         self.assertEqual(self.net.heard(self.one), [b"[%b]" % encoded("before"), b"[%b]" % encoded("meanwhile")])
         self.assertEqual(self.net.heard(self.two), [b"[%b]" % encoded("after")])
 
-    def test_writes_nothing_else(self) -> None:
-        """Only the log is tried again: what else is in the data directory may fail for longer."""
+    def test_recovery_writes_only_to_the_log(self) -> None:
+        """Other files of the data directory may stay unwritable for longer."""
         self.break_disk()
         self.assertRaises(LogError, self.one.broadcast, [encoded("lost")])
         self.work()
@@ -539,8 +516,7 @@ class FailureTests(DurableCase):
         self.say(self.one, "after")
         self.assertEqual(self.net.heard(self.two), [b"[%b]" % encoded("after")])
 
-    def test_reader_meanwhile(self) -> None:
-        """Who begins to read while the log is out of order goes on from its cursor once it works, and not from 0."""
+    def test_reader_opened_during_a_log_failure_resumes_from_its_cursor(self) -> None:
 
         def broken(*_: Any) -> Any:
             raise LogError("The disk is full.")
@@ -568,8 +544,7 @@ class FailureTests(DurableCase):
         reader.close()
         self.successResultOf(taking)
 
-    def test_dials_again(self) -> None:
-        """Nobody has to come to it: it looks for the others itself."""
+    def test_recovered_peer_dials_its_former_neighbours(self) -> None:
         self.break_disk()
         self.assertRaises(LogError, self.one.broadcast, [encoded("lost")])
         self.net.run(1.5)
@@ -586,8 +561,7 @@ class FailureTests(DurableCase):
         self.assertGreater(len(self.net.wires), before)
         self.assertEqual([*self.one.core.overlay.active], [two.peer])
 
-    def test_reading_fails(self) -> None:
-        """An error in the middle of a turn ends it, too: nothing of it gets out."""
+    def test_log_error_in_the_middle_of_a_turn_publishes_nothing(self) -> None:
         self.say(self.one, "a")
         self.break_disk("append")
         self.assertRaises(LogError, self.one.broadcast, [encoded("lost")])
@@ -596,8 +570,7 @@ class FailureTests(DurableCase):
         self.say(self.one, "b")
         self.assertEqual(self.net.heard(self.two), [b"[%b]" % encoded("a"), b"[%b]" % encoded("b")])
 
-    def test_pauses(self) -> None:
-        """It is tried again after ever longer pauses, up to half a minute."""
+    def test_retries_back_off_exponentially_up_to_30_seconds(self) -> None:
         self.break_disk()
         self.assertRaises(LogError, self.one.broadcast, [encoded("lost")])
         tries = []
@@ -612,8 +585,7 @@ class FailureTests(DurableCase):
         pauses = [round(later - at) for at, later in pairwise(tries)]
         self.assertEqual(pauses[:6], [2, 4, 8, 16, 30, 30])
 
-    def test_leave(self) -> None:
-        """It can be stopped meanwhile, and nothing is left over."""
+    def test_leave_during_a_log_failure_completes_and_cancels_the_retry(self) -> None:
         self.break_disk()
         self.assertRaises(LogError, self.one.broadcast, [encoded("lost")])
         left = self.one.leave()
@@ -621,8 +593,8 @@ class FailureTests(DurableCase):
         self.successResultOf(left)
         self.assertIsNone(self.one._recovery.waiting)
 
-    def test_leaving(self) -> None:
-        """Where it fails while its peer leaves, that is the end, too: else it would come back, and never end."""
+    def test_log_failure_during_a_leave_ends_the_peer(self) -> None:
+        """Otherwise it would recover, and never stop."""
         left = self.one.leave()
         self.break_disk()
         self.net.run(1)
@@ -631,8 +603,7 @@ class FailureTests(DurableCase):
         self.net.run(RECOVER_MAX)
         self.assertEqual((self.one._recovery.waiting, self.one.connections.links), (None, {}))
 
-    def test_leave_when_told(self) -> None:
-        """Its application may stop it at the news."""
+    def test_application_can_leave_from_the_link_down_callback_of_a_log_failure(self) -> None:
         left = []
 
         def told(change: Any) -> None:
@@ -645,8 +616,7 @@ class FailureTests(DurableCase):
         self.successResultOf(left[0])
         self.assertIsNone(self.one._recovery.waiting)
 
-    def test_connections_meanwhile(self) -> None:
-        """Who connects meanwhile is cut off."""
+    def test_inbound_connections_are_aborted_during_a_log_failure(self) -> None:
         self.break_disk()
         self.assertRaises(LogError, self.one.broadcast, [encoded("lost")])
         self.net.run(LAN.refill_interval * 3)

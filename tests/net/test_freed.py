@@ -1,4 +1,4 @@
-"""Whoever connects and goes, a thousand times, at whatever point: nothing is left of any, and without the collector."""
+"""Tests that connections closed at any stage are freed by reference counting alone, without the garbage collector."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ from twisted_p2p.store.identity import Ed25519Signer
 NETWORK, NONCE = "p2p", "0" * 32
 SIGNER = Ed25519Signer.from_seed(bytes(range(32)))
 OTHERS, OTHERS_TLS = 1000, 100
-"""Connections in each test. Each one's handshake of TLS takes milliseconds."""
+"""The number of connections per test. It is lower with TLS, whose handshake takes milliseconds."""
 
 
 class Guest(Protocol):
-    """The other end of a connection: it says what it is told to, and reads."""
+    """A scripted client that records what it receives."""
 
     transport: Any
 
@@ -33,33 +33,32 @@ class Guest(Protocol):
         self.received = b""
 
     def dataReceived(self, data: bytes) -> None:
-        """Keep it."""
         self.received += data
 
     def say(self, *frames: wire.Frame) -> None:
-        """Send these."""
+        """Send frames."""
         self.transport.write(b"".join(wire.encode(frame) + b"\n" for frame in frames))
 
     def hello(self) -> None:
-        """Introduce itself."""
+        """Send a HELLO."""
         data = wire.record_bytes(NETWORK, SIGNER.peer, 1, "alive", "127.0.0.1", 9, "")
         record = wire.Record(SIGNER.peer, 1, "alive", "127.0.0.1", 9, SIGNER.sign(data))
         self.say(wire.Hello(wire.VERSION, NETWORK, record, NONCE))
 
     def proof(self) -> None:
-        """Prove its key."""
+        """Send the PROOF for the HELLO that the server has sent."""
         hello: Any = wire.decode(self.received.split(b"\n")[0])
         data = wire.proof_bytes(NETWORK, SIGNER.peer, hello.record.peer, hello.nonce, NONCE)
         self.say(wire.Proof(SIGNER.sign(data)))
 
 
 class FreedCase(SynchronousTestCase):
-    """A genesis to which others connect."""
+    """Provides a genesis to which clients connect."""
 
     plaintext = True
 
     def setUp(self) -> None:
-        """It is alone, and the garbage collector does not help it."""
+        """Start the genesis, and disable the garbage collector."""
         self.net = Net()
         often = attrs.evolve(LAN, arrivals_burst=1_000_000)
         self.service = self.net.service(5050, config=often, plaintext=self.plaintext)
@@ -73,7 +72,7 @@ class FreedCase(SynchronousTestCase):
         self.addCleanup(gc.enable)
 
     def visit(self, *steps: Callable[[Guest], object]) -> Wire:
-        """Somebody connects and does this, of which each is answered before the next."""
+        """Connect a client and run its steps, delivering the responses before each step."""
         guest = Guest()
         factory = Factory.forProtocol(lambda: guest)
         client = self._secure(factory).buildProtocol(None)
@@ -95,7 +94,7 @@ class FreedCase(SynchronousTestCase):
         return TLSFactory(self.net.reactor, self.credentials, True, factory, print)
 
     def check(self, count: int, visit: Callable[[], Wire]) -> None:
-        """So many visits, each ended without a word, or by the other end, leave nothing."""
+        """Assert that `count` connections, closed abruptly or by the server, leave no objects or timers behind."""
         calls, timers = len(self.net.reactor.getDelayedCalls()), len(self.service.core.turn.timers)
         for _ in range(count):
             made = visit()
@@ -108,56 +107,50 @@ class FreedCase(SynchronousTestCase):
         self.assertLessEqual(len(self.net.reactor.getDelayedCalls()), calls)
         self.assertLessEqual(len(self.service.core.turn.timers), timers)
         self.assertEqual([each() for each in self.held if each() is not None], [])
-        # A deadline that was called off, or kept early, is forgotten when it would have been due.
+        # A cancelled or superseded timer entry is removed only at its original deadline.
         self.net.run(2 * LAN.linger)
         kept = self.service.core.turn.timers
         self.assertLessEqual(len(kept._heap), timers + len(kept._flexible))
         self.assertLessEqual(len(kept._flexible), timers)
 
 
-class PlaintextTests(FreedCase):
-    """Without TLS."""
+class PlaintextFreeingTests(FreedCase):
+    """Connections without TLS."""
 
-    def test_at_once(self) -> None:
-        """They say nothing."""
+    def test_connection_closed_before_any_data_is_freed(self) -> None:
         self.check(OTHERS, self.visit)
 
-    def test_in_the_first_line(self) -> None:
-        """They begin to introduce themselves."""
+    def test_connection_closed_within_the_hello_is_freed(self) -> None:
         self.check(OTHERS, lambda: self.visit(lambda guest: guest.transport.write(b'{"title":"#HEL')))
 
-    def test_after_hello(self) -> None:
-        """They have not proven their key."""
+    def test_connection_closed_before_the_proof_is_freed(self) -> None:
         self.check(OTHERS, lambda: self.visit(Guest.hello))
 
-    def test_open(self) -> None:
-        """They have."""
+    def test_connection_closed_after_the_handshake_is_freed(self) -> None:
         self.check(OTHERS, lambda: self.visit(Guest.hello, Guest.proof))
 
-    def test_neighbour_in_a_line(self) -> None:
-        """They are neighbours, and in the middle of a line."""
+    def test_neighbour_connection_closed_within_a_line_is_freed(self) -> None:
         befriend = wire.NodeConnAddr(urgent=True)
         steps = (Guest.hello, Guest.proof, lambda g: g.say(befriend), lambda g: g.transport.write(b"x" * 100_000))
         self.check(OTHERS // 10, lambda: self.visit(*steps))
 
-    def test_hung_up_on(self) -> None:
-        """They are hung up on."""
+    def test_connection_closed_by_the_server_is_freed(self) -> None:
         self.check(OTHERS // 10, lambda: self.visit(Guest.hello, lambda guest: guest.transport.write(b"{}\n")))
 
 
-class TLSTests(FreedCase):
-    """With TLS."""
+class TLSFreeingTests(FreedCase):
+    """Connections with TLS."""
 
     plaintext = False
 
     def setUp(self) -> None:
-        """Skipped with pytest-twisted, under which frames of failures outlive them, and so the connections."""
+        """Skip under pytest-twisted, where the frames of failures keep the connections alive."""
         if "pytest_twisted" in sys.modules:
-            raise SkipTest("trial runs this")
+            raise SkipTest("runs only under trial")
         super().setUp()
 
     def _half(self, first: bytes) -> Wire:
-        """Somebody whose TLS never goes further than this."""
+        """Connect a client that sends only `first`, and never completes the TLS handshake."""
         [port] = [factory for port, factory, _, _ in self.net.reactor.tcpServers]
         made = Wire(Guest(), port.buildProtocol(None))
         server = made.protocols[1]
@@ -167,36 +160,29 @@ class TLSTests(FreedCase):
         self.net.settle()
         return made
 
-    def test_at_once(self) -> None:
-        """They say nothing."""
+    def test_connection_closed_before_any_data_is_freed(self) -> None:
         self.check(OTHERS, lambda: self._half(b""))
 
-    def test_in_the_handshake(self) -> None:
-        """They say the first word of it."""
+    def test_connection_closed_after_the_client_hello_is_freed(self) -> None:
         client = TLSFactory(self.net.reactor, self.credentials, True, Factory.forProtocol(Guest), print)
         spoken = Wire(client.buildProtocol(None), Guest())
         first = spoken.transports[0].take()
         self.assertGreater(len(first), 200)
         self.check(OTHERS, lambda: self._half(first))
 
-    def test_in_something_else(self) -> None:
-        """What they speak is no TLS, or a broken one."""
+    def test_connection_with_another_protocol_or_invalid_tls_is_freed(self) -> None:
         self.check(OTHERS, lambda: self._half(b"GET / HTTP/1.1\r\n\r\n"))
         self.check(OTHERS, lambda: self._half(b"\x16\x03\x01\x00\x05hello"))
 
-    def test_before_hello(self) -> None:
-        """TLS is done, and they say nothing in it."""
+    def test_connection_closed_after_the_tls_handshake_is_freed(self) -> None:
         self.check(OTHERS_TLS, self.visit)
 
-    def test_open(self) -> None:
-        """They have introduced themselves."""
+    def test_connection_closed_after_the_hello_is_freed(self) -> None:
         self.check(OTHERS_TLS, lambda: self.visit(Guest.hello))
 
-    def test_in_a_line(self) -> None:
-        """They are in the middle of a line."""
+    def test_connection_closed_within_a_line_is_freed(self) -> None:
         steps = (Guest.hello, lambda guest: guest.transport.write(b"x" * 100_000))
         self.check(OTHERS_TLS, lambda: self.visit(*steps))
 
-    def test_hung_up_on(self) -> None:
-        """They are hung up on."""
+    def test_connection_closed_by_the_server_is_freed(self) -> None:
         self.check(OTHERS_TLS, lambda: self.visit(Guest.hello, lambda guest: guest.transport.write(b"{}\n")))

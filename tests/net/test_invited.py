@@ -1,4 +1,4 @@
-"""Peers that join by an invitation, on a reactor in memory."""
+"""Tests for joining by invitation, on an in-memory reactor."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from twisted_p2p.store.privacy import advice
 
 
 class InvitedTests(SynchronousTestCase):
-    """Ann has a network with a key, and invites bob."""
+    """Ann has a network with a key, and invites Bob."""
 
     def setUp(self) -> None:
         self.net = Net()
@@ -26,26 +26,25 @@ class InvitedTests(SynchronousTestCase):
         self.ann.join([], genesis=True)
 
     def start(self, port: int, **settings: Any) -> PeerService:
-        """A peer that runs."""
+        """Start a peer."""
         peer = self.net.service(port, **settings)
         peer.start()
         return peer
 
     def stop(self, peer: PeerService) -> None:
-        """End a peer."""
+        """Stop a peer gracefully."""
         left = peer.leave()
         self.net.run(10)
         self.successResultOf(left)
 
     def join(self, peer: PeerService, invitation: Invitation) -> bool:
-        """Join by an invitation. Returns whether that works."""
+        """Join by an invitation, and return whether it succeeds."""
         peer.adopt(invitation)
         peer.join(invitation.addresses)
         self.net.run(5)
         return bool(peer.core.has_company)
 
-    def test_joins(self) -> None:
-        """The invitation is all that bob needs, and all that he needs to invite carl. All name the same founder."""
+    def test_invited_peer_joins_and_invites_further_peers_with_the_same_founder(self) -> None:
         first = self.ann.invitation(0, True)
         self.assertEqual((first.network, len(first.key), len(first.founder)), ("chat", 32, 16))
         bob, carl = self.start(5051), self.start(5052)
@@ -55,8 +54,7 @@ class InvitedTests(SynchronousTestCase):
         self.assertTrue(self.join(carl, second))
         self.assertEqual(self.ann.invitation(0, True).founder, first.founder)
 
-    def test_next_start(self) -> None:
-        """With a data directory bob is in that network again, without the invitation, and so is ann its founder."""
+    def test_stored_invitation_restores_network_and_founder_after_a_restart(self) -> None:
         folder = Path(self.mktemp()).absolute()
         bob = self.start(5051, data_dir=folder)
         invitation = self.ann.invitation(0, True)
@@ -80,8 +78,7 @@ class InvitedTests(SynchronousTestCase):
         (folder / "invitation").unlink()
         self.net.service(5051, data_dir=folder)  # the lock is free
 
-    def test_founder(self) -> None:
-        """Whoever begins a network draws the founder's key once, and keeps it."""
+    def test_founder_key_is_generated_once_and_persisted(self) -> None:
         folder = Path(self.mktemp()).absolute()
         founders = set()
         for _ in range(2):
@@ -92,19 +89,18 @@ class InvitedTests(SynchronousTestCase):
         self.assertEqual({len(founder) for founder in founders}, {16})
         self.assertEqual(len(founders), 1)
 
-    def test_in_another_network(self) -> None:
-        """Who has said something, or has company, stays where it is; so does who was given a key file."""
+    def test_peer_with_messages_or_a_key_file_refuses_another_network(self) -> None:
         invitation = self.ann.invitation(0, True)
         talks = self.start(5051)
         talks.join([], genesis=True)
         talks.broadcast([b'{"m":1,"t":0,"i":"0000000000000000"}'])
         error = self.assertRaises(JoinError, talks.adopt, invitation)
-        self.assertIn("start a new one for this invitation", str(error))
+        self.assertIn("start a new peer with another --data-dir", str(error))
         self.assertEqual(talks.core.network, "p2p")
         self.assertRaises(JoinError, self.ann.adopt, Invitation([("127.0.0.1", 1)]))
         self.ann.adopt(invitation)
 
-    def test_before_the_start(self) -> None:
+    def test_invitation_accepted_before_the_start_is_joined(self) -> None:
         """`p2p run --join` accepts an invitation before the peer listens."""
         bob = self.net.service(5051)
         invitation = self.ann.invitation(0, True)

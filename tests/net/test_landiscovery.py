@@ -1,4 +1,4 @@
-"""The question who is near, on networks that are in memory: nothing is sent."""
+"""Tests for LAN discovery on in-memory networks. No packets are sent."""
 
 from __future__ import annotations
 
@@ -24,19 +24,19 @@ KEY, OTHER = b"k" * 32, b"o" * 32
 
 
 class Air:
-    """A Wi-Fi: whoever has joined the group hears what is sent to it."""
+    """A simulated Wi-Fi network that delivers multicast datagrams to the members of their group."""
 
     def __init__(self) -> None:
         self.clock = Clock()
         self.sockets: list[Socket] = []
         self.lost = 0
-        """How many datagrams to the group are still to be lost."""
+        """The number of multicast datagrams still to drop."""
         self.firewalled = False
         """Whether each machine drops datagrams from other machines unless they are for the discovery port."""
 
 
 class Socket:
-    """A socket for datagrams, as Twisted has it."""
+    """A fake Twisted UDP transport."""
 
     def __init__(self, air: Air, host: str, port: int, protocol: Any) -> None:
         self.air, self.address, self.protocol = air, (host, port), protocol
@@ -73,7 +73,7 @@ class Socket:
 
 
 class Machine:
-    """The reactor of a machine on that Wi-Fi."""
+    """The reactor of a machine on the simulated network."""
 
     def __init__(self, air: Air, host: str) -> None:
         self.air, self.host = air, host
@@ -85,21 +85,21 @@ class Machine:
         return socket
 
 
-class UnaskedTests(SynchronousTestCase):
-    """Nothing listens to other machines unless the user has asked for it."""
+class OptInTests(SynchronousTestCase):
+    """A peer is exposed to other machines only if the user has enabled that."""
 
     def listens(self, **settings: Any) -> tuple[list[str], list[int]]:
-        """Where a peer with these settings listens for connections, and at which ports for questions."""
+        """Return the TCP interfaces and the discovery ports on which a peer with these settings listens."""
         reactor, asked = MemoryReactorClock(), list[int]()
-        reactor.listenMulticast = lambda port, protocol, **_: (asked.append(port), Socket(Air(), "", port, protocol))[1]  # type: ignore[attr-defined]  # a real one has it
+        # A real reactor has this method
+        reactor.listenMulticast = lambda port, protocol, **_: (asked.append(port), Socket(Air(), "", port, protocol))[1]  # type: ignore[attr-defined]
         around = Surroundings(Here(Path(self.mktemp()).absolute()), lambda: ["192.168.7.2"])
         peer = PeerService(reactor, Settings(port=7, **settings), surroundings=around)
         peer.start()
         self.addCleanup(around._here.leave)
         return [interface for _, _, _, interface in reactor.tcpServers], asked
 
-    def test_listens(self) -> None:
-        """Only `lan`, or the address that means the same, has it hear questions from the local network."""
+    def test_only_lan_or_the_wildcard_interface_opens_the_discovery_port(self) -> None:
         self.assertEqual(self.listens(), (["127.0.0.1"], []))
         self.assertEqual(self.listens(interface="192.168.7.2"), (["192.168.7.2"], []))
         self.assertEqual(self.listens(interface="0.0.0.0", advertise="peer.example"), (["0.0.0.0"], []))
@@ -107,22 +107,22 @@ class UnaskedTests(SynchronousTestCase):
         self.assertEqual(self.listens(interface="0.0.0.0"), (["0.0.0.0"], [PORT]))
 
 
-class NearbyTests(SynchronousTestCase):
-    """`Nearby`, on several machines."""
+class LanDiscoveryTests(SynchronousTestCase):
+    """`LanDiscovery` on several machines."""
 
     def setUp(self) -> None:
         self.air = Air()
 
     def peer(self, number: int, *keys: bytes, port: int = 7) -> Nearby:
-        """A peer on a machine of its own."""
+        """Create a peer on its own machine."""
         host = f"192.168.7.{number}"
         peer = Nearby(Machine(self.air, host), lambda: keys or (KEY,), port)
         peer.be_at([host])
         self.addCleanup(peer.stop)
         return peer
 
-    def test_found(self) -> None:
-        """All with a key in common answer, and the first answer ends the wait; the peer itself is not among them."""
+    def test_query_finds_other_peers_that_share_a_key(self) -> None:
+        """The first reply shortens the wait."""
         one = self.peer(2)
         for number, keys in ((3, (KEY,)), (4, (OTHER, KEY)), (5, (OTHER,))):
             self.peer(number, *keys)
@@ -132,8 +132,8 @@ class NearbyTests(SynchronousTestCase):
         self.assertEqual(sorted(self.successResultOf(found)), [("192.168.7.3", 7), ("192.168.7.4", 7)])
         self.assertEqual(len(self.air.sockets), 5)
 
-    def test_nobody(self) -> None:
-        """Without an answer the question is put once more, since Wi-Fi loses some, and then that is all."""
+    def test_unanswered_query_is_repeated_once_and_then_ends(self) -> None:
+        """Wi-Fi loses some multicast packets."""
         one = self.peer(2)
         found = one.find()
         self.air.clock.pump([PAUSE] * TIMES)
@@ -143,11 +143,10 @@ class NearbyTests(SynchronousTestCase):
         found = one.find()
         self.air.clock.pump([PAUSE] * TIMES)
         self.assertEqual(self.successResultOf(found), [("192.168.7.3", 7)])
-        # One socket serves all questions: Twisted logs each new one.
+        # One socket serves all queries, because Twisted logs each new socket.
         self.assertEqual(len(self.air.sockets), 3)
 
-    def test_strangers(self) -> None:
-        """Who has no key learns nothing, and leads nobody astray; nor does anything else that is sent there."""
+    def test_datagrams_without_the_key_get_no_reply_and_yield_no_address(self) -> None:
         self.peer(3)
         heard: list[bytes] = []
 
@@ -178,8 +177,7 @@ class NearbyTests(SynchronousTestCase):
         self.air.clock.pump([PAUSE] * TIMES)
         self.assertEqual(self.successResultOf(found), [("192.168.7.3", 7)])
 
-    def test_outside(self) -> None:
-        """A question from the Internet is not answered."""
+    def test_query_from_a_public_address_is_ignored(self) -> None:
         self.peer(3)
         nonce = "0" * 32
         self.air.sockets[0].protocol.datagramReceived(
@@ -187,8 +185,7 @@ class NearbyTests(SynchronousTestCase):
         )
         self.assertEqual(len(self.air.sockets), 1)
 
-    def test_flood(self) -> None:
-        """Somebody with the key who asks without end is answered now and then."""
+    def test_replies_to_a_flood_of_valid_queries_are_rate_limited(self) -> None:
         self.peer(3)
         answers: list[bytes] = []
         self.air.sockets[0].write = lambda data, address: answers.append(data)  # type: ignore[method-assign]
@@ -198,8 +195,7 @@ class NearbyTests(SynchronousTestCase):
             self.air.sockets[0].protocol.datagramReceived(question, ("192.168.7.66", 9))
         self.assertLess(len(answers), 100)
 
-    def test_cannot_ask(self) -> None:
-        """Where no socket can be had, those on this machine are found nevertheless."""
+    def test_peers_on_this_machine_are_found_without_a_udp_socket(self) -> None:
         machine, here = Machine(self.air, "192.168.7.2"), Here(Path(self.mktemp()).absolute())
         around, other = Surroundings(here), Here(here._folder)
         around.enter("p2p", lambda: (KEY,), ("127.0.0.1", 7))
@@ -214,8 +210,7 @@ class NearbyTests(SynchronousTestCase):
         machine.listenMulticast = refuse  # type: ignore[method-assign]
         self.assertEqual(self.successResultOf(around.look_around()), [("127.0.0.1", 8)])
 
-    def test_port_taken(self) -> None:
-        """Where another program has the port, the peer can't be found, and finds others nevertheless."""
+    def test_peer_finds_others_when_another_program_holds_the_discovery_port(self) -> None:
         self.peer(3)
         machine = Machine(self.air, "192.168.7.2")
         listen = machine.listenMulticast

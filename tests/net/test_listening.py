@@ -1,4 +1,4 @@
-"""The port of a peer, where systems need more than Twisted does."""
+"""Tests for the platform workarounds of a peer's listening port."""
 
 import socket
 
@@ -11,11 +11,10 @@ from twisted_p2p.net.listening import BoundedDoor, ClaimedPort
 from twisted_p2p.system import machine
 
 
-class DoorTests(SynchronousTestCase):
-    """Newcomers, where the event loop has a limit of connections."""
+class ConnectionLimitTests(SynchronousTestCase):
+    """New connections on a reactor with a socket limit."""
 
-    def test_bounded(self) -> None:
-        """One too many is hung up on, so that all others are still served; once one has gone there is room again."""
+    def test_connection_beyond_the_limit_is_refused_until_another_closes(self) -> None:
         reactor, here = MemoryReactor(), IPv4Address("TCP", "127.0.0.1", 1)
         door = BoundedDoor(Factory.forProtocol(Protocol), reactor, most=2)
         readers = [object(), object()]
@@ -27,11 +26,10 @@ class DoorTests(SynchronousTestCase):
         self.assertIsInstance(door.buildProtocol(here), Protocol)
 
 
-class ClaimTests(SynchronousTestCase):
-    """A port for one program alone."""
+class ExclusivePortTests(SynchronousTestCase):
+    """A port that only one program can bind."""
 
-    def test_claimed(self) -> None:
-        """It is claimed as the system has it, while it is not bound yet."""
+    def test_new_socket_is_claimed_before_it_is_bound(self) -> None:
         claimed: list[socket.socket] = []
         self.patch(machine, "claim_port", claimed.append)
         with ClaimedPort(0, Factory.forProtocol(Protocol)).createInternetSocket() as made:

@@ -1,4 +1,4 @@
-"""The address of this machine, as a laptop goes from one network to another."""
+"""Tests for tracking this machine's address as a laptop moves between networks."""
 
 from __future__ import annotations
 
@@ -35,11 +35,11 @@ class Connection:
         self.aborted = True
 
 
-class OwnAddressTests(SynchronousTestCase):
-    """`OwnAddress`, on a machine whose addresses the test sets."""
+class AddressMonitorTests(SynchronousTestCase):
+    """`AddressMonitor`, on a machine whose addresses the test sets."""
 
     def setUp(self) -> None:
-        """A machine without any network."""
+        """Start without a network."""
         self.clock, self.moves = Clock(), list[str]()
         self.here, self.links = list[str](), list[Connection]()
         self.unlisted = list[str]()
@@ -49,24 +49,22 @@ class OwnAddressTests(SynchronousTestCase):
         self.own.start()
 
     def moved(self) -> None:
-        """The address has changed."""
+        """Record an address change."""
         self.moves.append(self.own.host)
 
     def pass_time(self, *here: str) -> str:
-        """The machine has these addresses from now on. Returns the one that is told others, after a while."""
+        """Set the machine's addresses, wait for the next check, and return the advertised address."""
         self.here = [*here]
         self.clock.advance(EVERY)
         return self.own.host
 
-    def test_follows(self) -> None:
-        """It starts without any network, and then has the address of each in which the laptop is, told once."""
+    def test_each_address_change_is_followed_and_reported_once(self) -> None:
         self.assertEqual(self.own.host, NOWHERE)
         self.assertEqual([self.pass_time(HOME), self.pass_time(HOME), self.pass_time()], [HOME, HOME, NOWHERE])
         self.assertEqual(self.pass_time(CAFE), CAFE)
         self.assertEqual(self.moves, [HOME, NOWHERE, CAFE])
 
-    def test_by_which_it_reaches_others(self) -> None:
-        """With several addresses it names the one at which its connections end, and stays with it."""
+    def test_address_used_by_remote_connections_is_chosen_and_kept(self) -> None:
         self.assertEqual(self.pass_time(VPN, HOME), VPN)
         self.links = [Connection(HOME, "192.168.7.3"), Connection(VPN, VPN), Connection("127.0.0.1", "127.0.0.1")]
         self.assertEqual(self.pass_time(VPN, HOME), HOME)
@@ -74,8 +72,7 @@ class OwnAddressTests(SynchronousTestCase):
         self.assertEqual(self.pass_time(VPN, HOME), HOME)
         self.assertFalse(any(link.aborted for link in self.links))
 
-    def test_dead_connections(self) -> None:
-        """Those that have used an address which is gone can't carry anything: they end at once."""
+    def test_connections_from_a_removed_address_are_aborted(self) -> None:
         self.pass_time(HOME)
         self.links = [Connection(HOME, "192.168.7.3"), Connection("127.0.0.1", "127.0.0.1")]
         self.assertEqual(self.pass_time(CAFE), CAFE)
@@ -96,17 +93,15 @@ class OwnAddressTests(SynchronousTestCase):
         self.assertEqual([self.pass_time(HOME), self.pass_time()], [HOME, HOME])
         self.assertEqual(self.moves, [HOME])
 
-    def test_stop(self) -> None:
-        """No timer is left."""
+    def test_stop_cancels_the_timer(self) -> None:
         self.own.stop()
         self.assertEqual(self.clock.getDelayedCalls(), [])
 
 
-class ServiceTests(SynchronousTestCase):
-    """A peer that others on the local network can reach."""
+class ServiceAddressChangeTests(SynchronousTestCase):
+    """A peer that is reachable on the LAN."""
 
-    def test_moves(self) -> None:
-        """Others hear of its new address."""
+    def test_new_address_is_announced_to_other_peers(self) -> None:
         net, here = Net(), [HOME]
         one = PeerService(net.reactor, Settings(lan=True, plaintext=True, port=5050), surroundings=Alone(here))
         self.assertEqual(one.settings.interface, "0.0.0.0")

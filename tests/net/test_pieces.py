@@ -1,4 +1,4 @@
-"""Links for pieces: an asker and a giver, whose bytes go to and fro in memory."""
+"""Tests for piece links, with a downloader and an uploader connected in memory."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ FILE = "f" * 64
 
 
 class Wire:
-    """What one end writes. Like a socket it takes more than it wants, and then says so."""
+    """Records what one end writes. Like a socket transport, it accepts too much and then signals backpressure."""
 
     def __init__(self) -> None:
         self.written, self.is_aborted = b"", False
@@ -51,7 +51,7 @@ class Wire:
 
 
 class Pair:
-    """Both ends. `parts`: what the giver has of the file."""
+    """Both ends of a piece link. `parts` are the parts of the file that the uploader has."""
 
     def __init__(
         self,
@@ -76,7 +76,7 @@ class Pair:
         return Part(len(data), read, 5)
 
     def exchange(self, cut: int = 10**9) -> None:
-        """Carry what was written, in reads of so many bytes, until nothing more is said."""
+        """Deliver written bytes in reads of `cut` bytes, until both ends are idle."""
         while self.up.written or self.down.written:
             for wire, reader in ((self.up, self.giver), (self.down, self.asker)):
                 data, wire.written = wire.written, b""
@@ -86,26 +86,25 @@ class Pair:
 
 
 class PieceLinkTests(SynchronousTestCase):
-    """What one asks the other gives."""
+    """Requests and responses on one piece link."""
 
     @given(st.lists(st.integers(1, 3 * CHUNK), min_size=1, max_size=4), st.integers(50_000, CHUNK))
-    def test_given(self, sizes: list[int], cut: int) -> None:
-        """Each answer is whole, and belongs to its question, however the bytes arrive."""
+    def test_responses_are_complete_and_match_their_requests_for_any_read_size(
+        self, sizes: list[int], cut: int
+    ) -> None:
         pair = Pair({number: os.urandom(size) for number, size in enumerate(sizes)})
         asked = [pair.asker.get(FILE, number, size) for number, size in enumerate(sizes)]
         pair.exchange(cut)
         self.assertEqual([self.successResultOf(each) for each in asked], [*pair.parts.values()])
 
-    def test_bytewise(self) -> None:
-        """Also if they arrive one by one."""
+    def test_single_byte_reads_deliver_responses_and_proposals(self) -> None:
         pair = Pair({"list": b"abc", 0: b"\n{"})
         asked = [pair.asker.get(FILE, "list", 3), pair.asker.get(FILE, 0, 2)]
         pair.exchange(1)
         self.assertEqual([self.successResultOf(each) for each in asked], [b"abc", b"\n{"])
         self.assertEqual(pair.asker.proposals, {FILE: 5})
 
-    def test_not_there(self) -> None:
-        """What is not there, or has another size, is an error, and the link goes on."""
+    def test_missing_or_short_part_fails_its_request_but_not_the_link(self) -> None:
         pair = Pair({0: b"abc"})
         wrong = [pair.asker.get(FILE, 1, 3), pair.asker.get("0" * 64, 0, 3), pair.asker.get(FILE, 0, 4)]
         right = pair.asker.get(FILE, 0, 3)
@@ -114,8 +113,7 @@ class PieceLinkTests(SynchronousTestCase):
             self.failureResultOf(each, AskError)
         self.assertEqual(self.successResultOf(right), b"abc")
 
-    def test_changed(self) -> None:
-        """A file that changes while a piece of it is written ends the link: no more can be said."""
+    def test_file_that_changes_during_an_upload_closes_the_link(self) -> None:
         pair = Pair({0: bytes(5 * CHUNK)})
         asked = pair.asker.get(FILE, 0, 5 * CHUNK)
         pair.giver.received(pair.up.written)
@@ -127,8 +125,7 @@ class PieceLinkTests(SynchronousTestCase):
         self.failureResultOf(pair.asker.get(FILE, 0, 1), PeerLost)
         self.assertEqual(pair.clock.getDelayedCalls(), [])
 
-    def test_too_much(self) -> None:
-        """Who sends more than was asked for, or what nobody has asked for, or a line without an end, is cut off."""
+    def test_oversized_or_unsolicited_response_or_endless_line_closes_the_link(self) -> None:
         for line in (b'{"title":"#GIVEN","bytes":4}\n', b'{"title":"#GIVEN","bytes":-1}\n', b"x" * (LINE_MAX + 1)):
             pair = Pair({})
             pair.asker.get(FILE, 0, 3).addErrback(lambda _: None)
@@ -138,8 +135,8 @@ class PieceLinkTests(SynchronousTestCase):
         pair.asker.received(b'{"title":"#GIVEN","bytes":0}\n')
         self.assertTrue(pair.up.is_aborted)
 
-    def test_too_many(self) -> None:
-        """Who asks on and on, and takes nothing, is cut off; what it has not taken is not read from the disk."""
+    def test_downloader_that_requests_without_reading_is_disconnected(self) -> None:
+        """The data that it does not accept is not read from disk."""
         pair = Pair({0: bytes(9 * CHUNK)})
         question = b'{"title":"#PIECE","file":"%b","part":0}\n' % FILE.encode()
         pair.giver.received(question * QUESTIONS)
@@ -148,8 +145,7 @@ class PieceLinkTests(SynchronousTestCase):
         pair.giver.received(question * 2)
         self.assertTrue(pair.down.is_aborted)
 
-    def test_late_words(self) -> None:
-        """Lines that were on their way when the link became one for pieces are ignored; so is nonsense."""
+    def test_frames_in_flight_at_the_handover_and_invalid_lines_are_ignored(self) -> None:
         pair = Pair({0: b"abc"})
         for end in (pair.asker, pair.giver):
             end.received(b'{"title":"#PING","n":1}\nnonsense\n[]\n\n')
@@ -175,8 +171,7 @@ class PieceLinkTests(SynchronousTestCase):
             pair.asker.received(b'{"title":"#GIVEN","bytes":3,"next":%b,"room":%b}\nabc' % (hint, hint))
             self.assertEqual((self.successResultOf(asked), pair.asker.proposals), (b"abc", {}), hint)
 
-    def test_many_files(self) -> None:
-        """Many fetches can share a link: no more is asked at a time than may be, and each hears of its own bytes."""
+    def test_concurrent_requests_respect_the_window_and_report_their_own_progress(self) -> None:
         parts = {number: b"%02d" % number for number in range(50)}
         pair, heard = Pair(dict(parts)), list[int]()
         asked = [pair.asker.get(FILE, number, 2, lambda number=number: heard.append(number)) for number in parts]
@@ -188,8 +183,7 @@ class PieceLinkTests(SynchronousTestCase):
         self.assertEqual([self.successResultOf(each) for each in asked], [*parts.values()])
         self.assertEqual(heard, [number for number in parts if number not in (3, 30)])
 
-    def test_foreign_lines(self) -> None:
-        """They are ignored up to a bound: half a million at once end the link after a thousand of them."""
+    def test_too_many_unrecognised_lines_close_the_link(self) -> None:
         for line in (b"", b'{"title":"#PING","n":1}'):
             pair = Pair({0: b"abc"})
             for end, wire in ((pair.asker, pair.up), (pair.giver, pair.down)):
@@ -198,14 +192,12 @@ class PieceLinkTests(SynchronousTestCase):
                 end.received(line + b"\n")
                 self.assertTrue(wire.is_aborted)
 
-    def test_many_questions_at_once(self) -> None:
-        """More questions in one read than may wait end the link before one is answered, also for what is not there."""
+    def test_too_many_requests_in_one_read_close_the_link_before_any_response(self) -> None:
         pair = Pair({})
         pair.giver.received(b'{"title":"#PIECE","file":"%b","part":0}\n' % FILE.encode() * (QUESTIONS + 1))
         self.assertEqual((pair.down.is_aborted, pair.down.written), (True, b""))
 
-    def test_ready(self) -> None:
-        """Who was dialled by the giver asks once that one is ready."""
+    def test_dialled_downloader_waits_until_the_uploader_is_ready(self) -> None:
         pair = Pair({0: b"abc"}, waits=True)
         asked = pair.asker.get(FILE, 0, 3)
         self.assertEqual(pair.up.written, b"")
@@ -213,8 +205,7 @@ class PieceLinkTests(SynchronousTestCase):
         pair.exchange()
         self.assertEqual(self.successResultOf(asked), b"abc")
 
-    def test_silence(self) -> None:
-        """An asker waits for so long for each sign of life, and a giver for a question or room."""
+    def test_both_ends_time_out_without_progress(self) -> None:
         pair = Pair({0: bytes(9 * CHUNK)})
         asked = pair.asker.get(FILE, 0, 9 * CHUNK)
         pair.giver.received(pair.up.written)
@@ -232,8 +223,8 @@ class PieceLinkTests(SynchronousTestCase):
         self.assertTrue(pair.down.is_aborted)
         self.assertEqual(pair.clock.getDelayedCalls(), [])
 
-    def test_unused(self) -> None:
-        """It is told when nobody takes a piece for a while, whatever else is asked; and when somebody does again."""
+    def test_link_is_reported_unused_without_piece_requests_and_used_when_they_resume(self) -> None:
+        """Requests for other parts do not count as use."""
         told = list[bool]()
         pair = Pair({0: b"abc", "held": b"x"})
         pair.giver = PieceLink("a", pair.down, pair.clock, pair.find, tell_unused=told.append)
@@ -251,8 +242,7 @@ class PieceLinkTests(SynchronousTestCase):
         pair.exchange()
         self.assertEqual(told, [True, False])
 
-    def test_sleeping_disk(self) -> None:
-        """What waits for a disk does not hold up other answers: it is said not to be there, until the disk is awake."""
+    def test_part_that_waits_for_the_disk_is_reported_missing_and_blocks_no_others(self) -> None:
         pair, reads = Pair({1: b"awake", 2: b"too"}), list[Deferred[bytes | None]]()
 
         def read(begin: int, most: int) -> Deferred[bytes | None]:
@@ -270,10 +260,9 @@ class PieceLinkTests(SynchronousTestCase):
         for number in (0, 2):
             self.failureResultOf(asked[number], AskError)
         self.assertEqual([self.successResultOf(asked[number]) for number in (1, 3)], [b"awake", b"too"])
-        self.assertTrue(all(each.called for each in reads), "nobody waits for them any more")
+        self.assertTrue(all(each.called for each in reads), "the disk reads were cancelled")
 
-    def test_slow_giver(self) -> None:
-        """A link on which we give slowly, because of our own bound, is in use."""
+    def test_link_throttled_by_our_rate_limit_is_not_reported_unused(self) -> None:
         told, clock = list[bool](), Clock()
         part = Part(3_000, lambda begin, most: succeed(bytes(most)))
         giver = PieceLink("a", Wire(), clock, lambda *_: part, False, Bucket(1_000, 100), told.append)
@@ -283,8 +272,7 @@ class PieceLinkTests(SynchronousTestCase):
         giver.end()
         self.assertEqual(clock.getDelayedCalls(), [])
 
-    def test_slow_for_many(self) -> None:
-        """However many share a slow uplink, each gets something now and then, and none gives up."""
+    def test_downloaders_that_share_a_slow_uplink_do_not_time_out(self) -> None:
         clock, pace, piece = Clock(), Bucket(CHUNK, 200_000), bytes(2 * CHUNK)
         pairs = [Pair({0: piece}, pace, clock=clock) for _ in range(TAKEN)]
         asked = [pair.asker.get(FILE, 0, len(piece)) for pair in pairs]
@@ -295,21 +283,20 @@ class PieceLinkTests(SynchronousTestCase):
         for each in asked:
             self.assertTrue(self.successResultOf(each) == piece)
 
-    def test_pace(self) -> None:
-        """A giver with a bound keeps to it, whoever asks."""
+    def test_uploader_obeys_its_rate_limit(self) -> None:
         pair = Pair({0: bytes(11 * CHUNK)}, Bucket(CHUNK, CHUNK))
         asked = pair.asker.get(FILE, 0, 11 * CHUNK)
         while not asked.called:
             pair.exchange()
             pair.clock.advance(0.25)
-        self.assertEqual(round(pair.clock.seconds()), 10)  # the first one at once
+        self.assertEqual(round(pair.clock.seconds()), 10)  # the first chunk is sent at once
 
 
-class OpenTests(SynchronousTestCase):
-    """Links that this peer opens."""
+class PieceLinkOpeningTests(SynchronousTestCase):
+    """Piece links that this peer opens."""
 
-    def test_given_up(self) -> None:
-        """If nobody wants the link any more just as it is there, it ends at once, and takes no place at the giver."""
+    def test_link_that_opens_as_its_caller_cancels_is_closed(self) -> None:
+        """It must not occupy a slot at the uploader."""
         clock = Clock()
         links = PieceLinks(lambda call: None, clock)
         opening = links.open(FILE)

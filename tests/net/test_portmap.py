@@ -1,4 +1,4 @@
-"""Asking a router to let others in."""
+"""Tests for port mapping with PCP and NAT-PMP."""
 
 from __future__ import annotations
 
@@ -43,14 +43,14 @@ Router = Callable[[bytes], "bytes | None"]
 
 
 def pcp(question: bytes, port: int = 5050, host: str = PUBLIC, seconds: int = LIFETIME, result: int = 0) -> bytes:
-    """A PCP router's answer."""
+    """Return the response of a PCP router."""
     head = struct.pack("!BBxBII12x", 2, 0x81, result, seconds, 1)
     outer = b"\0" * 10 + b"\xff\xff" + bytes(map(int, host.split(".")))
     return head + question[24:36] + struct.pack("!BxxxHH", 6, 5050, port) + outer
 
 
 def pmp(question: bytes, port: int = 6060, host: str = PUBLIC, result: int = 0) -> bytes:
-    """The answer of a router that knows only NAT-PMP."""
+    """Return the response of a router that supports only NAT-PMP."""
     if question[0]:
         return struct.pack("!BBHI", 0, 0x81, 1, 1)
     if question == PMP_ADDRESS:
@@ -59,26 +59,26 @@ def pmp(question: bytes, port: int = 6060, host: str = PUBLIC, result: int = 0) 
 
 
 class Wire(Clock):
-    """A reactor with one UDP socket, and a router at its other end. `questions`: what has come there."""
+    """A reactor with one UDP socket, connected to a fake router. `requests` are the datagrams sent to it."""
 
     def __init__(self, router: Router) -> None:
         super().__init__()
         self.router, self.questions, self.is_open = router, list[bytes](), False
         self.is_cut = False
-        """No way leads to the router, as with a cable that was pulled."""
+        """Whether the router is unreachable, as with an unplugged cable."""
         self._protocol: Any = None
         self.news: Any = None
         self.is_news_port_taken = False
         self._answers = list[Any]()
 
     def listenUDP(self, port: int, protocol: Any) -> Wire:
-        """As IReactorUDP has it."""
+        """Implement `IReactorUDP.listenUDP`."""
         self._protocol, self.is_open = protocol, True
         protocol.makeConnection(self)
         return self
 
     def listenMulticast(self, port: int, protocol: Any, listenMultiple: bool = False) -> Any:
-        """As IReactorMulticast has it: where the router's announcements come."""
+        """Implement `IReactorMulticast.listenMulticast`, for the router's announcements."""
         if self.is_news_port_taken:
             raise CannotListenError("", port, OSError(errno.EADDRINUSE, "Address already in use"))
         assert (port, listenMultiple) == (NEWS_PORT, True)
@@ -86,39 +86,39 @@ class Wire(Clock):
         return self
 
     def joinGroup(self, group: str, interface: str) -> Deferred[None]:
-        """Some systems have every machine in this group already, and say so."""
+        """Fail, as on systems where every host is already a member of this group."""
         assert (group, interface) == ("224.0.0.1", OWN)
         return fail(MulticastJoinError())
 
     def write(self, data: bytes, address: Address) -> None:
-        """A question; its answer comes in a later turn."""
+        """Record a request, and schedule the router's response."""
         assert address == ROUTER
         if self.is_cut:
             raise OSError(errno.ENETUNREACH, "Network is unreachable")
         self.questions.append(data)
-        # Strangers are not heard.
+        # A response from another host must be ignored.
         self._protocol.datagramReceived(pcp(data, 1), ("192.168.7.9", PORT))
         answer = self.router(data)
         if answer is not None:
             self._answers.append(self.callLater(0.001, self._protocol.datagramReceived, answer, ROUTER))
 
     def stopListening(self) -> None:
-        """Close the socket: an answer finds nobody any more."""
+        """Close the socket, and drop the responses in flight."""
         self.is_open = False
         for answer in self._answers:
             if answer.active():
                 answer.cancel()
 
     def pass_time(self, seconds: float) -> None:
-        """With every deadline on time."""
+        """Advance the clock in small steps, so that each timer fires on time."""
         self.pump([0.05] * round(seconds * 20))
 
 
-class MapperTests(SynchronousTestCase):
-    """A port of the router is kept open."""
+class PortMapperTests(SynchronousTestCase):
+    """`PortMapper` creates and renews a mapping."""
 
     def begin(self, router: Router) -> Wire:
-        """Ask this router."""
+        """Start a mapper with this router."""
         self.wire, self.told = Wire(router), list[Address | None]()
         observer = EventLoggingObserver.createWithCleanup(self, globalLogPublisher)
         self.logged = lambda: [each["log_format"].format(**each) for each in observer if "router" in each]
@@ -127,8 +127,7 @@ class MapperTests(SynchronousTestCase):
         self.wire.pass_time(0.2)
         return self.wire
 
-    def test_pcp(self) -> None:
-        """One datagram, and the public address is known; the port is asked for again after half of its time."""
+    def test_pcp_mapping_takes_one_request_and_is_renewed_at_half_its_lifetime(self) -> None:
         wire = self.begin(pcp)
         self.assertEqual(self.told, [(PUBLIC, 5050)])
         self.assertEqual([len(question) for question in wire.questions], [60])
@@ -137,8 +136,7 @@ class MapperTests(SynchronousTestCase):
         wire.pass_time(0.2)
         self.assertEqual((len(wire.questions), self.told), (2, [(PUBLIC, 5050)]))
 
-    def test_natpmp(self) -> None:
-        """A router that knows only NAT-PMP says so, and is asked likewise from then on."""
+    def test_router_without_pcp_is_asked_with_nat_pmp_from_then_on(self) -> None:
         wire = self.begin(pmp)
         self.assertEqual(self.told, [(PUBLIC, 6060)])
         self.assertEqual(wire.questions[1:], [PMP_ADDRESS, pmp_request(5050, 5050, LIFETIME)])
@@ -146,32 +144,32 @@ class MapperTests(SynchronousTestCase):
         wire.pass_time(0.2)
         self.assertEqual(wire.questions[3:], [PMP_ADDRESS, pmp_request(5050, 6060, LIFETIME)])
 
-    def test_lost(self) -> None:
-        """A datagram that is lost is sent again."""
+    def test_lost_request_is_retransmitted(self) -> None:
         wire = self.begin(lambda question: pcp(question) if len(self.wire.questions) > 2 else None)
         wire.pass_time(sum(TRIES[:2]))
         self.assertEqual(self.told, [(PUBLIC, 5050)])
 
-    def test_silent(self) -> None:
-        """A router without either costs some datagrams, and one line, and is asked again later."""
+    def test_silent_router_is_logged_once_and_retried_later(self) -> None:
         wire = self.begin(lambda question: None)
         wire.pass_time(2 * sum(TRIES) + 1)
         self.assertEqual(len(wire.questions), 2 * len(TRIES))
         wire.advance(AGAIN)
         wire.pass_time(2 * sum(TRIES) + 1)
         self.assertEqual(len(wire.questions), 4 * len(TRIES))
-        why = "it has no PCP or NAT-PMP, or that is not switched on"
-        self.assertEqual(self.logged(), [f"The router 192.168.7.1 opens no port for this peer: {why}."])
+        why = "it does not support PCP or NAT-PMP, or they are disabled"
+        self.assertEqual(self.logged(), [f"The router 192.168.7.1 did not open a port for this peer: {why}."])
         self.assertEqual(self.told, [])
 
-    def test_cable_pulled(self) -> None:
-        """A machine that is cut off when the port is to be renewed says so, and asks again later; it may also stop."""
+    def test_renewal_without_a_network_is_logged_and_retried(self) -> None:
+        """Stopping without a network raises nothing either."""
         wire = self.begin(pcp)
         wire.is_cut = True
         wire.advance(LIFETIME / 2)
         wire.pass_time(2 * sum(TRIES) + 1)
         self.assertEqual(self.told, [(PUBLIC, 5050), None])
-        self.assertIn("opens no port for this peer: no way leads to it (Network is unreachable).", self.logged()[-1])
+        self.assertIn(
+            "did not open a port for this peer: it is unreachable (Network is unreachable).", self.logged()[-1]
+        )
         wire.is_cut = False
         wire.advance(AGAIN)
         wire.pass_time(0.2)
@@ -181,20 +179,19 @@ class MapperTests(SynchronousTestCase):
         self.assertEqual((wire.is_open, wire.getDelayedCalls()), (False, []))
         self.assertEqual(self.flushLoggedErrors(), [])
 
-    def test_refuses(self) -> None:
-        """A router that is set to open no ports says so, by either protocol."""
+    def test_refusal_is_logged_for_both_protocols(self) -> None:
         for router in (lambda question: pcp(question, result=2), lambda question: pmp(question, result=2)):
             self.begin(router)
-            self.assertIn("it is set to open no ports", self.logged()[-1])
+            self.assertIn("it is configured to refuse port mappings", self.logged()[-1])
 
-    def test_two_routers(self) -> None:
-        """The router is itself behind another one: what it opens leads nowhere."""
+    def test_mapping_behind_a_second_nat_is_not_used(self) -> None:
         self.begin(lambda question: pcp(question, host="100.64.0.7"))
         self.assertEqual(self.told, [])
-        self.assertIn("its own address is 100.64.0.7, behind another router", self.logged()[-1])
+        self.assertIn(
+            "its external address 100.64.0.7 is not public, so it is behind another router", self.logged()[-1]
+        )
 
-    def test_compat(self) -> None:
-        """The address or the port changes, or the router opens it no more."""
+    def test_changed_and_lost_mappings_are_reported(self) -> None:
         answers = [
             lambda question: pcp(question),
             lambda question: pcp(question, 6060, "198.51.100.9"),
@@ -206,8 +203,7 @@ class MapperTests(SynchronousTestCase):
             wire.pass_time(0.2)
         self.assertEqual(self.told, [(PUBLIC, 5050), ("198.51.100.9", 6060), None])
 
-    def test_announced(self) -> None:
-        """A router that was started again, or has another address, says so: the port is asked for within 5 seconds."""
+    def test_router_announcement_triggers_one_renewal_within_five_seconds(self) -> None:
         moved = "198.51.100.9"
         for old, announcement in (
             (pcp, struct.pack("!BBxBII12x", 2, 0x80, 0, 0, 1)),
@@ -217,13 +213,13 @@ class MapperTests(SynchronousTestCase):
             wire = self.begin(old)
             wire.router, before = (lambda question, old=old: old(question, host=moved)), len(wire.questions)
             port = self.told[0][1]
-            # Strangers, questions and noise are no announcements.
+            # Datagrams from other hosts, requests and noise are not announcements.
             wire.news.datagramReceived(announcement, ("192.168.7.9", PORT))
             for noise in (b"", b"\0", b"\0\0", b"\2\1" + bytes(58)):
                 wire.news.datagramReceived(noise, ROUTER)
             wire.pass_time(SOON + 0.2)
             self.assertEqual(len(wire.questions), before)
-            # It comes ten times, and from another port with some routers.
+            # An announcement is repeated ten times, and some routers send it from another port.
             for number in range(10):
                 wire.news.datagramReceived(announcement, (ROUTER[0], PORT + number))
             wire.pass_time(SOON + 0.2)
@@ -232,8 +228,7 @@ class MapperTests(SynchronousTestCase):
             self.mapper.stop()
             self.assertEqual((wire.is_open, wire.getDelayedCalls()), (False, []))
 
-    def test_no_announcements(self) -> None:
-        """Where another program has the port of the announcements all else works."""
+    def test_mapping_works_when_another_program_holds_the_announcement_port(self) -> None:
         wire = Wire(pcp)
         wire.is_news_port_taken, told = True, list[Any]()
         mapper = PortMapper(wire, ROUTER, OWN, 5050, told.append, NONCE)
@@ -242,8 +237,7 @@ class MapperTests(SynchronousTestCase):
         mapper.stop()
         self.assertEqual((told, wire.is_open), ([(PUBLIC, 5050)], False))
 
-    def test_stop(self) -> None:
-        """Who leaves has the port closed; nothing is left behind."""
+    def test_stop_deletes_the_mapping_and_leaves_no_socket_or_timer(self) -> None:
         for router in (pcp, pmp):
             wire = self.begin(router)
             self.mapper.stop()
@@ -252,41 +246,37 @@ class MapperTests(SynchronousTestCase):
             self.assertEqual(last[4:8] if last[0] else last[8:12], bytes(4))
             self.assertEqual((wire.is_open, wire.getDelayedCalls()), (False, []))
 
-    def test_stop_while_asking(self) -> None:
-        """Nothing is left of a question either."""
+    def test_stop_during_a_request_cancels_its_retransmission(self) -> None:
         wire = self.begin(lambda question: None)
         self.mapper.stop()
         self.assertEqual((len(wire.questions), wire.getDelayedCalls()), (1, []))
 
 
-class AnswerTests(SynchronousTestCase):
-    """What is read from a datagram."""
+class ResponseParsingTests(SynchronousTestCase):
+    """Parsing datagrams from the router."""
 
-    def test_another_question(self) -> None:
-        """An answer to somebody else counts for nothing."""
+    def test_response_to_another_request_is_ignored(self) -> None:
         self.assertIsNone(read_pcp(pcp(b"x" * 60), NONCE))
         self.assertIsNone(read_pmp(pmp(pmp_request(1, 0, 1)), 1))
 
     @given(st.binary(max_size=70))
-    def test_any(self, data: bytes) -> None:
-        """Whatever comes is an answer, none, or a refusal."""
+    def test_arbitrary_datagram_raises_only_mapping_errors(self, data: bytes) -> None:
         for read in (lambda: read_pcp(data, NONCE), lambda: read_pmp(data, 1), lambda: read_pmp_address(data)):
             with contextlib.suppress(NotMapped, OldRouter):
                 read()
 
 
-class RouterTests(SynchronousTestCase):
-    """Which router there is."""
+class DefaultGatewayTests(SynchronousTestCase):
+    """Finding the default gateway."""
 
-    def test_linux(self) -> None:
-        """From the table of routes, where addresses are written backwards."""
+    def test_gateway_is_parsed_from_the_linux_routing_table(self) -> None:
+        """Its addresses are little-endian."""
         head = "Iface Destination Gateway Flags RefCnt Use Metric Mask MTU Window IRTT\n"
         local = "eth0 0007A8C0 00000000 0001 0 0 0 00FFFFFF 0 0 0\n"
         self.assertEqual(router_in(head + local + "eth0 00000000 0107A8C0 0003 0 0 0 00000000 0 0 0\n"), "192.168.7.1")
         self.assertIsNone(router_in(head + local))
 
-    def test_others(self) -> None:
-        """From what netstat prints."""
+    def test_gateway_is_parsed_from_netstat_output(self) -> None:
         told = (
             "Routing tables\n\nInternet:\nDestination Gateway Flags Netif\ndefault {} UGSc en0\n127 127.0.0.1 UCS lo0\n"
         )

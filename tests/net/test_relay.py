@@ -1,4 +1,4 @@
-"""A door that joins two connections, and the link between the two peers behind it."""
+"""Tests for relay circuits, and for the tunnelled link between the two relayed peers."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from twisted_p2p.net.relay import IDLE, Pace, Tunnel, splice
 
 
 class Connection:
-    """Stands for a `LinkProtocol`."""
+    """A fake `LinkProtocol`."""
 
     def __init__(self) -> None:
         self.transport = Transport()
@@ -29,21 +29,21 @@ class Connection:
         self.has_ended = False
 
     def hand_over(self, taker: Any) -> None:
-        """Keep who takes it."""
+        """Record the handler."""
         self.taker = taker
 
     def hang_up(self, abort: bool) -> None:
-        """Note that it is to end."""
+        """Record the request to close."""
         self.has_ended = True
 
     @property
     def reads(self) -> bool:
-        """Whether bytes are read from it."""
+        """Whether reading is enabled."""
         return self.transport.producerState == "producing"
 
 
-class SpliceTests(SynchronousTestCase):
-    """Two connections at a door."""
+class RelayCircuitTests(SynchronousTestCase):
+    """Two connections joined at a relay."""
 
     def begin(self, rate: int = 0) -> None:
         self.clock, self.tally = Clock(), Tally()
@@ -55,24 +55,21 @@ class SpliceTests(SynchronousTestCase):
         splice(one, two, self.pace)  # type: ignore[arg-type]
         return one, two
 
-    def test_carries(self) -> None:
-        """What comes from each goes to the other, and is counted."""
+    def test_bytes_are_forwarded_in_both_directions_and_counted(self) -> None:
         self.begin()
         self.one.taker.received(b"ask")
         self.two.taker.received(b"answer")
         self.assertEqual((self.two.transport.take(), self.one.transport.take()), (b"ask", b"answer"))
         self.assertEqual(self.tally.relayed, 9)
 
-    def test_slow_reader(self) -> None:
-        """Nothing is read for somebody who takes no more: what waits there does not grow."""
+    def test_congested_end_pauses_reading_from_the_other_end(self) -> None:
         self.begin()
         self.two.taker.pause()
         self.assertEqual((self.one.reads, self.two.reads), (False, True))
         self.two.taker.go_on()
         self.assertTrue(self.one.reads)
 
-    def test_rate(self) -> None:
-        """All together bring as much as the limit allows; each one that has sent waits, and nobody else does."""
+    def test_circuits_share_the_rate_limit_fairly_and_only_senders_are_paused(self) -> None:
         self.begin(100_000)
         others = [self.join() for _ in range(3)]
         links = [self.one, *(one for one, _ in others)]
@@ -88,8 +85,7 @@ class SpliceTests(SynchronousTestCase):
         shares = [len(other.transport.value()) for other in (self.two, *(two for _, two in others))]
         self.assertLess(max(shares), 1.2 * min(shares))
 
-    def test_rests_and_held(self) -> None:
-        """Who has brought too much, and whose reader is slow, goes on once neither holds any more."""
+    def test_throttled_and_blocked_end_resumes_only_when_both_conditions_clear(self) -> None:
         self.begin(100_000)
         self.one.taker.received(bytes(self.pace.read_size * 2))
         self.two.taker.pause()
@@ -98,8 +94,7 @@ class SpliceTests(SynchronousTestCase):
         self.two.taker.go_on()
         self.assertTrue(self.one.reads)
 
-    def test_idle(self) -> None:
-        """Two that say nothing for long make room; whoever still sends does not."""
+    def test_idle_circuit_is_closed_but_an_active_one_is_not(self) -> None:
         self.begin()
         for _ in range(5):
             self.clock.advance(IDLE - 1)
@@ -111,8 +106,7 @@ class SpliceTests(SynchronousTestCase):
         self.two.taker.lost()
         self.assertEqual(self.clock.getDelayedCalls(), [])
 
-    def test_end(self) -> None:
-        """If one is lost the other one ends; what comes or is due after that does nothing."""
+    def test_loss_of_one_end_closes_the_other_and_ignores_later_events(self) -> None:
         self.begin(100_000)
         self.one.taker.received(bytes(self.pace.read_size * 2))
         self.one.taker.lost()
@@ -124,37 +118,33 @@ class SpliceTests(SynchronousTestCase):
 
 
 class Inside(Protocol):
-    """What speaks with the other peer."""
+    """The inner protocol of a tunnel. It records its events."""
 
     def __init__(self) -> None:
         self.heard, self.is_lost = b"", False
 
     def dataReceived(self, data: bytes) -> None:
-        """Keep it."""
         self.heard += data
 
     def connectionLost(self, reason: Failure = Failure(ConnectionDone())) -> None:  # noqa: B008
-        """Note it."""
         self.is_lost = True
 
 
 class TunnelTests(SynchronousTestCase):
-    """A link within a link."""
+    """A link tunnelled through a link to a relay."""
 
     def setUp(self) -> None:
         self.link, self.inside = Connection(), Inside()
         self.tunnel = Tunnel(self.link)  # type: ignore[arg-type]
         self.tunnel.begin(self.inside)
 
-    def test_carries(self) -> None:
-        """Bytes go both ways, and nobody knows an address of the other peer."""
+    def test_tunnel_carries_bytes_both_ways_and_has_no_addresses(self) -> None:
         self.tunnel.received(b"hello")
         self.tunnel.writeSequence([b"good ", b"day"])
         self.assertEqual((self.inside.heard, self.link.transport.take()), (b"hello", b"good day"))
         self.assertEqual((self.tunnel.getPeer().host, self.tunnel.getHost().host), ("", ""))
 
-    def test_flow(self) -> None:
-        """Who writes hears when the door takes no more; who reads no more has the link with the door wait."""
+    def test_tunnel_propagates_backpressure_in_both_directions(self) -> None:
         calls = list[str]()
 
         class Producer:
@@ -175,8 +165,7 @@ class TunnelTests(SynchronousTestCase):
         self.tunnel.bufferSize = 7
         self.assertEqual((self.link.transport.bufferSize, self.tunnel.bufferSize), (7, 7))  # type: ignore[attr-defined]
 
-    def test_end(self) -> None:
-        """Either end can end it, and then nothing more is written."""
+    def test_closed_tunnel_notifies_its_protocol_and_drops_later_writes(self) -> None:
         self.tunnel.loseConnection()
         self.assertTrue(self.link.has_ended and self.tunnel.disconnecting)
         self.tunnel.lost()
@@ -186,11 +175,10 @@ class TunnelTests(SynchronousTestCase):
         self.assertEqual(self.link.transport.take(), b"")
 
 
-class HomesTests(SynchronousTestCase):
-    """Three services: a door, and two that say that nobody can dial them."""
+class RelayedTransferTests(SynchronousTestCase):
+    """Three services: a relay, and two peers that are not publicly reachable."""
 
-    def test_piece(self) -> None:
-        """A piece goes from one to the other, with TLS within TLS or without any; then all links end."""
+    def test_piece_is_relayed_with_and_without_tls_and_all_links_close_afterwards(self) -> None:
         self.patch(Reach, "_is_from_outside", lambda reach, link: False)
         for plaintext in (False, True):
             net = Net()

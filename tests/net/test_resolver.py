@@ -1,4 +1,4 @@
-"""Looking names up in threads of our own."""
+"""Tests for resolving host names in dedicated threads."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ WAIT = 30.0
 
 
 class Reactor(MemoryReactorClock):
-    """A reactor that makes the calls of other threads when it is told to."""
+    """A reactor that runs calls from other threads only when the test asks it to."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -30,15 +30,15 @@ class Reactor(MemoryReactorClock):
         self.handed_over.put(lambda: function(*arguments))
 
     def make_call(self) -> None:
-        """Make the next one."""
+        """Run the next call from another thread."""
         self.handed_over.get(timeout=WAIT)()
 
 
 class ResolverTests(SynchronousTestCase):
-    """A name server that may not answer."""
+    """`Resolver`, with a DNS server that may not respond."""
 
     def setUp(self) -> None:
-        """Lookups that last until the test ends them."""
+        """Create a resolver whose lookups block until the test provides a result."""
         self.reactor = Reactor()
         self.asked: queue.Queue[str] = queue.Queue()
         self.answers: dict[str, queue.Queue[list[str] | OSError]] = {}
@@ -46,7 +46,7 @@ class ResolverTests(SynchronousTestCase):
         self.addCleanup(self.end_all)
 
     def look_up(self, name: str) -> list[str]:
-        """In the resolver's thread."""
+        """Block in the resolver's thread until the test provides a result."""
         self.asked.put(name)
         answer = self.answers[name].get(timeout=WAIT)
         if isinstance(answer, OSError):
@@ -54,18 +54,17 @@ class ResolverTests(SynchronousTestCase):
         return answer
 
     def end_all(self) -> None:
-        """No thread outlives its test."""
+        """Unblock all threads, so that none outlives its test."""
         self.resolver.stop()
         for answers in self.answers.values():
             answers.put([])
 
     def ask(self, name: str) -> Deferred[list[str]]:
-        """Ask for a name."""
+        """Start resolving a name."""
         self.answers.setdefault(name, queue.Queue())
         return self.resolver.addresses(name)
 
-    def test_found(self) -> None:
-        """Whoever asks for a name gets its addresses; one lookup does for all who ask meanwhile."""
+    def test_concurrent_requests_for_a_name_share_one_lookup(self) -> None:
         waiting = [self.ask("peers") for _ in range(3)]
         self.assertEqual(self.asked.get(timeout=WAIT), "peers")
         self.answers["peers"].put(["10.0.0.1", "10.0.0.2"])
@@ -74,16 +73,14 @@ class ResolverTests(SynchronousTestCase):
         self.assertTrue(self.asked.empty())
         self.assertEqual(self.reactor.getDelayedCalls(), [])
 
-    def test_not_found(self) -> None:
-        """What the system says of a name that is not found is passed on, and the name may be asked for again."""
+    def test_lookup_error_is_passed_on_and_not_cached(self) -> None:
         for _ in range(2):
             found = self.ask("nowhere")
             self.answers["nowhere"].put(socket.gaierror(socket.EAI_NONAME, "no"))
             self.reactor.make_call()
             self.assertEqual(self.failureResultOf(found, socket.gaierror).value.errno, socket.EAI_NONAME)
 
-    def test_bounded(self) -> None:
-        """However many lookups hang, there are a few threads; the names that wait have their turn afterwards."""
+    def test_lookups_beyond_the_thread_limit_are_queued(self) -> None:
         before = threading.active_count()
         names = [f"name{number}" for number in range(AT_ONCE + 5)]
         waiting = [self.ask(name) for name in names]
@@ -96,8 +93,7 @@ class ResolverTests(SynchronousTestCase):
             self.reactor.make_call()
         self.assertEqual([self.successResultOf(found) for found in waiting], [[name] for name in names])
 
-    def test_given_up(self) -> None:
-        """Nobody waits for ever; whoever asks for the same name again does not cost another thread."""
+    def test_hanging_lookup_times_out_and_a_retry_shares_its_thread(self) -> None:
         found = self.ask("peers")
         self.assertEqual(self.asked.get(timeout=WAIT), "peers")
         self.reactor.advance(PATIENCE)
@@ -108,8 +104,7 @@ class ResolverTests(SynchronousTestCase):
         self.assertEqual(self.successResultOf(again), ["10.0.0.1"])
         self.assertTrue(self.asked.empty())
 
-    def test_no_thread(self) -> None:
-        """Without a thread a lookup fails at once, and the next one for that name works."""
+    def test_lookup_fails_at_once_if_no_thread_can_start_and_works_later(self) -> None:
         refuses = [True] * (AT_ONCE + 1)
 
         def start(work: Callable[[], None]) -> None:
@@ -126,8 +121,7 @@ class ResolverTests(SynchronousTestCase):
         self.assertEqual(self.successResultOf(found), ["10.0.0.1"])
         self.assertEqual(self.reactor.getDelayedCalls(), [])
 
-    def test_no_second_thread(self) -> None:
-        """Where the system refuses one more thread, those that there are look the name up."""
+    def test_running_thread_takes_over_if_another_cannot_start(self) -> None:
         started: list[Callable[[], None]] = []
 
         def start(work: Callable[[], None]) -> None:
@@ -142,8 +136,7 @@ class ResolverTests(SynchronousTestCase):
             self.reactor.make_call()
         self.assertEqual([self.successResultOf(found) for found in waiting], [["one"], ["two"]])
 
-    def test_unexpected_error(self) -> None:
-        """Whatever a lookup raises is told, and ends neither the thread nor the name."""
+    def test_unexpected_exception_is_passed_on_and_the_name_can_be_resolved_again(self) -> None:
 
         def look_up(name: str) -> list[str]:
             if raises:
@@ -159,8 +152,7 @@ class ResolverTests(SynchronousTestCase):
         self.reactor.make_call()
         self.assertEqual(self.successResultOf(again), ["peers"])
 
-    def test_one_gives_up_for_another(self) -> None:
-        """A dial that succeeds may end another one that waits for the same name; all the others get their answer."""
+    def test_callback_that_cancels_another_waiter_does_not_affect_the_rest(self) -> None:
         first, second, third = (self.ask("peers") for _ in range(3))
         first.addCallback(lambda _: second.cancel())
         self.answers["peers"].put(["10.0.0.1"])
@@ -168,8 +160,7 @@ class ResolverTests(SynchronousTestCase):
         self.failureResultOf(second, CancelledError)
         self.assertEqual(self.successResultOf(third), ["10.0.0.1"])
 
-    def test_stop(self) -> None:
-        """Nobody waits for a lookup at the end: it runs on by itself, and its result is dropped."""
+    def test_stop_does_not_wait_for_running_lookups_and_drops_their_results(self) -> None:
         found, late = self.ask("peers"), self.ask("late")
         threads = [thread for thread in threading.enumerate() if thread.name == "p2p names"]
         self.assertTrue(threads and all(thread.daemon for thread in threads))
@@ -183,8 +174,7 @@ class ResolverTests(SynchronousTestCase):
         self.assertNoResult(found)
         self.assertNoResult(late)
 
-    def test_system(self) -> None:
-        """The system's own lookup gives each address once."""
+    def test_system_resolver_returns_each_address_once(self) -> None:
         self.assertIn("127.0.0.1", addresses_of("127.0.0.1"))
         found = addresses_of("localhost")
         self.assertEqual(len(found), len({*found}))

@@ -1,4 +1,4 @@
-"""What the log says of a network that can't be joined."""
+"""Tests for the log of failed attempts to join a network."""
 
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -9,24 +9,23 @@ GONE, OTHER = "Nobody answers at old.example.org:5050.", "That peer is of anothe
 
 
 class RetryLogTests(SynchronousTestCase):
-    """Nobody's log is filled by an address that is out of date."""
+    """An outdated seed address does not flood the log."""
 
     def setUp(self) -> None:
         self.events = logged(self)
         self.log = RetryLog()
 
-    def test_for_ever(self) -> None:
-        """In a day of attempts every 5 s there is a line an hour, with how many attempts it stands for."""
+    def test_repeated_failure_is_logged_once_an_hour_with_a_count(self) -> None:
         for second in range(0, 86_400, 5):
             self.log.failed(GONE, 5.0, float(second))
         lines = texts(self.events)
         self.assertEqual(lines[0], f"{GONE} Trying again in 5.0 s.")
-        self.assertEqual(lines[FIRST - 1], f"{GONE} Trying again in 5.0 s, and so on; this is now told once an hour.")
-        self.assertEqual(lines[FIRST], f"{GONE} That was so {int(PERIOD) // 5} more times; trying on.")
+        self.assertEqual(lines[FIRST - 1], f"{GONE} Trying again in 5.0 s; further failures are logged once an hour.")
+        self.assertEqual(lines[FIRST], f"{GONE} Failed {int(PERIOD) // 5} more times; still retrying.")
         self.assertEqual(len(lines), FIRST + 23)
 
-    def test_news(self) -> None:
-        """Another reason is told at once, and the same one, too, when the network was joined meanwhile."""
+    def test_new_reason_is_logged_at_once(self) -> None:
+        """A successful join also resets the limit."""
         for _ in range(FIRST + 1):
             self.log.failed(GONE, 5.0, 0.0)
         del self.events[:]

@@ -1,4 +1,4 @@
-"""The shell of a peer: time, connections and the end, without sockets."""
+"""Tests for starting, using and stopping a `PeerService`, without sockets."""
 
 from __future__ import annotations
 
@@ -20,52 +20,45 @@ from twisted_p2p.settings import Settings
 
 
 class StartTests(ServiceCase):
-    """A service listens."""
+    """Starting a service."""
 
-    def test_interface(self) -> None:
-        """It is a shell, as the interface says."""
+    def test_service_provides_ipeershell(self) -> None:
         self.assertTrue(verifyObject(IPeerShell, self.one))
 
-    def test_chance(self) -> None:
-        """Nobody can foresee its nonces, nor whom it draws, from those that he has seen."""
+    def test_core_uses_an_unpredictable_random_source(self) -> None:
         self.assertIsInstance(self.one.core.turn.rng, random.SystemRandom)
 
-    def test_listens(self) -> None:
-        """It listens on its port and interface, and others reach it there."""
+    def test_service_listens_on_its_port_and_interface_and_advertises_them(self) -> None:
         self.one.start()
         [(port, _, backlog, interface)] = self.net.reactor.tcpServers
         self.assertEqual((port, interface, self.one.address), (5050, "127.0.0.1", ("127.0.0.1", 5050)))
         self.assertGreaterEqual(backlog, 1024)
 
-    def test_advertised(self) -> None:
-        """Others may be told another address, or only another host."""
+    def test_advertise_overrides_the_host_and_optionally_the_port(self) -> None:
         for advertise, address in ((("peer.example", 99), ("peer.example", 99)), (("1.2.3.4", None), ("1.2.3.4", 7))):
             service = PeerService(self.net.reactor, Settings(port=7, advertise=advertise), surroundings=Alone())
             service.start()
             self.assertEqual(service.address, address)
             self.assertEqual((service.core.membership.own.ip_addr, service.core.membership.own.port), address)
 
-    def test_port_taken(self) -> None:
-        """A taken port is an error that says which one, and what to do; nothing goes on deaf."""
+    def test_port_in_use_raises_an_error_with_the_port_and_advice(self) -> None:
         taken = CannotListenError("127.0.0.1", 5050, OSError(errno.EADDRINUSE, "Address already in use"))
         service = PeerService(RaisingMemoryReactor(listenException=taken), Settings(port=5050))
         error = self.assertRaises(CannotListen, service.start)
         for words in ("127.0.0.1 port 5050", "Address already in use", "Choose another port"):
             self.assertIn(words, str(error))
 
-    def test_apart(self) -> None:
-        """Two services in one process are two peers, and share nothing."""
+    def test_two_services_in_one_process_are_independent_peers(self) -> None:
         self.one.start()
         self.two.start()
         self.assertNotEqual(self.one.peer, self.two.peer)
         self.assertEqual(list(self.two.core.membership.entries), [self.two.peer])
 
 
-class TalkTests(ServiceCase):
-    """Services talk."""
+class MessagingTests(ServiceCase):
+    """Two joined services."""
 
-    def test_message(self) -> None:
-        """What one broadcasts the other hears, signed and over real frames."""
+    def test_broadcasts_are_delivered_in_both_directions(self) -> None:
         self.join()
         self.assertIn(Kind.READY, self.net.kinds(self.two))
         self.one.broadcast([encoded("a"), encoded("b")])
@@ -74,8 +67,7 @@ class TalkTests(ServiceCase):
         self.assertEqual(self.net.heard(self.two), [b"[%b,%b]" % (encoded("a"), encoded("b"))])
         self.assertEqual(self.net.heard(self.one), [b"[%b]" % encoded("c")])
 
-    def test_sleeps(self) -> None:
-        """If the machine slept for an hour nobody is thought dead."""
+    def test_one_hour_of_suspension_causes_no_failure_or_link_loss(self) -> None:
         self.join()
         self.net.reactor.rightNow += 3600
         self.net.run(30)
@@ -85,21 +77,18 @@ class TalkTests(ServiceCase):
 
 
 class LeaveTests(ServiceCase):
-    """The end of a service."""
+    """Stopping a service."""
 
-    def test_not_started(self) -> None:
-        """What was never started has left."""
+    def test_leave_before_the_start_succeeds_at_once(self) -> None:
         self.assertIsNone(self.successResultOf(self.one.leave()))
 
-    def test_alone(self) -> None:
-        """With nobody to tell, leaving is done at once; no deadline is left."""
+    def test_leave_without_neighbours_succeeds_at_once_and_leaves_no_timer(self) -> None:
         self.one.start()
         self.one.join([], genesis=True)
         self.successResultOf(self.one.leave())
         self.assertEqual(self.net.reactor.getDelayedCalls(), [])
 
-    def test_last_words(self) -> None:
-        """What was broadcast just before arrives, the others are told of the leave, and no deadline of ours is left."""
+    def test_leave_delivers_the_last_broadcast_notifies_peers_and_leaves_no_timer(self) -> None:
         self.join()
         self.two.broadcast([encoded("last")])
         left = self.two.leave()
@@ -110,8 +99,7 @@ class LeaveTests(ServiceCase):
         self.net.run(2 * LAN.linger)
         self.assertEqual(len(self.net.reactor.getDelayedCalls()), 1)
 
-    def test_bounded(self) -> None:
-        """If nobody answers, leaving takes no longer than its time-outs."""
+    def test_leave_without_responses_ends_within_its_timeouts(self) -> None:
         self.join()
         for one in self.net.wires:
             one.cut = True
@@ -121,15 +109,13 @@ class LeaveTests(ServiceCase):
         self.net.run(0.2 + CLOSE_TIMEOUT)
         self.successResultOf(left)
 
-    def test_twice(self) -> None:
-        """Leaving twice is leaving once."""
+    def test_leave_is_idempotent(self) -> None:
         self.join()
         self.assertIs(self.two.leave(), self.two.leave())
         self.net.run(10)
         self.successResultOf(self.two.leave())
 
-    def test_closed_for_newcomers(self) -> None:
-        """Who connects after we have left is cut off."""
+    def test_connection_after_the_leave_is_aborted(self) -> None:
         self.join()
         left = self.one.leave()
         for one in self.net.wires:

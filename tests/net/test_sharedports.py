@@ -1,4 +1,4 @@
-"""Dials from a port that is shared, as far as no socket is needed for it."""
+"""Tests for dialling from a shared port that need no sockets."""
 
 from __future__ import annotations
 
@@ -11,14 +11,13 @@ from twisted_p2p.system import machine
 
 
 class SharedPortTests(SynchronousTestCase):
-    """Who can share ports, and which."""
+    """Which reactors and ports can be shared."""
 
-    def test_reactor(self) -> None:
-        """A reactor that makes its connections in another way is not asked to."""
+    def test_reactor_that_is_not_posix_based_cannot_share_ports(self) -> None:
         self.assertFalse(can_share(MemoryReactorClock()))
 
-    def test_taken(self) -> None:
-        """An agreed port at which another program listens is left alone, where the system would not see to that."""
+    def test_agreed_port_with_another_listener_is_not_bound(self) -> None:
+        """Some systems would allow the bind."""
         asked: list[int] = []
         self.patch(machine, "is_shareable", lambda port: bool(asked.append(port)))
         shared = SharedPort(MemoryReactorClock(), 20_000)

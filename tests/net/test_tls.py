@@ -1,4 +1,4 @@
-"""TLS between two peers, without sockets: who is proven to be where, and what becomes of whoever speaks none."""
+"""Tests for TLS between peers, without sockets: authentication, tampering, and clients that do not use TLS."""
 
 from __future__ import annotations
 
@@ -22,24 +22,23 @@ from twisted_p2p.store.identity import Ed25519Signer
 
 
 class Raw(Protocol):
-    """Whoever connects by hand."""
+    """A hand-driven protocol that records what it receives."""
 
     def __init__(self) -> None:
         self.received = b""
 
     def dataReceived(self, data: bytes) -> None:
-        """Keep it."""
         self.received += data
 
 
 class Curt(Protocol):
-    """A program that is no peer: it says one thing to whatever comes, and hangs up."""
+    """A server that is not a peer: it sends a fixed response to any input, and closes the connection."""
 
     def __init__(self, said: bytes) -> None:
         self.said = said
 
     def dataReceived(self, data: bytes) -> None:
-        """That is no request."""
+        """Send the response and close."""
         assert self.transport is not None
         self.transport.write(self.said)
         self.transport.loseConnection()
@@ -62,24 +61,23 @@ Credentials(Ed25519Signer())
 
 
 class FrozenTimeTests(SynchronousTestCase):
-    """A test of an application that holds the time still, as freezegun does."""
+    """An application's tests freeze time, as freezegun does."""
 
-    def test_first(self) -> None:
-        """The first peer of the process can be made then, too."""
+    def test_first_certificate_can_be_created_while_time_is_frozen(self) -> None:
         done = subprocess.run([sys.executable, "-c", FROZEN], capture_output=True, text=True, check=False)
         self.assertEqual(done.stderr, "")
 
 
 class TLSCase(SynchronousTestCase):
-    """Two peers that speak TLS."""
+    """Provides two peers that use TLS."""
 
     def setUp(self) -> None:
-        """Neither is started."""
+        """Create both peers without starting them."""
         self.net = Net()
         self.one, self.two = self.net.service(5050, plaintext=False), self.net.service(5051, plaintext=False)
 
     def join(self, newcomer: PeerService) -> None:
-        """The first is a genesis, and the newcomer joins through it."""
+        """Start the first peer as a genesis, and join the newcomer through it."""
         self.one.start()
         self.one.join([], genesis=True)
         newcomer.start()
@@ -87,21 +85,20 @@ class TLSCase(SynchronousTestCase):
         self.net.run(2)
 
     def port(self) -> Any:
-        """What answers at the first one's port."""
+        """Return the factory that listens on the first peer's port."""
         return next(factory for port, factory, _, _ in self.net.reactor.tcpServers if port == 5050)
 
     def connect(self, client: Any) -> Wire:
-        """Somebody connects to the first one."""
+        """Connect a client to the first peer."""
         made = Wire(client, self.port().buildProtocol(None))
         self.net.wires.append(made)
         return made
 
 
-class AgreedTests(TLSCase):
-    """Both speak TLS."""
+class MutualTLSTests(TLSCase):
+    """Both ends use TLS."""
 
-    def test_joined(self) -> None:
-        """They join and talk; the connection has proven who they are, and nobody says #PROOF."""
+    def test_tls_authenticates_both_peers_without_a_proof_frame(self) -> None:
         seen: list[bytes] = []
         lines = self.one.core.lines_received
         self.patch(self.one.core, "lines_received", lambda n, ls, now: seen.extend(ls) or lines(n, ls, now))
@@ -115,8 +112,7 @@ class AgreedTests(TLSCase):
         self.assertFalse([line for line in seen if b"#PROOF" in line])
         self.assertTrue([line for line in seen if b"#HELLO" in line])
 
-    def test_long(self) -> None:
-        """What takes many records arrives at once and whole, whichever of the two has dialled."""
+    def test_message_of_many_records_arrives_whole_in_both_directions(self) -> None:
         self.join(self.two)
         for size in (2**14, 100_000, 250_000):
             for sender, reader in ((self.one, self.two), (self.two, self.one)):
@@ -127,8 +123,7 @@ class AgreedTests(TLSCase):
                 [bundle] = told.bundles
                 self.assertIn(b'"' + b"x" * size + b'"', bytes(bundle.messages), f"{size} bytes")
 
-    def test_nothing_readable(self) -> None:
-        """Nobody on the way reads a word."""
+    def test_messages_frames_and_peer_ids_are_not_readable_on_the_wire(self) -> None:
         carried = bytearray()
         pump = Wire.pump
 
@@ -144,8 +139,7 @@ class AgreedTests(TLSCase):
         for word in (b"SECRET", b"HELLO", self.one.peer.encode(), bytes.fromhex(self.one.peer)):
             self.assertNotIn(word, carried)
 
-    def test_somebody_elses_record(self) -> None:
-        """Who shows one key and introduces itself as another peer is hung up on."""
+    def test_hello_with_a_record_that_does_not_match_the_certificate_is_refused(self) -> None:
         self.join(self.two)
         liar, victim = Ed25519Signer(), Ed25519Signer()
         heard = Raw()
@@ -161,10 +155,10 @@ class AgreedTests(TLSCase):
 
 
 class TamperedTests(TLSCase):
-    """Somebody on the way changes what passes."""
+    """A man in the middle modifies the traffic."""
 
     def tamper(self, alter: Callable[[bytes], bytes]) -> Wire:
-        """Two that have joined; the next thing that the first says to the second is altered on the way."""
+        """Join both peers, and alter the next bytes that the first sends to the second."""
         self.join(self.two)
         [link] = self.one.core.overlay.active.values()
         protocol = self.one.connections.links[link.id]
@@ -178,33 +172,30 @@ class TamperedTests(TLSCase):
         return made
 
     def heard(self) -> int:
-        """How many bundles the second one was handed."""
+        """Return the number of bundles delivered to the second peer."""
         return sum(len(told.bundles) for told in self.net.told[self.two] if isinstance(told, Deliver))
 
-    def test_altered(self) -> None:
-        """One changed bit anywhere ends the connection, and nothing of it is delivered; the next one brings it."""
+    def test_flipped_bit_closes_the_connection_and_the_message_arrives_on_the_next(self) -> None:
         for place in (0, 3, 5, 40, -1):
             self.setUp()
             made = self.tamper(lambda said, at=place: _flipped(said, at))
             self.assertEqual(self.heard(), 0, place)
-            if place != 3:  # the length of a record: one that is longer is still awaited
+            if place != 3:  # byte 3 is in the record length, and the rest of a longer record is still awaited
                 self.net.run()
                 self.assertEqual(made.lost, [True, True], place)
                 self.net.run(20)
                 self.assertEqual(self.heard(), 1, place)
 
-    def test_replayed(self) -> None:
-        """What comes once more ends the connection, and is not delivered twice."""
+    def test_replayed_record_closes_the_connection_and_is_not_delivered_twice(self) -> None:
         made = self.tamper(lambda said: said + said)
         self.net.run()
         self.assertEqual((self.heard(), made.lost), (1, [True, True]))
 
-    def test_truncated(self) -> None:
-        """Of what is cut off, also where one record ends, nothing is taken for the whole; the rest comes later."""
+    def test_truncated_record_is_not_delivered_and_the_message_arrives_later(self) -> None:
         made = self.tamper(lambda said: said[: len(said) // 2])
         self.assertEqual(self.heard(), 0)
         made.transports[0].disconnecting = made.transports[1].disconnecting = True
-        while made.pump():  # and no other connection, by which the rest could come
+        while made.pump():  # pump only this connection, so that the message cannot arrive on another
             pass
         self.assertEqual((self.heard(), made.lost), (0, [True, True]))
         self.net.run(20)
@@ -218,17 +209,15 @@ def _flipped(data: bytes, place: int) -> bytes:
 
 
 class RefusedTests(TLSCase):
-    """Whoever speaks no TLS, or another one, gets nowhere, and costs little."""
+    """Connections without TLS, or with unsuitable TLS, are rejected cheaply."""
 
-    def test_without(self) -> None:
-        """A peer without TLS is told why, whichever of the two has dialled."""
+    def test_plaintext_peer_that_dials_a_tls_peer_reports_no_tls(self) -> None:
         plain = self.net.service(5052)
         self.join(plain)
         self.assertEqual(self.net.reasons(plain), {"no-tls"})
         self.assertNotIn(Kind.LINK_UP, self.net.kinds(self.one))
 
-    def test_dials_one_without(self) -> None:
-        """The other way round, too."""
+    def test_tls_peer_that_dials_a_plaintext_peer_reports_no_tls(self) -> None:
         plain = self.net.service(5052)
         plain.start()
         plain.join([], genesis=True)
@@ -237,8 +226,7 @@ class RefusedTests(TLSCase):
         self.net.run(2)
         self.assertEqual(self.net.reasons(self.two), {"no-tls"})
 
-    def test_dials_no_peer(self) -> None:
-        """Who dials another program hears so, and not that the two disagree on encryption."""
+    def test_dial_to_another_protocol_is_not_reported_as_a_tls_mismatch(self) -> None:
         for said, reason in (
             (b"HTTP/1.1 400 Bad Request\r\n\r\n", "bad-frame"),
             (b"<!DOCTYPE HTML>", "bad-frame"),
@@ -253,8 +241,8 @@ class RefusedTests(TLSCase):
             self.net.run(1)
             self.assertEqual(self.net.reasons(self.two), {reason}, said)
 
-    def test_dials_other_tls(self) -> None:
-        """The same where that program speaks TLS for something else, as a web server does."""
+    def test_dial_to_a_tls_server_without_our_alpn_reports_a_bad_frame(self) -> None:
+        """A web server is such a server."""
         credentials = Credentials(Ed25519Signer())
         credentials._context.set_alpn_select_callback(lambda *_: SSL.NO_OVERLAPPING_PROTOCOLS)
         self.net.reactor.listenTCP(
@@ -265,8 +253,7 @@ class RefusedTests(TLSCase):
         self.net.run(1)
         self.assertEqual(self.net.reasons(self.two), {"bad-frame"})
 
-    def test_strangers(self) -> None:
-        """Other protocols are told apart by their first bytes, and hung up on at once."""
+    def test_other_protocols_are_detected_by_their_first_bytes_and_disconnected(self) -> None:
         self.one.start()
         strangers: list[str] = []
         self.patch(StrangerLog, "met", lambda log, host, port, spoke, now: strangers.append(spoke))
@@ -280,8 +267,7 @@ class RefusedTests(TLSCase):
         self.assertEqual(strangers, ["HTTP, not p2p", "SSH, not p2p", "no TLS"])
         self.assertEqual(self.one.connections.links, {})
 
-    def test_old_tls(self) -> None:
-        """Nothing below version 1.3, and nothing without a certificate or our protocol inside."""
+    def test_tls_1_2_and_a_missing_certificate_or_alpn_are_refused(self) -> None:
         self.one.start()
         for case in ("1.2", "no certificate", "no protocol"):
             context = SSL.Context(SSL.TLS_METHOD)
@@ -303,8 +289,7 @@ class RefusedTests(TLSCase):
             self.assertEqual((self.one.connections.links, heard.received), ({}, told), case)
             self.assertGreater(self.one.core.turn.counts["link_end_no-tls"], 0)
 
-    def test_never_shakes_hands(self) -> None:
-        """Who connects and says nothing, or only the beginning of a handshake, is hung up on in time."""
+    def test_silent_or_incomplete_tls_handshake_times_out(self) -> None:
         self.one.start()
         for first in (b"", b"\x16\x03\x01\x02\x00"):
             raw = Raw()

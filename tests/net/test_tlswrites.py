@@ -1,4 +1,4 @@
-"""When bytes are written to an encrypted connection, and in how many parts."""
+"""Tests for the timing and coalescing of writes to a TLS connection."""
 
 from __future__ import annotations
 
@@ -16,18 +16,17 @@ from twisted_p2p.store.identity import Ed25519Signer
 
 
 class Reader(Protocol):
-    """Keeps what has come."""
+    """Records the received bytes."""
 
     def __init__(self) -> None:
         self.received = b""
 
     def dataReceived(self, data: bytes) -> None:
-        """Keep it."""
         self.received += data
 
 
 class Socket(Transport):
-    """A connection in memory with the buffer of Twisted's own, and a socket that takes `room` bytes."""
+    """An in-memory transport with Twisted's buffer attributes, and a socket that accepts `room` bytes."""
 
     dataBuffer = b""
     _tempDataLen = 0
@@ -36,11 +35,11 @@ class Socket(Transport):
         super().__init__()
         self.room = 1 << 20
         self.sent: list[bytes] = []
-        """What went into the socket at once."""
+        """The data that was written directly to the socket."""
         self.is_lost = False
 
     def writeSomeData(self, data: bytes) -> int | Exception:
-        """Take what there is room for."""
+        """Accept as many bytes as fit."""
         if self.is_lost:
             return ConnectionLost()
         taken = data[: self.room]
@@ -49,16 +48,16 @@ class Socket(Transport):
         return len(taken)
 
     def write(self, data: bytes) -> None:
-        """Leave it to the reactor."""
+        """Buffer the data for the reactor."""
         self._tempDataLen += len(data)
         super().write(data)
 
 
-class WritesTests(SynchronousTestCase):
-    """Two ends of one connection whose handshake is done."""
+class CoalescedWritesTests(SynchronousTestCase):
+    """Both ends of a connection, after the handshake."""
 
     def setUp(self) -> None:
-        """A dialler, at whose socket a test looks, and a listener."""
+        """Connect a client, whose socket the tests inspect, to a server."""
         self.clock = Clock()
         self.ends: list[Any] = []
         self.sockets = [Socket(), Socket()]
@@ -73,7 +72,7 @@ class WritesTests(SynchronousTestCase):
         self.end, self.socket = self.ends[0], self.sockets[0]
 
     def carry(self) -> None:
-        """Bring to each end what the other one has written, until nothing moves."""
+        """Deliver written bytes in both directions until both ends are idle."""
         while any(socket.sent or socket.value() for socket in self.sockets):
             for number, socket in enumerate(self.sockets):
                 data = b"".join(socket.sent) + socket.take()
@@ -82,20 +81,18 @@ class WritesTests(SynchronousTestCase):
                     self.ends[1 - number].dataReceived(data)
 
     def received(self) -> bytes:
-        """What the listener's application has."""
+        """Return the bytes that the server's application has received."""
         self.carry()
         return bytes(self.ends[1].wrappedProtocol.received)
 
-    def test_alone(self) -> None:
-        """A write after a pause is in the socket before the reactor has turned."""
+    def test_write_on_an_idle_connection_goes_directly_to_the_socket(self) -> None:
         for end, socket in zip(self.ends, self.sockets, strict=True):
             end.write(b"alone")
             self.assertEqual((len(socket.sent), socket.value()), (1, b""))
         self.assertEqual(self.clock.getDelayedCalls(), [])
         self.assertEqual(self.received(), b"alone")
 
-    def test_soon_after(self) -> None:
-        """What is written soon after goes out in the next turn, in one record."""
+    def test_following_writes_are_coalesced_into_one_record_in_the_next_iteration(self) -> None:
         for number in range(100):
             self.end.write(b"%d," % number)
         self.assertEqual(len(self.socket.sent), 1)
@@ -104,16 +101,14 @@ class WritesTests(SynchronousTestCase):
         self.assertLess(len(self.socket.sent[1]), 350)
         self.assertEqual(self.received(), b"".join(b"%d," % number for number in range(100)))
 
-    def test_much(self) -> None:
-        """Much does not wait."""
+    def test_large_writes_are_flushed_without_waiting_for_the_reactor(self) -> None:
         for _ in range(5):
             self.end.write(b"x" * 40_000)
         self.assertEqual(len(self.socket.sent), 3)
         self.assertEqual(self.received(), b"x" * 200_000)
         self.assertEqual(self.clock.getDelayedCalls(), [])
 
-    def test_full_socket(self) -> None:
-        """What a socket does not take is left to the reactor, and nothing overtakes it."""
+    def test_data_that_the_socket_rejects_is_buffered_in_order(self) -> None:
         self.socket.room = 100
         for size in (1_000, 10):
             self.end.write(b"x" * size)
@@ -121,14 +116,12 @@ class WritesTests(SynchronousTestCase):
         self.assertEqual([len(part) for part in self.socket.sent], [100])
         self.assertEqual(self.received(), b"x" * 1_010)
 
-    def test_lost(self) -> None:
-        """That a socket is gone is left to the reactor, which ends the connection."""
+    def test_socket_error_is_left_to_the_reactor(self) -> None:
         self.socket.is_lost = True
         self.end.write(b"never read")
         self.assertTrue(self.socket.value())
 
-    def test_closed(self) -> None:
-        """What waits goes out before the connection is closed, and is forgotten when it is gone."""
+    def test_coalesced_data_is_flushed_on_close_and_dropped_on_connection_loss(self) -> None:
         for text in (b"first ", b"last"):
             self.end.write(text)
         self.end.loseConnection()
@@ -138,8 +131,7 @@ class WritesTests(SynchronousTestCase):
         self.ends[1].connectionLost(None)
         self.assertEqual(self.clock.getDelayedCalls(), [])
 
-    def test_bulky(self) -> None:
-        """Where a connection begins to carry much, all arrives in the order in which it was written."""
+    def test_switch_to_bulk_mode_preserves_the_order_of_writes(self) -> None:
         self.end.write(b"1")
         self.end.write(b"2")
         write = make_bulky(self.end)

@@ -1,4 +1,4 @@
-"""The turns of a peer: what is called, told and committed, in which order, and when."""
+"""Tests for the order and timing of a peer's turns."""
 
 from __future__ import annotations
 
@@ -8,11 +8,10 @@ from twisted_p2p.core.config import LAN
 from twisted_p2p.core.shell import Told
 
 
-class TurnsTests(ServiceCase):
-    """Two peers talk, each in turns of its own."""
+class TurnRunnerTests(ServiceCase):
+    """Two joined peers, each with its own turns."""
 
-    def test_one_timer(self) -> None:
-        """A service keeps one delayed call, whatever it waits for."""
+    def test_each_service_keeps_exactly_one_timer(self) -> None:
         self.join()
         self.net.run(2 * LAN.linger)
         self.assertEqual(len(self.net.reactor.getDelayedCalls()), 2)
@@ -21,8 +20,7 @@ class TurnsTests(ServiceCase):
         self.net.run(100)
         self.assertEqual(len(self.net.reactor.getDelayedCalls()), 2)
 
-    def test_timer_is_in_time(self) -> None:
-        """The delayed call comes no later than the core's first deadline, also when a nearer one is set."""
+    def test_timer_fires_no_later_than_the_earliest_deadline_of_the_core(self) -> None:
         self.join()
         for _ in range(50):
             self.net.run(0.37)
@@ -30,8 +28,7 @@ class TurnsTests(ServiceCase):
             wakes = [service.core.next_wake for service in (self.one, self.two)]
             self.assertLessEqual(first, min(wake for wake in wakes if wake is not None) + 1e-6)
 
-    def test_broadcast_in_a_callback(self) -> None:
-        """A callback may broadcast: that is done once the core has finished what it does, in order."""
+    def test_broadcasts_from_a_callback_run_in_order_after_the_current_turn(self) -> None:
         self.join()
         own = self.two.core.spread.own
         seen: list[int] = []

@@ -1,4 +1,4 @@
-"""Who speaks another protocol to our port is told from a peer, hung up on, and logged within a bound."""
+"""Tests that clients of other protocols are detected, disconnected, and logged with a rate limit."""
 
 from __future__ import annotations
 
@@ -18,41 +18,38 @@ from twisted_p2p.net.wrongprotocol import AGAIN, what_it_spoke
 REQUEST = b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"
 
 
-class WhatItSpokeTests(SynchronousTestCase):
-    """A protocol is told by its first bytes."""
+class DetectProtocolTests(SynchronousTestCase):
+    """Detecting a protocol by its first bytes."""
 
-    def test_known(self) -> None:
-        """The protocols that are met on the ports of this world, and our own first version, are named."""
+    def test_common_protocols_and_our_first_version_are_named(self) -> None:
         for first, words in (
             (REQUEST, "HTTP, not p2p"),
             (b"CONNECT example.org:443 HTTP/1.1\r\n", "HTTP, not p2p"),
             (b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", "HTTP, not p2p"),
             (bytes.fromhex("16030100a5010000a10303"), "TLS, not p2p"),
             (b"SSH-2.0-OpenSSH_9.6\r\n", "SSH, not p2p"),
-            (b'0000000042{"title": "#ASK_RANDOM_NODE"', "the first version of p2p, which is not understood any more"),
-            (b'        42{"title": "#ASK_RANDOM_NODE"', "the first version of p2p, which is not understood any more"),
-            (b'42        {"title": "#ASK_RANDOM_NODE"', "the first version of p2p, which is not understood any more"),
-            (b"0000000042", "the first version of p2p, which is not understood any more"),
+            (b'0000000042{"title": "#ASK_RANDOM_NODE"', "the first version of p2p, which is no longer supported"),
+            (b'        42{"title": "#ASK_RANDOM_NODE"', "the first version of p2p, which is no longer supported"),
+            (b'42        {"title": "#ASK_RANDOM_NODE"', "the first version of p2p, which is no longer supported"),
+            (b"0000000042", "the first version of p2p, which is no longer supported"),
         ):
             self.assertEqual(what_it_spoke(first), words)
 
-    def test_unknown(self) -> None:
-        """What is none of them is left to whoever reads frames."""
+    def test_unrecognised_bytes_are_left_to_the_frame_parser(self) -> None:
         for first in (b"", b"\n", b"GET", b"GETTING ON", b"220 mail.example.org ESMTP\r\n", b"0000000042\n", b"\x16"):
             self.assertEqual(what_it_spoke(first), "")
 
     @given(st.text(" \t\r\n", max_size=12), st.text(max_size=20))
-    def test_frames(self, before: str, rest: str) -> None:
-        """Nothing that may become a frame is taken for another protocol, wherever its first read ends."""
+    def test_start_of_a_frame_is_never_detected_as_another_protocol(self, before: str, rest: str) -> None:
         self.assertEqual(what_it_spoke(before.encode()), "")
         self.assertEqual(what_it_spoke(f"{before}{{{rest}".encode()), "")
 
 
-class StrangerTests(SynchronousTestCase):
-    """Strangers connect to a service."""
+class WrongProtocolClientTests(SynchronousTestCase):
+    """Clients of other protocols connect to a service."""
 
     def setUp(self) -> None:
-        """A service that listens; what is logged is kept."""
+        """Start a service, and capture the log."""
         self.net = Net()
         self.service = self.net.service()
         self.service.start()
@@ -62,12 +59,12 @@ class StrangerTests(SynchronousTestCase):
         self.addCleanup(globalLogPublisher.removeObserver, self.keep)
 
     def keep(self, event: LogEvent) -> None:
-        """Keep a line of ours."""
+        """Record a line from the p2p namespace."""
         if event.get("log_namespace") == "p2p":
             self.logged.append(formatEvent(event))
 
     def connect(self, *reads: bytes, host: str = "192.168.1.1") -> Transport:
-        """Somebody connects, and sends this."""
+        """Connect a client that sends these reads."""
         client = IPv4Address("TCP", host, 54321)
         link, transport = LinkFactory(self.service.connections).buildProtocol(None), Transport(client, client)
         link.makeConnection(transport)
@@ -75,27 +72,26 @@ class StrangerTests(SynchronousTestCase):
             link.dataReceived(read)
         return transport
 
-    def test_hung_up(self) -> None:
-        """A stranger gets one word and a closed connection at once, also in the middle of its first line."""
+    def test_client_gets_a_bye_and_is_disconnected_even_within_its_first_line(self) -> None:
         for first in (REQUEST, bytes.fromhex("16030100a5010000a10303"), b"SSH-2.0-x\r\n", b'0000000042{"title": "#'):
             transport = self.connect(first, b"more\n")
             self.assertEqual(wire.decode(transport.take().strip()), wire.Bye("bad-frame"))
             self.assertTrue(transport.disconnecting)
         self.assertEqual(len(self.logged), 4)
 
-    def test_line(self) -> None:
-        """One line in the log says who spoke what; nothing of what it sent is in it."""
+    def test_log_line_names_address_and_protocol_but_none_of_the_received_bytes(self) -> None:
         self.connect(b"GET /\x1b[2J\nforged HTTP/1.1\r\n\r\n")
-        self.assertEqual(self.logged, ["A client at 192.168.1.1 port 54321 spoke HTTP, not p2p: hung up."])
+        self.assertEqual(
+            self.logged, ["Closed the connection from 192.168.1.1 port 54321: the client used HTTP, not p2p."]
+        )
 
-    def test_only_at_the_beginning(self) -> None:
-        """What comes later on a connection is no matter of protocols."""
+    def test_only_the_first_read_is_checked_for_other_protocols(self) -> None:
         transport = self.connect(b"\n", REQUEST)
         self.assertTrue(transport.disconnecting)
         self.assertEqual(self.logged, [])
 
-    def test_dialled(self) -> None:
-        """Whoever we have dialled ourselves is hung up on as well; whoever dialled tells why."""
+    def test_dialled_server_of_another_protocol_is_disconnected_but_not_logged(self) -> None:
+        """The caller of the dial reports the reason."""
         self.service.join([("127.0.0.1", 1)])
         [(_, _, factory, _, _)] = self.net.reactor.tcpClients
         link, transport = factory.buildProtocol(None), Transport()
@@ -104,27 +100,23 @@ class StrangerTests(SynchronousTestCase):
         self.assertTrue(transport.disconnecting)
         self.assertEqual(self.logged, [])
 
-    def test_flood(self) -> None:
-        """However many strangers come, few lines are logged in a minute; the next one tells how many there were.
-
-        Who was only counted is logged when it comes again.
-        """
+    def test_flood_of_clients_is_rate_limited_and_summarised(self) -> None:
+        """A client that was only counted is logged when it connects again."""
         for number in range(LINES + 50):
             self.connect(REQUEST, host=f"10.0.{number}.1")
         self.assertEqual(len(self.logged), LINES + 1)
-        self.assertEqual(self.logged[-1], "Further such clients are not logged, but counted, for 60 s.")
+        self.assertEqual(self.logged[-1], "Further such clients are counted instead of logged for 60 s.")
         self.net.run(PERIOD)
         self.logged.clear()
         self.connect(REQUEST, host=f"10.0.{LINES}.1")
-        self.assertEqual(self.logged[0], "50 more clients that speak no p2p were hung up on.")
+        self.assertEqual(self.logged[0], "50 more connections from non-p2p clients were closed.")
         self.assertEqual(len(self.logged), 2)
         self.net.run(PERIOD)
         self.logged.clear()
         self.connect(REQUEST, host="192.168.1.2")
         self.assertEqual(len(self.logged), 1)
 
-    def test_health_check(self) -> None:
-        """Who asks by HTTP every few seconds whether we are there is logged once an hour."""
+    def test_recurring_health_check_is_logged_once_an_hour(self) -> None:
         for _ in range(200):
             self.connect(REQUEST, host="127.0.0.1")
             self.net.run(5.0)
@@ -133,13 +125,12 @@ class StrangerTests(SynchronousTestCase):
         self.connect(REQUEST, host="127.0.0.1")
         self.assertEqual(len(self.logged), 2)
 
-    def test_flood_of_bans(self) -> None:
-        """Whoever is banned under ever more keys fills no log either."""
+    def test_flood_of_bans_is_rate_limited_and_summarised(self) -> None:
         for number in range(LINES + 50):
             self.service._perform([Banned(f"{number:064x}", 2e9, "bad-frame")])
         self.assertEqual(len(self.logged), LINES + 1)
-        self.assertTrue(self.logged[0].startswith("Banned, until when, and why: 00000"))
-        self.assertEqual(self.logged[-1], "Further bans are not logged, but counted, for 60 s.")
+        self.assertTrue(self.logged[0].startswith("Banned (subject, expiry, reason): 00000"))
+        self.assertEqual(self.logged[-1], "Further bans are counted instead of logged for 60 s.")
         self.net.run(PERIOD)
         self.logged.clear()
         self.service._perform([Banned("ab" * 32, 2e9, "bad-frame")])

@@ -1,1 +1,1 @@
-"""Tests of what differs between operating systems."""
+"""Tests for the operating system abstractions."""

@@ -1,4 +1,4 @@
-"""The modules for Windows and for other systems, read without either of them: callers can't tell them apart."""
+"""Checks that the POSIX and Windows modules have the same API, by parsing them without importing them."""
 
 import ast
 from pathlib import Path
@@ -12,7 +12,7 @@ PAIRS = (("posix", "windows"), ("posixdisk", "windisk"))
 
 
 def public(source):
-    """What a module has for others: the arguments and result of each function, and of all else that there is such."""
+    """Return a module's public names, with the signature of each function."""
     found = {}
     for node in ast.parse(source).body:
         if isinstance(node, ast.FunctionDef):
@@ -27,7 +27,7 @@ def public(source):
 
 
 def undocumented(source):
-    """The public functions of a module that have no docstring."""
+    """Return the public functions of a module that have no docstring."""
     functions = [node for node in ast.parse(source).body if isinstance(node, ast.FunctionDef)]
     return [each.name for each in functions if not each.name.startswith("_") and not ast.get_docstring(each)]
 
@@ -36,20 +36,17 @@ class HalvesTests(SynchronousTestCase):
     def read(self, name):
         return (FOLDER / f"{name}.py").read_text(encoding="utf-8")
 
-    def test_same(self):
-        """What runs on one system finds the same functions, with the same arguments, on the other."""
+    def test_posix_and_windows_modules_have_the_same_names_and_signatures(self):
         for pair in PAIRS:
             one, other = (public(self.read(name)) for name in pair)
             self.assertIn("def ", self.read(pair[0]))
             self.assertEqual(one, other)
 
-    def test_explained(self):
-        """Whoever writes a call finds in the first module of each pair what it does."""
+    def test_all_public_posix_functions_are_documented(self):
         for name, _ in PAIRS:
             self.assertEqual(undocumented(self.read(name)), [])
 
-    def test_told_apart(self):
-        """Another argument, default, result, function or constant is a difference."""
+    def test_comparison_detects_changed_signatures_functions_and_constants(self):
         first = public("X = 1\ndef f(a: int, b: int = 0) -> int: ...")
         for other in (
             "X = 1\ndef f(a: int, b: int = 1) -> int: ...",

@@ -1,4 +1,4 @@
-"""Waiting for descriptors where Python has no `select.poll`."""
+"""Tests for the fallback that replaces a missing `select.poll`."""
 
 import os
 
@@ -8,16 +8,15 @@ from tests.systems import posix_only
 from twisted_p2p.system.polling import POLLHUP, POLLIN, POLLOUT, SelectPoll
 
 
-@posix_only("only sockets can be waited for on Windows")
+@posix_only("Windows can wait only for sockets")
 class SelectPollTests(SynchronousTestCase):
-    """It tells what `select.poll` tells."""
+    """`SelectPoll` reports the same events as `select.poll`."""
 
     def setUp(self) -> None:
         self.reading, self.writing = os.pipe()
         self.poll = SelectPoll()
 
-    def test_read(self) -> None:
-        """That something can be read is told, and that there is nothing yet."""
+    def test_pipe_is_reported_readable_only_when_it_has_data(self) -> None:
         self.addCleanup(os.close, self.writing)
         self.addCleanup(os.close, self.reading)
         self.poll.register(self.reading, POLLIN)
@@ -25,15 +24,13 @@ class SelectPollTests(SynchronousTestCase):
         os.write(self.writing, b"x")
         self.assertEqual(self.poll.poll(), [(self.reading, POLLIN)])
 
-    def test_written(self) -> None:
-        """That a pipe takes more is told."""
+    def test_pipe_with_free_space_is_reported_writable(self) -> None:
         self.addCleanup(os.close, self.writing)
         self.addCleanup(os.close, self.reading)
         self.poll.register(self.writing, POLLOUT)
         self.assertEqual(self.poll.poll(), [(self.writing, POLLOUT)])
 
-    def test_gone(self) -> None:
-        """That the other end has gone is told, whichever end that is."""
+    def test_closed_other_end_is_reported_for_both_ends_of_a_pipe(self) -> None:
         self.poll.register(self.writing, POLLHUP)
         self.assertEqual(self.poll.poll(0), [])
         os.close(self.reading)

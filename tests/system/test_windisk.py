@@ -10,11 +10,11 @@ from tests.systems import IS_WINDOWS
 from twisted_p2p.system import disk
 
 
-class DiskTests(SynchronousTestCase):
-    """What other programs do with a file meanwhile."""
+class WindowsDiskTests(SynchronousTestCase):
+    """File operations while another program has the file open."""
 
     if not IS_WINDOWS:
-        skip = "other systems have these functions by themselves"
+        skip = "other systems provide these semantics natively"
 
     def setUp(self) -> None:
         self.path = Path(self.mktemp()).absolute()
@@ -22,28 +22,25 @@ class DiskTests(SynchronousTestCase):
         self.new = self.path.with_name("new")
         self.new.write_bytes(b"new")
 
-    def test_held(self) -> None:
-        """A file that a virus scanner has open for a moment is replaced once that has closed it."""
+    def test_replace_is_retried_until_a_virus_scanner_closes_the_file(self) -> None:
         scanner = self.path.open("rb")
         threading.Timer(0.1, scanner.close).start()
         disk.replace(self.new, self.path)
         self.assertEqual(self.path.read_bytes(), b"new")
 
-    def test_kept(self) -> None:
-        """One that stays open is an error, and is not lost."""
+    def test_replace_of_a_file_that_stays_open_fails_and_loses_nothing(self) -> None:
         with self.path.open("rb"):
             self.assertRaises(PermissionError, disk.replace, self.new, self.path)
         self.assertEqual((self.path.read_bytes(), self.new.read_bytes()), (b"old", b"new"))
 
-    def test_open(self) -> None:
-        """What a peer has open can be renamed and removed, as the file of its events is rotated."""
+    def test_file_that_a_peer_has_open_can_be_renamed(self) -> None:
+        """Rotating the events file needs this."""
         file = disk.open_file(self.path, os.O_RDWR)
         self.addCleanup(os.close, file)
         self.path.rename(self.path.with_name("rotated"))
         self.assertEqual(disk.read_at(file, 10, 0), b"old")
 
-    def test_changed(self) -> None:
-        """That a file was written to is seen by a time that `utime` does not set, by its path as well."""
+    def test_change_time_advances_after_a_write_despite_utime(self) -> None:
         before = disk.changed(str(self.path), self.path.stat())
         self.assertGreater(before, 0)
         threading.Event().wait(0.05)

@@ -1,4 +1,4 @@
-"""Who can read a secret on Windows. `python -m tests.wine tests.system` runs these tests under Wine."""
+"""Tests for the ACLs of secret files on Windows. `python -m tests.wine tests.system` runs them under Wine."""
 
 import os
 from pathlib import Path
@@ -12,19 +12,18 @@ from twisted_p2p.store.privacy import advice
 from twisted_p2p.system import disk
 
 
-class RightsTests(SynchronousTestCase):
-    """What a user is told of a file, by its access list."""
+class AccessListTests(SynchronousTestCase):
+    """The advice that a user gets for a file's ACL."""
 
     if not IS_WINDOWS:
         skip = "only Windows has access lists"
 
     def told(self, path: Path) -> str:
-        """What to do about it."""
+        """Return the advice for a file."""
         with path.open("rb") as file:
             return advice(file.fileno(), path)
 
-    def test_private(self) -> None:
-        """What is made for its owner alone is fine, and so is all in a folder that is made so."""
+    def test_private_file_needs_no_advice_and_private_folder_is_usable(self) -> None:
         path = Path(self.mktemp())
         self.assertEqual(self.told(write_secret(path, b"secret")), "")
         folder = Path(self.mktemp())
@@ -50,15 +49,15 @@ class RightsTests(SynchronousTestCase):
         write_secret(Path(self.mktemp()), b"secret")
         self.assertEqual(len(lengths), 1)
 
-    def test_everybody(self) -> None:
-        """What others can read is refused, with the command that takes that right from them."""
+    def test_world_readable_file_gets_the_icacls_command_that_restricts_it(self) -> None:
         said = self.told(write_secret(Path(self.mktemp()), b"secret", 0o644))
         self.assertRegex(
-            said, r'make it yours alone, by: icacls "[A-Z]:\\.*" /inheritance:r /grant:r ".*:F" /remove:g \*S-1-1-0'
+            said,
+            r'restrict it to your user with: icacls "[A-Z]:\\.*" /inheritance:r /grant:r ".*:F" /remove:g '
+            r"\*S-1-1-0",
         )
 
-    def test_data_directory(self) -> None:
-        """A peer's key is private, and one that is not is not used."""
+    def test_peer_key_is_created_private_and_a_world_readable_key_is_refused(self) -> None:
         folder = Path(self.mktemp()).absolute()
         DataDir.open(folder).close()
         self.assertEqual(self.told(folder / "key"), "")

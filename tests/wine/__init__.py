@@ -1,1 +1,1 @@
-"""Windows' own Python on Linux, under Wine: `setup` installs it, `python` starts it, `python -m tests.wine` tests."""
+"""Windows Python under Wine: `setup` installs it, `python` starts it, and `python -m tests.wine` runs the tests."""

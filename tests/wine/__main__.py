@@ -1,6 +1,6 @@
-"""Runs unit tests in Python for Windows: `python -m tests.wine [MODULE...]`; without a name all that touch the system.
+"""Runs unit tests in Windows Python: `python -m tests.wine [MODULE...]`. The default is all OS-dependent modules.
 
-Some modules run in one process at a time, so that one that hangs costs only its time limit.
+The modules run in batches with one process each, so that a hanging module costs only one timeout.
 """
 
 from __future__ import annotations
@@ -20,16 +20,16 @@ import attrs
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
 TOGETHER = 9
-"""Modules in one process, which takes some seconds to start."""
+"""Modules per process. A process takes several seconds to start."""
 LIMIT = 600.0
-"""Seconds for one process."""
+"""The timeout of one process, in seconds."""
 SAME = ("core", "sim", "bench", "fuzz")
-"""Folders of tests of what does the same on every system."""
+"""The test packages that behave the same on every system."""
 
 
 @attrs.frozen
 class Result:
-    """What has come of some modules."""
+    """The result of one batch of modules."""
 
     modules: list[str]
     count: int
@@ -38,8 +38,8 @@ class Result:
 
 
 def run(modules: list[str]) -> Result:
-    """Run them in one process."""
-    # On the drive C: of Windows. Trial takes what a killed run has left for a folder in use, so each run has its own.
+    """Run the modules in one process."""
+    # Use a new folder on drive C: for each run, because trial treats one left by a killed run as in use.
     drive = Path(os.environ.get("WINPYTHON_HOME") or Path.home() / ".cache/winpython") / "prefix/drive_c"
     folder = tempfile.mkdtemp(dir=drive)
     command = [str(HERE / "python"), "-m", "twisted.trial", "--reporter=verbose", *modules]
@@ -56,14 +56,14 @@ def run(modules: list[str]) -> Result:
         )
         output = done.stdout
     except subprocess.TimeoutExpired as error:
-        output = (error.stdout or b"") + b"\nIt took too long.\n"
+        output = (error.stdout or b"") + b"\nThe process timed out.\n"
     finally:
         shutil.rmtree(folder, ignore_errors=True)
     return read(modules, output.decode(errors="replace").replace("\r", ""))
 
 
 def read(modules: list[str], output: str) -> Result:
-    """What trial has printed of some modules."""
+    """Parse trial's output for a batch of modules."""
     end = re.search(r"^Ran (\d+) tests", output, re.MULTILINE)
     if end is None:
         return Result(modules, 0, modules, output)
@@ -74,7 +74,7 @@ def read(modules: list[str], output: str) -> Result:
 
 
 def portions() -> list[list[str]]:
-    """The names of all modules that touch the system, some at a time."""
+    """Return the names of all OS-dependent test modules, in batches."""
     files = sorted(ROOT.glob("tests/**/test_*.py"))
     names = [".".join(file.relative_to(ROOT).with_suffix("").parts) for file in files]
     names = [name for name in names if name.split(".")[1] not in SAME]
@@ -82,11 +82,11 @@ def portions() -> list[list[str]]:
 
 
 def main() -> int:
-    """The number of tests that have failed, up to 1."""
+    """Run the tests. Return 1 if any has failed, and otherwise 0."""
     parser = argparse.ArgumentParser(prog="python -m tests.wine", description=__doc__)
-    parser.add_argument("--jobs", type=int, default=2, help="processes at a time [%(default)s]")
-    parser.add_argument("--verbose", action="store_true", help="show all that trial prints, not the failures only")
-    parser.add_argument("modules", nargs="*", help="as trial takes them: tests.store.test_parts")
+    parser.add_argument("--jobs", type=int, default=2, help="number of parallel processes [%(default)s]")
+    parser.add_argument("--verbose", action="store_true", help="show trial's full output, not only the failures")
+    parser.add_argument("modules", nargs="*", help="module names as for trial, such as tests.store.test_parts")
     options = parser.parse_args()
     with ThreadPoolExecutor(options.jobs) as pool:
         results = []
@@ -95,7 +95,7 @@ def main() -> int:
             # A process that hangs or crashes prints no report, so show its last lines.
             report = result.output.partition("=" * 79)[2] or result.output[-2_000:]
             shown = result.output if options.verbose else report if result.failed else ""
-            print(shown, f"{result.count} tests of {result.modules[0]} and so on", flush=True)
+            print(shown, f"{result.count} tests in the batch that starts with {result.modules[0]}", flush=True)
     failed = [name for result in results for name in result.failed]
     print(f"\n{sum(result.count for result in results)} tests ran, {len(failed)} failed.", *failed, sep="\n")
     return bool(failed)

@@ -1,4 +1,4 @@
-"""What a shared file is made of."""
+"""Tests for the manifests of shared files."""
 
 from __future__ import annotations
 
@@ -28,8 +28,8 @@ ROOT = Path(__file__).resolve().parents[3]
 class ManifestTests(SynchronousTestCase):
     """Pieces and their hashes."""
 
-    def test_sizes(self) -> None:
-        """Longer files have longer pieces, so that their lists stay short, and no piece fills the memory."""
+    def test_piece_size_grows_with_the_file_up_to_a_maximum(self) -> None:
+        """This keeps the list of hashes short, and a piece small enough for memory."""
         for size, length, count in (
             (0, PIECE, 0),
             (1, PIECE, 1),
@@ -43,8 +43,7 @@ class ManifestTests(SynchronousTestCase):
             self.assertEqual((piece_size(size), count_of(size)), (length, count))
 
     @given(st.integers(0, 40 * PIECE))
-    def test_extents(self, size: int) -> None:
-        """The pieces are the whole file, one behind the other."""
+    def test_pieces_cover_the_file_without_gaps_or_overlaps(self, size: int) -> None:
         manifest, end = Manifest(size, bytes(HASH * count_of(size))), 0
         for number in range(manifest.count):
             begin, length = manifest.extent(number)
@@ -53,8 +52,7 @@ class ManifestTests(SynchronousTestCase):
             end += length
         self.assertEqual(end, size)
 
-    def test_id(self) -> None:
-        """The id says the size, and each hash, as the protocol's page has it."""
+    def test_id_covers_the_size_and_hashes_as_the_specification_says(self) -> None:
         data = b"x" * PIECE + b"y"
         hashes = hashlib.sha256(data[:PIECE]).digest() + hashlib.sha256(b"y").digest()
         manifest = Manifest(PIECE + 1, hashes)
@@ -66,8 +64,7 @@ class ManifestTests(SynchronousTestCase):
         self.assertFalse(manifest.is_piece(0, b"y"))
 
     @given(st.sets(st.integers(0, 99)))
-    def test_bits(self, pieces: set[int]) -> None:
-        """Which pieces somebody has arrives as it was sent; bits behind the last piece mean nothing."""
+    def test_bitfield_round_trips_and_ignores_bits_beyond_the_last_piece(self, pieces: set[int]) -> None:
         bits = sum(1 << number for number in pieces)
         self.assertEqual(bits_from_bytes(bits_to_bytes(bits, 100), 100), bits)
         self.assertEqual(bits_from_bytes(b"\xff" * 13, 100), (1 << 100) - 1)

@@ -1,4 +1,4 @@
-"""Which piece is taken from whom: in small models, a step of which is the time that a holder needs for one piece."""
+"""Tests for piece selection, in small models where one step is the time that a holder needs to upload one piece."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from twisted_p2p.core.files.swarm import LIES, SLOW, Proposals, Swarm
 
 
 def steps_until_all_have(peers: int, pieces: int, seed: int, news: int = 20) -> int:
-    """How many steps it takes until all peers have a file that one had, if each gives one piece in a step.
+    """Return the number of steps until all peers have a seeder's file, if each peer uploads one piece per step.
 
     Args:
-        news: the steps after which the others hear of what one has got.
+        announce_interval: The number of steps between announcements of the pieces that each peer has.
     """
     rng = random.Random(seed)
     proposals = Proposals(pieces, rng)
@@ -43,21 +43,19 @@ def steps_until_all_have(peers: int, pieces: int, seed: int, news: int = 20) -> 
     return step
 
 
-class SwarmTests(SynchronousTestCase):
+class PieceSelectorTests(SynchronousTestCase):
     """The holders of a file of ten pieces."""
 
     def setUp(self) -> None:
         self.swarm = Swarm(10, random.Random(1))
 
-    def test_many_fetchers(self) -> None:
-        """Eight have it in little more than the time in which the first holder can send it once, and so have forty."""
+    def test_up_to_forty_downloaders_finish_in_little_more_than_one_upload_time(self) -> None:
         for peers in (1, 8, 40):
             for seed in range(3):
                 steps = steps_until_all_have(peers, 400, seed)
                 self.assertLessEqual(steps, 400 * 1.25, peers)
 
-    def test_each_once(self) -> None:
-        """A piece is taken from one holder only, as long as that is not slow."""
+    def test_piece_is_requested_from_one_holder_unless_that_holder_is_slow(self) -> None:
         self.swarm.has("a", self.swarm.all)
         self.swarm.has("b", self.swarm.all)
         chosen = [self.swarm.choose("ab"[number % 2], 0) for number in range(10)]
@@ -66,16 +64,14 @@ class SwarmTests(SynchronousTestCase):
         again = self.swarm.choose("a", SLOW)
         self.assertIn(again, [number for number, holder in zip(chosen, "ab" * 5, strict=True) if holder == "b"])
 
-    def test_all_asked_are_slow(self) -> None:
-        """Where two that were asked are slow, a third one is asked, and so on."""
+    def test_further_holders_are_asked_while_all_earlier_requests_are_slow(self) -> None:
         for peer in "abcd":
             self.swarm.has(peer, 1)
         chosen = [self.swarm.choose(peer, SLOW * number) for number, peer in enumerate("abcd")]
         self.assertEqual(chosen, [0, 0, 0, 0])
         self.assertIsNone(self.swarm.choose("a", SLOW * 9))
 
-    def test_only_what_it_has(self) -> None:
-        """Nobody is asked for what it has not, nor for what is there."""
+    def test_only_missing_pieces_that_the_holder_has_are_requested(self) -> None:
         self.swarm.has("a", 0b110)
         self.assertIsNone(self.swarm.choose("stranger", 0))
         taken = {self.swarm.choose("a", 0), self.swarm.choose("a", 0)}
@@ -85,8 +81,7 @@ class SwarmTests(SynchronousTestCase):
         self.assertFalse(self.swarm.came("a", 1, is_good=True))
         self.assertEqual(self.swarm.held, 0b10)
 
-    def test_gone(self) -> None:
-        """What a holder has not given before it went is taken from another one."""
+    def test_outstanding_pieces_of_a_removed_holder_go_to_another_holder(self) -> None:
         self.swarm.has("a", self.swarm.all)
         for _ in range(10):
             self.swarm.choose("a", 0)
@@ -96,8 +91,7 @@ class SwarmTests(SynchronousTestCase):
         self.assertIsNotNone(self.swarm.choose("b", 0))
         self.assertIsNone(self.swarm.choose("a", 0))
 
-    def test_liar(self) -> None:
-        """A wrong piece is asked for again; who has given three is a liar."""
+    def test_bad_piece_is_requested_again_and_three_bad_pieces_reject_the_holder(self) -> None:
         self.swarm.has("a", 1)
         for lies in range(LIES):
             self.assertEqual(self.swarm.is_liar("a"), lies >= LIES)

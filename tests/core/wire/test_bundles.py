@@ -1,4 +1,4 @@
-"""The one spelling of a bundle."""
+"""Tests for the canonical encoding of bundles."""
 
 import json
 
@@ -14,15 +14,15 @@ NETWORK = "test"
 
 
 class CanonicalTests(SynchronousTestCase):
-    """A bundle has one spelling; whatever is changed in it shows."""
+    """A bundle has exactly one valid encoding, so any modification is detected."""
 
     def setUp(self) -> None:
-        """A bundle."""
+        """Create a signed bundle."""
         self.origin = Puppet(0xAB, NETWORK)
         self.line = self.origin.bundle(3, "h\u00e9llo \U0001f600".encode().decode("latin-1"))
 
     def is_good(self, line: bytes) -> bool:
-        """Whether a peer would take this line for what its origin has broadcast."""
+        """Return whether a peer would accept this line as an authentic bundle."""
         try:
             frame = wire.decode(line)
         except wire.BadFrame:
@@ -32,12 +32,10 @@ class CanonicalTests(SynchronousTestCase):
         data = wire.bundle_bytes(NETWORK, *frame.stream, frame.seq, bytes(frame.messages))
         return CheapVerifier().verify(frame.origin, data, frame.sig)
 
-    def test_as_it_was_made(self) -> None:
-        """The line that the origin made is taken."""
+    def test_unmodified_bundle_is_accepted(self) -> None:
         self.assertTrue(self.is_good(self.line))
 
-    def test_any_byte_changed(self) -> None:
-        """With any one bit of any one byte changed, or one byte more or fewer, it is not taken."""
+    def test_any_flipped_bit_or_inserted_or_deleted_byte_is_rejected(self) -> None:
         line = self.line
         for place in range(len(line)):
             for bit in range(8):
@@ -48,8 +46,7 @@ class CanonicalTests(SynchronousTestCase):
         self.assertFalse(self.is_good(line + b" "))
 
     @given(st.data())
-    def test_any_change(self, data: st.DataObject) -> None:
-        """With a piece replaced by any other bytes it is not taken."""
+    def test_any_replaced_byte_range_is_rejected(self, data: st.DataObject) -> None:
         line = Puppet(0xAB, NETWORK).bundle(3)
         begin = data.draw(st.integers(0, len(line)))
         end = data.draw(st.integers(begin, len(line)))
@@ -57,8 +54,7 @@ class CanonicalTests(SynchronousTestCase):
         if changed != line:
             self.assertFalse(self.is_good(changed))
 
-    def test_other_spellings(self) -> None:
-        """The same bundle in another spelling is not taken, though JSON makes no difference."""
+    def test_equivalent_json_in_a_non_canonical_encoding_is_rejected(self) -> None:
         fields = json.loads(self.line)
         self.assertFalse(self.is_good(json.dumps(fields).encode()))
         self.assertFalse(self.is_good(self.line[:-1] + b',"more":1}'))

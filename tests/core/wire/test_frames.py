@@ -1,4 +1,4 @@
-"""The wire format: what is a frame, and what is not."""
+"""Tests for encoding, decoding and validating frames."""
 
 import json
 from typing import Any
@@ -44,7 +44,7 @@ EXAMPLES: list[wire.Frame] = [
     wire.Floor(PEER, 1, 1, 2, 3),
     wire.Punch("0" * 32, PEER, True),
 ]
-"""One of each frame that has fields, bundles apart."""
+"""An example of each frame that has fields, except the bundle."""
 
 TITLES = {
     wire.Hello: "#HELLO",
@@ -89,23 +89,21 @@ TITLES = {
 
 
 def spelt(frame: wire.Frame, **changes: Any) -> bytes:
-    """The line of a frame with other values in some fields."""
+    """Encode a frame with some fields replaced."""
     return json.dumps(json.loads(wire.encode(frame)) | changes).encode()
 
 
 class RoundTripTests(SynchronousTestCase):
-    """What one peer encodes is what the other decodes."""
+    """Decoding inverts encoding."""
 
     @given(frames.frames)
-    def test_every_frame(self, frame: wire.Frame) -> None:
-        """A frame arrives as it was sent, on one line."""
+    def test_every_frame_round_trips_as_one_line(self, frame: wire.Frame) -> None:
         line = wire.encode(frame)
         self.assertNotIn(b"\n", line)
         self.assertEqual(wire.decode(line), frame)
 
     @given(frames.bundles)
-    def test_bundle(self, bundle: wire.Broadcast) -> None:
-        """A bundle arrives as it was sent, in its one spelling."""
+    def test_bundle_round_trips_in_its_canonical_encoding(self, bundle: wire.Broadcast) -> None:
         line = wire.bundle_line(bundle.origin, bundle.epoch, bundle.seq, bundle.sig, bytes(bundle.messages))
         self.assertNotIn(b"\n", line)
         decoded = wire.decode(line)
@@ -116,8 +114,8 @@ class RoundTripTests(SynchronousTestCase):
         )
         self.assertNotIsInstance(decoded, wire.Unreadable)
 
-    def test_titles(self) -> None:
-        """The titles are those of the documentation, the first version's among them; no frame is without a test."""
+    def test_every_frame_has_its_documented_title_and_a_test_strategy(self) -> None:
+        """The titles include those of the first version."""
         kinds = set(wire.Frame.__args__)
         self.assertEqual(kinds, set(TITLES))
         self.assertEqual(kinds, {*frames.FIELDS, wire.Broadcast})
@@ -125,38 +123,36 @@ class RoundTripTests(SynchronousTestCase):
             self.assertEqual(kind.__struct_config__.tag, title)
 
     @given(frames.frames, st.dictionaries(frames.sentences.map("x".__add__), frames.json_values, max_size=3))
-    def test_unknown_fields(self, frame: wire.Frame, more: dict[str, Any]) -> None:
+    def test_unknown_fields_are_ignored(self, frame: wire.Frame, more: dict[str, Any]) -> None:
         """A later version may add fields to any frame."""
         self.assertEqual(wire.decode(spelt(frame, **more)), frame)
 
     @given(frames.frames, st.randoms(use_true_random=False))
-    def test_order_of_fields(self, frame: wire.Frame, rng: Any) -> None:
-        """Fields may come in any order, and with spaces."""
+    def test_field_order_and_whitespace_do_not_matter(self, frame: wire.Frame, rng: Any) -> None:
         fields = list(json.loads(wire.encode(frame)).items())
         rng.shuffle(fields)
         self.assertEqual(wire.decode(json.dumps(dict(fields), indent=1).replace("\n", "\t").encode()), frame)
 
     @given(frames.sentences.filter(lambda title: title not in TITLES.values()), frames.json_values)
-    def test_unknown_title(self, title: str, value: Any) -> None:
-        """A frame of a later version is no fault."""
+    def test_frame_with_an_unknown_title_decodes_to_none(self, title: str, value: Any) -> None:
+        """A later version may add frames."""
         line = json.dumps({"title": title, "n": value, "record": 5}).encode()
         self.assertIsNone(wire.decode(line))
 
 
-class LimitTests(SynchronousTestCase):
-    """Every field has its limits, and each is kept."""
+class FieldLimitTests(SynchronousTestCase):
+    """The limits of all fields are enforced."""
 
     def refuse(self, frame: wire.Frame, **changes: Any) -> None:
-        """The frame is taken, but not with these changes."""
+        """Assert that the frame is valid, but invalid with these changes."""
         self.assertEqual(wire.decode(spelt(frame)), frame)
         self.assertRaises(wire.BadFrame, wire.decode, spelt(frame, **changes))
 
     def allow(self, frame: wire.Frame, **changes: Any) -> None:
-        """The frame is taken with these changes."""
+        """Assert that the frame is valid with these changes."""
         self.assertIsNotNone(wire.decode(spelt(frame, **changes)))
 
-    def test_missing_fields(self) -> None:
-        """A frame that lacks what its title requires is refused; what has a default may be absent."""
+    def test_missing_field_is_rejected_unless_it_has_a_default(self) -> None:
         for frame in EXAMPLES:
             names, defaults = frame.__struct_fields__, frame.__struct_defaults__
             optional = names[len(names) - len(defaults) :]
@@ -168,8 +164,7 @@ class LimitTests(SynchronousTestCase):
                 else:
                     self.assertRaises(wire.BadFrame, wire.decode, line)
 
-    def test_wrong_types(self) -> None:
-        """A field of another type is refused, wherever it is."""
+    def test_field_of_the_wrong_type_is_rejected(self) -> None:
         for frame in EXAMPLES:
             for name, value in json.loads(wire.encode(frame)).items():
                 for other in (None, True, 1.5, "x", [1], {"a": 1}):
@@ -182,16 +177,15 @@ class LimitTests(SynchronousTestCase):
                     if not nullable and not same and not (isinstance(value, dict) and other == {"a": 1}):
                         self.refuse(frame, **{name: other})
 
-    def test_numbers(self) -> None:
-        """Numbers are whole, not negative, and below 2**53, which every JSON reader can express."""
+    def test_numbers_must_be_non_negative_integers_below_2_to_the_53(self) -> None:
+        """Every JSON parser can represent those."""
         for frame, name in [(wire.Ping(1), "n"), (wire.Suspect(PEER, 1), "incarnation"), (EXAMPLES[0], "version")]:
             for good in (0, 2**53 - 1):
                 self.allow(frame, **{name: good})
             for bad in (-1, 2**53, 2**64, 10**30, 1.0, 1e300, True, "1"):
                 self.refuse(frame, **{name: bad})
 
-    def test_seq(self) -> None:
-        """Seqs and positions begin at 1; after every bundle there is room for the position that follows."""
+    def test_seqs_start_at_one_and_the_last_seq_has_a_following_position(self) -> None:
         self.allow(wire.Floor(PEER, 1, 1, 2, 3), asked=1, first=1, next=1)
         for name in ("asked", "first", "next"):
             self.refuse(wire.Floor(PEER, 1, 1, 2, 3), **{name: 0})
@@ -201,8 +195,7 @@ class LimitTests(SynchronousTestCase):
         for seq in (0, -1, 2**52):
             self.assertRaises(wire.BadFrame, wire.decode, wire.bundle_line(PEER, 1, seq, SIG, b"[]"))
 
-    def test_talk(self) -> None:
-        """What is for one peer alone has a number from 1 on, a topic of 64 characters at most, an error of 1,000."""
+    def test_direct_frames_limit_their_number_topic_and_error_text(self) -> None:
         ask, answer = wire.Ask(1, msgspec.Raw(b"null")), wire.Answer(1)
         self.allow(ask, n=2**52, topic="é" * wire.TOPIC_MAX, value={"any": [None]})
         self.allow(answer, error="x" * wire.ERROR_MAX)
@@ -213,8 +206,8 @@ class LimitTests(SynchronousTestCase):
         for frame, title in zip((ask, answer, wire.Cancel(1)), wire.TALK, strict=True):
             self.assertTrue(wire.encode(frame).startswith(title))
 
-    def test_waves(self) -> None:
-        """A wave lasts a minute at most, and names in an echo are Base64."""
+    def test_wave_and_echo_fields_are_limited(self) -> None:
+        """A wave lasts at most a minute, and the peer ids in an echo are URL-safe base64."""
         wave, echo = wire.Wave("0" * 16, 1.5, (PEER, 1, 1, "1" * 8), True), wire.Echo("0" * 16, "abcd-_09", "", True)
         for wait in (0, 0.05, 60):
             self.allow(wave, wait=wait)
@@ -237,8 +230,7 @@ class LimitTests(SynchronousTestCase):
             for bad in ("a" * 400_001, "a+b", "a/b", "a=", "\n", "é"):
                 self.refuse(echo, **{name: bad})
 
-    def test_hexadecimal(self) -> None:
-        """Ids, signatures, nonces and hashes are lower-case hexadecimal of one length, and nothing besides."""
+    def test_ids_signatures_nonces_and_hashes_must_be_fixed_length_lowercase_hex(self) -> None:
         for frame, name, good in [
             (wire.Suspect(PEER, 1), "peer", PEER),
             (wire.Proof(SIG), "sig", SIG),
@@ -249,8 +241,7 @@ class LimitTests(SynchronousTestCase):
             for bad in ("", good[1:], good + "0", good.replace(good[0], "A"), "g" + good[1:], good + "\n", " " + good):
                 self.refuse(frame, **{name: bad})
 
-    def test_addresses(self) -> None:
-        """An address is a host of harmless letters and a port that exists."""
+    def test_address_needs_a_host_of_safe_characters_and_a_valid_port(self) -> None:
         fields = json.loads(wire.encode(wire.Disconnect(RECORD)))["record"]
         for good in ("127.0.0.1", "::1", "fe80::1%eth0", "peer-1.example.org", "a" * 253):
             self.allow(wire.Disconnect(RECORD), record=fields | {"ip_addr": good})
@@ -260,8 +251,7 @@ class LimitTests(SynchronousTestCase):
             self.refuse(wire.Disconnect(RECORD), record=fields | {"port": bad_port})
         self.allow(wire.Disconnect(RECORD), record=fields | {"port": 65535})
 
-    def test_words(self) -> None:
-        """Reasons, names of networks and states are what the documentation says."""
+    def test_reasons_network_names_states_and_metadata_must_match_their_patterns(self) -> None:
         for bad in ("", "Leaving", "a b", "a" * 41, "é", "bye\n"):
             self.refuse(wire.Bye("bye"), reason=bad)
         for bad in ("", "a b", "n" * 65, "netz\n", "réseau"):
@@ -273,8 +263,8 @@ class LimitTests(SynchronousTestCase):
         for bad in ("x" * 513, "\n", "\u0000", "é", '"', "\\"):
             self.refuse(wire.Disconnect(RECORD), record=record | {"more": bad})
 
-    def test_lists(self) -> None:
-        """No list is so long that reading it costs more than its sender pays."""
+    def test_lists_beyond_their_maximum_length_are_rejected(self) -> None:
+        """The limits bound the cost of decoding a frame."""
         position, record = [PEER, 1, 1], json.loads(msgspec.json.encode(RECORD))
         claim = json.loads(msgspec.json.encode(CLAIM))
         for frame, name, item, limit in [
@@ -294,28 +284,27 @@ class LimitTests(SynchronousTestCase):
         self.refuse(wire.Digest("nodes", {}), buckets={str(n): "0" * 16 for n in range(257)})
         self.refuse(wire.Digest("nodes", {}), buckets={"1000": "0" * 16})
 
-    def test_positions_are_triples(self) -> None:
-        """A position has an origin, an epoch and a seq, no less and no more."""
+    def test_position_must_be_an_origin_epoch_seq_triple(self) -> None:
         for bad in ([PEER, 1], [PEER, 1, 1, 1], [1, 1, PEER], {"origin": PEER}, []):
             self.refuse(wire.Frontier([(PEER, 1, 1)]), streams=[bad])
 
 
 class MalformedTests(SynchronousTestCase):
-    """Whatever arrives is a frame or raises BadFrame; nothing else comes out."""
+    """Any input either decodes or raises `BadFrame`."""
 
     def refuse(self, *lines: bytes) -> None:
-        """Each of these lines is no frame."""
+        """Assert that each line is rejected."""
         for line in lines:
             self.assertRaises(wire.BadFrame, wire.decode, line)
 
     @given(st.binary(max_size=200))
-    def test_noise(self, line: bytes) -> None:
-        """Noise is refused."""
+    def test_random_bytes_are_rejected(self, line: bytes) -> None:
         self.refuse(line)
 
     @given(frames.frames, st.data())
-    def test_a_changed_byte(self, frame: wire.Frame, data: st.DataObject) -> None:
-        """A frame in which a byte was changed is another frame, or none: nothing else can come of it."""
+    def test_frame_with_a_changed_byte_decodes_or_raises_bad_frame(
+        self, frame: wire.Frame, data: st.DataObject
+    ) -> None:
         line = bytearray(wire.encode(frame))
         line[data.draw(st.integers(0, len(line) - 1))] = data.draw(st.integers(0, 255))
         try:
@@ -325,13 +314,11 @@ class MalformedTests(SynchronousTestCase):
         self.assertTrue(decoded is None or type(decoded) in TITLES)
 
     @given(frames.frames, st.data())
-    def test_truncated(self, frame: wire.Frame, data: st.DataObject) -> None:
-        """Half a frame is none."""
+    def test_truncated_frame_is_rejected(self, frame: wire.Frame, data: st.DataObject) -> None:
         line = wire.encode(frame)
         self.refuse(line[: data.draw(st.integers(0, len(line) - 1))])
 
-    def test_not_json(self) -> None:
-        """What other protocols say first is no frame."""
+    def test_other_protocols_and_invalid_json_are_rejected(self) -> None:
         self.refuse(
             b"",
             b" ",
@@ -349,21 +336,19 @@ class MalformedTests(SynchronousTestCase):
             b'{"title":"#PING",/**/"n":1}',
         )
 
-    def test_no_object(self) -> None:
-        """JSON that is no object, or has no title, is no frame."""
+    def test_json_that_is_not_an_object_with_a_title_is_rejected(self) -> None:
         self.refuse(b"[]", b"[1]", b'"#PING"', b"5", b"null", b"true", b"{}", b'{"n":1}')
         self.refuse(b'{"title":null}', b'{"title":5}', b'{"title":["#PING"],"n":1}')
 
-    def test_numbers_that_are_none(self) -> None:
-        """NaN and infinities are refused, however they are spelt: no timer and no application ever meets one."""
+    def test_nan_and_infinities_are_rejected_in_any_notation(self) -> None:
+        """They must never reach a timer or an application."""
         for number in (b"NaN", b"Infinity", b"-Infinity", b"1e400", b"-1e400", b"nan"):
             self.refuse(b'{"title":"#PING","n":%b}' % number)
             self.refuse(b'{"title":"#FLOOR","origin":"%b","epoch":1,"first":1,"next":%b}' % (PEER.encode(), number))
         for number in (b"NaN", b"Infinity", b"-Infinity"):
             self.refuse(b'{"title":"#PING","n":1,"x":%b}' % number, b'{"title":"#NEW","x":%b}' % number)
 
-    def test_huge_numbers(self) -> None:
-        """A number of five thousand digits is refused where we read it, and harmless where we do not."""
+    def test_huge_number_is_rejected_in_known_fields_and_ignored_in_unknown_ones(self) -> None:
         huge = b"9" * 5000
         self.refuse(b'{"title":"#PING","n":%b}' % huge)
         self.refuse(b'{"title":"#JOINED_IN_NETWORK","record":{},"sender_port":%b}' % huge)
@@ -372,8 +357,8 @@ class MalformedTests(SynchronousTestCase):
         self.refuse(line)
         self.assertEqual(wire.decode(b'{"title":"#PING","n":1,"x":%b}' % huge), wire.Ping(1))
 
-    def test_deep_nesting(self) -> None:
-        """Lists in one another are refused by number, whatever Python and stack: 500 pass, in a bundle 1,500."""
+    def test_nesting_is_limited_to_500_levels_in_frames_and_1500_in_bundles(self) -> None:
+        """The limits do not depend on the Python version or the stack size."""
         for many in (1_500, 5_000, 100_000):
             deep = b"[" * many
             for value in (deep, deep + b"]" * many, b'{"a":' * many + b"1" + b"}" * many):
@@ -388,8 +373,7 @@ class MalformedTests(SynchronousTestCase):
         self.assertIsInstance(wire.decode(wire.bundle_line(PEER, 1, 1, SIG, b"[%b]" % most)), wire.Unreadable)
 
     @given(frames.json_values, st.integers(0, 40), st.integers(0, 1_500))
-    def test_depth(self, value: Any, wide: int, deep: int) -> None:
-        """Brackets in texts do not count, nor how many lists stand beside each other."""
+    def test_depth_ignores_brackets_in_strings_and_sibling_lists(self, value: Any, wide: int, deep: int) -> None:
 
         def depth(value: Any) -> int:
             inner = value.values() if isinstance(value, dict) else value if isinstance(value, list) else None
@@ -399,11 +383,11 @@ class MalformedTests(SynchronousTestCase):
         text = b"[" * deep + json.dumps([*texts, *[[{}]] * 20 * wide]).encode() + b"]" * deep
         self.assertEqual(wire.is_deep(text, 900), deep + max(depth([value] * wide), 3 * bool(wide), 1) > 900)
 
-    def test_messages_of_others(self) -> None:
-        """What a JSON writer of another language may put into messages makes no bad frame of a bundle.
+    def test_unusual_json_in_messages_never_makes_a_bundle_a_bad_frame(self) -> None:
+        """Encoders in other languages may produce such messages.
 
-        What is a text, a number or a name to some readers only passes unread; what our reader would not even pass on
-        is told apart from what a relay is to blame for.
+        Strings, numbers and keys that only some parsers accept pass unparsed. What our parser cannot even skip is
+        marked `Unreadable`, to distinguish it from a fault of the forwarding peer.
         """
         for body in (b'["\xff"]', b"[1e999]", b"[%b]" % (b"9" * 5000), b'[{"a":1,"a":2}]', b"5", b'["\\ud83d\\ude00"]'):
             frame = wire.decode(wire.bundle_line(PEER, 1, 1, SIG, body))
@@ -422,8 +406,7 @@ class MalformedTests(SynchronousTestCase):
             frame = wire.decode(wire.bundle_line(PEER, 1, 1, SIG, body))
             self.assertEqual((type(frame), bytes(frame.messages)), (wire.Unreadable, body))
 
-    def test_text_that_is_none(self) -> None:
-        """Text that UTF-8 can't express, or that is no UTF-8, is refused where we read it."""
+    def test_invalid_utf_8_and_lone_surrogates_are_rejected_in_known_fields(self) -> None:
         self.refuse(b'{"title":"#P\xffNG","n":1}', b'{"title":"\\ud800"}', b'{"title":"\\udc00\\ud800","n":1}')
         for text in (b"\\ud800", b"\xff", b"\xc0\xaf", b"\xed\xa0\x80", b"\xe2\x82"):
             line = spelt(EXAMPLES[11]).replace(b'"sender_ip": "10.0.0.1"', b'"sender_ip": "%b"' % text)
@@ -433,19 +416,18 @@ class MalformedTests(SynchronousTestCase):
             self.assertIn(text, line)
             self.refuse(line)
 
-    def test_other_encodings(self) -> None:
-        """UTF-16, UTF-32 and a byte order mark are refused."""
+    def test_utf_16_utf_32_and_byte_order_marks_are_rejected(self) -> None:
         text = '{"title":"#PING","n":1}'
         for encoding in ("utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"):
             self.refuse(text.encode(encoding))
 
-    def test_two_titles(self) -> None:
-        """A frame with two titles is refused, so that no two readers see two frames in it."""
+    def test_frame_with_two_titles_is_rejected(self) -> None:
+        """Otherwise two parsers could see different frames."""
         self.refuse(b'{"title":"#PING","title":"#PONG","n":1}', b'{"title":"#PONG","n":1,"title":"#PING"}')
         self.refuse(b'{"title":"#PING","title":"#NEW","n":1}', b'{"title":"#NEW","title":"#PING","n":1}')
 
-    def test_a_name_twice(self) -> None:
-        """A name twice in one object is refused wherever and however spelt: readers differ in which of them counts."""
+    def test_duplicate_key_is_rejected_at_any_depth_and_in_any_escaping(self) -> None:
+        """Parsers disagree on which of the two values counts."""
         for line in (b'{"title":"#PING","n":1,"n":2}', b'{"n":1,"title":"#PING","n":1}'):
             self.refuse(line)
         self.refuse(b'{"title":"#PING","n":1,"\\u006e":2}', b'{"title":"#PING","n":1,"x":[{"y":1,"y":1}]}')

@@ -1,4 +1,4 @@
-"""What a signature covers."""
+"""Tests for the bytes that signatures cover."""
 
 from typing import Any
 
@@ -16,14 +16,13 @@ CLAIM = wire.Claim(PEER, 3, peer_id(0xCD), 1_600_000_000_000, SIG)
 
 
 class SignedBytesTests(SynchronousTestCase):
-    """A signature covers the network and every field, and is good for one purpose only."""
+    """A signature covers the network and every field, and is valid for only one purpose."""
 
     def different(self, *texts: bytes) -> None:
-        """No two are equal."""
+        """Assert that all byte strings differ."""
         self.assertEqual(len(set(texts)), len(texts))
 
-    def test_bundle(self) -> None:
-        """A bundle is of one network, origin, epoch and seq, and has these messages."""
+    def test_bundle_signature_covers_network_origin_epoch_seq_and_messages(self) -> None:
         self.different(
             wire.bundle_bytes("n", PEER, 1, 2, b"[]"),
             wire.bundle_bytes("m", PEER, 1, 2, b"[]"),
@@ -35,8 +34,7 @@ class SignedBytesTests(SynchronousTestCase):
             wire.bundle_bytes("n", PEER, 1, 2, b"[1]"),
         )
 
-    def test_record(self) -> None:
-        """A record is of one network, and says each of its fields."""
+    def test_record_signature_covers_the_network_and_every_field(self) -> None:
         changes: list[dict[str, Any]] = [
             {},
             {"peer": peer_id(1)},
@@ -51,8 +49,7 @@ class SignedBytesTests(SynchronousTestCase):
         covered = {name for change in changes for name in change} | {"sig"}
         self.assertEqual(covered, set(RECORD.__struct_fields__))
 
-    def test_claim(self) -> None:
-        """A claim is of one network, and says each of its fields."""
+    def test_claim_signature_covers_the_network_and_every_field(self) -> None:
         changes: list[dict[str, Any]] = [
             {},
             {"peer": peer_id(1)},
@@ -65,8 +62,7 @@ class SignedBytesTests(SynchronousTestCase):
         covered = {name for change in changes for name in change} | {"sig"}
         self.assertEqual(covered, set(CLAIM.__struct_fields__))
 
-    def test_proof(self) -> None:
-        """A proof is from one peer to another, for one connection of one network, and not the one back."""
+    def test_proof_is_bound_to_network_direction_and_both_nonces(self) -> None:
         a, b = peer_id(1), peer_id(2)
         self.different(
             wire.proof_bytes("n", a, b, "0", "1"),
@@ -80,8 +76,9 @@ class SignedBytesTests(SynchronousTestCase):
         )
 
     @given(frames.networks, frames.numbers, frames.numbers, frames.bodies)
-    def test_purposes(self, network: str, one: int, two: int, body: bytes) -> None:
-        """What was signed for one purpose is never good for another."""
+    def test_each_purpose_has_its_own_domain_separation_prefix(
+        self, network: str, one: int, two: int, body: bytes
+    ) -> None:
         bundle = wire.bundle_bytes(network, PEER, one, two, body)
         record = wire.record_bytes(network, PEER, one, "alive", "h", 1, body.decode())
         claim = wire.claim_bytes(network, PEER, one, PEER, two)
@@ -89,8 +86,9 @@ class SignedBytesTests(SynchronousTestCase):
         self.different(*(text.split(b"\n", 1)[0] for text in (bundle, record, claim, proof)))
 
     @given(frames.networks, frames.networks, frames.bodies, frames.bodies)
-    def test_no_two_readings(self, network: str, other: str, body: bytes, other_body: bytes) -> None:
-        """No two bundles have the same signed bytes."""
+    def test_different_bundles_never_have_the_same_signed_bytes(
+        self, network: str, other: str, body: bytes, other_body: bytes
+    ) -> None:
         one = wire.bundle_bytes(network, PEER, 1, 2, body)
         two = wire.bundle_bytes(other, PEER, 1, 2, other_body)
         self.assertEqual(one == two, (network, body) == (other, other_body))
