@@ -1,4 +1,4 @@
-"""The page of all public names, from their signatures and docstrings."""
+"""Generates the API reference from the signatures and docstrings of the public names."""
 
 from __future__ import annotations
 
@@ -22,8 +22,8 @@ Every public name of `twisted_p2p`, from its docstrings. [python.md](../guides/p
 """
 GROUPS = {
     "A peer": ["Network", "AsyncNetwork", "Node", "MessageReader", "HistoryReader"],
-    "A dictionary that all peers share": ["Dictionary", "AsyncDictionary", "NodeDictionary", "Change"],
-    "What happens": [
+    "Shared dictionaries (CRDT)": ["Dictionary", "AsyncDictionary", "NodeDictionary", "Change"],
+    "Messages and events": [
         "Message",
         "Receipt",
         "Direct",
@@ -39,24 +39,24 @@ GROUPS = {
     "Settings": ["Config", "LAN", "WAN", "TEST", "History"],
     "Errors": [],
 }
-"""Public names; errors are found by themselves."""
+"""The public names by section. The errors are collected automatically."""
 MADE_BY_US = ("Dictionary", "AsyncDictionary", "NodeDictionary")
-"""Classes of which a method of a peer makes the objects. How it does so is nobody else's business."""
+"""Classes that only a peer instantiates, so that their constructors are not part of the API."""
 LINE = 100
-"""A longer signature has a line for each parameter."""
+"""A signature of this length or more is written with one parameter per line."""
 METHOD = re.compile(r"`(Network|Dictionary)\.(\w+)`")
-"""A method that a docstring names; the page has a link there."""
+"""Matches a reference to a method in a docstring, which becomes a link."""
 ITEM = re.compile(r"[\w*]+(?:, [\w*]+)*(?::|$)")
 
 
 def api_page() -> str:
-    """The whole page."""
+    """Return the whole page as Markdown."""
     parts = [INTRODUCTION]
     public = {name: getattr(twisted_p2p, name) for name in twisted_p2p.__all__}
     errors = [name for name, thing in public.items() if inspect.isclass(thing) and issubclass(thing, Exception)]
     groups = GROUPS | {"Errors": sorted(errors, key=lambda name: (name != "P2PError", name))}
     left_out = public.keys() - {name for names in groups.values() for name in names}
-    assert not left_out, f"{sorted(left_out)} belong to a group of tests/pages/api.py"
+    assert not left_out, f"Add {sorted(left_out)} to GROUPS in tests/pages/api.py"
     for title, names in groups.items():
         parts.append(f"## {title}\n")
         if title == "Errors":
@@ -64,18 +64,18 @@ def api_page() -> str:
             continue
         for name in names:
             parts += profile(name) if isinstance(public[name], twisted_p2p.Config) else described(name, public[name])
-    parts.append("## Tests of your application\n\nIn `twisted_p2p.testing`.\n")
+    parts.append("## Testing your application\n\nIn `twisted_p2p.testing`.\n")
     parts += described("MemoryNetwork", testing.MemoryNetwork)
     return "\n".join(parts).rstrip() + "\n"
 
 
 def profile(name: str) -> Iterator[str]:
-    yield f"### `{name}`\n\nA `Config`; [configuration.md](configuration.md) has its values.\n"
+    yield f"### `{name}`\n\nA predefined `Config`; [configuration.md](configuration.md) lists its values.\n"
 
 
 def error_table(errors: list[type[Exception]]) -> Iterator[str]:
-    """An error's docstring is the sentence that its user reads."""
-    yield "All are a `P2PError`.\n\n| error | also a | what it says |\n| --- | --- | --- |"
+    """Yield the table of errors. An error's docstring is also its default message."""
+    yield "All errors inherit from `P2PError`.\n\n| error | also inherits from | default message |\n| --- | --- | --- |"
     for error in errors:
         others = [base.__name__ for base in error.__mro__[1:] if base.__module__ == "builtins"]
         others = [name for name in others if name not in ("Exception", "BaseException", "object")]
@@ -85,14 +85,14 @@ def error_table(errors: list[type[Exception]]) -> Iterator[str]:
 
 
 def described(name: str, thing: type) -> Iterator[str]:
-    """A class with its public methods."""
+    """Yield the documentation of a class and its public members."""
     yield f"### `{name}`\n"
     if issubclass(thing, enum.Enum):
         yield f"{text(thing)}\n"
         yield ", ".join(f'`{member.name}` ("{member.value}")' for member in thing) + "\n"
         return
     if thing is twisted_p2p.Config:
-        yield f"{text(thing)} [configuration.md](configuration.md) has them all.\n"
+        yield f"{text(thing)} [configuration.md](configuration.md) lists all settings.\n"
         return
     if name not in MADE_BY_US:
         yield f"    {name}{signature(thing)}\n"
@@ -101,7 +101,7 @@ def described(name: str, thing: type) -> Iterator[str]:
         not (issubclass(thing, tuple) or attrs.has(thing) or issubclass(thing, msgspec.Struct))
         and thing.__init__.__doc__
     ):
-        # `help` shows the settings at each class of peers, and the page only at the first one.
+        # `help` shows the settings for every peer class, but the page lists them only once, for `Network`.
         settings = () if thing is twisted_p2p.Network else text(PeerSettings).splitlines()
         yield "\n".join(line for line in text(thing.__init__).splitlines() if not line or line not in settings) + "\n"
     for member, function in vars(thing).items():
@@ -122,7 +122,7 @@ def is_field(thing: type, member: str) -> bool:
 
 
 def signature(thing: Any) -> str:
-    """Without `self`, and without what is for our own tests; a parameter a line, where they are many."""
+    """Format a signature without `self` and the parameters for tests. A long one gets one parameter per line."""
     found = inspect.signature(thing)
     shown, is_keyword = [], False
     for name, one in found.parameters.items():
@@ -142,13 +142,13 @@ def signature(thing: Any) -> str:
 
 
 def value(default: object) -> str:
-    """A default as it is written in a call."""
+    """Format a default value as it would be written in a call."""
     profiles = [name for name in ("LAN", "WAN", "TEST") if default is getattr(twisted_p2p, name)]
     return profiles[0] if profiles else repr(default)
 
 
 def short(annotation: object) -> str:
-    """A type without its modules, as Python 3.14 and later write it: `int | None`, not `Optional[int]`."""
+    """Format a type without module names, as Python 3.14 and later do: `int | None`, not `Optional[int]`."""
     text = annotation.__name__ if isinstance(annotation, type) else str(annotation)
     text = re.sub(r"ForwardRef\('(.+?)'\)", r"\1", text)
     text = re.sub(r"\b(?:[a-z_][a-z_0-9]*\.)+", "", text)
@@ -156,7 +156,7 @@ def short(annotation: object) -> str:
 
 
 def text(thing: Any) -> str:
-    """A docstring as Markdown: its sections become lists."""
+    """Convert a docstring to Markdown, with its sections as lists."""
     parts = []
     for paragraph in re.split(r"\n(?=(?:Args|Attributes|Raises|Returns):\n)", inspect.getdoc(thing) or ""):
         title, _, rest = paragraph.partition(":\n")
@@ -170,7 +170,7 @@ def text(thing: Any) -> str:
 
 
 def items(section: str) -> Iterator[str]:
-    """The items of a section, each in one line."""
+    """Yield the items of a docstring section, one line each."""
     item: list[str] = []
     for line in inspect.cleandoc(section).splitlines():
         if item and ITEM.match(line):

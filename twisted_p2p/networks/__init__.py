@@ -1,1 +1,1 @@
-"""`Network` and `AsyncNetwork`: a `Node` in a thread of its own, for programs without Twisted."""
+"""The blocking and asyncio APIs: `Network` and `AsyncNetwork` run a `Node` in a background thread."""

@@ -1,4 +1,4 @@
-"""Lets coroutines, in any asyncio loop, wait for what happens in other threads. `waiting` does this for threads."""
+"""Lets coroutines in any asyncio loop await calls that run in other threads. `waiting` is the blocking equivalent."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ T = TypeVar("T")
 
 
 async def outcome(begun: Begun[T]) -> T:
-    """Wait for the result of a call. If this coroutine is cancelled, the call is cancelled, too."""
+    """Await the result of a call. Cancelling this coroutine cancels the call."""
     asked, cancel = begun
     try:
         return await asyncio.wrap_future(asked)
@@ -29,12 +29,12 @@ async def outcome(begun: Begun[T]) -> T:
 async def follow(
     begin: Callable[[Callable[[P], object]], Begun[T]], progress: Callable[[P], object] | None = None
 ) -> T:
-    """Wait for the result of a call that reports its progress.
+    """Await the result of a call that reports its progress.
 
     Args:
-        begin: begins the call; its argument is the function to which the call reports.
-        progress: called with each report, in this loop; may be a coroutine function. If it raises an exception, the
-            call is cancelled.
+        begin: starts the call, given the function to which the call reports its progress.
+        progress: called in this loop with each report; may be a coroutine function. If it raises an exception, the call
+            is cancelled.
     """
     reports: asyncio.Queue[P | None] = asyncio.Queue()
     asked, cancel = begin(in_loop(reports.put_nowait))
@@ -53,30 +53,31 @@ async def follow(
 
 
 def in_loop(function: Callable[[P], object]) -> Callable[[P], None]:
-    """A function that other threads may call. It has `function` called in the loop that runs now."""
+    """Return a thread-safe wrapper that schedules `function` in the current event loop."""
     loop = asyncio.get_running_loop()
 
     def hand_over(argument: P) -> None:
-        with contextlib.suppress(RuntimeError):  # the loop is closed, and nobody waits
+        with contextlib.suppress(RuntimeError):  # the loop is closed, so the result has no consumer
             loop.call_soon_threadsafe(function, argument)
 
     return hand_over
 
 
 def in_thread(function: Callable[[], T]) -> asyncio.Future[T]:
-    """Call a function that blocks, in a new thread. The threads of the loop may all be in use by the program."""
+    """Run a blocking function in a new thread, because the application may have exhausted the loop's executor."""
     future: Future[T] = Future()
     future.set_running_or_notify_cancel()
 
     def run() -> None:
         try:
             future.set_result(function())
-        except BaseException as error:  # noqa: BLE001  # it is raised again where it is awaited
+        except BaseException as error:  # noqa: BLE001  # re-raised in the awaiting coroutine
             future.set_exception(error)
 
     try:
         threading.Thread(target=run, name="p2p call", daemon=True).start()
     except RuntimeError:
-        # The system refuses a thread, perhaps only for a moment. To hold up the loop is better than not to stop a peer.
+        # The system cannot start a thread, perhaps only briefly. Blocking the loop is better than failing to stop a
+        # peer.
         run()
     return asyncio.wrap_future(future)

@@ -1,4 +1,4 @@
-"""Lets the command `p2p` talk to a peer that a Python program runs, if that peer has a data directory."""
+"""Opens the control socket through which the `p2p` command reaches an embedded peer that has a data directory."""
 
 from __future__ import annotations
 
@@ -14,16 +14,17 @@ from twisted_p2p.web.running import programs_folder
 
 
 def take_commands(overview: Overview, reactor: Any, end: Callable[[], object]) -> ControlSocket:
-    """Open the control socket of a node that has started. Called in the reactor's thread.
+    """Open the control socket of a started node. Must be called in the reactor thread.
 
     Args:
-        overview: of the node.
-        end: begins to stop the peer, for `p2p leave`. It must not wait.
+        overview: the node's status overview.
+        end: starts stopping the peer, for `p2p leave`. It must not block.
+
     Returns:
-        The socket, which is to be stopped once the node has left.
+        The socket, which the caller must stop once the node has left the network.
     """
     node, programs = overview.node, None
-    with contextlib.suppress(RuntimeError):  # the user has no home; `p2p` then needs --data-dir
+    with contextlib.suppress(RuntimeError):  # no home directory, so `p2p` will need --data-dir
         programs = programs_folder()
     control = ControlSocket(reactor, Owner(overview, node.reload, end), programs)
     control.start(folder_name(node.network, node.port))

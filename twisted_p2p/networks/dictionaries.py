@@ -1,4 +1,4 @@
-"""Dictionaries that all peers share, for programs without Twisted."""
+"""The blocking and asyncio front ends of shared dictionaries (last-writer-wins CRDTs)."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 class _ThreadedDictionary(SharedMapping):
-    """What `Dictionary` and `AsyncDictionary` have in common."""
+    """The common base of `Dictionary` and `AsyncDictionary`."""
 
     def __init__(self, life: NodeThread, opened: Opened, publish: Callable[[Prepared], object]) -> None:
         super().__init__(opened.replica, publish)
@@ -31,16 +31,16 @@ class _ThreadedDictionary(SharedMapping):
     def _write(
         self, key: object, value: Any, is_deleted: bool = False, only: bool | None = None
     ) -> tuple[Prepared | None, bytes]:
-        """As `Replica.write`. Raises NotRunning in a process that was forked from the one in which the peer runs."""
+        """Write as `Replica.write` does, but raise NotRunning in a forked child of the peer's process."""
         if self._life.thread.is_inherited:
             raise self._life.thread.over()
         return super()._write(key, value, is_deleted, only)
 
     @property
     def skipped(self) -> dict[str, str]:
-        """The members whose copies the latest successful round did not merge: the reason, by peer id.
+        """The members whose copies the latest successful `when_complete` did not merge: the reason, by peer id.
 
-        Read it after `when_complete`. It is empty if the copy includes those of all members.
+        It is empty if the local copy includes the copies of all members.
         """
         return {**self._opened.comparing.skipped}
 
@@ -60,58 +60,62 @@ class _ThreadedDictionary(SharedMapping):
 
 
 class Dictionary(_ThreadedDictionary):
-    """A dictionary that all peers share. `Network.dictionary` makes it.
+    """A shared dictionary: a replicated key-value store (last-writer-wins CRDT), opened by `Network.dictionary`.
 
         scores = peer.dictionary("scores")
-        scores.when_complete()              # it has all that the others have
+        scores.when_complete()              # wait for the initial synchronisation
         scores["ann"] = 3
         del scores["bob"]
         print(dict(scores))
 
-    It has all methods of a dict, for any thread, and also works while this peer is cut off, or alone. Keys are texts of
-    up to 1 KiB, and values are JSON of up to 64 KiB. Each value that you get is a copy: to change a list, set it again.
+    It has all the methods of a dict, is thread-safe, and stays writable while this peer is alone or partitioned. Keys
+    are strings of up to 1 KiB, and values are JSON of up to 64 KiB. Reads return copies, so to change a list you must
+    assign it again.
 
-    If two peers set a key at the same time, one of both values wins, at all peers. `on_change` tells the other one.
+    The dictionary is eventually consistent. If two peers set a key concurrently, the same value wins at every peer, and
+    `on_change` notifies the peer whose value lost.
     """
 
     def __init__(self, life: NodeThread, opened: Opened) -> None:
         super().__init__(life, opened, life.publishing.publish)
 
     def set(self, key: str, value: Any) -> str:
-        """Set a key, like `scores[key] = value`, and return the id of the message, for `Network.who_has`."""
+        """Set a key, like `scores[key] = value`, and return the message id, for use with `Network.who_has`."""
         message, _ = self._write(key, value)
-        assert message is not None  # nothing was asked of the key
+        assert message is not None  # an unconditional write always produces a message
         self._send(message)
         return message.id
 
     def when_complete(self, timeout: float | None = 30.0) -> None:
-        """Wait until this peer has all that the others had when you call this. A peer that is alone has all.
+        """Wait until the local copy includes everything that the other members have at the time of the call.
 
-        Every live member is asked. Once the copy of a complete holder is merged, members that make no progress for
-        10 seconds are skipped, and listed in `skipped`. See [the exact meaning](../guides/dictionary.md#complete-and-caught-up).
+        A peer that is alone is complete. Otherwise every live member is queried. Once the copy of a complete holder is
+        merged, members that make no progress for 10 seconds are skipped, and listed in `skipped`. See [the exact
+        meaning](../guides/dictionary.md#complete-and-caught-up).
 
         Args:
             timeout: in seconds; None means no limit.
+
         Raises:
-            NotCaughtUp: the time is over. Its `unknown` has the members that were awaited. This is also a TimeoutError.
+            NotCaughtUp: the timeout expired. Its `unknown` lists the outstanding members. This is also a TimeoutError.
             NotRunning
         """
         waiting.outcome(self._when_complete(timeout))
 
     def close(self) -> None:
-        """Store the dictionary, release its memory, and stop updating it. Writes to this object then raise NotRunning.
+        """Store the dictionary, release its memory, and stop updating it. Later writes raise NotRunning.
 
         The peer still serves the stored copy to other peers. Without a data directory, the copy is discarded.
         `Network.dictionary` opens it again, as a new object.
 
         Raises:
-            DataDirError: the changes can't be stored, so the dictionary stays open.
+            DataDirError: the changes cannot be stored, so the dictionary stays open.
         """
         if not self._replica.is_ended():
             waiting.outcome(self._close())
 
     def remove(self) -> None:
-        """Close the dictionary, and delete the copy of this peer. Other peers keep theirs; `clear` deletes for all.
+        """Close the dictionary and delete the local copy. To delete the keys at all peers, use `clear` instead.
 
         Raises:
             DataDirError, NotRunning
@@ -119,42 +123,41 @@ class Dictionary(_ThreadedDictionary):
         waiting.outcome(self._remove())
 
     def who_has(self, key: str, timeout: float | None = 10.0) -> Receipt:
-        """Wait until all peers have what this peer has last written to a key, and say which have it.
+        """Wait until all peers have this peer's latest write to a key, and return a delivery receipt.
 
         Raises:
-            KeyError: this peer has not written the key since its start, or has written 10,000 others since then.
+            KeyError: this peer has not written the key since it started, or has since written 10,000 other keys.
             UnknownMessage, NotRunning
         """
         return waiting.outcome(self._who_has(key, timeout))
 
     def on_change(self, callback: Callable[[Change], object]) -> None:
-        """Call `callback` with each Change that another peer has made, in the thread of the callbacks.
+        """Call `callback` in the callback thread with each Change that another peer makes.
 
-        If a key changes several times in a moment, you may get only the last Change. `remove_callback(callback)` ends
-        the calls.
+        Rapid changes to one key may be coalesced into the last Change. Use `remove_callback(callback)` to unsubscribe.
         """
         check_callback("on_change", callback)
         self._replica.listen(callback, self._life.call_back)
 
 
 class AsyncDictionary(_ThreadedDictionary):
-    """A dictionary that all peers share, for an asyncio program. `AsyncNetwork.dictionary` makes it.
+    """A shared dictionary (CRDT) with an asyncio API, opened by `AsyncNetwork.dictionary`.
 
         scores = await peer.dictionary("scores")
         await scores.when_complete()
         scores["ann"] = 3                   # returns at once
-        await scores.set("bob", 4)          # waits while the network can't take more
+        await scores.set("bob", 4)          # waits under backpressure
 
-    Otherwise it is like a `Dictionary`.
+    In all other respects it behaves like a `Dictionary`.
     """
 
     def __init__(self, life: NodeThread, opened: Opened) -> None:
         super().__init__(life, opened, life.publishing.begin)
 
     async def set(self, key: str, value: Any) -> str:
-        """Set a key, and return the id of the message. If you write much, this keeps messages from filling memory."""
+        """Set a key and return the message id. Unlike assignment, this applies backpressure, which bounds memory use."""
         message, _ = self._write(key, value)
-        assert message is not None  # nothing was asked of the key
+        assert message is not None  # an unconditional write always produces a message
         with self._rolling_back(message):
             begun = self._life.publishing.begin(message)
             if begun is not None:
@@ -162,24 +165,24 @@ class AsyncDictionary(_ThreadedDictionary):
         return message.id
 
     async def when_complete(self, timeout: float | None = 30.0) -> None:
-        """Wait until this peer has all that the others had when you call this: see `Dictionary.when_complete`."""
+        """Wait until the local copy includes everything that the other members have. See `Dictionary.when_complete`."""
         await awaiting.outcome(self._when_complete(timeout))
 
     async def close(self) -> None:
-        """Store the dictionary, and release its memory: see `Dictionary.close`."""
+        """Store the dictionary and release its memory. See `Dictionary.close`."""
         if not self._replica.is_ended():
             await awaiting.outcome(self._close())
 
     async def remove(self) -> None:
-        """Close the dictionary, and delete the copy of this peer: see `Dictionary.remove`."""
+        """Close the dictionary and delete the local copy. See `Dictionary.remove`."""
         await awaiting.outcome(self._remove())
 
     async def who_has(self, key: str, timeout: float | None = 10.0) -> Receipt:
-        """Wait until all peers have what this peer has last written to a key: see `Dictionary.who_has`."""
+        """Wait until all peers have this peer's latest write to a key. See `Dictionary.who_has`."""
         return await awaiting.outcome(self._who_has(key, timeout))
 
     def on_change(self, callback: Callable[[Change], object]) -> None:
-        """Call `callback` in the loop with each Change that another peer has made. It may be a coroutine function."""
+        """Call `callback`, which may be a coroutine function, in the event loop with each Change by another peer."""
         check_callback("on_change", callback, may_wait=True)
         self._replica.listen(callback, self._life.call_back)
 
@@ -188,7 +191,7 @@ Face = TypeVar("Face", Dictionary, AsyncDictionary)
 
 
 def open_dictionary(life: NodeThread, name: str, kind: type[Face]) -> Begun[Face]:
-    """The one dictionary with this name, for this kind of program."""
+    """Open the named dictionary, and return its single facade of class `kind`."""
 
     async def find(node: Node) -> Face:
         opened = await node.dictionaries.open_slowly(name)

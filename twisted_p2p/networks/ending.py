@@ -1,4 +1,4 @@
-"""Stops all peers of this process when the process ends."""
+"""Exit hooks that stop all running peers when the process exits."""
 
 from __future__ import annotations
 
@@ -10,34 +10,34 @@ from collections.abc import Callable
 
 
 class _Process:
-    """An object that exists as long as this process."""
+    """An object that lives as long as the process, to which finalizers can be attached."""
 
 
 _process = _Process()
-# When the process ends, finalizers run, and the newest one is first. So the folder of a peer, if it is a temporary one,
-# is removed after the peer has stopped. All finalizers run in one exit handler, which the first finalizer registers.
-# Exit handlers run in reverse order, too: those that a program registers after this line can still use its peers.
+# Finalizers run at exit, newest first, so a peer's temporary data directory is removed after the peer has stopped. They
+# all run in one exit handler, which the first finalizer registers. Exit handlers also run in reverse order, so handlers
+# that the program registers after this line can still use its peers.
 weakref.finalize(_process, bool)
 
 _is_hurried = False
-"""Whether Ctrl-C was pressed while a peer was being stopped."""
+"""Whether Ctrl-C was pressed while a peer was being stopped at exit."""
 
 
 def at_end(stop: Callable[[], object]) -> Callable[[], object]:
-    """Have `stop` called at the end of this process.
+    """Register `stop` to be called when the process exits.
 
-    It is not called if the process is killed, or ends by `os._exit`. Child processes of `multiprocessing` always end by
-    `os._exit`, but they have finalizers of their own, which call `stop`.
+    It is not called if the process is killed or calls `os._exit`. Children of `multiprocessing` always end with
+    `os._exit`, but they run finalizers of their own, which call `stop`.
 
     Returns:
-        A function that takes this back.
+        A function that unregisters `stop`.
     """
     finalizer = weakref.finalize(_process, _stop, stop)
     if "multiprocessing.util" in sys.modules:
         from multiprocessing import parent_process, util
 
         if parent_process() is not None:
-            # This comes after the queues of the child (-5): other processes may wait for them.
+            # Run after the child's queues are flushed (priority -5), because other processes may be waiting for them.
             job = util.Finalize(None, after_threads, (finalizer,), exitpriority=-10)
 
             def forget() -> None:
@@ -49,7 +49,7 @@ def at_end(stop: Callable[[], object]) -> Callable[[], object]:
 
 
 def after_threads(stop: Callable[[], object]) -> None:
-    """Call `stop` once all threads have ended that are no daemons.
+    """Call `stop` once all non-daemon threads have ended.
 
     In a main program, exit handlers run after these threads. Up to Python 3.12, a child of `multiprocessing` runs its
     finalizers before they have ended.
@@ -63,16 +63,16 @@ def after_threads(stop: Callable[[], object]) -> None:
         stop()
 
     if others and main.is_alive():
-        # Some threads end only when a later finalizer tells them to, so do not wait here.
-        with contextlib.suppress(RuntimeError):  # the system refuses a thread: then those others may come too late
+        # Some threads end only when a later finalizer stops them, so joining them here would deadlock.
+        with contextlib.suppress(RuntimeError):  # cannot start a thread: stop now, even if other threads need the peer
             threading.Thread(target=wait, name="p2p end", daemon=False).start()
             return
     stop()
 
 
 def _stop(stop: Callable[[], object]) -> None:
-    """Call `stop`. After Ctrl-C the other peers are not stopped any more, since the user does not want to wait."""
-    global _is_hurried  # a process ends once
+    """Call `stop`, unless the user has pressed Ctrl-C during an earlier stop and so does not want to wait."""
+    global _is_hurried  # process-wide, since a process exits only once
     if not _is_hurried:
         try:
             stop()

@@ -1,8 +1,8 @@
-"""Waits of a program's own threads that an exception of a signal handler ends: on Ctrl-C, or by `signal.alarm`.
+"""Blocking waits that a signal handler can reliably interrupt with an exception, as on Ctrl-C or `signal.alarm`.
 
-Python's own waits do not always end then. If a signal comes just before a wait begins, or to another thread, its
-handler is called only after the wait. If a handler raises an exception while a `concurrent.futures.Future` begins to
-wait, a lock may stay taken, and then nobody can give the Future its result. On Windows no wait is interrupted.
+Python's own waits are not always interrupted. If a signal arrives just before a wait starts, or is delivered to another
+thread, its handler runs only after the wait. If a handler raises while a `concurrent.futures.Future` starts to wait, a
+lock may stay held, and the Future can then never be resolved. On Windows no wait is interrupted.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from typing import TypeVar
 T = TypeVar("T")
 
 SLICE = 0.2
-"""Seconds after which a thread that waits looks whether a signal has come."""
+"""Seconds between a waiting thread's checks for pending signals."""
 
 
 class Future(concurrent.futures.Future[T]):
@@ -27,36 +27,36 @@ class Future(concurrent.futures.Future[T]):
         super().__init__()
         self._is_settled = False
         self._gates: list[threading.Lock] = []
-        """A lock for each wait, which is released when the result is there."""
+        """One lock per waiting thread, released when the Future is resolved."""
         self._settled_by = 0
-        """The thread that gives the result, and calls the callbacks before the waits end."""
+        """The id of the thread that resolves the Future. It runs the callbacks before the waiting threads wake up."""
 
     def result(self, timeout: float | None = None) -> T:
-        """Wait for the result. Raises what the call has raised, or `concurrent.futures.TimeoutError`."""
+        """Wait for the result. Raises the call's exception, or `concurrent.futures.TimeoutError`."""
         if not self._is_settled and self._settled_by != threading.get_ident():
             gate = threading.Lock()
             gate.acquire()
             self._gates.append(gate)
             if not (self._is_settled or acquire(gate, timeout)):
-                with contextlib.suppress(ValueError):  # the result comes just now
+                with contextlib.suppress(ValueError):  # the Future is being resolved right now
                     self._gates.remove(gate)
                     raise concurrent.futures.TimeoutError
         return super().result(0)
 
     def set_result(self, result: T) -> None:
-        """Give it the result, and end all waits."""
+        """Set the result, and wake all waiting threads."""
         self._settled_by = threading.get_ident()
         super().set_result(result)
         self._open()
 
     def set_exception(self, exception: BaseException | None) -> None:
-        """Give it an exception in place of a result, and end all waits."""
+        """Set the exception, and wake all waiting threads."""
         self._settled_by = threading.get_ident()
         super().set_exception(exception)
         self._open()
 
     def cancel(self) -> bool:
-        """Cancel the call, and end all waits; False if it is done already. It never counts as running."""
+        """Cancel the Future, and wake all waiting threads. Return False if it cannot be cancelled any more."""
         if not self._is_settled:
             self._settled_by = threading.get_ident()
         is_cancelled = super().cancel()
@@ -71,7 +71,7 @@ class Future(concurrent.futures.Future[T]):
 
 
 def acquire(lock: threading.Lock, timeout: float | None = None) -> bool:
-    """Wait for a lock, but not longer than `timeout` seconds. Returns whether we have it."""
+    """Wait at most `timeout` seconds for a lock, and return whether it was acquired."""
     end = None if timeout is None else time.monotonic() + timeout
     while True:
         left = SLICE if end is None else min(SLICE, max(0.0, end - time.monotonic()))

@@ -1,4 +1,4 @@
-"""Calls the callbacks of an asyncio program, in its loop."""
+"""Runs the callbacks of an asyncio program in its event loop."""
 
 from __future__ import annotations
 
@@ -23,16 +23,16 @@ from twisted_p2p.nodes.direct import Direct
 from twisted_p2p.nodes.wireerrors import NO_HANDLER
 
 AT_ONCE = 1_000
-"""Callbacks that wait for the loop. After that the queue of the peer fills, which drops messages, and reports a gap."""
+"""Maximum callbacks queued for the loop. Beyond that the peer's backlog fills, drops messages, and reports a gap."""
 LOOK = 0.5
-"""Seconds between looks whether a loop is closed: it tells nobody."""
+"""Seconds between checks for a closed event loop, of which asyncio gives no notification."""
 PAUSE = 0.1
-"""Seconds after which callbacks go on if their task was cancelled. If the loop was ending, it is closed by then."""
+"""Seconds before callbacks resume after their task was cancelled. A loop that was shutting down is closed by then."""
 
 
 @attrs.define(eq=False, repr=False)
 class _Call:
-    """A callback, and what it is to be called with."""
+    """A callback and the event to call it with."""
 
     callback: Callback
     item: object
@@ -40,12 +40,12 @@ class _Call:
 
 @attrs.define(eq=False, repr=False)
 class _Question:
-    """Something that another peer has said to this one only.
+    """A direct message or request that is being handled in the event loop.
 
     Attributes:
-        done: gets the answer, in the reactor's thread.
-        task: runs the callback; None: it has not begun.
-        is_wanted: whether the other peer still waits.
+        done: fires with the response, in the reactor thread.
+        task: runs the handler; None until it has been started.
+        is_wanted: whether the sender is still waiting.
     """
 
     callback: Callback
@@ -56,45 +56,46 @@ class _Question:
 
 
 class LoopCaller:
-    """Calls callbacks in the loop from which the program uses the peer.
+    """Runs callbacks in the event loop from which the program uses the peer.
 
-    Callbacks for what happens are called one at a time, in order. If the loop ends, they go on in the next loop from
-    which the program calls the peer, beginning with the callback that was cut off.
+    Event callbacks run one at a time, in order. If the loop ends, they resume in the next loop from which the program
+    uses the peer, starting with the callback that was interrupted.
     """
 
     log = Logger()
 
     def __init__(self, reactor: Any, is_over: Callable[[], bool]) -> None:
-        """Make a caller for one life of a peer.
+        """Create a caller for one run of a peer.
 
         Args:
-            is_over: whether the peer was stopped. Callbacks whose loop is closed then wait for no other loop.
+            is_over: returns whether the peer was stopped. Callbacks whose loop is closed then stop waiting for a new
+                loop.
         """
         self._reactor, self._is_over = reactor, is_over
         self._lock = threading.RLock()
         self._loop: asyncio.AbstractEventLoop | None = None
         self._is_told = False
-        """Whether the log says that this loop is closed."""
+        """Whether the warning that the current loop is closed has been logged."""
         self._calls: deque[_Call] = deque()
         self._room = threading.Semaphore(AT_ONCE)
         self._calling: asyncio.Task[None] | None = None
-        """Runs the calls, in `_loop`."""
+        """The task that runs the queued callbacks in `_loop`."""
         self._begun: dict[asyncio.Task[None], _Call] = {}
-        """Calls that have not ended, also in loops that stand still."""
+        """Callbacks that have started but not finished, including those in loops that are not running."""
         self._cut: _Call | None = None
-        """The last call whose task was cancelled in this loop."""
+        """The last callback whose task was cancelled in this loop."""
         self._questions: deque[_Question] = deque()
-        """Questions that have not reached the loop."""
+        """Requests that have not reached the loop yet."""
         self._open: set[_Question] = set()
-        """All questions without an answer. Only the reactor's thread uses this set."""
+        """All requests that have no response yet. Only the reactor thread uses this set."""
 
-    # --- the loop
+    # --- the event loop
 
     def move(self) -> None:
-        """Go on in the loop that runs here, if the loop before is closed, or does not run.
+        """Switch to the current event loop, if the previous loop is closed or not running.
 
         Raises:
-            RuntimeError: no loop runs here.
+            RuntimeError: no event loop is running in this thread.
         """
         here = asyncio.get_running_loop()
         if self._loop is here:
@@ -110,16 +111,16 @@ class LoopCaller:
                     _drop(task)
             if self._calling is not None and self._calling.get_loop().is_closed():
                 _drop(self._calling)
-            # The program may have come back to a loop in the middle of a callback.
+            # The program may have returned to a loop in which a callback is still suspended.
             self._calling = next((task for task in self._begun if task.get_loop() is here), None)
         self._go_on()
         self._answer_all()
 
     def _in_loop(self, function: Callable[[], object]) -> bool:
-        """Have a function called in the loop. Returns whether there is one that is not closed."""
+        """Schedule `function` in the event loop. Return False if the loop is closed."""
         loop = self._loop
         if loop is None:
-            return True  # `move` will do it
+            return True  # `adopt_current_loop` will run it
         try:
             loop.call_soon_threadsafe(function)
         except RuntimeError:
@@ -133,12 +134,12 @@ class LoopCaller:
             return False
         return True
 
-    # --- what happens
+    # --- event callbacks
 
     def call(self, callback: Callback, item: object) -> None:
-        """Have a callback called with something that has happened. Called in the thread of the peer's queue.
+        """Queue a callback for an event. Called in the backlog thread.
 
-        This waits while the loop is far behind, or closed.
+        Blocks while the queue is full, which happens if the loop is far behind or closed.
         """
         while not (self._is_gone() or self._room.acquire(timeout=LOOK)):
             pass
@@ -149,20 +150,20 @@ class LoopCaller:
             self._in_loop(self._go_on)
 
     def _is_gone(self) -> bool:
-        """Whether there is no loop for the callbacks, and there never will be."""
+        """Return whether there is no event loop for the callbacks, and never will be."""
         return self._is_over() and (self._loop is None or self._loop.is_closed())
 
     def after_all(self, function: Callable[[], object]) -> None:
-        """Call a function once everything that `call` was given before has been handled."""
+        """Call `function` once all callbacks queued by `call` so far have finished."""
         self.call(Callback(lambda _: function()), None)
 
     @property
     def is_calling(self) -> bool:
-        """Whether a callback for what happens asks."""
+        """Whether the caller is an event callback."""
         return self._calling is not None and self._calling is _current_task()
 
     async def finish(self, timeout: float) -> None:
-        """Wait until all callbacks have returned, unless one of them asks. After the time-out, drop the rest."""
+        """Wait for all queued callbacks, unless the caller is itself a callback. Drop the rest after `timeout`."""
         if self.is_calling or not (self._calls or self._begun):
             return
         finished: Future[None] = Future()
@@ -171,41 +172,43 @@ class LoopCaller:
         self._in_loop(self._go_on)
         try:
             await asyncio.wait_for(asyncio.wrap_future(finished), timeout)
-        except asyncio.TimeoutError:  # up to Python 3.10 it is no TimeoutError
+        except asyncio.TimeoutError:  # distinct from the built-in TimeoutError up to Python 3.10
             left = len(self._calls) - 1
             self._calls.clear()
-            self.log.critical("{n} callbacks were not called, because one before them did not return.", n=left)
+            self.log.critical(
+                "{n} callbacks were not called, because an earlier callback did not return in time.", n=left
+            )
 
     def _go_on(self) -> None:
-        """Call the callbacks, in the loop that runs here."""
+        """Start the task that runs the queued callbacks, if the current loop is the callbacks' loop."""
         with self._lock:
             if self._calling is None and self._calls and self._loop is asyncio.get_running_loop():
                 self._calling = self._loop.create_task(self._call_all())
-                # A task that is cancelled before it begins runs nothing of its coroutine.
+                # A task that is cancelled before it starts never enters its coroutine, so `finally` is not enough.
                 self._calling.add_done_callback(self._pause)
 
     async def _call_all(self) -> None:
         task = asyncio.current_task()
-        assert task is not None  # this is a coroutine of a task
+        assert task is not None  # this coroutine always runs in a task
         try:
-            # The program may go on in another loop, and come back, while a callback waits in this one.
+            # While a callback is suspended here, the program may switch to another loop and back.
             while self._calls and self._calling is task:
                 call = self._begun[task] = self._calls.popleft()
                 cancellations = _cancellations(task)
                 try:
                     await self._call(call, task)
                 finally:
-                    # A call that is to be made again has been taken out of `_begun`, and keeps its room.
+                    # A callback that will be retried has already left `_running`, and keeps its queue slot.
                     if self._begun.pop(task, None) is not None:
                         self._room.release()
                 if _cancellations(task) != cancellations:
-                    return  # the callback has returned all the same
+                    return  # the task was cancelled, but the callback suppressed the cancellation
                 await asyncio.sleep(0)
         finally:
             self._pause(task)
 
     def _pause(self, task: asyncio.Task[None]) -> None:
-        """The task that made the calls is over. If calls are left, go on after a pause."""
+        """Handle the end of the callback task. If callbacks remain, resume after a delay."""
         if self._calling is task:
             self._calling = None
             loop = task.get_loop()
@@ -213,7 +216,7 @@ class LoopCaller:
                 loop.call_later(PAUSE, self._go_on)
 
     async def _call(self, call: _Call, task: asyncio.Task[None]) -> None:
-        """Call one callback, and wait until it has returned."""
+        """Run one callback to completion."""
         cancellations = _cancellations(task)
         try:
             if not call.callback.is_removed:
@@ -222,40 +225,41 @@ class LoopCaller:
                     await result
         except asyncio.CancelledError:
             if call is not self._cut and (_cancellations(task) is None or _cancellations(task) != cancellations):
-                # Somebody has cancelled all tasks, most probably since the loop ends.
+                # The task itself was cancelled, most likely because the loop is shutting down. Retry the callback
+                # later.
                 self._cut = call
                 del self._begun[task]
                 self._calls.appendleft(call)
                 raise
-            call.callback.log.failure("A callback of the application was cancelled")
+            call.callback.log.failure("An application callback was cancelled")
         except (KeyboardInterrupt, SystemExit, GeneratorExit):
-            raise  # the first two end the loop, as in every callback of asyncio; the last one comes after its end
-        except BaseException:  # noqa: BLE001  # extensions and test libraries raise exceptions that are no Exception
-            call.callback.log.failure("A callback of the application failed")
+            raise  # as usual in asyncio, the first two stop the loop; GeneratorExit follows its end
+        except BaseException:  # noqa: BLE001  # extensions and test libraries raise other BaseExceptions
+            call.callback.log.failure("An application callback failed")
 
-    # --- what single peers ask
+    # --- direct messages and requests
 
     def answer(self, callback: Callback, direct: Direct) -> Deferred[Any]:
-        """Have a callback answer another peer, in a task of its own. Called in the reactor's thread.
+        """Run the handler of a direct message or request in a new task. Called in the reactor thread.
 
-        If the Deferred is cancelled, so is the task.
+        Cancelling the Deferred cancels the task.
 
         Raises:
-            AskError: the loop is closed.
+            AskError: the event loop is closed.
         """
         question = _Question(callback, direct, Deferred(lambda _: self._withdraw(question)))
         self._questions.append(question)
         if not self._in_loop(self._answer_all):
-            with contextlib.suppress(ValueError):  # the program calls the peer in another loop just now
+            with contextlib.suppress(ValueError):  # the program has just taken the request to another loop
                 self._questions.remove(question)
-                raise AskError("Its program has ended.")
+                raise AskError("The peer's application has stopped: its event loop is closed.")
         if not self._open:
             self._reactor.callLater(LOOK, self._look)
         self._open.add(question)
         return question.done
 
     def _answer_all(self) -> None:
-        """Begin to answer, in the loop that runs here."""
+        """Start a task for each queued request, if the current loop is the callbacks' loop."""
         loop = asyncio.get_running_loop()
         while self._loop is loop:
             try:
@@ -277,11 +281,11 @@ class LoopCaller:
         result: Any
         try:
             result = task.result()
-        except BaseException:  # noqa: BLE001  # it is logged, or told to the peer that asks
+        except BaseException:  # noqa: BLE001  # logged later, or sent to the requesting peer
             result = Failure()
         self._reactor.callFromThread(self._settle, question, result)
 
-    # --- the same, in the reactor's thread
+    # --- direct messages and requests, in the reactor thread
 
     def _settle(self, question: _Question, result: Any) -> None:
         self._open.discard(question)
@@ -289,15 +293,15 @@ class LoopCaller:
             question.done.callback(result)
 
     def _withdraw(self, question: _Question) -> None:
-        """The other peer does not wait any more."""
+        """Cancel a request for which the sender is no longer waiting."""
         self._open.discard(question)
         question.is_wanted = False
         if question.task is not None:
-            with contextlib.suppress(RuntimeError):  # the loop is closed, and the task with it
+            with contextlib.suppress(RuntimeError):  # the loop is closed, so the task will never run again
                 question.task.get_loop().call_soon_threadsafe(question.task.cancel)
 
     def _look(self) -> None:
-        """Give up questions whose loop was closed while their callbacks ran: these will never return."""
+        """Fail the requests whose event loop has been closed, because their handlers will never return."""
         for question in [*self._open]:
             loop = self._loop if question.task is None else question.task.get_loop()
             if loop is not None and loop.is_closed():
@@ -310,19 +314,18 @@ class LoopCaller:
 
 
 def _drop(task: asyncio.Task[Any]) -> None:
-    """Forget a task whose loop was closed before the task had ended, or begun.
+    """Discard an unfinished task of a closed loop, without asyncio's warning about a destroyed pending task.
 
-    Its callback is called again, or its question was answered by an error. Without this function asyncio would complain
-    that the task is lost.
+    The warning would be wrong: the callback is retried, or the request has received an error response.
     """
-    task._log_destroy_pending = False  # type: ignore[attr-defined]  # asyncio has no public name for it
+    task._log_destroy_pending = False  # type: ignore[attr-defined]  # asyncio has no public equivalent
     coroutine = task.get_coro()
     if inspect.iscoroutine(coroutine) and inspect.getcoroutinestate(coroutine) == inspect.CORO_CREATED:
         coroutine.close()
 
 
 def _cancellations(task: asyncio.Task[None]) -> int | None:
-    """How often a task was cancelled. None: Python 3.10 does not tell."""
+    """Return how many times a task was cancelled, or None on Python 3.10, which does not count this."""
     count: Callable[[], int] | None = getattr(task, "cancelling", None)
     return None if count is None else count()
 
@@ -330,5 +333,5 @@ def _cancellations(task: asyncio.Task[None]) -> int | None:
 def _current_task() -> asyncio.Task[Any] | None:
     try:
         return asyncio.current_task()
-    except RuntimeError:  # no loop runs here
+    except RuntimeError:  # no event loop is running in this thread
         return None

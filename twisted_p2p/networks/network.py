@@ -1,4 +1,4 @@
-"""`Network`, for plain programs: calls that wait until they are done, and callbacks in a thread of their own."""
+"""`Network`, the blocking API: methods return when they are done, and callbacks run in a separate thread."""
 
 from __future__ import annotations
 
@@ -40,73 +40,85 @@ if TYPE_CHECKING:
 
 
 class Network:
-    """A peer, for a plain program: each call returns once it is done.
+    """A peer with a blocking API, for ordinary Python programs.
 
         with Network() as peer:     # starts on any free port, and stops at the end
             peer.on_message(lambda message: print(message.value))
             peer.join_network()
             peer.broadcast("hello")
 
-    The peer runs in a background thread, so a program may have several. Callbacks run one at a time, in order, in
-    another thread, and may call any method. When the program ends, it stops all peers that are still running.
+    The main methods, by task:
+
+    - Bootstrap and discovery: `Network.join_network`, `Network.invite`
+    - Pub/sub: `Network.broadcast`, `Network.on_message`, `Network.messages`, `Network.who_has`
+    - Direct messages and RPC: `Network.send`, `Network.ask`, `Network.ask_all`, `Network.on_direct`
+    - Replicated key-value store (CRDT): `Network.dictionary`
+    - File sharing: `Network.share`, `Network.fetch`
+
+    Each peer runs in its own background thread, so a program can have several. Callbacks run in a separate thread, one
+    at a time and in order, and may call any method. Peers that are still running are stopped when the program exits.
     """
 
-    # Python puts the name of the class before attributes that begin with "__", so subclasses may use every name.
+    # Private attributes begin with "__": name mangling keeps them from clashing with the attributes of subclasses.
 
     log = Logger()  # public API, for subclasses
 
     @takes_settings
     def __init__(self, host: str = "localhost", **settings: Unpack[PeerSettings]) -> None:
-        """Create a peer; `start` starts it.
+        """Create a peer without starting it. Call `start`, or use the peer in a `with` statement.
 
         Args:
-            host: the address of this machine on which to listen, and at which other peers reach this one.
-            settings: those of `PeerSettings`, by name.
+            host: the local address on which to listen, and at which other peers reach this peer.
+            settings: the fields of `PeerSettings`, as keyword arguments.
+
         Raises:
-            BadAddress: a host or an address is not valid, or other peers can't reach this one there.
+            BadAddress: a host or an address is invalid, or other peers could not reach this peer at it.
             DataDirError, AccessError: a path is empty, invalid or ambiguous.
-            TypeError, ValueError: another argument is not valid.
+            TypeError, ValueError: another argument is invalid.
         """
         self.__peer = ThreadedPeer(host, settings, ThreadCaller)
         self.__peer.face = self
 
-    # --- life
+    # --- lifecycle
 
     def start(self, port: int | str = 0) -> None:
-        """Listen on a port. The peer is then a network of one, which other peers can join.
+        """Start the peer and listen on a port. It then forms a single-peer network, which other peers can join.
 
         Args:
-            port: 0 means any free port.
+            port: the TCP port; 0 means any free port.
+
         Raises:
-            BadAddress: the port is not valid.
-            CannotListen: another program uses the port, or this machine does not have the address.
-            DataDirError, LogError: the data directory can't be used.
-            AccessError: a file that says who may join can't be read.
+            BadAddress: the port is invalid.
+            CannotListen: the port is in use, or the address does not belong to this machine.
+            DataDirError, LogError: the data directory cannot be used.
+            AccessError: the network key file, the allow file or the deny file cannot be read.
         """
         self.__peer.start(port)
 
     def stop(self) -> None:
-        """Send all waiting messages, leave the network, let the callbacks finish, and stop the peer.
+        """Send all queued messages, leave the network, wait for pending callbacks, and stop the peer.
 
         This takes a few seconds at most, and up to 10 more if callbacks are slow. It does nothing if the peer is not
-        running. The peer can be started again. It is then a new peer, with a new id, unless it has a data directory.
+        running. A stopped peer can be started again; it then gets a new id, unless it has a data directory.
 
         Raises:
-            LogError: the log could not be written, and the last messages were not sent; the text says how many. The
-                peer has stopped all the same.
+            LogError: the log could not be written, so the last messages were not sent. The error message gives their
+                number. The peer has stopped nevertheless.
         """
         refusal = self.__peer.stop()
         if refusal is not None:
             raise refusal
 
     def __reduce__(self) -> NoReturn:
-        raise TypeError("A Network can't be handed to another process, nor copied: make and start one there.")
+        raise TypeError(
+            "A Network cannot be pickled or copied. Create and start a new one in the process that needs it."
+        )
 
     @staticmethod
     def running() -> list[Network]:
-        """List the peers that are running in this program, the oldest first.
+        """Return the peers that are running in this process, oldest first.
 
-        So you can stop a peer even if no variable refers to it any more:
+        Use this to stop a peer to which you no longer have a reference:
 
             for peer in Network.running():
                 peer.stop()
@@ -115,7 +127,7 @@ class Network:
 
     @staticmethod
     def __face_of(peer: ThreadedPeer) -> Network:
-        if peer.face is None:  # an `AsyncNetwork` has made it
+        if peer.face is None:  # the peer belongs to an `AsyncNetwork`
             peer.face = Network.__new__(Network)
             peer.face.__peer = peer
         return peer.face
@@ -137,24 +149,25 @@ class Network:
         port: int | str | None = None,
         timeout: float | None = 30.0,
     ) -> None:
-        """Join the network of the peer at an address. It is tried again until it works.
+        """Join a network by address, invitation or discovery, retrying until the timeout.
 
-        The call returns as soon as this peer is in a network, even if another peer has admitted it.
+        The call returns as soon as this peer is in a network, even if it was admitted through a different peer.
 
-        Without an address, the peer joins whoever is there: at 127.0.0.1:5050, else in another program of this user on
-        this machine, else on the local network, if others there can reach this peer (`lan`). If nobody is there, it
-        begins the network, and meets the others when they come.
+        Without an address, the peer uses discovery. It tries 127.0.0.1:5050, then your other programs on this machine,
+        and then the local network, if it is reachable from there (`lan`). If it finds no peer, it bootstraps a new
+        network, and merges with peers that appear later.
 
         Args:
-            ip: a host name or address, or HOST:PORT; or a list of such addresses with ports, of which any will do; or
-                an invitation from `invite`. By default those of the argument `join`, if there are any.
-            port: 5050 by default, unless `ip` has a port.
+            ip: a host name, an IP address or HOST:PORT; or a list of addresses with ports, any one of which is enough;
+                or an invitation from `invite`. Defaults to the addresses in the `join` setting, if there are any.
+            port: defaults to 5050, unless `ip` includes a port.
             timeout: in seconds; None means no limit.
+
         Raises:
-            BadAddress: an address is not valid.
-            JoinError: the peer has not joined in time, or can't join: the address is in another network, has another
-                version, or is its own. The peer is then what it was before: a member, or a network of one, which others
-                can join.
+            BadAddress: an address is invalid.
+            JoinError: the timeout expired, or the join cannot succeed because the address belongs to another network,
+                to an incompatible protocol version, or to this peer. The peer keeps its previous state, as a member or
+                as a single-peer network that other peers can join.
         """
         contacts, patience = self.__peer.contacts_of(ip, port), read_seconds("timeout", timeout)
         life = self.__peer.current()
@@ -162,40 +175,43 @@ class Network:
         wait_to_join(life.joins, contacts, patience)
 
     def invite(self, days: int = 7) -> str:
-        """Return an invitation: one line with which others can join, by `join_network(line)` or `p2p run --join -`.
+        """Return an invitation: a line of text for `join_network(line)` or `p2p run --join -`.
 
-        Whoever sees the line can join, too, read all messages that are kept, and invite others, until the network has
-        another key.
+        Treat it as a secret. Anyone who has it can join, read all retained messages and invite further peers, until the
+        network key is changed.
 
         Args:
-            days: for how long the line should be used; 0 means for ever. This does not keep anybody out.
+            days: how long the invitation should be used; 0 means no expiry. The expiry is advisory, not access control.
+
         Raises:
-            DataDirError: the data directory can't be written.
-            ValueError: this is no number of days.
+            DataDirError: the data directory cannot be written.
+            ValueError: `days` is invalid.
             NotRunning
         """
         return outcome(self.__peer.current().do(lambda node: node.invite(days)))
 
     def when_caught_up(self, timeout: float | None = 30.0) -> None:
-        """Wait until this peer has all messages that the others had when it joined, or when you call this.
+        """Wait until this peer has the messages that the other members had when it joined, or have at this call.
 
             with Network(history=History()) as peer:
                 peer.on_message(add)
                 peer.join_network()
                 peer.when_caught_up()  # `add` has been called with all earlier messages
 
-        With `history` that includes those from before it joined, and after a restart those that it has missed. The
-        callbacks have had them all, and `messages` finds them in the log. A peer that is alone has caught up. After a
-        restart, this may take 20 seconds if the machine of a peer that it knows does not answer.
+        With `history`, this includes messages from before the peer joined. After a restart, it includes the messages
+        that the peer missed. When the call returns, the callbacks have received all of them, and `messages` finds them
+        in the log. A peer that is alone has caught up. After a restart, the call may take 20 seconds if the machine of
+        a known peer does not respond.
 
-        Every live member is asked; see [the exact meaning](../guides/dictionary.md#complete-and-caught-up), and
+        Every live member is queried; see [the exact meaning](../guides/dictionary.md#complete-and-caught-up), and
         `catch_up_skipped`.
 
         Args:
             timeout: in seconds; None means no limit.
+
         Raises:
-            NotCaughtUp: messages are still missing, the peer has not joined, or the state of the members in its
-                `unknown` is not known. This is also a TimeoutError.
+            NotCaughtUp: at the timeout, messages are still missing, the peer has not joined, or the state of the
+                members in the error's `unknown` is not known. This is also a TimeoutError.
             NotRunning
         """
         patience = read_seconds("timeout", timeout)
@@ -210,12 +226,12 @@ class Network:
         return self.__peer.current().node.catch_up_skipped
 
     def reload(self) -> None:
-        """Read the network key file, the allow and deny files and the bans again.
+        """Reload the network key file, the allow and deny files, and the bans.
 
-        Links to peers that are no longer admitted are ended.
+        Links to peers that are no longer admitted are closed.
 
         Raises:
-            AccessError, DataDirError: one of the files can't be read. Nothing is changed then.
+            AccessError, DataDirError: one of the files cannot be read. The previous settings stay in effect.
         """
         outcome(self.__peer.current().do(lambda node: node.reload()))
 
@@ -227,33 +243,34 @@ class Network:
         folder: AnyPath | None = None,
         origins: Iterable[str] = (),
     ) -> str:
-        """Show the network on a web page, until this peer stops.
+        """Serve the web UI and the HTTP API until this peer stops.
 
             print(peer.open_page())  # http://127.0.0.1:40123/
 
         Args:
-            port: 0 means any free port.
-            host: the address of this machine on which to serve the page. If other machines can reach it, it needs a
-                token.
-            folder: a folder with web pages of your own, which are served at `own/` below the address of the page. They
-                can use the HTTP API.
-            origins: other sites whose pages may use the HTTP API, such as "http://localhost:3000".
+            port: the TCP port; 0 means any free port.
+            host: the local address on which to listen. If other machines can reach it, clients need a token.
+            folder: a directory with your own web pages, which are served at `own/` below the returned URL. They can use
+                the HTTP API.
+            origins: other origins whose pages may use the HTTP API (CORS), such as "http://localhost:3000".
+
         Returns:
-            The address of the page. If it has a token, anybody who knows it can read all messages, and send in the name
-            of this peer.
+            The URL of the web UI. If it contains a token, anyone who knows the URL can read all messages, and send
+            messages as this peer.
+
         Raises:
-            BadAddress: the port, the host or an origin is not valid.
-            ValueError: there is no such folder.
-            CannotListen: another program uses the port, or this machine does not have the address.
+            BadAddress: the port, the host or an origin is invalid.
+            ValueError: the directory does not exist.
+            CannotListen: the port is in use, or the address does not belong to this machine.
         """
         life = self.__peer.current()
         return outcome(life.do(page_server(life, port, host, folder, origins)))
 
-    # --- what there is
+    # --- identity and membership
 
     @property
     def peer(self) -> str:
-        """The id of this peer, 64 hex digits. It changes with each start, unless the peer has a data directory."""
+        """This peer's id: 64 hex digits. It changes with each start, unless the peer has a data directory."""
         return self.__peer.current().node.peer
 
     @property
@@ -263,118 +280,127 @@ class Network:
 
     @property
     def nodes_in_network(self) -> list[dict[str, str | int]]:
-        """All peers of the network, with this one: [{"ip_addr", "port", "peer"}, ...]; empty before the start."""
+        """All members, including this peer, as [{"ip_addr", "port", "peer"}, ...]. Empty unless the peer is running."""
         return self.__peer.entries(lambda node: node.nodes_in_network)
 
     @property
     def connections(self) -> list[dict[str, str | int]]:
-        """The neighbours of this peer, in the same form."""
+        """This peer's neighbours (directly connected peers), in the same format as `nodes_in_network`."""
         return self.__peer.entries(lambda node: node.connections)
 
     @property
     def bans(self) -> list[Banned]:
-        """The peers and IP addresses that are banned for a while, because they have repeatedly broken the rules."""
+        """The peers and IP addresses that are temporarily banned for repeated protocol violations."""
         return self.__peer.current().node.bans
 
     def lift(self, subject: str) -> bool:
-        """End the ban of a peer or an address, and return whether there was one.
+        """Lift the ban on a peer or an IP address, and return whether it was banned.
 
         Raises:
-            DataDirError: the file of bans can't be written.
+            DataDirError: the ban file cannot be written.
         """
         return outcome(self.__peer.current().do(lambda node: node.lift(subject)))
 
     def about(self, peer: str) -> dict[str, str]:
-        """Return the facts that a peer has published about itself; {} if it has none, or is not known.
+        """Return the metadata that a peer has published about itself, or {} if it has none or is unknown.
 
         Raises:
-            TypeError, ValueError: this is not the id of a peer.
+            TypeError, ValueError: `peer` is not a peer id.
         """
         return self.__peer.current().node.about(peer)
 
     def set_about(self, about: Mapping[str, str]) -> None:
-        """Publish facts about this peer, in place of the earlier ones. They also apply after the next start.
+        """Publish metadata about this peer, replacing the previous metadata. It also applies after the next `start`.
 
-        All peers get them within a second, and those that are away when they are back. Changes are sent at most once in
-        10 seconds, and only the last one. Each costs every peer some traffic, so use them for facts that change every
-        few hours at most.
+        Connected peers receive it within a second, and offline peers when they return. Updates are rate-limited to one
+        in 10 seconds, and only the latest is sent. Each update costs every peer some traffic, so use metadata only for
+        values that change every few hours at most.
 
         Args:
-            about: a dict of texts. Together they may have 383 characters, encoded as in a URL. Names that begin with
-                "p2p" are reserved.
+            about: a dict of strings, with at most 383 characters in total when URL-encoded. Keys that begin with "p2p"
+                are reserved.
+
         Raises:
-            TypeError, ValueError: it is something else.
+            TypeError, ValueError: `about` is invalid.
         """
         self.__peer.settings = attrs.evolve(self.__peer.settings, about=about)
         if self.__peer.life is not None:
             outcome(self.__peer.current().do(lambda node: node.set_about(about)))
 
-    # --- messages
+    # --- pub/sub
 
     def broadcast(self, value: Any, topic: str = "") -> str:
-        """Send a JSON value to all other peers. The call waits while the network can't take more messages.
+        """Publish a JSON value to all other peers (pub/sub). The call blocks while the network applies backpressure.
 
-        It does not wait until the message is in the log, which takes some milliseconds. `who_has(id, timeout=0)` does,
-        so a message is not lost if the process is killed after that, and this peer has a data directory.
+        The call does not wait for the message to be written to the log, which takes a few milliseconds. To wait for
+        that, call `who_has(id, timeout=0)`. With a data directory, the message then survives even if the process is
+        killed.
 
         Args:
-            topic: a label of up to 64 characters; programs can listen to certain topics only.
+            topic: a label of up to 64 characters. Every peer receives the message; subscribers filter by topic.
+
         Returns:
-            The id of the message, 64 hex digits.
+            The message id: 64 hex digits.
+
         Raises:
             MessageTooBig, NotJSON, NotRunning
-            LogError: the log can't be written. This may also concern earlier messages; the text says how many.
+            LogError: the log cannot be written. Earlier messages may also be affected; the error message gives their
+                number.
         """
         life = self.__peer.current()
         prepared = life.node.prepare(value, topic)
         life.publishing.publish(prepared)
         return prepared.id
 
-    # --- to one peer
+    # --- direct messages and RPC
 
     def send(self, peer: str, value: Any, topic: str = "") -> None:
-        """Send a JSON value to one peer only, and wait until its `on_direct` callback has it.
+        """Send a JSON value to one peer, and wait until it reaches that peer's `on_direct` handler.
 
-        Messages to the same peer arrive in the order of the calls, each once the callback of the one before has
-        returned. They are not stored for a peer that is away.
+        Messages to the same peer arrive in the order of the calls, each after the handler for the previous message has
+        returned. They are not stored for an offline peer.
 
         Args:
-            peer: the id of the peer, such as `message.origin`.
+            peer: the recipient's id, such as `message.origin`.
             topic: a label of up to 64 characters.
+
         Raises:
-            PeerAway: the peer can't be reached; nothing was sent.
-            PeerLost: the link has broken. The message may have arrived or not, and is not sent again.
-            AskError: the peer has no callback for this topic, or is busy.
-            LogError: this peer can't write its own log, and has stopped until it can.
+            PeerAway: the peer is unreachable, and nothing was sent.
+            PeerLost: the link broke. The message may or may not have arrived, and is not resent.
+            AskError: the peer has no handler for this topic, or is busy.
+            LogError: this peer cannot write its own log, and is suspended until it can.
             MessageTooBig, NotJSON, NotRunning
-            TypeError, ValueError: this is not the id of another peer, or the topic is not valid.
+            TypeError, ValueError: `peer` is not the id of another peer, or the topic is invalid.
         """
         outcome(self.__peer.current().ask(lambda node: node.send(peer, value, topic)))
 
     def ask(self, peer: str, value: Any, topic: str = "", timeout: float | None = 30.0) -> Any:
-        """Ask one peer, and return the value that its `on_direct` callback returns.
+        """Send a request to one peer, and return the response of its `on_direct` handler (RPC).
 
-        The question and the answer may have up to 256 KiB each. Questions to the same peer arrive in the order of the
-        calls. Up to 64 of them are open at a time, and further ones wait.
+        The request and the response are JSON values of up to 256 KiB each. Requests to the same peer arrive in the
+        order of the calls. Up to 64 of them can be outstanding, and further requests are queued.
 
         Args:
             timeout: in seconds; None means no limit.
+
         Raises:
-            NoAnswer: there was no answer in time. This is also a TimeoutError.
-            AskError: the callback has failed: the log of the other peer says why. If it has raised an AskError, this
-                one has the same text. Or the peer has no callback for this topic, has just been restarted, or is busy:
-                it takes 64 open questions from one peer, and 1,000 from all.
+            NoAnswer: the request timed out. This is also a TimeoutError.
+            AskError: the handler failed, and the remote peer's log has the cause; or the handler raised an AskError,
+                whose message is passed on; or the peer has no handler for this topic, has just restarted, or is busy. A
+                peer accepts 64 outstanding requests per sender, and 1,000 in total.
             PeerAway, PeerLost, MessageTooBig, NotJSON, NotRunning, LogError, TypeError, ValueError: as for `send`.
         """
         return outcome(self.__peer.current().ask(lambda node: node.ask(peer, value, topic, timeout)))
 
     def ask_all(self, value: Any, topic: str = "", timeout: float = 5.0) -> dict[str, Any]:
-        """Ask all peers, and return the values that their `on_direct` callbacks return: {id of the peer: answer, ...}.
+        """Send a request to all peers, and return their `on_direct` responses as {peer id: response} (scatter-gather).
 
-        The call waits until all have answered, or for `timeout` seconds, which may be up to 60. A peer is missing if it
-        has not answered in time, has no callback for this topic, or if its callback has failed. A question may have up
-        to 16 KiB, and an answer 4 KiB. You can ask ten questions at once, and then one per second; further ones wait.
-        If the turn of a question does not come within the timeout, nobody is asked, and the result is empty.
+        The call waits until all peers have responded, or for `timeout` seconds (at most 60). A peer is missing from the
+        result if it did not respond in time, has no handler for this topic, or its handler failed. The request may have
+        up to 16 KiB, and each response 4 KiB.
+
+        Calls are rate-limited to a burst of ten, and then one per second; further calls are queued. If a request is
+        still queued at its timeout, it is not sent, and the result is empty.
 
         Raises:
             MessageTooBig, NotJSON, NotRunning, LogError, TypeError, ValueError: as for `send`.
@@ -382,18 +408,21 @@ class Network:
         return outcome(self.__peer.current().ask(lambda node: node.ask_all(value, topic, timeout)))
 
     def on_direct(self, callback: Callable[[Direct], Any], topic: str | None = None) -> None:
-        """Call `callback` with each message and question that another peer sends to this one only.
+        """Register `callback` as the handler for direct messages (`send`) and RPC requests (`ask`, `ask_all`).
 
-        The value that it returns is the answer; it can be any JSON value. To refuse an answer, raise AskError with a
-        text. Questions of one peer about one topic are answered in order, and all others at the same time: up to 64
-        callbacks run at once, each in its own thread, and up to 8 of them for one peer. So a callback may itself ask
-        another peer.
+        The handler receives a `Direct`, and its return value, which can be any JSON value, is the response. To send an
+        error response, raise AskError with a message.
+
+        Requests from one peer on one topic are handled in order, and all other requests concurrently. Up to 64 handlers
+        run at once, each in its own thread, and up to 8 of them for the same peer. A handler may therefore send
+        requests itself.
 
         Args:
-            topic: the topic that it answers; None means all topics without a callback of their own. If a topic gets
-                several callbacks, the last one counts. Topics that begin with "p2p" are reserved.
+            topic: the topic to handle; None means every topic that has no handler of its own. A new handler for a topic
+                replaces the previous one. Topics that begin with "p2p" are reserved.
+
         Raises:
-            TypeError, ValueError: this is not a function, or the topic is not valid.
+            TypeError, ValueError: `callback` is not a function, or the topic is invalid.
         """
         check_callback("on_direct", callback)
         self.__peer.callbacks.answer_by(callback, read_wanted_topic(topic))
@@ -401,34 +430,36 @@ class Network:
     # --- files
 
     def share(self, file: AnyPath | bytes, name: str | None = None) -> dict[str, Any]:
-        """Offer a file of any size, or bytes, to all peers. Broadcast the result, so that they can `fetch` it.
+        """Offer a file of any size, or bytes, for download. Broadcast the result so that other peers can `fetch` it.
 
             peer.broadcast(peer.share("film.mkv"), topic="films")
 
-        The file is not copied. It is offered from its place until it changes, and again after a restart with the same
-        data directory. Bytes are offered until this peer stops.
+        The file is not copied. It is served from its path until it changes, including after a restart with the same
+        data directory. Bytes are served until this peer stops.
 
         Args:
             file: a path, or bytes, of which up to 64 MiB are kept in memory.
-            name: the name that other peers get; by default the name of the file.
+            name: the name that other peers see; defaults to the file's name.
+
         Returns:
-            {"file": the file's id, "size": its size in bytes, "name": its name}, once the file has been read.
+            {"file": the file's id, "size": its size in bytes, "name": its name}, once the file has been hashed.
+
         Raises:
-            FileError: the file can't be shared; the text says why.
+            FileError: the file cannot be shared; the error message gives the cause.
             NotRunning
         """
         return outcome(self.__peer.current().ask(lambda node: node.share(file, name)))
 
     @property
     def shared(self) -> list[dict[str, Any]]:
-        """All files that this peer offers, shared or fetched: the result of `share`, and the `path` on this machine."""
+        """The shared and fetched files that this peer offers, each as the result of `share` plus its local `path`."""
         return outcome(self.__peer.current().do(lambda node: node.shared))
 
     def unshare(self, file: Any) -> bool:
-        """Stop offering a file that was shared or fetched. Returns whether it was offered.
+        """Stop offering a shared or fetched file, and return whether it was offered.
 
         Args:
-            file: the result of `share`, or the id in it.
+            file: the result of `share`, or the file id in it.
         """
         return outcome(self.__peer.current().do(lambda node: node.unshare(file)))
 
@@ -440,26 +471,27 @@ class Network:
         progress: Callable[[Progress], object] | None = None,
         overwrite: bool = False,
     ) -> Any:
-        """Fetch a file from all peers that have parts of it. Each part is checked. This peer then offers the file, too.
+        """Download a file from all peers that have pieces of it, verifying each piece. This peer then offers it too.
 
             peer.fetch(message.value, "film.mkv", progress=print)
 
-        Until the file is complete, its name is `NAME.part`. If the transfer was interrupted, call this again to
-        continue.
+        The incomplete file is named `NAME.part`. To resume an interrupted download, call `fetch` again.
 
         Args:
-            file: the result of `share` at another peer, or the id in it.
-            path: where to save it: a new file, or a folder, in which it gets its own name without dangerous parts.
-                None: return the content, up to 64 MiB.
-            timeout: give up if nothing arrives for so many seconds; None means no limit.
-            progress: called with a `Progress` a few times per second, and at the end, in this thread.
+            file: the result of `share` at another peer, or the file id in it.
+            path: a new file, or a directory in which the file is saved under its own name, sanitised. With None, the
+                content is returned instead, up to 64 MiB.
+            timeout: seconds without any progress after which the download fails; None means no limit.
+            progress: called in the calling thread with a `Progress`, a few times per second and at the end.
             overwrite: replace an existing file.
+
         Returns:
             The path, or the content as bytes.
+
         Raises:
-            FileAbsent: the timeout has passed, and every live peer denies having the file. This is also a NoAnswer.
-            NoAnswer: the timeout has passed, and it is unknown whether a live peer can deliver the missing parts.
-            FileError: the file exists already, or can't be written.
+            FileAbsent: the timeout expired, and every live peer denies having the file. This is also a NoAnswer.
+            NoAnswer: the timeout expired, and it is unknown whether a live peer can deliver the missing pieces.
+            FileError: the file already exists, or cannot be written.
             NotRunning, TypeError, ValueError
         """
         check_progress("fetch", progress)
@@ -469,22 +501,26 @@ class Network:
     # --- dictionaries
 
     def dictionary(self, name: str) -> Dictionary:
-        """A dictionary that all peers share. Every call with the same name returns the same object.
+        """Open a shared dictionary: an eventually consistent, replicated key-value store (a last-writer-wins CRDT).
 
             scores = peer.dictionary("scores")
-            scores.when_complete()              # it has all that the others have
+            scores.when_complete()              # wait for the initial synchronisation
             scores["ann"] = 3
+
+        Every call with the same name returns the same `Dictionary`.
 
         Args:
             name: 1 to 49 printable characters.
+
         Raises:
             NotRunning, TypeError, ValueError
         """
-        from twisted_p2p.networks.dictionaries import Dictionary, open_dictionary  # many programs have none
+        # Imported lazily: many programs use none
+        from twisted_p2p.networks.dictionaries import Dictionary, open_dictionary
 
         return outcome(open_dictionary(self.__peer.current(), name, Dictionary))
 
-    # --- reading
+    # --- receipts and subscriptions
 
     def who_has(
         self,
@@ -492,23 +528,23 @@ class Network:
         timeout: float | None = 10.0,
         progress: Callable[[Receipt], object] | None = None,
     ) -> Receipt:
-        """Wait until all peers have a message that this peer has broadcast, or a file, and say which have it.
+        """Wait until all peers have a message that this peer broadcast, or a file, and return a delivery receipt.
 
             print(peer.who_has(peer.broadcast("hello")))  # 47 of 48 have it, 1 gone
             film = peer.share("film.mkv")
             peer.who_has(film, timeout=None, progress=print)  # 1 of 2 has it, 1 waiting
 
-        It does not wait for peers that leave or fail meanwhile. A peer has a file once all of it is there and checked.
-
-        In a network of 1,000 peers this takes about 0.1 seconds, and 300 bytes per peer.
+        The call does not wait for peers that leave or fail in the meantime. A peer has a file once it has downloaded
+        and verified all of it. In a network of 1,000 peers, a receipt takes about 0.1 seconds and 300 bytes per peer.
 
         Args:
-            message: the id of the message; or what `share` has returned, here or at another peer.
-            timeout: in seconds. After that, the receipt lists the peers that are still missing. None means no limit.
-            progress: called with each newer receipt, in this thread.
+            message: the message id, or the result of `share` at this or another peer.
+            timeout: seconds after which the receipt is returned with the missing peers listed; None means no limit.
+            progress: called in the calling thread with each updated receipt.
+
         Raises:
-            UnknownMessage: this peer has not broadcast the message since its start, or its log has dropped it. Only the
-                last 10,000 messages are known.
+            UnknownMessage: this peer has not broadcast the message since it started, or its log has dropped the
+                message. Only the last 10,000 messages are tracked.
             NotRunning
         """
         patience = read_seconds("timeout", timeout)
@@ -520,27 +556,29 @@ class Network:
     def messages(
         self, after: int | None = None, own: bool = False, timeout: float | None = None, topic: str | None = None
     ) -> Iterator[Item]:
-        """Read messages and gaps from the log, beginning behind a cursor, and then those that arrive.
+        """Iterate over the messages and gaps in the log after a cursor, and then over new ones as they arrive.
 
             for item in peer.messages(after=cursor):
                 if not isinstance(item, Gap):           # then it is a Message
                     ...
                 cursor = item.cursor                    # store it in the same transaction as your changes
 
-        If the peer has a data directory, such a program processes each message exactly once, also if it crashes.
+        This is a durable subscription: if the peer has a data directory, such a program processes each message exactly
+        once, even if it crashes.
 
-        The loop ends when the peer is stopped. A slow program loses nothing, because messages wait in the log. If the
-        log drops messages before you read them, you get a Gap (see `MessageReader`). Several threads can read at the
-        same time. If they take from the same iterator, each item goes to one of them.
+        The iteration ends when the peer stops. A slow consumer loses nothing, because messages wait in the log. If
+        retention drops messages before you read them, you get a Gap (see `MessageReader`). Several threads can read at
+        the same time. If they share an iterator, each item goes to only one of them.
 
         Args:
-            after: the cursor of the last item that you have processed. 0 begins with the oldest message in the log,
-                None with the next one that arrives.
-            own: include the messages of this peer.
-            timeout: end after so many seconds without an item; None means no limit.
-            topic: only messages with this topic, and all gaps; None means all messages.
+            after: the cursor of the last item that you have processed. 0 starts at the oldest message in the log, and
+                None at the next message to arrive.
+            own: include this peer's own messages.
+            timeout: seconds without an item after which the iteration ends; None means no limit.
+            topic: return only the messages on this topic, and all gaps; None means all topics.
+
         Raises:
-            TypeError, ValueError: an argument is not valid.
+            TypeError, ValueError: an argument is invalid.
             NotRunning
         """
         cursor, with_own, patience = read_cursor(after), read_flag("own", own), read_seconds("timeout", timeout)
@@ -555,23 +593,25 @@ class Network:
         topic: str | None = None,
         progress: Callable[[HistoryProgress], object] | None = None,
     ) -> Iterator[Item]:
-        """Read all messages from the first one of the network: first from an archive, then from the log, then new ones.
+        """Iterate over the network's whole history: from an archive, then from the log, then new messages.
 
             for item in peer.all_messages(progress=print):
                 if not isinstance(item, Gap):           # then it is a Message
                     ...
 
-        No message comes twice. You get a `Gap` for messages that no peer has any more. Items from an archive have the
-        cursor 0. Once you have processed an item with a higher cursor, you can continue with `messages(after=cursor)`.
+        No message is returned twice. You get a `Gap` for messages that no peer retains. Items from an archive have
+        cursor 0. Once you have processed an item with a higher cursor, you can resume with `messages(after=cursor)`.
 
         Args:
-            own: include the messages of this peer.
-            timeout: end after so many seconds without an item, once the archive has been read; None means no limit.
-            topic: only messages with this topic, and all gaps; None means all messages.
-            progress: called with a `HistoryProgress` from time to time while an archive is read, in this thread.
+            own: include this peer's own messages.
+            timeout: seconds without an item after which the iteration ends, once the archive has been read; None means
+                no limit.
+            topic: return only the messages on this topic, and all gaps; None means all topics.
+            progress: called periodically in the calling thread with a `HistoryProgress`, while an archive is read.
+
         Raises:
             PeerAway: the network has no archive; `p2p archive` starts one.
-            P2PError: no archive answers.
+            P2PError: no archive responds.
             NotRunning, TypeError, ValueError
         """
         with_own, patience = read_flag("own", own), read_seconds("timeout", timeout)
@@ -582,43 +622,48 @@ class Network:
         return Messages(reading, reports, progress)
 
     def on_message(self, callback: Callable[[Message], object], topic: str | None = None) -> None:
-        """Call `callback` with every message that another peer broadcasts, or only with those of one topic.
+        """Subscribe `callback` to the broadcasts of other peers (pub/sub), on all topics or on one.
 
-        You can add callbacks at any time. If a callback raises an exception, it is logged, and everything continues.
+        The callback receives a `Message`, and can be added at any time. If it raises an exception, the exception is
+        logged and delivery continues.
 
         A peer with `data_dir` or `join` receives messages as soon as it starts. Until you call `join_network` or
-        `when_caught_up`, or remove a message callback, it holds up to 10,000 messages (8 MiB) that no callback wants,
+        `when_caught_up`, or remove a message callback, it holds up to 10,000 messages (8 MiB) that match no callback,
         and delivers them when you add one. If more arrive, a warning is logged at that time.
         """
         check_callback("on_message", callback)
         self.__peer.add_callback(Message, callback, read_wanted_topic(topic))
 
     def on_change(self, callback: Callable[[Changed], object]) -> None:
-        """Call `callback` when a peer joins, leaves or fails, when neighbours change, and when this peer has joined."""
+        """Call `callback` with a `Changed` for each membership change.
+
+        It is called when a peer joins, leaves or fails, when the neighbours change, and when this peer has joined.
+        """
         check_callback("on_change", callback)
         self.__peer.add_callback(Changed, callback)
 
     def on_gap(self, callback: Callable[[Gap], object]) -> None:
-        """Call `callback` with a Gap when messages are lost, because no peer has them any more.
+        """Call `callback` with a `Gap` when messages are lost because no peer retains them.
 
-        This also happens when 100,000 messages, or 64 MiB of them, wait for the callbacks. Further messages are then
-        dropped until the waiting ones have been processed, and the Gap follows.
+        A gap also occurs if the callbacks are too slow. Once 100,000 messages or 64 MiB are queued for them, further
+        messages are dropped until the queue has drained, and the Gap is delivered after it.
         """
         check_callback("on_gap", callback)
         self.__peer.add_callback(Gap, callback)
 
     def on_fork(self, callback: Callable[[Fork], object]) -> None:
-        """Call `callback` when a peer has signed two bundles with the same number. This happens once for each stream.
+        """Call `callback` with a `Fork` when a peer has signed two bundles with the same number, once per stream.
 
-        Two processes use the key of that peer, for example with copies of the same data directory, or the peer lies.
-        Each peer keeps the bundle that arrived first, so other peers may have delivered the other one.
+        Either two processes use that peer's key, for example from copies of one data directory, or the peer is
+        malicious. Each peer keeps the bundle that it received first, so other peers may have delivered a different
+        bundle.
         """
         check_callback("on_fork", callback)
         self.__peer.add_callback(Fork, callback)
 
     def remove_callback(self, callback: Callable[[Any], Any]) -> bool:
-        """Never call `callback` again, whichever methods it was given to. Returns whether it was there.
+        """Unregister `callback` from every `on_...` method, and return whether it was registered.
 
-        A call that has begun in another thread goes on.
+        A call that has already started in another thread runs to completion.
         """
         return self.__peer.callbacks.remove(callback)

@@ -1,4 +1,4 @@
-"""Serves the web page of a peer that runs in threads of its own."""
+"""Serves the web UI of a peer that runs in background threads."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ from twisted_p2p.store.paths import AnyPath
 def page_server(
     life: NodeThread, port: int | str, host: str, folder: AnyPath | None, origins: Iterable[str]
 ) -> Callable[[Node], str]:
-    """Check the arguments of `Network.open_page`, which says what they mean.
+    """Validate the arguments of `Network.open_page`, where they are documented.
 
     Returns:
-        A function for the reactor's thread. It serves the page of a node, and returns its address.
+        A function to call in the reactor thread. It starts serving the node's web UI, and returns the URL.
     """
-    # Few programs need these, and it takes some time to load them.
+    # Imported lazily: these modules are slow to load, and few programs need them.
     from twisted_p2p.web.folder import read_folder
     from twisted_p2p.web.guard import read_origins
     from twisted_p2p.web.page import serve_page

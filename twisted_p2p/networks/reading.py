@@ -1,4 +1,4 @@
-"""Reads the log of a node for other threads and for coroutines. Any number of them may share what is read."""
+"""Blocking and asyncio iterators over a node's message log, which several threads or tasks can share."""
 
 from __future__ import annotations
 
@@ -25,31 +25,31 @@ Batch = Future["list[Item]"]
 
 
 class Reading:
-    """Gives each item of a reader to one of those who ask."""
+    """Wraps a reader that runs in the reactor thread, and hands each of its items to exactly one consumer."""
 
     def __init__(
         self, life: NodeThread, make: Callable[[Node], MessageReader | HistoryReader], timeout: float | None
     ) -> None:
-        """Begin to read.
+        """Start reading.
 
         Args:
-            make: makes the reader, in the reactor's thread.
-            timeout: seconds without an item after which there is no more; None: there is no limit.
+            make: creates the reader, in the reactor thread.
+            timeout: seconds without an item after which the iteration ends; None means no limit.
         """
         self.life, self._timeout = life, timeout
         self._reader: Future[Any] = life.do(make)[0]
         self._lock = threading.RLock()
         self._items: deque[Item] = deque()
         self._coming: Batch | None = None
-        """The next items, which somebody has asked for."""
+        """The batch that has been requested from the reader, if any."""
 
     def next(self, waited: Batch | None = None) -> Item | Batch | None:
-        """The next item. None: there is no more.
+        """Return the next item, or None at the end.
 
-        If there is no item yet, this returns a Future. Wait until it is done, and pass it to the next call.
+        If no item is available yet, return a Future instead. Wait until it is done, and pass it to the next call.
 
         Raises:
-            LogError, P2PError: what the reader raises. Only one of those who wait gets the error.
+            LogError, P2PError: the reader failed. Only one of the waiting consumers gets the error.
         """
         notice()
         if self.life.thread.is_inherited:
@@ -79,7 +79,7 @@ class Reading:
             return over
 
     def close(self) -> None:
-        """Let go of the reader. Those who wait for it get nothing more."""
+        """Close the reader, which ends the iteration for all waiting consumers."""
         self._reader.add_done_callback(self._close)
 
     def _close(self, reader: Future[Any]) -> None:
@@ -96,9 +96,9 @@ def _items_of(batch: Batch) -> list[Item]:
 
 
 class Messages:
-    """Returned by `Network.messages`: an iterator of messages and gaps.
+    """An iterator of messages and gaps, returned by `Network.messages`.
 
-    Several threads can take items from the same iterator. Each item then goes to one of them.
+    Several threads can share the iterator. Each item then goes to only one of them.
     """
 
     def __init__(
@@ -107,11 +107,11 @@ class Messages:
         reports: deque[HistoryProgress] | None = None,
         progress: Callable[[HistoryProgress], object] | None = None,
     ) -> None:
-        """`Network` makes these.
+        """Create the iterator. Only `Network` should call this.
 
         Args:
-            reports: the newest report of the reader about its progress.
-            progress: called with it before the next item.
+            reports: holds the reader's latest progress report.
+            progress: called with that report before the next item is returned.
         """
         self._reading, self._reports, self._progress = reading, reports, progress
 
@@ -119,7 +119,7 @@ class Messages:
         return self
 
     def __next__(self) -> Item:
-        """The next message or gap, as soon as there is one."""
+        """Block until the next message or gap is available, and return it."""
         self._reading.life.check_thread()
         found = self._reading.next()
         while isinstance(found, Future):
@@ -127,7 +127,7 @@ class Messages:
                 found.result()
             except BaseException as error:
                 if not found.done() or found.exception() is not error:
-                    raise  # a signal handler ends the wait
+                    raise  # a signal handler interrupted the wait
             found = self._reading.next(found)
         if found is None:
             raise StopIteration
@@ -136,7 +136,7 @@ class Messages:
         return found
 
     def close(self) -> None:
-        """Stop reading. A loop over this iterator ends."""
+        """Stop reading, which ends any loop over this iterator."""
         self._reading.close()
 
     def __del__(self) -> None:
@@ -144,25 +144,24 @@ class Messages:
 
 
 class AsyncMessages:
-    """Returned by `AsyncNetwork.messages`: an asynchronous iterator of messages and gaps.
+    """An asynchronous iterator of messages and gaps, returned by `AsyncNetwork.messages`.
 
-    If a wait is cancelled, nothing is lost. Several tasks can take items from the same iterator. Each item then goes to
-    one of them.
+    Cancelling a wait loses no item. Several tasks can share the iterator. Each item then goes to only one of them.
     """
 
     def __init__(self, reading: Reading) -> None:
-        """`AsyncNetwork` makes these."""
+        """Create the iterator. Only `AsyncNetwork` should call this."""
         self._reading = reading
 
     def __aiter__(self) -> AsyncMessages:
         return self
 
     async def __anext__(self) -> Item:
-        """The next message or gap, as soon as there is one."""
+        """Wait for the next message or gap, and return it."""
         found = self._reading.next()
         while isinstance(found, Future):
             waited = asyncio.wrap_future(found)
-            # This keeps asyncio from logging an error that nobody sees here: `next` raises it.
+            # Retrieve the exception so that asyncio does not log it as unhandled; `next` raises it.
             waited.add_done_callback(lambda done: done.cancelled() or done.exception())
             await asyncio.wait([waited])
             found = self._reading.next(found)
@@ -171,7 +170,7 @@ class AsyncMessages:
         return found
 
     def close(self) -> None:
-        """Stop reading. A loop over this iterator ends."""
+        """Stop reading, which ends any loop over this iterator."""
         self._reading.close()
 
     def __del__(self) -> None:

@@ -1,4 +1,4 @@
-"""Passes what this package logs to Python's `logging`, if the program has not set up the log of Twisted."""
+"""Forwards this package's log events to Python's `logging`, unless the program has set up Twisted's logging."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ from twisted_p2p.net.logqueue import LogQueue, Write
 from twisted_p2p.networks.reactorthread import is_reactor_thread
 
 NAME = "twisted_p2p"
-"""The logger."""
+"""The name of the `logging` logger."""
 _OURS = NAME, "p2p"
-"""How the namespaces of the events of this package begin."""
+"""The first components of this package's log namespaces."""
 _LEVELS = {
     LogLevel.debug: logging.DEBUG,
     LogLevel.info: logging.INFO,
@@ -27,19 +27,19 @@ _LEVELS = {
     LogLevel.critical: logging.CRITICAL,
 }
 _FRAMES = 5
-"""Stack depth of the logging call, seen from `_Bridge`. Two logger methods and two publishers lie between them."""
+"""Stack depth of the logging call, seen from `_LoggingBridge`: two logger methods and two publishers lie in between."""
 
 _queue = LogQueue(lambda notice: logging.getLogger(NAME).warning(notice))
-"""Takes the records of reactor threads: a handler may block, for example on a terminal after Ctrl-S."""
+"""Buffers the records of reactor threads, because a handler may block, for example on a terminal after Ctrl-S."""
 
 
 @implementer(ILogObserver)
 class _Bridge:
-    """Replaces the observers that Twisted has before a program sets up its log.
+    """Replaces the temporary observers that Twisted uses until a program sets up logging.
 
     Args:
-        others: these observers: they keep the last events, and print critical ones. They still get the events of other
-            packages.
+        others: the replaced observers, which buffer recent events and print critical ones. They still receive the
+            events of other packages.
     """
 
     def __init__(self, others: Sequence[ILogObserver]) -> None:
@@ -59,7 +59,7 @@ class _Bridge:
         if self._logger.isEnabledFor(level):
             failure = event.get("log_failure")
             cause = failure and (failure.type, failure.value, failure.getTracebackObject())
-            # The record is made here, so that it has the time, thread and source line of the event.
+            # Create the record here, so that it has the time, thread and source line of the event.
             caller, text = sys._getframe(_FRAMES), formatEvent(event)
             while caller.f_globals is vars(boundedlog) and caller.f_back is not None:
                 caller = caller.f_back
@@ -87,9 +87,9 @@ def _observers_of(publisher: object) -> Sequence[ILogObserver]:
 
 
 def use_standard_log() -> None:
-    """Log to `logging` from now on. If the program sets up the log of Twisted, or has done so, that one is used.
+    """Log to `logging` from now on. Twisted's logging takes precedence if the program sets it up, before or later.
 
-    Twisted has no public function for this. If a later version of Twisted has other private names, nothing changes.
+    Twisted has no public API for this. If a later Twisted renames the private attributes, this function does nothing.
     """
     temporary: Any = getattr(globalLogBeginner, "_temporaryObserver", None)
     others = [*_observers_of(temporary)]

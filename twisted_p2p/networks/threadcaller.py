@@ -1,4 +1,4 @@
-"""Calls the callbacks of a plain program, in threads."""
+"""Runs the callbacks of the blocking API in threads."""
 
 from __future__ import annotations
 
@@ -17,19 +17,19 @@ from twisted_p2p.nodes.direct import Direct
 from twisted_p2p.nodes.wireerrors import NO_HANDLER
 
 THREADS = 64
-"""Callbacks of `on_direct` that run at the same time."""
+"""The maximum number of `on_direct` handlers that run concurrently."""
 FOR_EACH = 8
-"""Those that run for the same peer, so that no peer can take all threads."""
+"""The maximum number of concurrent handlers for one peer, so that no peer can occupy all threads."""
 AGAIN = 0.5
-"""Seconds until a thread that the system has refused is tried again."""
+"""Seconds before retrying after the system failed to start a thread."""
 
 Key = tuple[str, str]
-"""The peer that asks, and the topic."""
+"""The id of the requesting peer, and the topic."""
 
 
 @attrs.define(eq=False, repr=False)
 class _Job:
-    """Something that another peer has said, and the Deferred that gets the answer."""
+    """A direct message or request, with its handler and the Deferred for the response."""
 
     callback: Callback
     direct: Direct
@@ -38,50 +38,52 @@ class _Job:
 
 
 class ThreadCaller:
-    """Makes threads as they are needed, and lets them end when there is nothing to do.
+    """Runs handlers in a thread pool that grows on demand, and whose threads end when they are idle.
 
-    What one peer says about one topic is answered in order, one at a time. Everything else is answered meanwhile.
+    Requests from one peer on one topic are handled in order, one at a time. All other requests are handled
+    concurrently.
     """
 
     def __init__(self, reactor: Any, is_over: Callable[[], bool]) -> None:
-        """Make a caller for one life of a peer.
+        """Create a caller for one run of a peer.
 
         Args:
-            is_over: whether the peer was stopped. It is then no fault if a callback still wants something of it.
+            is_over: returns whether the peer was stopped. From then on, a callback that fails because it still uses the
+                peer is not logged.
         """
         self._reactor, self._is_over = reactor, is_over
         self._jobs: dict[Key, deque[_Job]] = {}
-        """Jobs that wait, behind the one that runs."""
+        """The jobs of each key in order, starting with the running job, if any."""
         self._ready: deque[Key] = deque()
-        """Keys of which no job runs."""
+        """The keys that have jobs, none of which is running."""
         self._running: Counter[str] = Counter()
-        """How many jobs run for each peer."""
+        """The number of running jobs, by peer."""
         self._lock = threading.Lock()
         self._threads = 0
 
-    # --- what happens
+    # --- event callbacks
 
     def call(self, callback: Callback, item: object) -> None:
-        """Call a callback with something that has happened, in this thread. Whatever it raises stops nothing."""
+        """Run a callback for an event in the current thread, and log any exception that it raises."""
         try:
             callback.function(item)
-        except BaseException as error:  # noqa: BLE001  # extensions and test libraries raise what is no Exception
+        except BaseException as error:  # noqa: BLE001  # extensions and test libraries raise other BaseExceptions
             if not (self._is_over() and isinstance(error, NotRunning | SystemExit)):
-                callback.log.failure("A callback of the application failed")
+                callback.log.failure("An application callback failed")
 
     def after_all(self, function: Callable[[], object]) -> None:
-        """Call a function once everything that `call` was given before has been handled."""
+        """Call `function` at once: `call` is synchronous, so all earlier callbacks have finished."""
         function()
 
     is_calling = False
-    """Whether a callback asks: `NodeThread` knows its own thread."""
+    """Always False, because `NodeThread` recognises the callback thread itself."""
 
-    # --- what single peers ask
+    # --- direct messages and requests
 
     def answer(self, callback: Callback, direct: Direct) -> Deferred[Any]:
-        """Have a callback answer another peer. Called in the reactor's thread.
+        """Queue a direct message or request for its handler. Called in the reactor thread.
 
-        If the Deferred is cancelled before the callback begins, the callback is not called.
+        If the Deferred is cancelled before the handler starts, the handler is not called.
         """
         job = _Job(callback, direct, Deferred(lambda _: self._drop(job)))
         key = direct.origin, direct.topic
@@ -125,7 +127,7 @@ class ThreadCaller:
                     del self._jobs[key]
 
     def _next(self) -> Key | None:
-        """The key of the next job to run. None: there is none, and the thread ends."""
+        """Return the key of the next job to run, or None if there is no runnable job and the thread must end."""
         with self._lock:
             for key in self._ready:
                 if self._running[key[0]] < FOR_EACH:
@@ -141,7 +143,7 @@ class ThreadCaller:
             if job.callback.is_removed:
                 raise AskError(NO_HANDLER)
             result = job.callback.function(job.direct)
-        except BaseException:  # noqa: BLE001  # it is logged, or told to the peer that asks
+        except BaseException:  # noqa: BLE001  # logged later, or sent to the requesting peer
             result = Failure()
         self._reactor.callFromThread(_settle, job.done, result)
 

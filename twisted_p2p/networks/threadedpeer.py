@@ -1,4 +1,4 @@
-"""A peer that runs in threads of its own: what `Network` and `AsyncNetwork` have in common."""
+"""The lifecycle of a peer that runs in background threads, shared by `Network` and `AsyncNetwork`."""
 
 from __future__ import annotations
 
@@ -24,20 +24,20 @@ if TYPE_CHECKING:
     from twisted_p2p.networks.network import Network
 
 running: dict[ThreadedPeer, None] = {}
-"""The peers that run in this process, in the order of their starts."""
+"""The peers that are running in this process, in start order."""
 _LEFT = (
-    "The program ends, and this peer has left; say what is still to be said in an atexit handler that is registered"
-    " after twisted_p2p was imported."
+    "The peer has left the network because the program is exiting. Send final messages from an atexit handler that "
+    "is registered after twisted_p2p was imported."
 )
-_TOLD = "The command p2p leave has stopped this peer."
+_TOLD = "The peer was stopped by the command `p2p leave`."
 
 
 class ThreadedPeer:
-    """Starts and stops a peer, and keeps what it needs for the next start: its settings and callbacks.
+    """Starts and stops a peer, and keeps its settings and callbacks across restarts.
 
     Attributes:
-        life: the node and its threads; None: the peer does not run.
-        face: the `Network` that `Network.running` returns; None: nobody has asked for it.
+        node_thread: the node and its threads; None while the peer is not running.
+        facade: the `Network` that `Network.running` returns for this peer; None until one is needed.
     """
 
     make_node: Callable[..., Node] = Node
@@ -48,11 +48,11 @@ class ThreadedPeer:
         settings: PeerSettings,
         make_caller: Callable[[Any, Callable[[], bool]], Caller],
     ) -> None:
-        """Create a peer; `start` starts it.
+        """Create a peer without starting it.
 
         Args:
-            make_caller: makes what calls the callbacks, for the reactor of a life. Its second argument tells whether
-                that life is over.
+            make_caller: creates the runner of the callbacks for each run, given the reactor and a function that returns
+                whether that run has ended.
         """
         use_standard_log()  # reading the settings may log a warning
         interface = read_host(host)
@@ -62,12 +62,12 @@ class ThreadedPeer:
         self.face: Network | None = None
         self._make_caller = make_caller
         self._last: NodeThread | None = None
-        """The newest life, until its stop is complete."""
-        self._lock = threading.RLock()  # reentrant, because a signal handler may stop the peer in the middle of a call
+        """The most recent run, until it has stopped completely."""
+        self._lock = threading.RLock()  # reentrant, because a signal handler may stop the peer during a call
         self._why_not = ""
-        """Why the peer does not run, if there is more to say than that."""
+        """The message for NotRunning, if there is a specific reason why the peer is not running."""
         self._is_interrupted = False
-        """Whether the peer was stopped because the program ends."""
+        """Whether the peer was stopped because the program is exiting."""
         in_children(self, ThreadedPeer._forsake)
 
     def start(self, port: int | str) -> None:
@@ -77,7 +77,7 @@ class ThreadedPeer:
         self._check_thread()
         with self._lock:
             if self.life is not None:
-                raise P2PError("This peer is running already; call stop() first.")
+                raise P2PError("This peer is already running. Call stop() first.")
             settings = attrs.asdict(attrs.evolve(self.settings, port=port), recurse=False)
             make_node = functools.partial(self.make_node, **settings)
             data_dir = self.settings.data_dir
@@ -94,13 +94,14 @@ class ThreadedPeer:
             life.deliver()
 
     def stop(self, is_interrupted: bool = False, why_not: str = "") -> LogError | None:
-        """Stop the peer. If another thread is doing so, wait for it.
+        """Stop the peer, or wait for another thread that is already stopping it.
 
         Args:
-            is_interrupted: the program ends. Other threads that want something of the peer then end silently.
-            why_not: what callers are told from now on.
+            is_interrupted: the program is exiting. Other threads that still use the peer then end silently.
+            why_not: the message of the NotRunning error that later calls raise.
+
         Returns:
-            The error that the program should get, if the log has refused the last messages.
+            The error to raise to the application, if the log has rejected the last messages.
         """
         notice()
         self._check_thread()
@@ -117,33 +118,33 @@ class ThreadedPeer:
         return None if life is None else life.publishing.last_refusal()
 
     def _leave_soon(self) -> None:
-        """Stop the peer for `p2p leave`, in another thread: the reactor's thread must not wait for itself."""
+        """Stop the peer for `p2p leave`. This needs a new thread, because the reactor thread cannot wait for itself."""
         threading.Thread(target=lambda: self.stop(why_not=_TOLD), name="p2p leave", daemon=True).start()
 
     def _end(self, life: NodeThread) -> None:
-        """Stop one life of the peer at the end of the process. A stop that has begun in another thread is completed."""
+        """Stop one run of the peer at process exit, or complete a stop that another thread has started."""
         if life is self.life:
             self.stop(is_interrupted=True, why_not=_LEFT)
         else:
             life.stop(is_interrupted=True)
 
     def _forsake(self) -> None:
-        """In a process that was forked from this one: the peer goes on in the parent, and does not run here."""
-        self._lock = threading.RLock()  # another thread of the parent may have held the old one
+        """Mark the peer as not running in a forked child process. It keeps running in the parent."""
+        self._lock = threading.RLock()  # another thread of the parent may have held the old lock
         life, self.life, self._last = self._last, None, None
         running.pop(self, None)
         if life is not None:
             self._why_not, self._is_interrupted = ELSEWHERE, False
             life.thread.forsake()
 
-    # --- for the calls of a program
+    # --- helpers for the public methods
 
     def current(self) -> NodeThread:
-        """The life of a peer that runs.
+        """Return the thread of the running peer.
 
         Raises:
             NotRunning, WrongThread
-            SystemExit: the program ends. This ends the thread without a traceback, which would say nothing new.
+            SystemExit: the program is exiting. This ends the calling thread without a useless traceback.
         """
         notice()
         life = self.life
@@ -163,7 +164,7 @@ class ThreadedPeer:
             life.on_callback_added()
 
     def entries(self, function: Callable[[Node], list[dict[str, str | int]]]) -> list[dict[str, str | int]]:
-        """What the directory of the node says. Before the start and after the stop it is empty."""
+        """Return the directory entries that `function` selects, or an empty list if the peer is not running."""
         notice()
         if self.life is None and self._why_not != ELSEWHERE:
             return []
@@ -172,7 +173,7 @@ class ThreadedPeer:
     def contacts_of(
         self, ip: str | Sequence[tuple[str, int] | str] | None, port: int | str | None
     ) -> list[tuple[str, int]] | Invitation:
-        """The invitation or the addresses that `join_network` is to try; no addresses if it is to find the others.
+        """Return the invitation or the addresses for `join_network` to try. An empty list selects discovery.
 
         Raises:
             BadAddress
@@ -182,7 +183,7 @@ class ThreadedPeer:
         if ip is None and port is None:
             return [*self.settings.join]
         if ip is None or port is not None or isinstance(ip, str):
-            advice = f" A time-out is given by its name: timeout={port!r}."
+            advice = f" To set a timeout, pass it by keyword: timeout={port!r}."
             return [read_contact("127.0.0.1" if ip is None else ip, port, advice)]
         return read_contacts(ip)
 

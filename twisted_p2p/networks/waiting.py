@@ -1,4 +1,4 @@
-"""Lets plain threads wait for calls in the reactor's thread. `awaiting` does this for coroutines."""
+"""Lets ordinary threads block on calls in the reactor thread. `awaiting` is the asyncio equivalent."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ T = TypeVar("T")
 def outcome(begun: Begun[T]) -> T:
     """Wait for the result of a call.
 
-    If a signal handler ends the wait by an exception, as on Ctrl-C or `signal.alarm`, the call is cancelled.
+    If a signal handler interrupts the wait with an exception, as on Ctrl-C or `signal.alarm`, the call is cancelled.
     """
     asked, cancel = begun
     try:
@@ -36,9 +36,9 @@ def outcome(begun: Begun[T]) -> T:
 
 
 def is_done_within(asked: Future[Any], timeout: float | None) -> bool:
-    """Wait until a call is done, but not longer than `timeout` seconds. Returns whether it is done.
+    """Wait at most `timeout` seconds for a call, and return whether it is done.
 
-    An exception of a signal handler ends the wait, and is raised, even if it is a TimeoutError.
+    An exception from a signal handler interrupts the wait and propagates, even if it is a TimeoutError.
     """
     until = inf if timeout is None else machine.steady() + timeout
     try:
@@ -55,8 +55,8 @@ def follow(begin: Callable[[Callable[[P], object]], Begun[T]], progress: Callabl
     """Wait for the result of a call that reports its progress.
 
     Args:
-        begin: begins the call; its argument is the function to which the call reports.
-        progress: called with each report, in this thread. If it raises an exception, the call is cancelled.
+        begin: starts the call, given the function to which the call reports its progress.
+        progress: called in this thread with each report. If it raises an exception, the call is cancelled.
     """
     reports: queue.SimpleQueue[P | None] = queue.SimpleQueue()
     asked, cancel = begin(reports.put)
@@ -72,7 +72,7 @@ def follow(begin: Callable[[Callable[[P], object]], Begun[T]], progress: Callabl
 
 
 def wait_to_join(joins: Joins, contacts: Sequence[tuple[str, int]] | Invitation, timeout: float | None) -> None:
-    """Join a network through any of these addresses. Raises JoinError."""
+    """Join a network through any of `contacts`, and block until the join ends. Raises JoinError."""
     joining = joins.begin(contacts)
     try:
         if is_done_within(joining.future, timeout):

@@ -1,1 +1,1 @@
-"""A peer, as an application uses it: `Node`, and what it is made of."""
+"""The Twisted API: `Node` and its components."""

@@ -1,4 +1,4 @@
-"""A queue with a limit, and a thread that empties it, for listeners that may be slower than the node."""
+"""A bounded event queue with a consumer thread, for listeners that may be slower than the node."""
 
 from __future__ import annotations
 
@@ -19,23 +19,23 @@ if TYPE_CHECKING:
     from twisted_p2p.nodes.messages import Message
 
 QUEUED_MAX = 100_000
-"""How many messages may wait for a slow listener: what a busy network sends in a quarter of a minute."""
+"""The maximum number of messages queued for a slow listener: about 15 seconds of traffic in a busy network."""
 QUEUED_BYTES = 64 * 1024 * 1024
-"""How many bytes of JSON these messages may have."""
+"""The maximum size of the queued messages, in bytes of JSON."""
 _NEWS_MAX = 100_000
-"""How many entries that are no messages may wait: several for each peer of a very large network."""
+"""The maximum number of queued events other than messages: several for each peer of a very large network."""
 
 
 @attrs.frozen
 class Place:
-    """Marks that all messages up to this cursor have been passed on."""
+    """A queue entry which indicates that all messages up to `cursor` have been passed on."""
 
     cursor: int
 
 
 @attrs.frozen
 class Mark:
-    """Marks a place in the queue. Whoever empties the queue calls `reached` when it comes to this place."""
+    """A barrier in the queue. The consumer calls `reached` when it has processed all earlier entries."""
 
     reached: Callable[[], object]
 
@@ -46,14 +46,14 @@ if TYPE_CHECKING:
 
 
 class Backlog:
-    """Passes on what happens at a node, to a listener in another thread.
+    """Passes a node's events to a listener in another thread.
 
-    A node can't wait for its listeners, so it drops messages while the queue is full. Instead, the listener gets
-    a Gap for each stream.
+    A node cannot wait for its listeners, so messages are dropped while the queue is full. The listener receives one Gap
+    per stream in their place.
 
     Attributes:
-        dropped: how many messages were dropped.
-        abandoned: nobody waits for this queue any more, so the listener should return soon.
+        dropped: the number of dropped messages.
+        abandoned: whether `close` has stopped waiting for the listener, which should then return soon.
     """
 
     log = Logger()
@@ -67,15 +67,14 @@ class Backlog:
         limit: int = QUEUED_MAX,
         limit_bytes: int = QUEUED_BYTES,
     ) -> None:
-        """Make the queue; `start` starts its thread.
+        """Create the queue without starting its thread.
 
         Args:
-            consume: the listener. It is called in the thread with up to `batch` entries: each is an item, and the time
-                at which it was put into the queue.
-            seconds: returns the time, in seconds since 1970.
-            name: what the thread does, for the log and for debuggers.
-            limit: how many messages may wait, with those that the listener is handling.
-            limit_bytes: how many bytes of JSON they may have.
+            consume: the listener. It is called in the queue's thread with up to `batch` pairs of (enqueue time, item).
+            seconds: returns the Unix time.
+            name: the purpose of the thread, for log messages and debuggers.
+            limit: the maximum number of queued messages, including those that the listener is processing.
+            limit_bytes: their maximum size, in bytes of JSON.
         """
         self._consume = consume
         self._seconds = seconds
@@ -85,7 +84,7 @@ class Backlog:
         self._entries: collections.deque[tuple[TimedItem, int, int]] = collections.deque()
         self._held = self._bytes = self._news = 0
         self._lost: dict[tuple[str, int], Gap] = {}
-        """What was dropped and is not reported yet, by stream."""
+        """The dropped ranges that have not been reported yet, by stream."""
         self._changed = threading.Condition()
         self._closed = False
         self._thread: threading.Thread | None = None
@@ -94,11 +93,11 @@ class Backlog:
         self.abandoned = False
 
     def start(self) -> None:
-        """Start the thread. Raises RuntimeError if the system refuses one.
+        """Start the thread. Raises RuntimeError if the system cannot start it.
 
-        Call this only after a daemon has forked: the child has no other threads than the one that has forked.
+        Call this only after a daemon has forked, because only the forking thread survives in the child.
         """
-        # From Python 3.13 on a thread that was made before a fork can't be started after it, either.
+        # Create the thread here too: since Python 3.13, a thread created before a fork cannot be started after it.
         self._thread = threading.Thread(target=self._run, name=f"p2p {self._name}", daemon=True)
         try:
             self._thread.start()
@@ -107,7 +106,7 @@ class Backlog:
             raise
 
     def messages(self, messages: list[Message]) -> None:
-        """Put messages that have arrived together into the queue, or note that they are lost."""
+        """Enqueue a batch of messages, or record them as lost if the queue is full."""
         size = len(msgspec.json.encode([message.message for message in messages]))
         with self._changed:
             if self._lost or self._is_full():
@@ -116,7 +115,7 @@ class Backlog:
                 self._append(messages, len(messages), size)
 
     def direct(self, direct: Direct) -> bool:
-        """Put a message to this peer only into the queue. Returns whether there was room for it."""
+        """Enqueue a direct message. Return False if the queue is full."""
         size = len(msgspec.json.encode(direct.message))
         with self._changed:
             if self._lost or self._is_full():
@@ -126,7 +125,7 @@ class Backlog:
 
     @property
     def is_full(self) -> bool:
-        """Whether something that is put into the queue now would be dropped."""
+        """Whether an item that is enqueued now would be dropped."""
         with self._changed:
             return bool(self._lost) or self._is_full() or self._news >= _NEWS_MAX
 
@@ -134,11 +133,11 @@ class Backlog:
         return self._held >= self._limit or self._bytes >= self._limit_bytes
 
     def put(self, item: Gap | Fork | Changed | Place | str) -> None:
-        """Put something into the queue that is no message."""
+        """Enqueue an event other than a message."""
         with self._changed:
             is_full = self._news >= _NEWS_MAX
             if isinstance(item, Gap) and (is_full or (item.origin, item.epoch) in self._lost):
-                # The listener gets one gap for this stream, after the messages that wait.
+                # Merge it into the stream's single gap, which the listener receives after the queued messages.
                 self._lose(item.origin, item.epoch, item.first, item.last)
             elif is_full:
                 self.dropped += 1
@@ -146,22 +145,22 @@ class Backlog:
                 self._append(item, 0, 0)
 
     def mark(self, reached: Callable[[], object]) -> None:
-        """Put a Mark into the queue. Somebody waits for it, so there is always room."""
+        """Enqueue a barrier. It is never dropped, because a caller is waiting for it."""
         with self._changed:
             self._append(Mark(reached), 0, 0)
 
     @property
     def is_own_thread(self) -> bool:
-        """Whether the caller is the listener itself, in the thread of the queue."""
+        """Whether the caller is the listener, in the queue's thread."""
         return threading.current_thread() is self._thread
 
     def close(self, timeout: float) -> int:
-        """Let the listener handle what waits, for at most `timeout` seconds, and end the thread.
+        """Give the listener up to `timeout` seconds to drain the queue, and end the thread.
 
-        If the listener itself calls this, it does not wait, and everything that waits is dropped.
+        If the listener itself calls this, all queued entries are dropped without waiting.
 
         Returns:
-            How many messages were dropped.
+            The number of messages that were dropped.
         """
         with self._changed:
             self._closed = True
@@ -186,13 +185,13 @@ class Backlog:
 
     def _drop(self, messages: list[Message]) -> None:
         if not self._lost:
-            self._limited_log.critical("The {name} are too slow: messages are being dropped.", name=self._name)
+            self._limited_log.critical("Output to the {name} is too slow: messages are being dropped.", name=self._name)
         self.dropped += len(messages)
         for message in messages:
             self._lose(message.origin, message.epoch, message.seq, message.seq)
 
     def _lose(self, origin: str, epoch: int, first: int, last: int) -> None:
-        """Note that the bundles from `first` to `last` of a stream are lost."""
+        """Record that the bundles from `first` to `last` of a stream are lost."""
         known = self._lost.get((origin, epoch))
         self._lost[origin, epoch] = Gap(origin, epoch, first if known is None else known.first, last)
 
@@ -203,8 +202,8 @@ class Backlog:
                 return
             try:
                 self._consume([entry for entry, _, _ in taken])
-            except BaseException:  # noqa: BLE001  # without this thread nothing would ever be passed on again
-                self._limited_log.failure("The {name} have failed", name=self._name)
+            except BaseException:  # noqa: BLE001  # if this thread ended, no event would ever be delivered again
+                self._limited_log.failure("Output to the {name} failed", name=self._name)
             with self._changed:
                 for _, count, size in taken:
                     self._held -= count
@@ -212,12 +211,12 @@ class Backlog:
                     self._news -= not count
 
     def _take(self) -> list[tuple[TimedItem, int, int]]:
-        """The next entries, as soon as there are any. An empty list: the queue is closed, and nothing waits."""
+        """Block until entries are available, and return a batch. Return [] once the queue is closed and empty."""
         with self._changed:
             while not (self._entries or self._lost or self._closed):
                 self._changed.wait()
             if not self._entries:
-                # Everything that came before the gaps has been passed on.
+                # Everything that preceded the gaps has been delivered, so they can follow now.
                 for gap in self._lost.values():
                     self._append(gap, 0, 0)
                 self._lost.clear()

@@ -1,4 +1,4 @@
-"""Finds the others without an address: on this machine, or near it. If nobody is there, it begins the network."""
+"""Bootstrap without an address: discovers peers on this machine or the LAN, or else creates the network."""
 
 from __future__ import annotations
 
@@ -17,17 +17,22 @@ from twisted_p2p.nodes.wording import nobody_here
 
 Address = tuple[str, int]
 USUAL = ("127.0.0.1", PORT)
-"""Where a genesis on this machine listens, unless it was told otherwise. It is tried first."""
+"""The default address of a genesis on this machine. It is tried first."""
 GRACE = 3.0
-"""Seconds for which peers near this one are waited for."""
+"""Seconds to wait for discovered or previously known peers before continuing alone."""
 SOON = 0.5
-"""Seconds until somebody who is near is called again."""
+"""Seconds before discovered peers are dialled again."""
 AGAIN = 5.0
-"""Seconds until a peer that is still alone looks once more. A peer with company does so, too, after ever longer pauses:
-others may have found company at the same time, or their network may have been down."""
+"""Seconds between the discovery rounds of a peer that is alone.
+
+A connected peer also repeats discovery, with exponential backoff from this interval: other peers may have formed a
+separate network at the same time, or their connection may have been down.
+"""
 SELDOM, SELDOM_EACH = 600.0, 6.0
-"""The longest pause of a peer with company, in seconds, and how much of it there is for each other peer, since all that
-are near answer."""
+"""The longest discovery interval of a connected peer, in seconds, and the same per live member, whichever is greater.
+
+The interval grows with the network because every peer on the LAN responds.
+"""
 _REFUSALS = {
     reason.value
     for reason in (
@@ -40,55 +45,55 @@ _REFUSALS = {
         Reason.TOO_MANY,
     )
 }
-"""Reasons of a peer that is there, and does not let this one in. Whoever meets one has made a mistake, and is told.
+"""The reasons for which a running peer rejects a join. They indicate a misconfiguration, so they are reported.
 
-A peer of another network is no such case: there may be several networks on one machine.
+A peer of another network is not such a case, because one machine may host several networks.
 """
 
 _log = Logger()
 
 
 class Search:
-    """What one peer does to find the others, until it has company.
+    """Runs discovery for a peer that has no address to join, until it is connected to other peers.
 
-    First it tries the usual address, as a newcomer. If nobody lets it in there, it looks for peers near it. It begins
-    the network, and at once meets those that it has found. They may have begun it in the same moment: equal peers
-    merge, and each hears the first words of the others.
+    The peer first tries to join through the default address. If it is not admitted there, it looks for peers on this
+    machine and the LAN, creates the network, and immediately dials the peers that it found. They may have created the
+    network at the same moment; such peers merge as equals, and each receives the first messages of the rest.
 
     Attributes:
-        is_on: whether it looks for somebody.
-        has_begun: whether this peer has begun a network, and is still alone there.
-        is_first: whether this peer has found nobody, so that the network is its own.
-        is_refused: whether nobody was found but a peer that does not let this one in.
+        is_active: whether the search is running.
+        has_created_network: whether this peer has created a network, and is still alone in it.
+        is_founder: whether this peer found no other peer, and so founded the network.
+        is_refused: whether the only peer found has rejected this peer.
     """
 
     def __init__(
         self, shell: IPeerShell, join: Callable[[Sequence[Address], bool], object], done: Callable[[], object]
     ) -> None:
-        """Nothing happens before `begin`.
+        """Create the search, which is idle until `begin`.
 
         Args:
-            join: has the peer join through these addresses. The second argument is True if it is to begin a network,
-                and to meet whoever is there.
-            done: called once the peer is in a network: with others, if there are any.
+            join: makes the peer join through the given addresses. If the second argument is True, the peer creates a
+                network and merges with any peers at those addresses.
+            done: called once the peer is in a network, together with other peers if there are any.
         """
         self._shell, self._join, self._done = shell, join, done
         self.is_on = self.has_begun = self.is_refused = self.is_first = False
         self._others: Sequence[Address] = ()
-        """Where peers near this one listen."""
+        """The addresses of the discovered peers."""
         self._reason: str | None = None
-        """Why nobody has let this peer in at the usual address; None: that is not known yet."""
+        """Why the join through the default address failed; None until it has failed."""
         self._late = 0.0
-        """When nobody is waited for any more."""
+        """The time at which the grace period ends."""
         self._timer: Any = None
         self._is_known_only = False
         """Whether discovery runs in addition to given addresses, and must not merge open networks."""
 
     @property
     def is_surely_alone(self) -> bool:
-        """Whether none of the others that this peer knows runs any more.
+        """Whether all other known peers have certainly stopped.
 
-        That is not sure if the machine of one of them does not answer: it may only be slow, or cut off for a while.
+        This is uncertain if the machine of any of them does not respond, since it may only be slow or partitioned.
         """
         core = self._shell.core
         if not self.has_begun or self._others or core.links.by_id or core.links.dials.is_dialling_any():
@@ -100,7 +105,7 @@ class Search:
         )
 
     def _is_gone(self, entry: PeerEntry) -> bool:
-        """Whether a peer was not found where it was, though its machine runs."""
+        """Return whether a peer is absent from its address although its machine is running."""
         core, record = self._shell.core, entry.record
         if not core.membership.where.can_dial(record):
             return False
@@ -109,37 +114,37 @@ class Search:
         return is_away and (is_local or self._shell.was_refused((record.ip_addr, record.port)))
 
     def begin(self) -> None:
-        """Look for the others. A peer that is alone in its network looks again at once."""
+        """Start the search. A peer that is already alone in its own network runs discovery again at once."""
         if self.has_begun:
             self._set_timer(0.0, self._look)
         elif not self.is_on:
             self.stop()
             self.is_on, self.is_refused, self._reason = True, False, None
-            # If nobody is there, the system says so at once. Somebody who is there may be busy, and is waited for.
+            # A closed port refuses the connection at once. A peer that is listening may be busy, so wait for it.
             self._join([USUAL], False)
 
     def discover_members(self, delay: float) -> None:
         """Run discovery in addition to given addresses, from `delay` seconds on.
 
-        The user has said which network is meant, so in an open network only known peers are accepted.
+        The user has specified the network, so in an open network only known peers are accepted.
         """
         self._is_known_only = True
         self._look_for_strangers(delay)
 
     def stop(self) -> None:
-        """Look no more, since the peer stops."""
+        """Stop the search and its timer."""
         self._set_timer(None)
         self.is_on = self.has_begun = self._is_known_only = False
 
     def end(self) -> None:
-        """Look no more, but at the usual address."""
+        """Stop the search, and withdraw all discovered addresses except the default address."""
         if self.has_begun:
             self._join([USUAL], True)
         self.stop()
         self._forget(self._others)
 
     def told(self, changed: Changed) -> None:
-        """Something has changed. What comes of it waits for the next turn, since the shell is still at work."""
+        """Handle a membership change. Any action is deferred to the next turn, because the shell is not reentrant."""
         if not self.is_on:
             if changed.kind is Kind.LINK_DOWN and self._timer is not None:
                 self._shell.clock.callLater(0.0, self._look_for_new_company)
@@ -158,7 +163,7 @@ class Search:
         self._timer = None if seconds is None else self._shell.clock.callLater(seconds, call)
 
     def _look_for_company(self) -> bool:
-        """End the search if this peer is in a network with others. Returns whether it is."""
+        """End the search if this peer is in a network with other peers, and return whether it did."""
         core = self._shell.core
         has_company = self.is_on and core.has_company and core.member_since is not None
         if has_company:
@@ -168,12 +173,12 @@ class Search:
         return has_company
 
     def _look_for_new_company(self) -> None:
-        """Look soon if this peer has lost all others."""
+        """Reset the discovery interval if this peer has lost all its neighbours."""
         if not self.is_on and self._timer is not None and not self._shell.core.has_company:
             self._look_for_strangers(AGAIN)
 
     def _look_for_strangers(self, pause: float) -> None:
-        """After a pause, meet those who are near, and not in the same network. The next pause is twice as long."""
+        """After `pause` seconds, discover and dial peers that are not members yet. Each round doubles the pause."""
 
         def meet(others: Sequence[Address]) -> None:
             if self.is_on or self._timer is None:
@@ -185,7 +190,7 @@ class Search:
             self._others = [address for address in others if not self._shell.core.membership.where.at(*address)]
             if self._others:
                 self._call()
-                # They are being dialled. For later, the usual address is enough.
+                # They are being dialled now. For later retries, keep only the default address.
                 self._join([USUAL], True)
 
         def look() -> None:
@@ -205,22 +210,22 @@ class Search:
                 self._shell.run(lambda core, now: core.meet_discovered(fresh, now))
 
     def _forget(self, addresses: Iterable[Address]) -> None:
-        """Others may listen there by now."""
+        """Withdraw discovered addresses, which different peers may be using by now."""
         for address in addresses:
             if address != USUAL:
                 self._shell.withdraw(address)
 
-    # --- near this peer
+    # --- discovery
 
     def _look(self) -> None:
-        """Find out who is near."""
+        """Run one discovery round, unless this peer is already connected."""
         if not self._look_for_company():
             self._shell.run(lambda core, now: core.be_equal(now))
             self._set_timer(AGAIN, self._look)
             self._shell.look_around().addCallback(self._found)
 
     def _found(self, others: Sequence[Address]) -> None:
-        """Peers of our network listen there, or did so a moment ago."""
+        """Handle the addresses at which discovery has just found peers of this network."""
         if not self.is_on:
             return
         gone, self._others = {*self._others} - {*others}, others
@@ -235,22 +240,22 @@ class Search:
             self.is_refused = True
 
     def _call(self) -> None:
-        """Begin the network, if there is none yet, and call somebody at the usual address, and somebody near."""
+        """Create the network if necessary, and dial the default address and the discovered peers."""
         self._join([USUAL], True)
         if self._others:
             self._join(self._others, True)
 
     def _meet(self) -> None:
-        """Begin the network, and call those who are near, until one answers or it is late."""
+        """Create the network, and dial the discovered peers until one responds or the grace period ends."""
         if self._look_for_company():
             return
         core, is_late = self._shell.core, self._shell.clock.seconds() >= self._late
         if core.membership.living and not is_late:
-            # Peers that this one knows from earlier are being called by the core.
+            # The core is still dialling the peers that it knows from an earlier run.
             self._set_timer(SOON, self._meet)
             return
         self._call()
-        # Somebody may be just letting this peer in. Then the core does not begin a network.
+        # The core does not create a network while another peer is in the middle of admitting it.
         self.has_begun = core.member_since is not None
         if not self.has_begun or (self._others and not is_late):
             self._set_timer(SOON, self._meet)
@@ -259,8 +264,8 @@ class Search:
         known = core.membership.living or len(core.membership.departed())
         said = nobody_here(core.network, self._shell.address, known)
         if not known and self._reason == Reason.WRONG_NETWORK.value:
-            said += f" The peer at {address_text(*USUAL)} is in another one."
-        # By default Python shows only warnings of a library.
+            said += f" The peer at {address_text(*USUAL)} belongs to a different network."
+        # Logged as a warning, because by default Python hides a library's lower levels.
         _log.warn("{said}", said=said, is_news=True)
         self._set_timer(AGAIN, self._look)
         self._done()

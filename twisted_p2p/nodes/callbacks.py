@@ -1,4 +1,4 @@
-"""Keeps the functions that an application gives to `on_message`, `on_direct` and the like, and calls them."""
+"""The registry of the application's callbacks for `on_message`, `on_direct` and similar methods."""
 
 from __future__ import annotations
 
@@ -19,21 +19,21 @@ _log = Logger()
 
 
 def call(function: Callable[[Any], object], argument: object, log: Logger | RateLimitedLog = _log) -> None:
-    """Call a function of the application. Whatever it raises is logged, and stops nothing."""
+    """Call an application function, and log any exception instead of propagating it."""
     try:
         function(argument)
-    except BaseException:  # noqa: BLE001  # extensions, test libraries and gevent raise exceptions that are no Exception
-        log.failure("A callback of the application failed")
+    except BaseException:  # noqa: BLE001  # extensions, test libraries and gevent raise other BaseExceptions
+        log.failure("An application callback failed")
 
 
 @attrs.define(eq=False, repr=False)
 class Callback:
-    """A function that an application has added.
+    """A function that the application has registered.
 
     Attributes:
-        topic: the function only wants messages with this topic; None: with any.
-        is_removed: the application has removed it, so it must not be called any more.
-        log: for its exceptions, which other peers can cause with each message.
+        topic: the topic filter; None matches all topics.
+        is_removed: whether the application has unregistered the function, which must then not be called.
+        log: a rate-limited log for its exceptions, which other peers can trigger with every message.
     """
 
     function: Callable[[Any], Any]
@@ -42,44 +42,45 @@ class Callback:
     log: RateLimitedLog = attrs.field(factory=lambda: RateLimitedLog(_log))
 
     def wants(self, item: object) -> bool:
-        """Whether to call the function with something of the kind for which it was added."""
+        """Return whether the callback is still registered, and its topic filter matches `item`."""
         return not self.is_removed and (
             self.topic is None or (isinstance(item, Message) and is_same(self.topic, item.topic))
         )
 
 
 class Callbacks:
-    """The functions that an application has added to one peer. Every method may be called in any thread."""
+    """The callbacks that an application has registered with one peer. All methods are thread-safe."""
 
     def __init__(self) -> None:
         self._by_kind: dict[type, list[Callback]] = {}
         self._answering: dict[str | None, Callback] = {}
-        """For `on_direct`, by topic; None: all topics that are not in this dict."""
+        """The `on_direct` handlers by topic. The key None holds the default handler."""
 
     def add(self, kind: type, function: Callable[[Any], object], topic: str | None = None) -> None:
-        """Have a function called with each item of a class: `Message`, `Gap` and so on.
+        """Register a function for all events of class `kind`, such as `Message` or `Gap`.
 
         Args:
-            topic: only with messages that have this topic; None: with all.
+            topic: deliver only the messages on this topic; None means all topics.
         """
         self._by_kind.setdefault(kind, []).append(Callback(function, topic))
 
     def answer_by(self, function: Callable[[Any], Any], topic: str | None) -> None:
-        """Have a function answer what single peers ask about a topic, in place of the one before.
+        """Set the handler for direct messages and requests on a topic, replacing the previous handler.
 
         Args:
-            topic: None: all topics that have no function of their own.
+            topic: None means every topic that has no handler of its own.
+
         Raises:
             ValueError: the topic is reserved for the protocol.
         """
         if topic is not None and topic.startswith(OURS):
             raise ValueError(
-                f"Questions about {topic!r} are the protocol's: choose a topic without {OURS!r} before it."
+                f"The topic {topic!r} is reserved for the protocol. Choose a topic that does not begin with {OURS!r}."
             )
         self._answering[None if topic is None else composed(topic)] = Callback(function, topic)
 
     def remove(self, function: Callable[[Any], Any]) -> bool:
-        """Never call a function again, whatever it was added for. Returns whether it was there."""
+        """Remove all registrations of a function, and return whether there were any."""
         found = [each for each in self._answering.copy().items() if each[1].function == function]
         for topic, callback in found:
             callback.is_removed = True
@@ -94,17 +95,17 @@ class Callbacks:
         return bool(found or removed)
 
     def of(self, kind: type) -> tuple[Callback, ...]:
-        """The functions that were added for a class, in the order in which they were added."""
+        """Return the callbacks for an event class, in registration order."""
         return tuple(self._by_kind.get(kind, ()))
 
     def call(self, item: object) -> None:
-        """Call all functions that want an item."""
+        """Call all callbacks that match an event."""
         for callback in self.of(type(item)):
             if callback.wants(item):
                 call(callback.function, item, callback.log)
 
     def answering(self, topic: str) -> Callback:
-        """The function that answers questions about a topic. Raises AskError if there is none."""
+        """Return the handler for a topic. Raises AskError if there is none."""
         callback = self._answering.get(composed(topic)) or self._answering.get(None)
         if callback is None:
             raise AskError(NO_HANDLER)

@@ -1,4 +1,4 @@
-"""`CatchingUp`: finds out when a peer has the messages that the other members had, for `when_caught_up`."""
+"""Implements `when_caught_up`: detects when a peer has received the messages that the other members had."""
 
 from __future__ import annotations
 
@@ -33,12 +33,12 @@ _BUNDLE_BYTES = 1_024
 
 
 class CatchingUp:
-    """Asks every member for its stream positions, and waits until the overlay has delivered up to them.
+    """Requests every member's stream positions, and waits until the overlay has delivered up to them.
 
     Messages that are broadcast after a member has replied do not count: a busy network always has new ones.
 
     Attributes:
-        neighbours: the first step of every wait, which dictionaries use, too.
+        neighbours: the first step of every wait, which dictionaries also use.
     """
 
     def __init__(self, parts: Parts) -> None:
@@ -57,12 +57,12 @@ class CatchingUp:
     def wait(self, timeout: float | None) -> Deferred[None]:
         """Return a Deferred that fires once the peer has caught up.
 
-        It fails with NotCaughtUp after `timeout` seconds, and with NotRunning if the peer stops before.
+        It fails with NotCaughtUp after `timeout` seconds, and with NotRunning if the peer stops first.
         """
         return self._completion.wait(timeout, f"Not caught up within {timeout or 0:g} s").addCallback(self._on_done)
 
     def end(self) -> None:
-        """The peer has stopped. All calls that wait fail."""
+        """Fail all pending waits, because the peer has stopped."""
         self._completion.end(NotRunning())
         self.neighbours.end()
 

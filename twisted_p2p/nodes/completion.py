@@ -1,4 +1,4 @@
-"""`Completion`: the wait behind `when_complete` and `when_caught_up`. docs/guides/dictionary.md defines the guarantee."""
+"""The wait behind `when_complete` and `when_caught_up`. docs/guides/dictionary.md defines the guarantee."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ class Completion:
         self._start_round, self._find_missed = start_round, find_missed
         self.skipped: dict[str, str] = {}
         self._rounds: list[_SharedRound] = []
-        """The oldest first. Only the last one may not have begun."""
+        """The rounds, oldest first. Only the last round may not have started yet."""
         self._timer: IDelayedCall | None = None
         self._missed: Mapping[str, str] = {}
         self._ended: NotRunning | None = None

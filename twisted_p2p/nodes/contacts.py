@@ -1,4 +1,4 @@
-"""Keeps the addresses through which a node joins a network, and the calls that wait until it has joined."""
+"""Tracks the seed addresses through which a node joins a network, and the calls that wait for the join."""
 
 from __future__ import annotations
 
@@ -21,10 +21,10 @@ DISCOVERY_DELAY = 1.0
 
 
 class Contacts:
-    """Joins through the addresses from the settings, and through those of calls of `join_network` that still wait.
+    """Joins through the configured seed addresses, and through the addresses of pending `join_network` calls.
 
     Args:
-        addresses: those from the settings.
+        addresses: the seed addresses from the settings.
         discovers: whether LAN discovery is on.
     """
 
@@ -36,22 +36,21 @@ class Contacts:
         self.is_muted = False
         """Whether failed attempts are not logged, because a caller reports them."""
         self._kept = dict.fromkeys(addresses)
-        """The addresses through which the node may join for as long as it runs."""
+        """The seed addresses that stay in use for as long as the node runs."""
         self._joining: dict[Deferred[None], Address | None] = {}
-        """The calls that wait, each with its address, or None if it has none. If a call is cancelled, its address is
-        forgotten."""
+        """The pending calls, each with its address or None. The address of a cancelled call is withdrawn."""
         self._is_over = False
         self._usual: list[Address] = []
-        """The address that a call without one means first, once there was such a call."""
+        """Holds the default address once `join_network` has been called without an address."""
         self.search = Search(shell, self._join, self._found)
-        """Finds the others for calls without an address."""
+        """Runs discovery for calls without an address."""
 
     def __bool__(self) -> bool:
-        """Whether there is an address through which to join, or a search for one."""
+        """Return whether there is a seed address or a pending join."""
         return bool(self._kept or self._joining)
 
     def begin(self, genesis: bool) -> None:
-        """Begin to join, since the node has started."""
+        """Start joining. Called when the node has started."""
         if genesis or self._kept:
             self._classify(self._kept)
             self._shell.join([*self._kept], genesis=genesis)
@@ -71,17 +70,17 @@ class Contacts:
             self.search.discover_members(DISCOVERY_DELAY)
 
     def end(self) -> None:
-        """The node stops."""
+        """Stop discovery and fail all pending joins, because the node is stopping."""
         self._is_over = True
         self.search.stop()
         while self._joining:
             self._joining.popitem()[0].errback(NotRunning())
 
     def join(self, address: Address) -> Deferred[None]:
-        """Join through one more address.
+        """Add a seed address, and join through it.
 
         Returns:
-            A Deferred that fires once the node is in a network. If it is cancelled, the node forgets the address.
+            A Deferred that fires once the node is in a network. Cancelling it withdraws the address.
         """
         self._classify([address])
         return self._join_and_wait(address)
@@ -91,7 +90,7 @@ class Contacts:
             self.search.end()
         self.search.stop()
         joined: Deferred[None] = Deferred(self._give_up)
-        # Those who have no address wait for this one, too.
+        # Pending calls without an address now wait for this address too.
         for other in (*self._joining, joined):
             self._joining[other] = self._joining.get(other) or address
         self._join(self._usual)
@@ -99,7 +98,7 @@ class Contacts:
         return joined
 
     def join_any(self, addresses: Sequence[Address]) -> Deferred[None]:
-        """Join through any of these addresses. The Deferred is as that of `join`."""
+        """Join through any of `addresses`, and return a Deferred like that of `join`."""
         attempts = [self.join(address) for address in addresses]
 
         def give_up(_: object) -> None:
@@ -120,14 +119,14 @@ class Contacts:
         return joined
 
     def find(self) -> Deferred[None]:
-        """Join whoever is here, or begin the network.
+        """Join a discovered network, or create one.
 
         Returns:
-            A Deferred that fires once the node is in a network, be it of its own. If it is cancelled, the node is what
-            it was before.
+            A Deferred that fires once the node is in a network, even if it is alone there. Cancelling it restores the
+            node's previous state.
         """
         if self._given():
-            # Our user has said where the others are.
+            # The user has given seed addresses, so do not create a network.
             return self._join_and_wait(USUAL)
         if self.search.has_begun:
             self.search.begin()
@@ -139,7 +138,7 @@ class Contacts:
         return joined
 
     def _given(self) -> list[Address]:
-        """The addresses that our user has given."""
+        """Return the addresses that the user has given."""
         return [*dict.fromkeys([*self._kept, *filter(None, self._joining.values())])]
 
     def _join(self, addresses: Sequence[Address], genesis: bool = False) -> None:
@@ -155,7 +154,7 @@ class Contacts:
         self._shell.withdraw(address or USUAL)
 
     def told(self, changed: Changed) -> None:
-        """Something has changed. If the node is in a network now, tell all calls that wait."""
+        """Handle a membership change: log a failed attempt, or fire the pending calls once the node has joined."""
         self.search.told(changed)
         if changed.kind is Kind.RETRY and not self.is_muted and (why := self.explain(changed)):
             self._retries.failed(why, changed.after, self._shell.clock.seconds())
@@ -175,12 +174,12 @@ class Contacts:
         return why_not_joined(address_text(*address), retry.reason, core.network, retry.met, is_invited)
 
     def _found(self) -> None:
-        """The search has found a network, or begun one."""
+        """Fire all pending calls, because the search has found or created a network."""
         self._tell([*self._joining])
 
     def _tell(self, calls: Iterable[Deferred[None]]) -> None:
         for joined in calls:
-            # The callback of one call may have cancelled another one.
+            # The callback of one call may have cancelled another call.
             if joined in self._joining:
                 del self._joining[joined]
                 joined.callback(None)

@@ -1,4 +1,4 @@
-"""Sends messages and questions to single peers, and answers those of others."""
+"""Direct messages and RPC: sends requests to individual peers, and dispatches incoming requests to handlers."""
 
 from __future__ import annotations
 
@@ -25,9 +25,9 @@ from twisted_p2p.errors import AskError, LogError, NoAnswer, NotRunning, P2PErro
 from twisted_p2p.nodes.wireerrors import NO_HANDLER, from_wire, to_wire
 
 LOGGED = 10, 6.0
-"""How many failures of callbacks are logged at once, and the seconds after which one more may be logged."""
+"""The token bucket for logging handler failures: the burst size, and the seconds per further log entry."""
 _FAILED = "The callback there has failed: the log of that peer says why."
-_UNREADABLE = "It can't be read there."
+_UNREADABLE = "The peer cannot decode the message or request as JSON."
 _ERRORS: dict[Fault, type[P2PError]] = {
     Fault.AWAY: PeerAway,
     Fault.LOST: PeerLost,
@@ -37,14 +37,14 @@ _ERRORS: dict[Fault, type[P2PError]] = {
 
 
 class Direct(msgspec.Struct, frozen=True):
-    """A message or a question that a peer has sent to this one only.
+    """A direct message or RPC request from another peer, as passed to an `on_direct` handler.
 
     Attributes:
-        message, value: the JSON value that was sent, by either name.
-        origin: the id of the sender.
-        topic: its topic, or "".
-        time: when it arrived, in seconds since 1970 by this peer's clock.
-        is_question: whether the sender waits for an answer. If you have none, raise AskError.
+        message, value: two names for the JSON value that was sent.
+        origin: the sender's peer id.
+        topic: the topic, or "" if there is none.
+        time: the Unix time of arrival, by this peer's clock.
+        is_question: whether this is a request, whose sender waits for a response. To reject it, raise AskError.
     """
 
     message: Any
@@ -60,20 +60,20 @@ class Direct(msgspec.Struct, frozen=True):
 
 
 Respond = Callable[[Direct], Any]
-"""A function that returns the answer, or a Deferred of the answer."""
+"""A handler, which returns the response or a Deferred of the response."""
 
 
 def check_peer(peer: object) -> str:
-    """Return the id of a peer. Raises TypeError or ValueError if this is none."""
+    """Validate and return a peer id. Raises TypeError, ValueError."""
     if not isinstance(peer, str):
-        raise TypeError(f"A peer's id is a text, like message.origin, and not {peer!r}.")
+        raise TypeError(f"A peer id must be a string, such as message.origin, not {peer!r}.")
     if not re.fullmatch("[0-9a-f]{64}", peer):
-        raise ValueError(f"{peer!r} is no peer's id: that has 64 hex digits, like message.origin.")
+        raise ValueError(f"Invalid peer id {peer!r}: a peer id has 64 hex digits, like message.origin.")
     return str(peer)
 
 
 def _error_of(fault: Fault, why: str) -> P2PError:
-    """The error for the caller. If the other peer has refused the question, it has exactly the text of that peer."""
+    """Return the exception for a failed request. A rejection carries only the remote peer's error message."""
     error = _ERRORS[fault]
     if fault is Fault.REFUSED or not why:
         return error(from_wire(why))
@@ -84,14 +84,14 @@ def _decode_answer(data: bytes) -> Any:
     try:
         return msgspec.json.decode(data)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
-        raise AskError("Its answer can't be read.") from None
+        raise AskError("The peer's response is not valid JSON.") from None
 
 
 @attrs.define(eq=False, repr=False)
 class _Queue:
-    """Messages of one peer that wait for the application, each with its number. They are handed over one at a time.
+    """One peer's direct messages, with their numbers, that are queued for the application.
 
-    So a peer that sends faster than the callback can work has to wait.
+    They are delivered one at a time, which applies backpressure to a sender that is faster than the handler.
     """
 
     waiting: deque[tuple[int, Direct]] = attrs.field(factory=deque)
@@ -99,14 +99,14 @@ class _Queue:
 
 
 class Directs:
-    """The messages and questions of one node to single peers, and those of single peers to the node.
+    """Sends and receives the direct messages and requests of one node.
 
     Args:
-        respond: answers for the application. What it returns or raises is sent to the peer that asks.
+        respond: the application's handler. Its result or error is sent to the requesting peer.
         encode: converts a value to JSON. Raises NotJSON, MessageTooBig.
-        date: returns the time, in seconds since 1970.
-        own: functions that answer questions of the protocol itself, by topic. The application never sees these
-            questions. The functions may raise AskError.
+        date: returns the Unix time.
+        own: the handlers of the protocol's internal topics, whose requests the application never sees. They may raise
+            AskError.
     """
 
     log = Logger()
@@ -124,30 +124,30 @@ class Directs:
         self._shell, self._clock, self._encode, self._date = shell, shell.clock, encode, date
         self._keys = count(1)
         self._asked: dict[int, Deferred[Any]] = {}
-        """Our own questions and messages that have no answer yet, by their keys."""
+        """The outgoing requests and messages that have no response yet, by key."""
         self._answering: dict[tuple[str, int], Deferred[Any]] = {}
-        """Questions of others that are being answered, by the id of the peer and the number of the question."""
+        """The incoming requests that are being handled, by peer id and request number."""
         self._queues: dict[str, _Queue] = {}
         self._failures = TokenBuckets(*LOGGED)
 
-    # --- to other peers
+    # --- outgoing
 
     def ask(self, peer: object, value: Any, topic: str, answer: bool, timeout: float | None) -> Deferred[Any]:
-        """Send a question or a message to a peer.
+        """Send a request, or with `answer=False` a direct message, to a peer.
 
         Returns:
-            A Deferred of the answer; for a message, it fires with None once the message has arrived.
+            A Deferred of the response. For a direct message, it fires with None once the message has arrived.
         """
         return self._send(peer, value, topic, answer, timeout).addCallback(_decode_answer)
 
     def ask_raw(self, peer: str, value: Any, topic: str, timeout: float | None) -> Deferred[bytes]:
-        """Send a request to a peer. Returns a Deferred of the reply as undecoded JSON."""
+        """Send a request to a peer, and return a Deferred of the response as undecoded JSON."""
         return self._send(peer, value, topic, True, timeout)
 
     def _send(self, peer: object, value: Any, topic: str, answer: bool, timeout: float | None) -> Deferred[bytes]:
         to, question = check_peer(peer), Question(next(self._keys), self._encode(value), topic, answer)
         if to == self._shell.peer:
-            raise ValueError("That is this very peer, which can't ask itself.")
+            raise ValueError("A peer cannot send a direct message or request to itself. Use the id of another peer.")
         asked = self._asked[question.key] = Deferred(lambda _: self._cancel(question.key))
         try:
             self._shell.run(lambda core, now: core.ask(to, question, timeout, now))
@@ -158,12 +158,12 @@ class Directs:
 
     def _cancel(self, key: int) -> None:
         self._asked.pop(key, None)
-        # If our log can't be written, we have no links, and the other peer has dropped the question.
+        # While the log cannot be written, all links are closed, so the remote peer has already dropped the request.
         with contextlib.suppress(LogError):
             self._shell.run(lambda core, now: core.cancel(key, now))
 
     def told(self, told: Talked) -> None:
-        """The core has news of our questions, or of those of others."""
+        """Handle a response, an incoming request or a cancellation from the core."""
         if isinstance(told, Answered):
             self._answered(told)
         elif isinstance(told, Asked):
@@ -181,32 +181,32 @@ class Directs:
             asked.callback(answered.value)
 
     def end(self) -> None:
-        """The node has stopped. All open questions fail."""
+        """Fail all outgoing requests and cancel all running handlers, because the node has stopped."""
         answering, self._answering = self._answering, {}
         self._queues = {}
         for key in [*self._asked]:
             asked = self._asked.pop(key, None)
-            if asked is not None:  # a callback of one may have cancelled it
+            if asked is not None:  # the errback of an earlier request may have cancelled it
                 asked.errback(NotRunning())
         for running in answering.values():
             running.cancel()
 
-    # --- from other peers
+    # --- incoming
 
     def answer_by(self, respond: Respond) -> None:
-        """Let another function answer for the application from now on."""
+        """Replace the application's handler."""
         self._answer = respond
 
     def answer_own(self, topic: str, respond: Respond) -> None:
-        """Let a function answer questions of the protocol itself about a topic whose name begins with "p2p"."""
+        """Set the handler of an internal topic, whose name begins with "p2p"."""
         self._own[topic] = respond
 
     def answer_prefix(self, prefix: str, respond: Respond) -> None:
-        """Let a function answer all internal topics that begin with `prefix` and have no function of their own."""
+        """Set the handler of all internal topics that begin with `prefix` and have no handler of their own."""
         self._own_prefixes[prefix] = respond
 
     def remove_own(self, topic: str) -> None:
-        """Undo `answer_own`."""
+        """Undo `set_internal_handler`."""
         self._own.pop(topic, None)
 
     def _heard(self, asked: Asked) -> None:
@@ -227,7 +227,7 @@ class Directs:
             self._hand_over(asked.peer, queue)
 
     def _answer_own(self, asked: Asked, direct: Direct) -> None:
-        """Answer a question of the protocol itself."""
+        """Handle a request on an internal topic."""
         by_prefix = (respond for prefix, respond in self._own_prefixes.items() if asked.topic.startswith(prefix))
         own = self._own.get(asked.topic) or next(by_prefix, None)
         if own is None or not asked.answer:
@@ -247,7 +247,7 @@ class Directs:
         running.addBoth(done)
 
     def _settle(self, peer: str, number: int, result: Any) -> None:
-        """Send the answer of a callback, or the reason why there is none."""
+        """Send a handler's result, or an error response if the handler failed."""
         if not isinstance(result, Failure):
             try:
                 self._say(peer, number, self._encode(result))
@@ -257,23 +257,23 @@ class Directs:
         if result.check(AskError):
             self._say(peer, number, error=str(result.value))
         else:
-            self._log_failure("An answer of the application failed", result)
+            self._log_failure("An application request handler failed", result)
             self._say(peer, number, error=_FAILED)
 
     def _log_failure(self, what: str, failure: Failure) -> None:
-        """Log that a callback has failed, but not too often: other peers decide how often that happens."""
+        """Log a handler failure. This is rate-limited, because remote peers control how often it happens."""
         if self._failures.try_take("", self._clock.seconds()):
             self.log.failure(what, failure)
 
     def _hand_over(self, peer: str, queue: _Queue) -> None:
-        """Give the application the next message. It has arrived as soon as the callback begins."""
+        """Deliver the next queued message to the application. It is acknowledged as soon as the handler starts."""
         while queue.waiting and not queue.is_busy:
             queue.is_busy = True
             number, direct = queue.waiting.popleft()
             refused: list[str] = []
             running = maybeDeferred(self._answer, direct)
             running.addErrback(self._refuse, refused)
-            # A callback can refuse a message only at once. After that the message has arrived.
+            # A handler can reject a message only synchronously. After that, the message counts as delivered.
             self._say(peer, number, error="".join(refused))
             running.addBoth(self._handed_over, peer, queue)
         self._drop_idle(peer, queue)
@@ -286,7 +286,7 @@ class Directs:
         if failure.check(AskError):
             refused.append(str(failure.value))
         else:
-            self._log_failure("A callback of the application failed", failure)
+            self._log_failure("An application callback failed", failure)
 
     def _handed_over(self, _: object, peer: str, queue: _Queue) -> None:
         queue.is_busy = False
@@ -296,12 +296,12 @@ class Directs:
 
     def _say(self, peer: str, number: int, value: bytes = b"null", error: str = "") -> None:
         text = to_wire(error)[:ERROR_MAX].encode(errors="replace").decode()
-        # If our log can't be written, we have no links, and the other peer does not wait any more.
+        # While the log cannot be written, all links are closed, so the remote peer is no longer waiting.
         with contextlib.suppress(LogError):
             self._shell.run(lambda core, now: core.answer(peer, number, value, text, now))
 
     def _withdrawn(self, withdrawn: Withdrawn) -> None:
-        """A peer has withdrawn its question. It is dropped, or the callback that answers it is cancelled."""
+        """Handle a cancellation by the sender: drop the queued message, or cancel the running handler."""
         queue = self._queues.get(withdrawn.peer)
         if queue is not None:
             queue.waiting = deque(each for each in queue.waiting if each[0] != withdrawn.number)

@@ -1,4 +1,4 @@
-"""Shows what happens at a peer as lines of text, in the console of `p2p run` and in `p2p follow`."""
+"""Formats a peer's events as lines of text, for the console of `p2p run` and for `p2p follow`."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from twisted_p2p.nodes.wording import clock_text, readable, shortened, topic_tex
 
 
 class Paint:
-    """Colours, for a terminal that has them."""
+    """Adds ANSI colours to text, if they are enabled."""
 
     def __init__(self, is_on: bool) -> None:
         self.is_on = is_on
@@ -20,16 +20,16 @@ class Paint:
         return f"\x1b[{code}m{text}\x1b[0m" if self.is_on else text
 
     def name(self, peer: str, name: str) -> str:
-        """A peer's name, in a colour of its own."""
+        """Return a peer's name in a colour that is derived from its id."""
         return self(name, 31 + int(peer[:4] or "0", 16) % 6)
 
 
 def event_line(event: Mapping[str, Any], paint: Paint, longest: int | None = None) -> str | None:
-    """A message or a change on one line; None where there is nothing to show.
+    """Format a message or a membership change as one line. Return None for events that are not shown.
 
     Args:
-        event: as `twisted_p2p.nodes.events` makes it, perhaps with the `nick` of its peer.
-        longest: characters of a message that are shown; None: all.
+        event: an event from `twisted_p2p.nodes.events`, optionally with the `nick` of its peer.
+        longest: the maximum number of characters of a message to show; None means no limit.
     """
     kind, peer = event["event"], event.get("peer", "")
     name = paint.name(peer, short_name(peer, event.get("nick") or ""))
@@ -41,27 +41,29 @@ def event_line(event: Mapping[str, Any], paint: Paint, longest: int | None = Non
         where = f" ({_address(event)})" if kind == "joined" else ""
         return news_line(event["at"], f"{name} {kind}{where}", paint)
     if kind == "gap":
-        return news_line(event["at"], f"messages {f'of {name} ' if peer else ''}are lost for this peer", paint)
+        return news_line(
+            event["at"], f"messages {f'from {name} ' if peer else ''}were lost before this peer received them", paint
+        )
     if kind == "fork":
-        return news_line(event["at"], f"two processes have the key of {name}", paint)
+        return news_line(event["at"], f"two processes are using the key of {name}", paint)
     if kind == "forgotten":
         return f"-- {event['text']}"
     if kind == "dropped":
-        return f"-- {event['changes']} changes are not shown: this reader was too slow"
+        return f"-- {event['changes']} changes were skipped because this reader was too slow"
     return None
 
 
 def _address(event: Mapping[str, Any]) -> str:
-    """HOST:PORT. This does not import `twisted_p2p.core.hosts`, because the command `p2p` has to start fast."""
+    """Format HOST:PORT without importing `twisted_p2p.core.hosts`, because the `p2p` command must start quickly."""
     host = readable(event["ip_addr"])
     return f"[{host}]:{event['port']}" if ":" in host else f"{host}:{event['port']}"
 
 
 def news_line(at: float, text: str, paint: Paint) -> str:
-    """What is no message: two hyphens stand where its sender would."""
+    """Format an event other than a message, with two hyphens in place of the sender."""
     return f"{paint(clock_text(at), 2)} -- {text}"
 
 
 def text_of(value: Any) -> str:
-    """A JSON value as people read it."""
+    """Format a JSON value for display: a string as it is, and any other value as JSON."""
     return value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)

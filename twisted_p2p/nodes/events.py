@@ -1,4 +1,4 @@
-"""Describes what happens at a peer as JSON objects, for `--events`, the HTTP API and the page."""
+"""Converts a peer's events to JSON objects, for `--events`, the HTTP API and the web UI."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 TOLD_OF_PEERS = (Kind.JOINED, Kind.LEFT, Kind.FAILED, Kind.FORGOTTEN, Kind.LINK_UP, Kind.LINK_DOWN)
 TOLD_OF_US = (Kind.HIDDEN, Kind.REACHABLE)
-"""Changes of this peer itself that are reported."""
+"""The reported changes that concern this peer itself."""
 _ENCODER = msgspec.json.Encoder()
 _CONTROLS = re.compile("[\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069]")
 
@@ -25,24 +25,24 @@ _CONTROLS = re.compile("[\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069]"
 def encode_lines(events: list[dict[str, Any]]) -> bytes:
     """Encode events as JSON, one per line.
 
-    Some characters could control a terminal, or end a line for some programs. They are escaped, though JSON would allow
-    them as they are.
+    Characters that could control a terminal, or that some programs treat as line breaks, are escaped even though JSON
+    does not require it.
     """
     return escaped(_ENCODER.encode_lines(events))
 
 
 def escaped(json: bytes) -> bytes:
-    """Escape the characters of a JSON text that could control a terminal, or end a line."""
+    """Escape the characters in encoded JSON that could control a terminal or break a line."""
     if json.isascii() and b"\x7f" not in json:
         return json
     return _CONTROLS.sub(lambda found: f"\\u{ord(found[0]):04x}", json.decode()).encode()
 
 
 def events_of(at: float, item: Item) -> list[dict[str, Any]]:
-    """Describe what has happened, as one object for each event.
+    """Convert a backlog item to JSON objects, one for each event.
 
     Args:
-        at: when it happened, in seconds since 1970.
+        at: the Unix time of the item.
     """
     if isinstance(item, list):
         return [_message_event(at, message) for message in item]

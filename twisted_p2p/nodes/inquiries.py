@@ -1,4 +1,4 @@
-"""Keeps the calls of `who_has` and `ask_all` until their results are there."""
+"""Tracks pending delivery receipts (`who_has`) and scatter-gather polls (`ask_all`)."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ Progress = Callable[[Receipt], object]
 
 @attrs.define(eq=False, repr=False)
 class _Inquiry:
-    """A call of `who_has`.
+    """A pending `who_has` call.
 
     Attributes:
-        receipt: the newest one.
-        late: ends the call after its time-out.
+        receipt: the latest receipt.
+        timer: ends the call at its timeout.
     """
 
     done: Deferred[Receipt]
@@ -54,27 +54,27 @@ class PollResult:
 
 @attrs.define(eq=False, repr=False)
 class Inquiries:
-    """The calls of `who_has` and `ask_all` at one node that wait.
+    """The pending `who_has` and `ask_all` calls of one node.
 
     Attributes:
-        call: calls a callback of the application, and logs what it raises.
+        call: calls an application callback, and logs its exceptions.
     """
 
     shell: IPeerShell
     call: Callable[[Callable[[Any], object], Any], None]
     _open: dict[int, _Inquiry] = attrs.field(factory=dict)
     _polls: dict[int, _Poll] = attrs.field(factory=dict)
-    """The calls of `ask_all`, by their numbers."""
+    """The pending polls, by number."""
     _numbers: count[int] = attrs.field(factory=lambda: count(1))
 
     def begin(self, message: str, timeout: float | None, progress: Progress | None) -> Deferred[Receipt]:
-        """Find out who has a message.
+        """Start collecting a delivery receipt for a message.
 
         Returns:
-            A Deferred of the last receipt. It fires once the receipt is complete, or after the time-out.
+            A Deferred of the final receipt. It fires once the receipt is complete, or at the timeout.
 
         Raises:
-            LogError: the log can't be written, so nobody is asked.
+            LogError: the log cannot be written, so no request is sent.
         """
         number = next(self._numbers)
         inquiry = self._open[number] = _Inquiry(Deferred(lambda _: self._give_up(number)), progress)
@@ -89,7 +89,7 @@ class Inquiries:
         return inquiry.done
 
     def seen(self, told: Seen) -> None:
-        """The core has a newer receipt. None: this peer has not broadcast the message."""
+        """Handle an updated receipt from the core. A receipt of None means that this peer did not send the message."""
         inquiry = self._open.get(told.caller)
         if inquiry is None:
             return
@@ -100,11 +100,11 @@ class Inquiries:
             self._end(told.caller)
 
     def ask_all(self, value: bytes, topic: str, timeout: float) -> Deferred[dict[str, Any]]:
-        """Ask all peers a question, which is JSON. Returns a Deferred of the answers. Raises LogError."""
+        """Send a JSON request to all peers, and return a Deferred of the responses by peer. Raises LogError."""
         answers: dict[str, Any] = {}
 
         def on_answer(peer: str, answer: bytes) -> None:
-            # An answer that can't be read counts as none.
+            # Ignore a response that cannot be decoded.
             with contextlib.suppress(msgspec.DecodeError, UnicodeDecodeError, RecursionError):
                 answers[peer] = msgspec.json.decode(answer)
 
@@ -113,13 +113,13 @@ class Inquiries:
     def poll(
         self, value: bytes, topic: str, timeout: float, on_answer: Callable[[str, bytes], None]
     ) -> Deferred[PollState]:
-        """Send a JSON request to all peers, and call `on_answer` with each peer and JSON answer as it arrives.
+        """Send a JSON request to all peers, and call `on_answer` with each peer and JSON response as it arrives.
 
         Returns:
-            A Deferred that tells whether the request was sent and finished.
+            A Deferred of the final state, which shows whether the request was sent and finished.
 
         Raises:
-            LogError: the log can't be written, so the request is not sent.
+            LogError: the log cannot be written, so the request is not sent.
         """
         number = next(self._numbers)
         poll = self._polls[number] = _Poll(Deferred(lambda _: self._forget(number)), on_answer)
@@ -134,7 +134,7 @@ class Inquiries:
         self._polls.pop(number, None)
 
     def polled(self, told: Polled) -> None:
-        """Pass on the new answers to a poll, and end the poll unless it is still running."""
+        """Pass on the new responses to a poll, and end the poll unless it is still running."""
         poll = self._polls.get(told.caller)
         if poll is None:
             return
@@ -146,17 +146,17 @@ class Inquiries:
             poll.done.callback(told.state)
 
     def stop(self) -> None:
-        """The node stops. All calls that wait end: with what they have, or with an error."""
+        """End all pending calls with their latest receipt or with NotRunning, because the node is stopping."""
         for number in [*self._polls]:
             asked = self._polls.pop(number, None)
-            if asked is not None:  # a callback of one may have cancelled it
+            if asked is not None:  # the errback of an earlier poll may have cancelled it
                 asked.done.errback(NotRunning())
         for number in [*self._open]:
             self._end(number, NotRunning())
 
     def _give_up(self, number: int) -> None:
         self._close(number)
-        # If the log has failed, nobody is asked any more anyway.
+        # If the log has failed, the core has already stopped sending requests.
         with contextlib.suppress(LogError):
             self.shell.run(lambda core, now: core.cancel_who_has(number, now))
 

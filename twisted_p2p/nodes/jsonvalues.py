@@ -8,23 +8,23 @@ from typing import Any
 from twisted_p2p.errors import NotJSON
 
 DEPTH = 200
-"""How deep lists and dicts of a message may be nested."""
+"""The maximum nesting depth of the lists and dicts in a message."""
 
 
 def plain(value: Any) -> Any:
-    """Convert a value to one that consists only of the types that JSON has.
+    """Convert a value to one that consists only of JSON's built-in types.
 
-    Subclasses of str, int, float, list and dict become the ordinary types, such as members of a StrEnum, named tuples
-    and defaultdicts. So do the numbers of numpy.
+    Subclasses of str, int, float, list and dict, such as StrEnum members, named tuples and defaultdicts, become the
+    built-in types. So do NumPy scalars.
 
     Raises:
-        NotJSON: JSON can't express the value.
+        NotJSON: the value cannot be represented as JSON.
     """
     return value if _is_plain(value, DEPTH) else _made_plain(value, DEPTH)
 
 
 def _is_plain(value: Any, depth: int) -> bool:
-    """Whether a value can stay as it is. This is so for almost all values, and quick to find out."""
+    """Return whether a value needs no conversion. This fast path covers almost all values."""
     kind = type(value)
     if kind is str or kind is int or kind is bool or value is None:
         return True
@@ -48,19 +48,19 @@ def _is_plain(value: Any, depth: int) -> bool:
 def _made_plain(value: Any, depth: int) -> Any:
     if isinstance(value, list | tuple | dict):
         if depth == 0:
-            raise NotJSON(f"The value has more than {DEPTH} lists and dicts in one another.")
+            raise NotJSON(f"The value has lists and dicts that are nested more than {DEPTH} levels deep.")
         if isinstance(value, dict):
             return {_key(key): _made_plain(item, depth - 1) for key, item in value.items()}
         return [_made_plain(item, depth - 1) for item in value]
     found = _scalar(value)
     if isinstance(found, float) and not math.isfinite(found):
-        raise NotJSON(f"JSON has no number {found}.")
+        raise NotJSON(f"JSON cannot represent the number {found}.")
     return found
 
 
 def _key(key: Any) -> str:
     if not isinstance(key, str):
-        raise NotJSON(f"A dict has the key {key!r}; JSON's keys are text.")
+        raise NotJSON(f"A dict has the key {key!r}, but JSON keys must be strings.")
     return str.__str__(key)
 
 
@@ -70,9 +70,9 @@ def _scalar(value: Any) -> str | int | float | bool | None:
         value = value.item()
     if isinstance(value, bool) or value is None:
         return value
-    # These are the methods of the ordinary types: a subclass may have changed its own.
+    # Use the methods of the built-in types, because a subclass may have overridden them.
     for ordinary, make in ((str, str.__str__), (int, int.__int__), (float, float.__float__)):
         if isinstance(value, ordinary):
-            return make(value)  # type: ignore[arg-type]  # each has its own kind
+            return make(value)  # type: ignore[arg-type]  # each function matches its paired type
     name = kind.__qualname__ if kind.__module__ == "builtins" else f"{kind.__module__}.{kind.__qualname__}"
-    raise NotJSON(f"JSON has no {name}. {NotJSON.__doc__}")
+    raise NotJSON(f"JSON cannot represent the type {name}. {NotJSON.__doc__}")

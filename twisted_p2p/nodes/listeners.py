@@ -1,4 +1,4 @@
-"""Tells the callbacks of an application about messages, gaps and forks."""
+"""Delivers messages and forks to the application's callbacks."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from twisted_p2p.nodes.wording import is_same
 
 
 class Listeners:
-    """Calls the callbacks of one node.
+    """Decodes delivered bundles, and calls the callbacks of one node.
 
     Args:
-        peer: the id of this node's own peer.
-        callbacks: for the class `list` those of `on_messages`.
+        peer: the id of the local peer.
+        callbacks: the registry, in which the `on_messages` callbacks are registered for the class `list`.
     """
 
     log = Logger()
@@ -28,7 +28,7 @@ class Listeners:
         self._warnings = RateLimitedLog(self.log)
 
     def delivered(self, bundles: Sequence[Bundle]) -> None:
-        """Bundles of other peers have arrived together."""
+        """Deliver the messages in a batch of bundles from other peers."""
         for_lists, for_each = self._callbacks.of(list), self._callbacks.of(Message)
         if not (for_lists or for_each):
             return
@@ -44,16 +44,16 @@ class Listeners:
                     call(callback.function, message, callback.log)
 
     def forked(self, fork: Fork) -> None:
-        """A peer has signed two different bundles with the same number."""
+        """Log and report that a peer has signed two different bundles with the same number."""
         if fork.origin == self._peer:
             self._warnings.warn(
-                "Another process has the key of this peer, or its log is an older copy. It goes on in a stream of its "
-                "own. Run each data directory, and each copy of it, in one process only."
+                "Another process is using this peer's key, or this peer's log is an older copy. The peer continues "
+                "in a new stream. Use each data directory, and each copy of it, in only one process."
             )
         else:
             self._warnings.warn(
-                "{peer} has broadcast two different bundles with the number {seq} in its stream {epoch}: two processes "
-                "have its key. The first that came is kept.",
+                "{peer} has broadcast two different bundles with the number {seq} in its stream {epoch}: two "
+                "processes are using its key. The bundle that arrived first is kept.",
                 peer=fork.origin,
                 seq=fork.seq,
                 epoch=fork.epoch,

@@ -1,4 +1,4 @@
-"""The request `p2p.positions`, by which a peer asks another one how far it has received each stream."""
+"""The `p2p.positions` request, by which a peer learns how far another peer has received each stream."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ from twisted_p2p.nodes.pull.replies import Count, PeerId
 
 TOPIC = "p2p.positions"
 POLL_STREAMS, PAGE_STREAMS = 32, 160
-"""Streams in the reply to a poll, which may have 4 KiB, and to a direct request."""
+"""The maximum number of streams in the reply to a poll (limited to 4 KiB), and in the reply to a direct request."""
 PAGE_BYTES = 32_768
 _HASH_BYTES = 9
-"""The number of a bucket and its hash."""
+"""The size of a bucket number and its hash."""
 
 
 class PositionsPage(msgspec.Struct, array_like=True):
@@ -41,7 +41,7 @@ def _packed_hashes(positions: Positions) -> list[bytes]:
 
 
 def request_positions(positions: Positions, after: Stream = ("", 0), is_direct: bool = False) -> list[Any]:
-    """Return the request for the positions behind the stream `after`, in the buckets that differ from `positions`."""
+    """Return the request for the positions after the stream `after`, in the buckets that differ from `positions`."""
     hashes = base64.b64encode(b"".join(_packed_hashes(positions))).decode()
     return [hashes, after[0] or None, after[1], PAGE_STREAMS if is_direct else POLL_STREAMS]
 

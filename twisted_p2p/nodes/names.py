@@ -1,4 +1,4 @@
-"""Finds the peer that somebody means by a nickname, the first digits of an id, or an address."""
+"""Resolves a nickname, an id prefix or an address to a peer id."""
 
 from __future__ import annotations
 
@@ -9,29 +9,30 @@ from twisted_p2p.errors import P2PError
 from twisted_p2p.nodes.wording import composed, readable
 
 _DIGITS_LEAST = 4
-"""How many first digits of an id are enough to name a peer, if no other id begins with them."""
+"""The minimum length of an id prefix that identifies a peer, provided that it is unique."""
 _SHOWN = 5
 _LONGEST = 24
-"""How many characters of a nickname are shown."""
+"""The maximum number of characters of a nickname that are shown."""
 
 
 class NobodyCalled(P2PError, ValueError):
-    __doc__ = "No peer, or more than one, is meant by these words."
+    __doc__ = "The name matches no peer, or more than one."
 
 
 def short_name(peer: str, nick: str) -> str:
-    """The name of a peer on one line: its nickname, made safe for a terminal, or the first digits of its id."""
+    """Return a peer's display name: its nickname, sanitised for a terminal, or else the first digits of its id."""
     name = readable(nick).strip()
     return (name if len(name) <= _LONGEST else f"{name[: _LONGEST - 1]}…") or peer[:8]
 
 
 def find_peer(word: str, peers: Sequence[Mapping[str, str]]) -> str:
-    """Find the peer that a user means, and return its id.
+    """Return the id of the peer that `word` identifies.
 
     Args:
-        peers: a dict for each peer: "peer" is its id; "nick" and "address" may be empty.
+        peers: a dict for each peer, with its id in "peer". "nick" and "address" may be empty.
+
     Raises:
-        NobodyCalled: the word fits no peer, or several.
+        PeerLookupError: `word` matches no peer, or several.
     """
     word = composed(word)
     wanted = word.lower()
@@ -46,9 +47,9 @@ def find_peer(word: str, peers: Sequence[Mapping[str, str]]) -> str:
             return found[0]["peer"]
         if found:
             ids = ", ".join(each["peer"][:12] for each in found[:_SHOWN])
-            raise NobodyCalled(f"{len(found)} peers are meant by {readable(word)!r}: say which by its id: {ids}.")
+            raise NobodyCalled(f"{readable(word)!r} matches {len(found)} peers. Use one of their ids: {ids}.")
     nicks = [each["nick"] for each in peers if each["nick"]]
     parts = [nick for nick in nicks if wanted and wanted in composed(nick).lower()]
     close = parts if len(parts) == 1 else get_close_matches(word, nicks, 1)
-    hint = f" Do you mean {short_name('', close[0])}?" if close else " p2p peers shows all."
-    raise NobodyCalled(f'Nobody is called "{readable(word)}".{hint}')
+    hint = f" Did you mean {short_name('', close[0])}?" if close else " Run p2p peers to list all peers."
+    raise NobodyCalled(f'No peer is named "{readable(word)}".{hint}')

@@ -17,30 +17,32 @@ if TYPE_CHECKING:
     from twisted_p2p.nodes.parts import Parts
 
 PERIOD = 0.05
-"""Seconds between two looks at the state of the peer, while a call waits."""
+"""Seconds between checks of the peer's state while a call is waiting."""
 LINKED_WITHIN = 20.0
-"""Seconds within which a peer that was restarted reaches another one, if there is any. If it has reached nobody by
-then, it is alone, and has caught up. It waits for less if it is sure that none of the others runs any more. This is
-less than the default time-out of `when_caught_up`."""
+"""Seconds that a restarted peer waits for its first link before it counts as alone, and therefore as caught up.
+
+The wait ends earlier if all other peers have certainly stopped. This is less than the default timeout of
+`when_caught_up`.
+"""
 ANSWERED_WITHIN = 2.0
-"""Seconds within which neighbours say what they have. The peer does not wait for a neighbour that takes longer."""
+"""Seconds that the peer waits for its neighbours' stream positions. Slower neighbours are ignored."""
 
 
 @attrs.define(eq=False, repr=False)
 class _Waiting:
-    """A call of `NeighbourWait.wait`.
+    """A pending call of `NeighbourWait.wait`.
 
     Attributes:
-        done: fires when the call is over.
+        done: fires when the wait ends.
         subject: begins the error message.
-        until: when the time-out ends.
+        until: the deadline.
         linked_within: seconds that the peer waits for its first link.
-        alone_from: when the peer counts as alone, if it has reached nobody by then. None: it has not joined yet, or
-            has a neighbour.
-        answers_until: until when the neighbours may say what they have. None: they were not asked yet. Unless they
-            are asked, they tell of new messages a little later.
-        missing: for each stream of which the peer lacks bundles, the last bundle that it must get before the call is
-            over. None: the peer does not know yet what there is.
+        alone_from: the time from which the peer counts as alone, unless it has a link by then. None while it has not
+            joined, or has a neighbour.
+        answers_until: the deadline for the neighbours' positions; None until they are requested. Without a request,
+            neighbours announce new messages only after a delay.
+        missing: the position that each incomplete stream must reach before the wait ends; None until the neighbours'
+            positions are known.
     """
 
     done: Deferred[None]
@@ -53,9 +55,9 @@ class _Waiting:
 
 
 class NeighbourWait:
-    """Looks at the state of one peer again and again, for as long as a call waits.
+    """Polls the state of one peer for as long as any call is waiting.
 
-    Messages that are broadcast after the call do not count: in a busy network there are always new ones.
+    Messages that are broadcast after the call do not count, because a busy network always has new ones.
     """
 
     def __init__(self, parts: Parts) -> None:
@@ -78,20 +80,20 @@ class NeighbourWait:
         return not (core.has_company or is_told(core))
 
     def wait(self, until: float, subject: str, linked_within: float) -> Deferred[None]:
-        """Return a Deferred that fires once the peer has the messages of its neighbours, or has found none.
+        """Return a Deferred that fires once the peer has the messages of its neighbours, or has found no neighbour.
 
-        It fails with NotCaughtUp at the time `until`, and with NotRunning if the peer stops before.
+        It fails with NotCaughtUp at the time `until`, and with NotRunning if the peer stops first.
         """
         done: Deferred[None] = Deferred(lambda _: self._waiting.remove(waiting))
         waiting = _Waiting(done, subject, until, linked_within)
         self._waiting.append(waiting)
         if self._next is None:
-            # First the callbacks get what has arrived in this turn of the reactor.
+            # Let the callbacks receive the messages of this reactor turn first.
             self._next = self._shell.clock.callLater(0, self._look)
         return done
 
     def end(self) -> None:
-        """The peer has stopped. All calls that wait fail."""
+        """Fail all pending waits, because the peer has stopped."""
         if self._next is not None:
             self._next.cancel()
             self._next = None
@@ -121,7 +123,7 @@ class NeighbourWait:
             if not self._has_asked(waiting):
                 return False
             waiting.missing = {stream: max(want.ahead.values()) for stream, want in wants.items() if want.ahead}
-        # If a stream is not in `wants` any more, nobody has what was missing, and the application gets a gap.
+        # If a stream has left `wants`, no neighbour has the missing bundles, and the application gets a gap.
         waiting.missing = {
             stream: position
             for stream, position in waiting.missing.items()
@@ -129,18 +131,18 @@ class NeighbourWait:
         }
         if waiting.missing or self._is_told(waiting):
             return not waiting.missing
-        # The last link has ended, so `wants` is empty. Begin again when another neighbour has said what there is.
+        # `wants` is empty only because the last link has closed. Start again when a new neighbour sends its positions.
         waiting.missing = None
         return False
 
     def _has_asked(self, waiting: _Waiting) -> bool:
-        """Whether all neighbours have been asked what they have, and have said so, or there is no time for that."""
+        """Request the neighbours' positions once, and return whether all have responded or the time is up."""
         now, until = self._shell.clock.seconds(), waiting.until
         if waiting.answers_until is None:
             try:
                 self._shell.run(lambda core, now: core.compare(now))
             except LogError:
-                # While the log can't be written nobody can be asked, so the next look tries again.
+                # No request can be sent while the log cannot be written, so retry at the next check.
                 return False
             waiting.answers_until = now + ANSWERED_WITHIN
             if now < until:
@@ -148,10 +150,10 @@ class NeighbourWait:
         return not self._shell.core.antientropy.is_comparing or now >= min(waiting.answers_until, until)
 
     def _is_told(self, waiting: _Waiting) -> bool:
-        """Whether a neighbour has told the peer what there is, or the peer is alone."""
+        """Return whether a neighbour has sent its stream positions, or the peer counts as alone."""
         core, now = self._shell.core, self._shell.clock.seconds()
         if is_told(core):
-            waiting.alone_from = None  # if the last link ends later, the wait for a new one begins then
+            waiting.alone_from = None  # if the last link closes later, the wait for a new link starts then
             return True
         if waiting.alone_from is None:
             waiting.alone_from = now + waiting.linked_within
@@ -161,9 +163,9 @@ class NeighbourWait:
         if waiting.missing:
             positions = self._shell.core.positions
             missing = sum(position - positions.of(stream) for stream, position in waiting.missing.items())
-            return f"others have {missing} bundles of messages that this peer has not got yet."
+            return f"{missing} bundles of messages that other peers have are still missing."
         if self._is_joining():
             return "this peer has not joined a network yet."
         if waiting.answers_until is None and is_told(self._shell.core):
-            return "the log of this peer can't be written."
-        return "this peer has reached none of the others yet."
+            return "this peer's log cannot be written."
+        return "this peer has not reached any other peer yet."

@@ -1,4 +1,4 @@
-"""Collects the broadcasts of a turn of the reactor, and keeps them while the network can't take more."""
+"""Batches the broadcasts of one reactor turn, and queues them under backpressure."""
 
 from __future__ import annotations
 
@@ -15,16 +15,16 @@ from twisted_p2p.errors import LogError
 from twisted_p2p.nodes.messages import Encoder, Prepared
 
 WINDOW = 64
-"""How many own bundles may wait for the fastest neighbour before `broadcast` waits, too. They have about 2 MiB."""
+"""How many of this peer's bundles may be queued for the fastest neighbour before `broadcast` waits: about 2 MiB."""
 TURN = 262_144
-"""How many bytes of messages are published in one turn of the reactor."""
+"""The number of message bytes that are published per reactor turn."""
 PAUSE = 0.002
-"""Seconds until the next attempt, if too many bundles wait."""
+"""Seconds before the next attempt if the send window is full."""
 
 
 @attrs.define(eq=False, repr=False)
 class _Batch:
-    """Messages that wait, and the Deferred that fires when they have been published."""
+    """Queued messages, and the Deferred that fires when they have been published."""
 
     messages: list[Prepared]
     accepted: Deferred[None]
@@ -34,7 +34,7 @@ class Outbox:
     """Passes messages from the application to the shell, in order.
 
     Args:
-        on_published: called each time when the log has taken or refused messages.
+        on_published: called whenever the log has accepted or rejected messages.
     """
 
     def __init__(self, shell: IPeerShell, encoder: Encoder, on_published: Callable[[], object]) -> None:
@@ -42,22 +42,22 @@ class Outbox:
         self._batches: deque[_Batch] = deque()
         self._flushing: IDelayedCall | None = None
         self.published = 0
-        """How many messages the shell has taken."""
+        """The number of messages that the shell has accepted."""
 
     @property
     def waiting(self) -> int:
-        """How many messages the network can't take yet."""
+        """The number of messages that are still queued."""
         return sum(len(batch.messages) for batch in self._batches)
 
     def put(self, messages: Sequence[Prepared]) -> Deferred[None]:
-        """Publish messages soon. The Deferred fires when this is done, or fails with a LogError."""
+        """Queue messages for publication. The Deferred fires once they are published, or fails with a LogError."""
         batch = _Batch([*messages], Deferred())
         self._batches.append(batch)
         self._flush_in(0)
         return batch.accepted
 
     def close(self) -> None:
-        """Publish everything that waits, because the node stops."""
+        """Publish all queued messages regardless of backpressure, because the node is stopping."""
         ready = list(self._batches)
         self._batches.clear()
         self._publish(ready)
@@ -70,7 +70,7 @@ class Outbox:
             self._flushing = self._shell.clock.callLater(delay, self._flush)
 
     def _flush(self) -> None:
-        """Publish what was broadcast in this turn, as far as the network can take it."""
+        """Publish the queued messages, as far as the send window and the limit per turn allow."""
         self._flushing = None
         ready: list[_Batch] = []
         size = 0

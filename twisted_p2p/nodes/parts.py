@@ -1,4 +1,4 @@
-"""`Parts`: the parts of a node. It starts and ends them in the right order, and tells them what the shell tells."""
+"""Wires up the components of a node, starts and stops them in order, and routes the shell's events to them."""
 
 from __future__ import annotations
 
@@ -34,15 +34,15 @@ if TYPE_CHECKING:
 
 
 class Parts:
-    """What the methods of one `Node` use.
+    """The components behind the methods of one `Node`.
 
     Attributes:
-        date: tells seconds since 1970.
-        readers: wakes those who read the log.
-        inquiries: the calls of `who_has` and `ask_all`.
+        date: returns the Unix time.
+        readers: wakes the readers of the log.
+        inquiries: the pending `who_has` and `ask_all` calls.
         puller: requests data from other peers, for archives, dictionaries and files.
-        dictionaries: None until the first one is opened.
-        listening, ready: the calls that wait until the node listens, or is in a network.
+        dictionaries: None until the first dictionary is opened.
+        listening, ready: the calls that wait until the node is listening, or has joined a network.
     """
 
     def __init__(self, reactor: Any, shell: IPeerShell, settings: Settings) -> None:
@@ -68,20 +68,20 @@ class Parts:
         self._genesis = settings.genesis
         self.is_listening = self._is_stopping = False
         self._is_elsewhere = False
-        """Whether the node runs in the process from which this one was forked."""
+        """Whether this process is a forked child, and the node runs in the parent."""
         shell.listeners.append(self.told)
         self.directory.subscribe(self._changed)
         in_children(self, Parts._forsake)
 
     @property
     def is_joining(self) -> bool:
-        """Whether the node is not in a network yet, but tries to join one."""
+        """Whether the node is trying to join a network, and is not a member yet."""
         return self.shell.core.member_since is None and bool(self._genesis or self.contacts)
 
     # --- start and stop
 
     def listen(self) -> None:
-        """Listen on the port, unless the node does so already. Raises CannotListen, LogError."""
+        """Start listening, unless the node is already listening. Raises CannotListen, LogError."""
         if not self.is_listening:
             self.shell.start()
             self.is_listening = True
@@ -91,15 +91,15 @@ class Parts:
             self.listening.wake()
 
     def begin(self) -> None:
-        """Begin to join."""
+        """Start joining the network."""
         self.directory.startService()
         self.contacts.begin(self._genesis)
 
     def end(self) -> Deferred[None]:
-        """Send all waiting messages, leave the network, and close everything."""
+        """Send all queued messages, leave the network, and stop all components."""
         notice()
         if self._is_elsewhere:
-            # Anything else would affect the connections of the parent.
+            # Stopping anything here would affect the parent's connections.
             return succeed(None)
         # Closing the outbox resumes senders, and their next broadcast must fail: nothing would publish it.
         self._is_stopping = True
@@ -123,31 +123,31 @@ class Parts:
         return result
 
     def _forsake(self) -> None:
-        """In a process that was forked from this one: find out whether the node stays with the parent."""
+        """Determine whether the node stays with the parent. Called in a forked child process."""
         self._is_elsewhere = self.is_listening and is_left_behind(self._reactor)
 
     def check_here(self) -> None:
-        """Raises NotRunning if the node runs in the process from which this one was forked."""
+        """Raise NotRunning if this process is a forked child, and the node runs in the parent."""
         notice()
         if self._is_elsewhere:
             raise NotRunning(ELSEWHERE)
 
     def check_not_stopped(self) -> None:
-        """Raises NotRunning if the node has been stopped. It may not have started yet."""
+        """Raise NotRunning if the node has been stopped. A node that has not started yet passes."""
         self.check_here()
         if self._is_stopping:
             raise NotRunning()
 
     def check_running(self) -> None:
-        """Raises NotRunning if the node was not started, or has been stopped."""
+        """Raise NotRunning if the node has not started, or has been stopped."""
         self.check_not_stopped()
         if not self.is_listening:
             raise NotRunning()
 
-    # --- what the shell tells
+    # --- events from the shell
 
     def told(self, told: Told) -> None:
-        """Pass something on to the part that it is for."""
+        """Route an event to the component that handles it."""
         if isinstance(told, Talked):
             self.directs.told(told)
             return
@@ -172,5 +172,5 @@ class Parts:
         self.callbacks.call(changed)
 
     def _answer(self, direct: Direct) -> Any:
-        """Answer another peer by the callback for the topic."""
+        """Call the application's handler for the topic of a direct message or request."""
         return self.callbacks.answering(direct.topic).function(direct)

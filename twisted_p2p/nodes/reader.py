@@ -1,4 +1,4 @@
-"""Reads a peer's log from a cursor on, and continues as messages arrive, so that an application loses nothing."""
+"""Durable subscriptions: reads a peer's log from a cursor, and then follows new messages as they arrive."""
 
 from __future__ import annotations
 
@@ -22,20 +22,20 @@ from twisted_p2p.nodes.waiters import Waiters
 from twisted_p2p.nodes.wording import is_same
 
 BATCH = 262_144
-"""How many bytes are read in one turn of the reactor."""
+"""The number of bytes that are read per reactor turn."""
 AGAIN = 1.0
-"""Seconds until the next attempt, if the log can't be read."""
+"""Seconds before the next attempt if the log cannot be read."""
 
 Item = Message | Gap
 
 
 @attrs.define(eq=False, repr=False)
 class LogWaiters(Waiters):
-    """The readers of one node that wait for new entries in its log.
+    """The readers of one node that are waiting for new log entries.
 
     Attributes:
-        start: the last entry of the log when the node started; None: it has not started yet.
-        is_over: the node has stopped, and nothing is added to the log any more.
+        start: the number of the last log entry when the node started; None until it has started.
+        is_over: whether the node has stopped, so that the log no longer grows.
     """
 
     shell: IPeerShell
@@ -49,23 +49,23 @@ class LogWaiters(Waiters):
 
     @property
     def log(self) -> IMessageLog:
-        """The log of the node. After a failure of the disk this is another object."""
+        """The node's current log. The object is replaced after a disk failure."""
         log: IMessageLog = self.shell.core.log
         return log
 
     def open(self) -> None:
-        """The node has started, and its log can be read."""
+        """Record that the node has started and its log is readable, and wake the readers."""
         self.start = self.log.last
         self.wake()
 
     def end(self) -> None:
-        """The node has stopped."""
+        """Record that the node has stopped, and wake the readers."""
         self.is_over = True
         self.wake()
 
 
 class MessageReader:
-    """Reads messages and gaps from the log, in the order in which they arrived, and then those that arrive.
+    """An asynchronous iterator over the messages and gaps in the log, in arrival order, and then over new ones.
 
         async for item in node.messages(after=cursor):
             if isinstance(item, Gap):
@@ -74,15 +74,15 @@ class MessageReader:
                 ...                                     # item is a Message
             cursor = item.cursor
 
-    Run this in a coroutine, with `Deferred.fromCoroutine`. The reader is never ahead of you, so a slow program uses no
-    memory. It ends when the node has stopped.
+    Run this in a coroutine, with `Deferred.fromCoroutine`. The reader reads only on demand, so messages do not pile up
+    in memory for a slow consumer. The iteration ends when the node has stopped.
 
-    You also get a `Gap` if the log drops messages before you read them. If their stream is not known any more, `origin`
-    is "", `epoch` is 0, and `first` and `last` are the numbers of entries in the log, which may include messages of
-    this peer.
+    You also get a `Gap` if retention drops messages before you read them. If their stream is no longer known, `origin`
+    is "", `epoch` is 0, and `first` and `last` are log entry numbers, whose range may include this peer's own messages.
 
-    If the log is damaged, the reader raises LogDamaged, which is a LogError, once. If you then continue, with this
-    reader or with another one from the last cursor, you get a `Gap` for the lost messages, and then the others.
+    If the log is corrupt, the reader raises LogDamaged, a subclass of LogError, once. If you then continue, with this
+    reader or with a new one from the last cursor, you get a `Gap` for the lost messages, followed by the remaining
+    messages.
     """
 
     log = Logger()
@@ -96,10 +96,10 @@ class MessageReader:
         topic: str | None = None,
         as_lines: bool = False,
     ) -> None:
-        """`Node.messages` creates readers.
+        """Create a reader. Applications call `Node.messages` instead.
 
         Args:
-            peer: the id of this peer.
+            peer: the id of the local peer.
             as_lines: return each bundle as one message, whose value is its signed line.
         """
         self._waiters = waiters
@@ -108,26 +108,25 @@ class MessageReader:
         self._as_lines = as_lines
         self._after = after
         self._number = -1
-        """The number of the last entry that was read; -1: it is not known yet where to begin."""
+        """The number of the last entry that was read, or -1 until the start position is known."""
         self._given = after or 0
         self._items: deque[Item] = deque()
         self._last = waiters.log.last if waiters.start is not None else None
-        """The last entry of the log when this reader was made; None: the node had not started yet."""
+        """The last log entry when this reader was created; None if the node had not started yet."""
         self._closed = self._failed = False
         self._has_complained = False
-        """Whether an error was reported since the log could be read last."""
+        """Whether an error has been reported since the last successful read."""
         self._begin()
 
     @property
     def cursor(self) -> int:
-        """The cursor of the last item that was returned, or of later ones that were skipped: own messages, and other
-        topics."""
+        """The cursor of the last item that was returned, or of later own or off-topic messages that were skipped."""
         if self._items or self._number < 0:
             return self._given
         return max(self._given, cursor_behind(self._number))
 
     def close(self) -> None:
-        """Close the reader. Calls that are waiting for it get nothing more."""
+        """Close the reader, which ends the iteration and any pending `next_batch`."""
         self._closed = True
         self._items.clear()
         self._waiters.wake()
@@ -136,7 +135,7 @@ class MessageReader:
         return self
 
     async def __anext__(self) -> Item:
-        """The next message or gap, as soon as there is one."""
+        """Wait for the next message or gap, and return it."""
         if not self._items:
             self._items.extend(await self._next())
         if not self._items:
@@ -146,12 +145,11 @@ class MessageReader:
         return item
 
     async def next_batch(self, timeout: float | None = None) -> list[Item]:
-        """Return some messages and gaps, as soon as there are any. The list is empty once the reader has been closed or
-        has ended.
+        """Wait for messages or gaps, and return a batch of them. The list is empty once the reader is closed or ended.
 
         Args:
-            timeout: return an empty list after so many seconds without an item. 0 means: do not wait; None means no
-                limit.
+            timeout: seconds without an item after which an empty list is returned. 0 means do not wait, and None means
+                no limit.
         """
         items = [*self._items] or await self._next(timeout)
         self._items.clear()
@@ -168,7 +166,7 @@ class MessageReader:
                 if self._waiters.is_over or left <= 0:
                     break
                 woken = self._waiters.wait()
-                # Nothing wakes this reader when a log that has failed can be read again.
+                # Poll after a failure, because nothing wakes the reader when the log becomes readable again.
                 left = min(left, AGAIN) if self._failed else left
                 if left < math.inf:
                     woken.addTimeout(left, clock)
@@ -176,7 +174,7 @@ class MessageReader:
                     await woken
                 self._failed = False
             else:
-                # A reader with much to read lets the reactor do other things after each batch.
+                # Yield to the reactor between batches, so that a long read does not block it.
                 await deferLater(clock, 0)
                 items = [] if self._closed else self._read()
                 if items:
@@ -184,12 +182,12 @@ class MessageReader:
         return []
 
     def _is_at_end(self) -> bool:
-        """Whether there is nothing to read for now."""
+        """Return whether there is currently nothing to read."""
         self._begin()
         return self._failed or self._number < 0 or self._number >= self._waiters.log.last
 
     def _begin(self) -> None:
-        """Find out at which entry to begin, as soon as the log can be read."""
+        """Determine the start position, as soon as the log is readable."""
         start = self._waiters.start if self._last is None else self._last
         if self._number >= 0 or start is None:
             return
@@ -200,35 +198,38 @@ class MessageReader:
             self._number = max(0, self._waiters.log.first - 1)
         elif after >> CURSOR_BITS > start:
             self._waiters.warnings.warn(
-                "The cursor {after} is beyond this peer's log. The peer has restarted without a data directory or with "
-                "an older copy of it, or the cursor is another peer's. Going on from the end of the log, so messages "
-                "may be missing. With a data directory (--data-dir, data_dir) a restart loses none.",
+                "The cursor {after} is beyond the end of this peer's log. The peer has restarted without a data "
+                "directory or with an older copy of it, or the cursor belongs to another peer. Continuing from the "
+                "end of the log, so messages may be missing. Use a data directory (--data-dir, data_dir) to lose no "
+                "messages at a restart.",
                 after=after,
             )
             self._number, self._given = start, 0
         else:
-            # If the entry of the cursor was not read to its end, read it again: `_read` leaves out what was given.
+            # If the cursor is inside an entry, read that entry again; `_read` skips the items that were already
+            # returned.
             self._number = max(0, ((after + 1) >> CURSOR_BITS) - 1)
         self._after = self._given
         self._pass_jumps()
 
     def _pass_jumps(self) -> None:
-        """Move behind the jumps at the start position, and warn if the cursor is that of an entry that the log lost."""
+        """Skip the numbering jumps at the start position, and warn if the cursor refers to an entry that was lost."""
         for before, after in self._waiters.log.jumps:
             if before < self._given >> CURSOR_BITS < after:
                 self._waiters.warnings.warn(
-                    "The cursor {after} refers to an entry that this peer's log has lost, by a restored backup or a "
-                    "power failure. Continuing with all that arrived since then, so messages may be repeated.",
+                    "The cursor {after} refers to an entry that this peer's log lost in a restore from backup or a "
+                    "power failure. Continuing with everything that has arrived since then, so messages may be "
+                    "repeated.",
                     after=self._given,
                 )
             if before <= self._number < after and self._number >= self._waiters.log.first - 1:
                 self._number = after
 
     def _read(self) -> list[Item]:
-        """Read the next entries of the log. The list is empty if all of them are left out, or the log can't be read.
+        """Read the next log entries. Return [] if all of them are filtered out, or the log cannot be read.
 
         Raises:
-            LogDamaged: the log is damaged, and this was not reported yet.
+            LogDamaged: the log is corrupt, and this has not been reported yet.
         """
         log, items = self._waiters.log, list[Item]()
         try:
@@ -238,7 +239,7 @@ class MessageReader:
             if is_news and isinstance(error, LogDamaged):
                 raise
             if is_news:
-                self._waiters.warnings.error("The messages can't be read for now: {error}", error=error)
+                self._waiters.warnings.error("Cannot read the message log at the moment: {error}", error=error)
             return items
         self._has_complained = False
         for entry in entries:
@@ -252,7 +253,7 @@ class MessageReader:
         return [item for item in items if item.cursor > after]
 
     def _pass(self, number: int, items: list[Item]) -> None:
-        """Go on behind an entry. If entries before it are missing, the log has dropped them: add a gap."""
+        """Advance to entry `number`, and add a gap for any unread entries up to it, which the log has dropped."""
         if self._number < number:
             items.append(Gap("", 0, self._number + 1, number, number))
             self._number = number

@@ -1,4 +1,4 @@
-"""Sends the first request of a round, and tells a member's denial from a temporary failure."""
+"""Sends the first request of a round, and distinguishes a member's denial from a temporary failure."""
 
 from __future__ import annotations
 
@@ -19,13 +19,16 @@ TEMPORARY = frozenset(
         "This peer is stopping.",
     }
 )
-"""The error texts, apart from "busy", by which twisted_p2p refuses a topic that it may support."""
+"""The error texts, apart from "busy", by which twisted_p2p refuses a topic that it may support.
+
+Released peers send these texts, so they must not be reworded.
+"""
 
 
 async def ask_summary(shell: IPeerShell, source: Source, request: Any, reply_type: Any, max_bytes: int) -> Any:
-    """Like `Source.ask`, for a job without retries, but an unknown error text raises `Unsupported`.
+    """Send a request like `Source.ask`, for a job without retries, but raise `Unsupported` for an unknown error text.
 
-    The protocol has no error codes, so another implementation refuses a topic that it lacks in its own words.
+    The protocol has no error codes, so another implementation refuses a topic that it lacks with its own text.
     """
     try:
         return await source.ask(request, reply_type, max_bytes)

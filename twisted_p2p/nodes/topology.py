@@ -1,4 +1,4 @@
-"""Answers the question `p2p-map` about the links of this peer, for programs that draw the network."""
+"""Responds to the `p2p-map` request with this peer's links, for programs that draw the network topology."""
 
 from __future__ import annotations
 
@@ -12,34 +12,33 @@ from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.core.state import state_of
 
 MAP = "p2p-map"
-"""The topic of the question."""
+"""The topic of the request."""
 NAME = 8
-"""How many characters a peer's name has in an answer: they are the first 48 bits of its id. Names follow each other
-without a separator."""
+"""The length of a peer's short name, which encodes the first 48 bits of its id. Names are joined without separators."""
 LINKS_MAX = 64
-"""How many links an answer lists at most. A peer has about twenty."""
+"""The maximum number of links in a response. A peer typically has about twenty."""
 WARNINGS_MAX = 8
 
 
 @attrs.define(eq=False, repr=False)
 class Outline:
-    """Makes the answers of one peer to the question `p2p-map`.
+    """Builds one peer's responses to the `p2p-map` request.
 
     Attributes:
-        warnings: returns a code for each thing that is wrong with this peer.
+        warnings: returns the codes of this peer's current warnings.
     """
 
     shell: IPeerShell
     warnings: Callable[[], Sequence[str]] = tuple
 
     def warn_by(self, warnings: Callable[[], Sequence[str]]) -> None:
-        """Set the function that returns the codes of what is wrong with this peer."""
+        """Set the function that returns the codes of this peer's current warnings."""
         self.warnings = warnings
 
     def answer(self, _: object = None) -> dict[str, Any]:
-        """{"tree": names, "other": names, "trips": ms, "behind": bundles, "warn": codes}.
+        """Return {"tree": names, "other": names, "trips": ms, "behind": bundles, "warn": codes}.
 
-        There is a trip for each name, in this order; -1: it is not known.
+        "trips" has the RTT for each name, in the same order, or -1 where it is unknown.
         """
         state = state_of(self.shell.core)
         tree = [each for each in state.neighbours.values() if each.is_in_tree][:LINKS_MAX]

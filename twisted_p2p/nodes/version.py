@@ -1,4 +1,4 @@
-"""Which version of this package is installed."""
+"""Looks up the installed version of this package."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import importlib.metadata
 
 
 def installed_version() -> str:
-    """The version of this package."""
+    """Return the version of this package, from its distribution metadata."""
     try:
         return importlib.metadata.version("twisted_p2p")
     except importlib.metadata.PackageNotFoundError:

@@ -1,4 +1,4 @@
-"""Keeps the Deferreds of all calls that wait for the same event."""
+"""A list of Deferreds that wait for the same event."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from twisted_p2p.errors import NotRunning
 
 @attrs.define(eq=False, repr=False)
 class Waiters:
-    """Calls that wait for one event. Each can be cancelled at any time, even while the others are being told."""
+    """The calls that wait for one event. Each can be cancelled at any time, even while the list is being woken."""
 
     _waiting: list[Deferred[None]] = attrs.field(factory=list, init=False)
     _is_closed: bool = attrs.field(default=False, init=False)
@@ -24,7 +24,7 @@ class Waiters:
         return waiter
 
     def wake(self) -> None:
-        """The event has happened: fire all Deferreds. A call that begins meanwhile waits for the next time."""
+        """Fire all waiting Deferreds. A wait that starts during this call waits for the next `wake`."""
         waiting, self._waiting = self._waiting, []
         while waiting:
             waiting.pop(0).callback(None)

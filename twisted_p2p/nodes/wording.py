@@ -1,4 +1,4 @@
-"""Makes text for users: messages of others without control characters, sizes and times, and why a join has failed."""
+"""Formats text for users: sanitised remote text, sizes, durations, and explanations of failed joins."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from twisted_p2p.system import machine
 
 
 def _marks() -> dict[int, str | None]:
-    """What to show instead of each character that could control a terminal, or reorder its line."""
+    """Return the replacement for each character that could control a terminal or reorder a line."""
     dropped = [*range(0x20), *range(0x7F, 0xA0), 0x061C, 0x200E, 0x200F, *range(0x202A, 0x202F)]
     marks: dict[int, str | None] = dict.fromkeys([*dropped, *range(0x2066, 0x206A)])
     return marks | {ord("\t"): " ", ord("\n"): "⏎", 0x2028: "⏎", 0x2029: "⏎"}
@@ -20,69 +20,69 @@ _MARKS = _marks()
 
 
 def readable(text: str) -> str:
-    """Put text from the network on one line, without characters that could control a terminal or a log."""
+    """Sanitise untrusted text: put it on one line, without characters that could control a terminal or a log."""
     return text if text.isprintable() else text.translate(_MARKS)
 
 
 def composed(text: str) -> str:
-    """Convert a name to the form in which names are compared (Unicode Standard Annex 15, form C).
+    """Normalise a name to NFC (Unicode Standard Annex 15), the form in which names are compared.
 
-    Macs write é as two characters, an e and an accent. Keyboards write it as one. Both look the same.
+    macOS writes é as an e and a combining accent, whereas keyboards produce a single character. Both look the same.
     """
     return text if text.isascii() else unicodedata.normalize("NFC", text)
 
 
 def is_same(name: str, other: str) -> bool:
-    """Whether two names look the same to a reader."""
+    """Return whether two names are equal after Unicode normalisation."""
     return name == other or composed(name) == composed(other)
 
 
 LONGEST = 4_000
-"""How many characters of a message a terminal shows. A program that reads a pipe gets all of them."""
+"""The maximum number of characters of a message that a terminal shows. Output to a pipe is not truncated."""
 
 
 def shortened(text: str, longest: int | None = LONGEST) -> str:
-    """Cut a long text, and say how much is missing. `longest` is the number of characters to keep; None: all."""
+    """Truncate `text` to `longest` characters, and append the number omitted. None disables truncation."""
     if longest is None or len(text) <= longest:
         return text
     return f"{text[:longest]}… ({len(text) - longest:,} more characters)"
 
 
 def clock_text(at: float, now: float | None = None) -> str:
-    """The time of day, of seconds since 1970, with the date where that is another one than `now`."""
+    """Format a Unix time as the local time of day, with the date if it differs from the date of `now`."""
     try:
         then, today = time.localtime(at), time.localtime(at if now is None else now)
         return time.strftime("%H:%M:%S" if then[:3] == today[:3] else "%Y-%m-%d %H:%M:%S", then)
     except (OverflowError, ValueError, OSError):
-        # A sender's clock may say anything.
+        # A sender's timestamp can have any value.
         return "--:--:--"
 
 
 def topic_text(topic: str) -> str:
-    """The text before a message with this topic. A message without a topic has none."""
+    """Return the topic label that precedes a message, or "" if the message has no topic."""
     return f"#{readable(topic)} " if topic else ""
 
 
 _WHY = {
-    "unreachable": "Nobody answers at {address}; is the genesis running?",
-    "unknown-host": "Nobody has the name in {address}; check how it is written.",
-    "no-name-server": "The name in {address} could not be looked up: no name server answers; is the network up?",
-    "no-resources": f"This process can open no connection to {{address}}: too many are open{machine.FILES_LIMIT}.",
-    "wrong-network": "The peer at {address} is not in the network {network}, but in another one; check the name.",
-    "wrong-version": "The peer at {address} speaks another version of the protocol; update the older one.",
-    "own-address": "{address} is this peer's own address, and nobody else's; give the address of another one.",
-    "handshake-timeout": "{address} takes connections, but nothing comes back: another program listens there, the peer "
-    "there is stopped, or the way loses large packets, as some VPNs do; check the port, or try a smaller MTU.",
-    "bad-frame": "What answers at {address} does not speak as a peer does; is it the right port?",
-    "closed": "What answers at {address} has hung up without a word: it is no peer, or it lets no connection from here "
-    "in; check the port, and the --allow and --deny lists there.",
-    "wrong-clock": "The clock of one of the two, this peer or the one at {address}, is wrong by more than a day.",
-    "other-directory": "This peer or the one at {address} knows only a sample; use --max-known for both, or none.",
-    "not-admitted": "The peer at {address} does not admit this one, or this one does not admit it; check "
-    "--network-key-file, and the --allow and --deny lists of both.",
-    "no-tls": "The peer at {address} and this one do not agree on encryption; use --plaintext for both, or for none.",
+    "unreachable": "No peer is reachable at {address}; is the genesis running?",
+    "unknown-host": "Cannot resolve the host name in {address}; check the spelling.",
+    "no-name-server": "Cannot resolve the host name in {address}: no DNS server responds; is the network up?",
+    "no-resources": f"Cannot connect to {{address}}: this process has too many open connections{machine.FILES_LIMIT}.",
+    "wrong-network": "The peer at {address} is not in the network {network}, but in a different one; check the network name.",
+    "wrong-version": "The peer at {address} uses another version of the protocol; update the older peer.",
+    "own-address": "{address} is this peer's own address; give the address of another peer.",
+    "handshake-timeout": "The handshake with {address} timed out: another program listens there, the peer is suspended, or the path "
+    "drops large packets, as some VPNs do; check the port, or try a smaller MTU.",
+    "bad-frame": "The program at {address} does not use the peer protocol; is it the right port?",
+    "closed": "The program at {address} closed the connection without a response: it is not a peer, or it rejects "
+    "connections from this address; check the port, and its --allow and --deny lists.",
+    "wrong-clock": "The clocks of this peer and the peer at {address} differ by more than a day; correct the wrong clock.",
+    "other-directory": "Only one of this peer and the peer at {address} uses --max-known; use --max-known for both, or for neither.",
+    "not-admitted": "The peer at {address} does not admit this peer, or this peer does not admit it; check --network-key-file, "
+    "and the --allow and --deny lists of both.",
+    "no-tls": "The peer at {address} and this peer do not agree on encryption; use --plaintext for both, or for neither.",
     "not-joined-yet": "The peer at {address} has not joined the network {network} itself yet.",
-    "too-many-links": "The peer at {address} has no room for another connection.",
+    "too-many-links": "The peer at {address} has reached its connection limit.",
     "foreign-lan": "The peer at {address} is unknown, and one of the two is not on its trusted LAN; to merge their "
     "networks, use --join {address}.",
     "not-inviter": "The peer at {address} is not a member that the invitation names: it belongs to an unrelated "
@@ -99,42 +99,42 @@ _OUTDATED_INVITATION = (
 
 
 _LET_IN = (
-    "If it is the router of a home, the peer behind it needs --map-port or a forwarded port, or both of you join a "
-    "peer that both can reach."
+    "If the address is a NAT router, the peer behind it needs --map-port or a forwarded port; alternatively, both "
+    "peers can join through a publicly reachable peer."
 )
 _MET = {
-    "refused": "There is a machine at {host}, but no peer that others can reach at port {port}. If one runs there, it "
-    "may be for that machine alone: start it with --lan, or in Python with Network(lan=True).",
-    "silence": "Nothing answers at {address}: the machine is off, has another address by now, or a firewall there or "
-    "a router drops connections to port {port}. Allow that port, or join through a peer that both can reach.",
-    "no-way": "This machine finds no way to {host}: it is off, in another home, or the Wi-Fi keeps its guests apart; "
-    f"try the main Wi-Fi, or a phone's.{machine.LOCAL_NETWORK}",
-    "no-network": "This machine has no network by which {host} could be reached; is it connected?",
+    "refused": "The connection was refused by {host}, which has no reachable peer on port {port}. If a peer runs there, it "
+    "may listen on loopback only: start it with --lan, or in Python with Network(lan=True).",
+    "silence": "The connection to {address} timed out: the machine is off or has changed its address, or a firewall there "
+    "or a router drops connections to port {port}. Allow that port, or join through a peer that both can reach.",
+    "no-way": f"No route to {{host}}: the machine is off or on another private network, or the Wi-Fi isolates its clients; "
+    f"try the main Wi-Fi, or a phone's hotspot.{machine.LOCAL_NETWORK}",
+    "no-network": "This machine has no network through which to reach {host}; is it connected?",
 }
-"""What to say of an address that could not be reached, by what the dial has met."""
+"""The explanation for an unreachable address, by dial error."""
 _MET_OUTSIDE = {
-    "refused": "{host} lets nobody in at port {port}: no peer that others can reach listens there. " + _LET_IN,
-    "silence": "Nothing answers at {address}: the machine is off, or a firewall drops connections to port {port}. "
+    "refused": "The connection was refused by {host}, which has no reachable peer on port {port}. " + _LET_IN,
+    "silence": "The connection to {address} timed out: the machine is off, or a firewall drops connections to port {port}. "
     + _LET_IN,
-    "no-way": "The Internet has no way to {host} now: that machine, or a connection on the way, is down.",
+    "no-way": "No route to {host} across the Internet: that machine, or a link on the path, is down.",
 }
-"""The same for a public address, where these sentences differ."""
+"""The explanations that differ for a public address."""
 
 
 def why_not_joined(address: str, reason: str, network: str, met: str = "", is_invited: bool = False) -> str:
-    """The sentence that tells a user why the network could not be joined.
+    """Return a sentence that explains why a join failed, and what to do.
 
     Args:
-        address: whom we asked, as HOST:PORT.
-        reason: from Changed of the kind RETRY.
-        met: from the same change.
+        address: the address that was dialled, as HOST:PORT.
+        reason: the reason of the RETRY event.
+        met: the dial error of that event.
         is_invited: whether the address comes from an invitation.
     """
-    from twisted_p2p.core.groups import is_public  # the command `p2p` imports this module, and has to start fast
+    from twisted_p2p.core.groups import is_public  # imported lazily: the `p2p` command must start quickly
 
     host, _, port = address.rpartition(":")
     host = host.removeprefix("[").removesuffix("]")
-    text = _WHY.get(reason, "The network could not be joined through {address}: {reason}.")
+    text = _WHY.get(reason, "Cannot join the network through {address}: {reason}.")
     if reason == "unreachable" and met in _MET and not is_local(address):
         text = (_MET | _MET_OUTSIDE if is_public(host) else _MET)[met]
     elif reason == "not-admitted" and is_invited:
@@ -145,47 +145,47 @@ def why_not_joined(address: str, reason: str, network: str, met: str = "", is_in
 
 
 def who_can_use(addresses: Sequence[str]) -> str:
-    """What to know about an invitation with these addresses, each as HOST:PORT."""
-    from twisted_p2p.core.groups import is_address, is_public  # `p2p` imports this module, and has to start fast
+    """Return the notice about who can use an invitation with these HOST:PORT addresses."""
+    from twisted_p2p.core.groups import is_address, is_public  # imported lazily: `p2p` must start quickly
 
     where = ""
     hosts = [address.rpartition(":")[0].strip("[]") for address in addresses if not is_local(address)]
     if not hosts:
-        where = " Only programs on this machine can use it: for others, start this peer with --lan."
+        where = " Only programs on this machine can use it; for other machines, start this peer with --lan."
     elif all(not is_public(host) if is_address(host) else host.endswith(".local") for host in hosts):
-        where = " It is for your local network: no member of the network can be reached from the Internet."
-    return f"Whoever sees this line can join, read all messages that are kept, and invite others.{where}"
+        where = " It works only on your local network, because no member is reachable from the Internet."
+    return f"Anyone who has this invitation can join, read all retained messages, and invite further peers.{where}"
 
 
 ONE_WAY = (
-    "This peer listens for programs on this machine alone, so other machines can't connect to it. It takes part "
-    "through those that it reaches itself. To let others in, start it with lan=True, or p2p run --lan."
+    "This peer listens on loopback only, so other machines cannot connect to it. It takes part through its outgoing "
+    "connections. To accept incoming connections, start it with lan=True, or p2p run --lan."
 )
-"""What a user reads once whose peer joins another machine, and can't be reached from there."""
+"""The one-time warning for a peer that listens on loopback, but joins a peer on another machine."""
 
 
 def nobody_here(network: str, address: tuple[str, int], known: int) -> str:
-    """The sentence that tells a user why a peer that was to find the others is alone.
+    """Return a sentence that explains why a peer is alone after discovery.
 
     Args:
-        address: its own.
-        known: how many others it knows from earlier, also if all have left or failed.
+        address: the peer's own address.
+        known: the number of peers that it knows from earlier runs, including peers that have left or failed.
     """
     if known:
-        who = f"None of the {known} peers that this one knows answers" if known > 1 else "The only peer known is away"
-        return f"{who}. This one goes on alone until they meet."
-    return f"Nobody else is here yet, so this peer begins the network {network}, at {address[0]}:{address[1]}."
+        who = f"None of the {known} known peers is reachable" if known > 1 else "The only known peer is unreachable"
+        return f"{who}. This peer continues alone until it can reconnect."
+    return f"No other peer was found, so this peer creates the network {network} at {address[0]}:{address[1]}."
 
 
 _UNITS = (("GB", 1e9), ("MB", 1e6), ("kB", 1e3))
 _SPANS = (("days", 172_800, 86_400), ("h", 5_400, 3_600), ("min", 90, 60))
-"""Units of time: the name, the number of seconds from which on it is used, and how many seconds it has."""
+"""Units of time: the name, the shortest duration in seconds for which it is used, and its length in seconds."""
 _NAMED = 10
-"""How many peers a sentence names. Further ones are only counted."""
+"""The maximum number of peers that a sentence names. The rest are only counted."""
 
 
 def size_text(count: float) -> str:
-    """A number of bytes, such as "31 MB"."""
+    """Format a number of bytes, such as "31 MB"."""
     for unit, size in _UNITS:
         if count >= size:
             return f"{count / size:.2g} {unit}" if count < 10 * size else f"{count / size:.0f} {unit}"
@@ -193,12 +193,12 @@ def size_text(count: float) -> str:
 
 
 def count(number: int, what: str) -> str:
-    """A number of things, such as "1 other" or "2 others"."""
+    """Format a number with a singular or plural noun, such as "1 peer" or "2 peers"."""
     return f"{number} {what}{'s' * (number != 1)}"
 
 
 def span_text(seconds: float) -> str:
-    """A number of seconds, such as "4 min"."""
+    """Format a duration in seconds, such as "4 min"."""
     for unit, least, size in _SPANS:
         if seconds >= least:
             return f"{seconds / size:.0f} {unit}"
@@ -206,12 +206,12 @@ def span_text(seconds: float) -> str:
 
 
 def is_local(address: str) -> bool:
-    """Whether an address can be reached only from this machine."""
+    """Return whether an address is a loopback address, which only this machine can reach."""
     return address.startswith(("127.", "localhost:", "[::1]"))
 
 
 def names_text(peers: Iterable[str]) -> str:
-    """A list of names for a sentence. Of many names it has only the first ones."""
+    """Join names for use in a sentence. A long list is cut, and ends with the number of omitted names."""
     names = [*peers]
     if len(names) > _NAMED:
         names[_NAMED:] = [count(len(names) - _NAMED, "other")]
