@@ -1,4 +1,4 @@
-"""Coroutines that wait for other threads."""
+"""Tests for awaiting calls that run in other threads."""
 
 from __future__ import annotations
 
@@ -12,21 +12,20 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.networks.awaiting import Begun, follow, in_loop, in_thread, outcome
 
-PATIENCE = 20.0  # seconds for a thread to answer: what hangs must fail
+PATIENCE = 20.0  # seconds to wait for a thread, so that a hang fails the test
 
 
 class AwaitingTests(SynchronousTestCase):
-    """Something that another thread does, and that can be cancelled."""
+    """Awaiting a cancellable call that runs in another thread."""
 
     def setUp(self) -> None:
-        """It has not begun."""
         self.future: Future[str] = Future()
         self.future.set_running_or_notify_cancel()
         self.cancelled: list[bool] = []
         self.told: list[int] = []
 
     def begin(self, tell: Callable[[int], object] = lambda _: None) -> Begun[str]:
-        """It tells three times how far it is, and is done."""
+        """Start a call that reports its progress three times and then finishes."""
 
         def run() -> None:
             for number in range(3):
@@ -37,11 +36,11 @@ class AwaitingTests(SynchronousTestCase):
         return self.future, lambda: self.cancelled.append(True)
 
     def wait(self, coroutine: Coroutine[Any, Any, Any]) -> Any:
-        """What it returns or raises, in a loop of its own."""
+        """Run a coroutine in a new event loop, and return its result."""
         return asyncio.run(asyncio.wait_for(coroutine, PATIENCE))
 
-    def test_follow(self) -> None:
-        """Whoever waits hears how far it is before it is done, by a function or by a coroutine function."""
+    def test_follow_reports_progress_before_the_result(self) -> None:
+        """The progress callback may be a function, a coroutine function or None."""
 
         async def slowly(number: int) -> None:
             await asyncio.sleep(0)
@@ -52,13 +51,11 @@ class AwaitingTests(SynchronousTestCase):
             self.assertEqual(self.wait(follow(self.begin, progress)), "done")
             self.assertEqual((self.told, self.cancelled), ([0, 1, 2] if progress else [], []))
 
-    def test_progress_fails(self) -> None:
-        """An error in the function that is told gives all up."""
+    def test_exception_in_progress_callback_cancels_the_call(self) -> None:
         self.assertRaises(ZeroDivisionError, self.wait, follow(self.begin, lambda number: 1 // number))
         self.assertEqual(self.cancelled, [True])
 
-    def test_cancelled(self) -> None:
-        """Who waits no more cancels it in the other thread, too."""
+    def test_cancelling_the_task_cancels_the_call_in_the_other_thread(self) -> None:
 
         async def give_up(waits: Callable[[], Coroutine[Any, Any, str]]) -> None:
             task = asyncio.ensure_future(waits())
@@ -72,8 +69,7 @@ class AwaitingTests(SynchronousTestCase):
         self.wait(give_up(lambda: follow(lambda tell: begun)))
         self.assertEqual(self.cancelled, [True, True])
 
-    def test_in_thread(self) -> None:
-        """What a function returns or raises in a thread of its own, it returns or raises to whoever waits."""
+    def test_in_thread_returns_the_result_or_raises_the_exception(self) -> None:
 
         async def both() -> tuple[Any, ...]:
             ident = await in_thread(threading.get_ident)
@@ -83,8 +79,7 @@ class AwaitingTests(SynchronousTestCase):
         self.assertNotEqual(ident, threading.get_ident())
         self.assertIsInstance(error, ZeroDivisionError)
 
-    def test_loop_is_gone(self) -> None:
-        """What comes after the loop was closed is dropped."""
+    def test_in_loop_drops_calls_after_the_loop_is_closed(self) -> None:
 
         async def make() -> Callable[[int], None]:
             return in_loop(self.told.append)

@@ -58,7 +58,7 @@ class DispatcherTests(SynchronousTestCase):
         self.assertEqual((first, second, gaps), (["a"], ["b"], [gap]))
 
     def test_callback_after_setup_gets_only_new_messages(self) -> None:
-        """Held messages are discarded at the end of the set-up."""
+        """Held messages are discarded at the end of the setup."""
         self.dispatcher.dispatch(message(1))
         self.dispatcher.end_setup()
         self.dispatcher.dispatch(message(2))

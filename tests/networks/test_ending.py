@@ -1,4 +1,4 @@
-"""What is called at the end of a process, and when."""
+"""Tests for the hooks that run at process exit, and their order."""
 
 import os
 import subprocess
@@ -12,7 +12,7 @@ from tests.systems import posix_only
 from twisted_p2p.networks.ending import after_threads
 
 ROOT = Path(__file__).resolve().parents[2]
-PATIENCE = 20.0  # seconds for a thread to end: what hangs must fail
+PATIENCE = 20.0  # seconds to wait for a thread, so that a hang fails the test
 
 PROGRAM = """
 import atexit, sys, tempfile, os, signal
@@ -54,10 +54,10 @@ if __name__ == "__main__":
 
 
 class AtEndTests(SynchronousTestCase):
-    """A program that ends without `stop`."""
+    """A program that exits without calling `stop`."""
 
     def run_program(self, text: str) -> list[str]:
-        """What a program prints, line by line; it has no errors."""
+        """Run a program, check that it writes nothing to stderr, and return its lines of output."""
         path = Path(self.mktemp())
         path.write_text(text, encoding="utf-8")
         environment = {**os.environ, "PYTHONPATH": str(ROOT)}
@@ -66,24 +66,22 @@ class AtEndTests(SynchronousTestCase):
         self.assertEqual(done.stderr, "")
         return done.stdout.splitlines()
 
-    def test_order(self) -> None:
-        """Exit handlers may still use a peer, whenever they were registered, and its folder is still there for it."""
+    def test_hooks_run_after_exit_handlers_and_before_temporary_folders_are_removed(self) -> None:
+        """Exit handlers can therefore use a peer, whenever they were registered."""
         handlers = ["handler after the start", "handler before the start"]
         self.assertEqual(self.run_program(PROGRAM), [*handlers, "second", "first True"])
 
-    def test_hurry(self) -> None:
-        """Who presses Ctrl-C while a peer takes leave waits for no other one, and sees no traceback of that."""
+    def test_ctrl_c_during_a_hook_skips_the_remaining_hooks_without_a_traceback(self) -> None:
         handlers = ["handler after the start", "handler before the start"]
         self.assertEqual(self.run_program(PROGRAM + INTERRUPTED), [*handlers, "third"])
 
-    @posix_only("nothing is forked on Windows")
-    def test_children(self) -> None:
-        """A child of multiprocessing runs no exit handlers; peers are stopped all the same, after its threads."""
+    @posix_only("Windows has no fork")
+    def test_hooks_run_in_multiprocessing_children_after_their_threads(self) -> None:
+        """Such children run no exit handlers."""
         one = ["a thread of a pool", "a thread", "stopped"]
         self.assertEqual(self.run_program(CHILD), [*one, *one])
 
-    def test_after_threads(self) -> None:
-        """What threads still want to say is waited for; threads that nobody waits for are not."""
+    def test_after_threads_waits_only_for_non_daemon_threads(self) -> None:
         gate, stopped = threading.Event(), threading.Event()
         self.addCleanup(gate.set)
         threading.Thread(target=gate.wait, daemon=True).start()

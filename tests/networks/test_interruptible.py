@@ -1,4 +1,4 @@
-"""Waits of a program's own threads, with results and with signals."""
+"""Tests for blocking waits that signal handlers can interrupt."""
 
 from __future__ import annotations
 
@@ -16,18 +16,17 @@ from tests.systems import posix_only
 from twisted_p2p.networks import interruptible
 from twisted_p2p.networks.interruptible import Future, acquire, next_of
 
-PATIENCE = 20.0  # seconds for something to happen: what hangs must fail
+PATIENCE = 20.0  # seconds to wait for an event, so that a hang fails the test
 
 
 class TooLong(Exception):
-    """What a signal handler raises."""
+    """The exception that the signal handler raises."""
 
 
-class WaitTests(SynchronousTestCase):
-    """Real threads, and signals of the test's own process."""
+class InterruptibleWaitTests(SynchronousTestCase):
+    """These tests use real threads, and send signals to their own process."""
 
-    def test_results(self) -> None:
-        """All threads that wait for a Future get its result or exception, also those that come later."""
+    def test_all_waiting_and_later_threads_get_the_result_or_exception(self) -> None:
         given, failed = Future[int](), Future[int]()
         with ThreadPoolExecutor(8) as threads:
             waiting = [threads.submit(future.result, PATIENCE) for future in (given, failed) * 4]
@@ -38,8 +37,7 @@ class WaitTests(SynchronousTestCase):
         self.assertEqual(given.result(), 1)
         self.assertRaises(TooLong, failed.result)
 
-    def test_callbacks(self) -> None:
-        """A callback has the result at once, also where another thread waits for it."""
+    def test_done_callback_can_read_the_result_while_another_thread_waits(self) -> None:
         with ThreadPoolExecutor(2) as threads:
             for end in (lambda future: future.set_result(1), lambda future: future.set_exception(TooLong())):
                 future, found = Future[int](), list[object]()
@@ -48,8 +46,7 @@ class WaitTests(SynchronousTestCase):
                 threads.submit(end, future).result(PATIENCE)
                 self.assertIs(waiting.exception(PATIENCE) or waiting.result(), found[0])
 
-    def test_cancelled(self) -> None:
-        """A call that is cancelled ends the waits for its result."""
+    def test_cancel_wakes_waiting_threads(self) -> None:
         future = Future[int]()
         with ThreadPoolExecutor(1) as threads:
             waiting = threads.submit(future.result, PATIENCE)
@@ -57,8 +54,7 @@ class WaitTests(SynchronousTestCase):
             self.assertIsInstance(waiting.exception(PATIENCE / 2), concurrent.futures.CancelledError)
         self.assertTrue(future.cancel())
 
-    def test_timeouts(self) -> None:
-        """Waits with a time-out end without a result, and leave nothing behind."""
+    def test_timed_out_wait_leaves_no_lock_behind(self) -> None:
         future, lock = Future[int](), threading.Lock()
         for _ in range(3):
             self.assertRaises(concurrent.futures.TimeoutError, future.result, 0.001)
@@ -68,9 +64,8 @@ class WaitTests(SynchronousTestCase):
         future.set_result(1)
         self.assertEqual(future.result(0), 1)
 
-    @posix_only("Windows gives signals to the main thread only")
-    def test_signals(self) -> None:
-        """An exception of a signal handler ends each wait, also if the system gives the signal to another thread."""
+    @posix_only("Windows delivers signals only to the main thread")
+    def test_signal_handler_interrupts_each_wait_even_if_another_thread_gets_the_signal(self) -> None:
 
         def ring(*_: object) -> None:
             raise TooLong
@@ -94,7 +89,7 @@ class WaitTests(SynchronousTestCase):
             self.assertEqual(late, [])
 
     def _ring(self, waiting: int) -> None:
-        """In another thread: have a signal come to this one once that one waits."""
+        """Send a signal to the calling thread, as soon as the thread `waiting` is blocked."""
         while sys._current_frames()[waiting].f_globals is not vars(interruptible):
             pass
         signal.pthread_kill(threading.get_ident(), signal.SIGALRM)

@@ -1,4 +1,4 @@
-"""Joining from another thread, on a node that is none."""
+"""Tests for joining from another thread, with a fake node."""
 
 import queue
 import signal
@@ -13,16 +13,14 @@ from twisted_p2p.errors import JoinError, NotRunning
 class JoinTests(NetworkCase):
     """`Network.join_network`."""
 
-    def test_join(self) -> None:
-        """`join_network` returns when we have joined."""
+    def test_join_network_returns_once_the_node_has_joined(self) -> None:
         self.peer.start()
         result = self.in_thread(self.peer.join_network)
         self.assertEqual(self.node.joins.get(timeout=PATIENCE), (None, None))
         self.in_reactor(lambda: self.node.joined.callback(None))
         self.assertIsNone(result.get(timeout=PATIENCE))
 
-    def test_refused(self) -> None:
-        """Without an address it is hopeless only once the node has found nobody else near it."""
+    def test_join_without_address_fails_early_only_if_discovery_finds_no_other_peer(self) -> None:
         self.peer.start()
         result = self.in_thread(lambda: self.peer.join_network(timeout=None))
         self.node.joins.get(timeout=PATIENCE)
@@ -33,24 +31,23 @@ class JoinTests(NetworkCase):
         self.in_reactor(lambda: self.node.change(refused))
         self.assertIn("127.0.0.1:5050 is not in the network p2p", str(result.get(timeout=PATIENCE)))
 
-    def test_join_in_time(self) -> None:
-        """When it takes too long, the error names the address and the last reason."""
+    def test_timeout_error_names_the_address_and_the_last_reason(self) -> None:
         self.peer.start()
         self.node.reasons = [Reason.CLOSED, Reason.UNREACHABLE]
         error = self.assertRaises(JoinError, self.peer.join_network, "::1", 7, timeout=0.1)
-        self.assertEqual(str(error), "Not joined within 0.1 s. Nobody answers at [::1]:7; is the genesis running?")
-        self.assertIsNone(error.__context__)  # else its traceback would begin with another one
+        self.assertEqual(
+            str(error), "Could not join within 0.1 s. No peer is reachable at [::1]:7; is the genesis running?"
+        )
+        self.assertIsNone(error.__context__)  # otherwise the traceback would start with an unrelated exception
 
-    def test_join_without_answer(self) -> None:
-        """Where nothing is known about the reason, none is made up."""
+    def test_timeout_error_invents_no_reason_if_none_is_known(self) -> None:
         self.peer.start()
         error = self.assertRaises(JoinError, self.peer.join_network, "127.0.0.1", timeout=0.0)
-        self.assertIn("could not be joined through 127.0.0.1:5050: no answer so far.", str(error))
+        self.assertIn("Cannot join the network through 127.0.0.1:5050: no response yet.", str(error))
         error = self.assertRaises(JoinError, self.peer.join_network, timeout=0.0)
-        self.assertIn("Nobody was found so far.", str(error))
+        self.assertIn("No peer has been found yet.", str(error))
 
-    def test_join_again(self) -> None:
-        """After a failure it may be tried again."""
+    def test_join_can_be_retried_after_a_failure(self) -> None:
         self.peer.start()
         self.assertRaises(JoinError, self.peer.join_network, timeout=0.0)
         self.node.joins.get(timeout=PATIENCE)
@@ -60,16 +57,14 @@ class JoinTests(NetworkCase):
         self.assertIsNone(result.get(timeout=PATIENCE))
         self.assertEqual(self.flushLoggedErrors(), [])
 
-    def test_join_hopeless(self) -> None:
-        """Another network is no matter of time."""
+    def test_wrong_network_fails_without_waiting_for_the_timeout(self) -> None:
         self.peer.start()
         self.node.reasons = [Reason.UNREACHABLE, Reason.WRONG_NETWORK, Reason.WRONG_NETWORK]
         error = self.assertRaises(JoinError, self.peer.join_network, "127.0.0.1", timeout=None)
         self.assertIn("127.0.0.1:5050 is not in the network p2p", str(error))
         self.assertEqual(self.flushLoggedErrors(), [])
 
-    def test_join_fails(self) -> None:
-        """When a join has failed the node has given it up: it is what it was before when the error is raised."""
+    def test_failed_join_is_cancelled_at_the_node_before_the_error_is_raised(self) -> None:
         self.peer.start()
         self.assertRaises(JoinError, self.peer.join_network, "127.0.0.1", 7, timeout=0.0)
         self.assertEqual(self.node.steps[2:], [("given up", "127.0.0.1", 7)])
@@ -77,15 +72,14 @@ class JoinTests(NetworkCase):
         self.assertRaises(JoinError, self.peer.join_network, "127.0.0.1", 8, timeout=None)
         self.assertEqual(self.node.steps[3:], [("given up", "127.0.0.1", 8)])
 
-    def test_in_a_network(self) -> None:
-        """Who is in a network when the time is over has joined, whoever it was reached through."""
+    def test_join_succeeds_at_the_timeout_if_connected_through_another_peer(self) -> None:
         self.peer.start()
         self.node.has_company = True
         self.peer.join_network(timeout=0.1)
         self.assertEqual(self.node.steps[2:], [])
 
-    def test_back_soon(self) -> None:
-        """A member that has just started again may find itself at its old seed's address: it is not hopeless."""
+    def test_own_address_is_not_fatal_for_a_node_that_knows_other_members(self) -> None:
+        """A restarted member may find itself at the address of its old seed."""
         self.peer.start()
         self.node.nodes_in_network.append({"ip_addr": "192.0.2.1", "port": 5050, "peer": "b" * 64})
         self.node.reasons = [Reason.OWN_ADDRESS]
@@ -94,8 +88,8 @@ class JoinTests(NetworkCase):
         self.in_reactor(lambda: self.node.joined.callback(None))
         self.assertIsNone(result.get(timeout=PATIENCE))
 
-    def test_several(self) -> None:
-        """Of several addresses any will do, and as long as one may there is hope; the error names them all."""
+    def test_join_through_several_addresses_fails_only_when_all_have_failed(self) -> None:
+        """The error names every address."""
         self.peer.start()
         contacts = ["192.0.2.1:1", ("192.0.2.2", 2)]
         result = self.in_thread(lambda: self.peer.join_network(contacts, timeout=None))
@@ -113,8 +107,7 @@ class JoinTests(NetworkCase):
         self.in_reactor(lambda: self.node.joined.callback(None))
         self.assertIsNone(result.get(timeout=PATIENCE))
 
-    def test_usual_addresses(self) -> None:
-        """Without an address it waits for those that the peer was made with."""
+    def test_join_without_address_uses_the_join_setting(self) -> None:
         self.peer = self.make(join=["192.0.2.1:1"])
         self.peer.start()
         self.assertRaises(JoinError, self.peer.join_network, timeout=0.0)
@@ -122,8 +115,7 @@ class JoinTests(NetworkCase):
         self.assertRaises(JoinError, self.peer.join_network, port=9, timeout=0.0)
         self.assertEqual(self.node.joins.get(timeout=PATIENCE), ("127.0.0.1", 9))
 
-    def test_changes(self) -> None:
-        """`on_change` tells who comes and goes, in the order of things, in the thread of all callbacks."""
+    def test_changes_and_messages_are_delivered_in_order_in_one_thread(self) -> None:
         seen: queue.Queue[tuple[object, threading.Thread]] = queue.Queue()
         self.peer.on_change(lambda change: seen.put((change, threading.current_thread())))
         self.peer.on_message(lambda message: seen.put((message.message, threading.current_thread())))
@@ -136,8 +128,8 @@ class JoinTests(NetworkCase):
         self.assertIs(one, two)
 
     @posix_only("Windows has no SIGALRM")
-    def test_other_timeout(self) -> None:
-        """If a signal handler raises TimeoutError, as limits of jobs do, this is no matter of the join."""
+    def test_timeout_error_from_a_signal_handler_propagates_and_cancels_the_join(self) -> None:
+        """Job time limits are often implemented in this way."""
 
         def ring(*_: object) -> None:
             raise TimeoutError("the job")
@@ -150,8 +142,7 @@ class JoinTests(NetworkCase):
         self.in_reactor(lambda: None)
         self.assertEqual(self.node.steps[-1], ("given up", None, None))
 
-    def test_join_and_stop(self) -> None:
-        """Who waits to have joined is told when another thread stops the peer."""
+    def test_stop_from_another_thread_fails_a_pending_join_with_not_running(self) -> None:
         self.peer.start()
         result = self.in_thread(lambda: self.peer.join_network(timeout=None))
         self.node.joins.get(timeout=PATIENCE)

@@ -47,7 +47,7 @@ class OtherLoopTests(NetworkCase):
     def test_on_direct_answers_in_the_current_loop(self) -> None:
         """Adding the callback moves the peer's callbacks to this loop."""
         peer = AsyncNetwork()
-        threaded(peer).make_node = FakeNode  # type: ignore[assignment]  # it has what the test needs
+        threaded(peer).make_node = FakeNode  # type: ignore[assignment]  # the fake has the members that the test needs
         session = asyncio.new_event_loop()
         self.addCleanup(session.close)
         session.run_until_complete(peer.start())

@@ -1,4 +1,4 @@
-"""Callbacks in the loops of an asyncio program, for what other threads have to say."""
+"""Tests for running callbacks in asyncio loops, for events from other threads."""
 
 from __future__ import annotations
 
@@ -19,25 +19,25 @@ from twisted_p2p.networks.loopcaller import AT_ONCE, LOOK, LoopCaller
 from twisted_p2p.nodes.callbacks import Callback
 from twisted_p2p.nodes.direct import Direct
 
-PATIENCE = 20.0  # seconds for something to happen: what hangs must fail
+PATIENCE = 20.0  # seconds to wait for an event, so that a hang fails the test
 
 
 class Panic(BaseException):
-    """What extensions written in Rust raise."""
+    """A BaseException, like those that Rust extensions raise."""
 
 
 class Reactor(Clock):
-    """What other threads want is done at once."""
+    """A reactor that runs calls from other threads immediately."""
 
     def callFromThread(self, function: Any, *arguments: Any) -> None:
         function(*arguments)
 
 
 class LoopCallerTests(SynchronousTestCase):
-    """The test's own loops, and a thread."""
+    """These tests drive their own event loops, and send events from a thread."""
 
     def setUp(self) -> None:
-        """A loop that does not run, and nothing was called yet."""
+        """Create a caller whose event loop is open but not running."""
         self.loop = self.new_loop()
         self.is_over = False
         self.reactor = Reactor()
@@ -54,18 +54,18 @@ class LoopCallerTests(SynchronousTestCase):
         return loop.run_until_complete(asyncio.wait_for(coroutine, PATIENCE))
 
     async def move(self) -> None:
-        """The program uses the peer in this loop."""
+        """Use the peer from the current loop."""
         self.caller.move()
 
     async def finish(self, thread: threading.Thread | None = None) -> None:
-        """Wait until everything has been said and called."""
+        """Wait until `thread` has queued all its events, and their callbacks have finished."""
         self.caller.move()
         if thread is not None:
             await asyncio.to_thread(thread.join, PATIENCE)
         await self.caller.finish(PATIENCE)
 
     def run_until(self, loop: asyncio.AbstractEventLoop, has_happened: Callable[[], Any]) -> None:
-        """Run a loop until something has happened."""
+        """Run a loop until `has_happened` returns true."""
 
         async def wait() -> None:
             while not has_happened():
@@ -74,7 +74,7 @@ class LoopCallerTests(SynchronousTestCase):
         self.run_in(loop, wait())
 
     def say(self, function: Any, *items: Any) -> threading.Thread:
-        """Another thread has these to say."""
+        """Start a thread that queues a call of `function` for each item."""
         callback = Callback(function)
 
         def run() -> None:
@@ -85,10 +85,9 @@ class LoopCallerTests(SynchronousTestCase):
         thread.start()
         return thread
 
-    # --- what happens
+    # --- event callbacks
 
-    def test_one_after_another(self) -> None:
-        """Each callback ends before the next one begins, in order, however many there are."""
+    def test_callbacks_run_in_order_without_overlapping(self) -> None:
 
         async def slowly(item: int) -> None:
             self.called.append(("begins", item))
@@ -98,8 +97,7 @@ class LoopCallerTests(SynchronousTestCase):
         self.run_in(self.loop, self.finish(self.say(slowly, *range(2 * AT_ONCE))))
         self.assertEqual(self.called, [(what, n) for n in range(2 * AT_ONCE) for what in ("begins", "ends")])
 
-    def test_failures(self) -> None:
-        """A callback that raises anything, or awaits something that was cancelled, is logged; the next is called."""
+    def test_failing_or_cancelled_callback_is_logged_and_the_next_one_runs(self) -> None:
 
         async def fail(item: Any) -> None:
             self.called.append(item)
@@ -115,8 +113,7 @@ class LoopCallerTests(SynchronousTestCase):
         logged = self.flushLoggedErrors(ValueError, Panic, asyncio.CancelledError)
         self.assertEqual(len(logged), 4)
 
-    def test_waits_in_callback(self) -> None:
-        """A callback that waits until all have returned does not wait for itself."""
+    def test_finish_inside_a_callback_does_not_deadlock(self) -> None:
 
         async def stop(item: int) -> None:
             await self.caller.finish(PATIENCE)
@@ -125,8 +122,7 @@ class LoopCallerTests(SynchronousTestCase):
         self.run_in(self.loop, self.finish(self.say(stop, 1)))
         self.assertEqual(self.called, [1])
 
-    def test_hangs(self) -> None:
-        """A callback that never returns is not waited for longer than was said, and the log counts what is lost."""
+    def test_finish_times_out_on_a_hung_callback_and_logs_the_dropped_count(self) -> None:
         events = logged(self)
 
         async def main() -> None:
@@ -140,7 +136,7 @@ class LoopCallerTests(SynchronousTestCase):
         self.cancel_all(self.loop)
 
     def cancel_all(self, loop: asyncio.AbstractEventLoop) -> None:
-        """End a loop as `asyncio.run` does."""
+        """Cancel all tasks of a loop, as `asyncio.run` does at its end."""
 
         async def cancel() -> None:
             others = asyncio.all_tasks() - {asyncio.current_task()}
@@ -150,18 +146,16 @@ class LoopCallerTests(SynchronousTestCase):
 
         loop.run_until_complete(cancel())
 
-    def test_removed(self) -> None:
-        """A callback that is removed while it waits for the loop is not called."""
+    def test_callback_removed_while_queued_is_not_called(self) -> None:
         callback = Callback(self.called.append)
         self.caller.call(callback, 1)
         callback.is_removed = True
         self.run_in(self.loop, self.finish())
         self.assertEqual(self.called, [])
 
-    # --- other loops
+    # --- switching loops
 
-    def test_loop_is_gone(self) -> None:
-        """If the loop is closed when the peer stops, nobody waits for it, however much there is to say."""
+    def test_producer_blocked_on_a_closed_loop_is_released_when_the_peer_stops(self) -> None:
         self.loop.close()
         thread = self.say(self.called.append, *range(2 * AT_ONCE))
         thread.join(0.1)
@@ -170,8 +164,7 @@ class LoopCallerTests(SynchronousTestCase):
         thread.join(PATIENCE)
         self.assertEqual((thread.is_alive(), self.called), (False, []))
 
-    def test_next_loop(self) -> None:
-        """Callbacks whose loop is closed wait for the next one, and the log says so once."""
+    def test_callbacks_of_a_closed_loop_run_in_the_next_loop_with_one_warning(self) -> None:
         events = logged(self)
         self.loop.close()
         thread = self.say(self.called.append, *range(2 * AT_ONCE))
@@ -181,8 +174,7 @@ class LoopCallerTests(SynchronousTestCase):
         [event] = [event for event in events if "is closed" in (event.get("log_format") or "")]
         self.assertEqual(event["log_level"], LogLevel.warn)
 
-    def test_cut_off(self) -> None:
-        """A callback that is cut off by the end of its loop is called again in the next one, before the others."""
+    def test_callback_interrupted_by_loop_shutdown_is_retried_first_in_the_next_loop(self) -> None:
         for is_cancelled in (True, False):
             begun = asyncio.Event()
 
@@ -203,8 +195,8 @@ class LoopCallerTests(SynchronousTestCase):
             self.run_in(self.new_loop(), self.finish())
         self.assertEqual(self.called, [1, 2, 1, 2])
 
-    def test_closed_too_early(self) -> None:
-        """If a loop is closed before a callback has begun, or returned, the next one calls it, and nobody complains."""
+    def test_loop_closed_before_or_during_a_callback_causes_no_asyncio_warning(self) -> None:
+        """The next loop runs the callback."""
         for turns in (1, 2):
             begun = list[asyncio.AbstractEventLoop]()
             loop = self.new_loop()
@@ -232,8 +224,7 @@ class LoopCallerTests(SynchronousTestCase):
             self.assertEqual(self.flushWarnings(), [])
         self.assertEqual(self.called, [1, 1])
 
-    def test_room(self) -> None:
-        """However often a callback is cut off, no more calls than usual wait for the loop."""
+    def test_interrupted_callbacks_do_not_raise_the_queue_limit(self) -> None:
 
         async def handle(_: int) -> None:
             await asyncio.sleep(PATIENCE)
@@ -250,8 +241,7 @@ class LoopCallerTests(SynchronousTestCase):
         self.is_over = True
         thread.join(PATIENCE)
 
-    def test_loop_stands_still(self) -> None:
-        """If the program goes on in another loop while the first one is open, so do the callbacks, and they return."""
+    def test_callbacks_follow_the_program_to_another_open_loop_and_back(self) -> None:
         gate = asyncio.Event()
 
         async def handle(item: int) -> None:
@@ -269,8 +259,7 @@ class LoopCallerTests(SynchronousTestCase):
         self.run_in(self.loop, self.finish(self.say(handle, 3)))
         self.assertEqual(self.called, ["begins", 2, 1, 3])
 
-    def test_cancelled_by_program(self) -> None:
-        """A program that cancels all tasks of its loop, and goes on, gets everything."""
+    def test_cancelling_all_tasks_loses_no_callback(self) -> None:
         begun = asyncio.Event()
 
         async def handle(item: int) -> None:
@@ -285,8 +274,7 @@ class LoopCallerTests(SynchronousTestCase):
         self.run_in(self.loop, self.finish())
         self.assertEqual(self.called, [1, 1, 2])
 
-    def test_cancelled_too_early(self) -> None:
-        """The same if they are cancelled before the first callback has begun."""
+    def test_cancelling_the_task_before_it_starts_loses_no_callback(self) -> None:
         self.say(self.called.append, 1, 2).join(PATIENCE)
         self.loop.call_soon(self.loop.stop)
         self.loop.run_forever()
@@ -295,13 +283,12 @@ class LoopCallerTests(SynchronousTestCase):
         self.run_in(self.loop, self.finish())
         self.assertEqual(self.called, [1, 2])
 
-    # --- what single peers ask
+    # --- direct messages and requests
 
     def ask(self, function: Any, value: Any = 1) -> Any:
         return self.caller.answer(Callback(function), Direct(value, "a" * 64, "", 0.0))
 
-    def test_answers(self) -> None:
-        """Functions and coroutine functions answer; what they raise reaches whoever asks."""
+    def test_result_or_exception_of_sync_and_async_handlers_is_the_response(self) -> None:
 
         async def double(direct: Direct) -> Any:
             await asyncio.sleep(0)
@@ -315,8 +302,7 @@ class LoopCallerTests(SynchronousTestCase):
         self.assertEqual((self.successResultOf(plain), self.successResultOf(slow)), (1, 2))
         self.failureResultOf(failed, Panic)
 
-    def test_withdrawn(self) -> None:
-        """If the other peer does not wait any more, the coroutine is cancelled, or never begins."""
+    def test_cancelled_request_cancels_its_handler_or_never_starts_it(self) -> None:
         ends = asyncio.Queue[Any]()
 
         async def wait(direct: Direct) -> None:
@@ -336,8 +322,7 @@ class LoopCallerTests(SynchronousTestCase):
         self.assertEqual(self.run_in(self.loop, ends.get()), 1)
         self.assertEqual(self.called, [1])
 
-    def test_closed_while_answering(self) -> None:
-        """If a loop is closed while a callback runs in it, the other peer is told so; the next question is refused."""
+    def test_closing_the_loop_fails_the_running_request_and_rejects_the_next(self) -> None:
 
         def wait(direct: Direct) -> Any:
             self.called.append(direct.message)
@@ -352,8 +337,7 @@ class LoopCallerTests(SynchronousTestCase):
         self.assertRaises(AskError, self.ask, lambda direct: None)
         self.assertEqual(self.reactor.getDelayedCalls(), [])
 
-    def test_answers_in_next_loop(self) -> None:
-        """A question that has reached no loop is answered in the one in which the program goes on."""
+    def test_queued_request_is_handled_in_the_next_loop(self) -> None:
         asked = self.ask(lambda direct: direct.message)
         loop = self.new_loop()
         self.run_in(loop, self.move())

@@ -1,4 +1,4 @@
-"""The network for a plain program, on a node that is none: no socket is opened here."""
+"""Tests for the blocking API, with a fake node that opens no sockets."""
 
 import copy
 import gc
@@ -19,12 +19,11 @@ from twisted_p2p.nodes.messages import Message
 
 
 class NetworkTests(NetworkCase):
-    """`Network` in any Python program."""
+    """The lifecycle and the callbacks of `Network`."""
 
-    # --- life
+    # --- lifecycle
 
-    def test_start(self) -> None:
-        """The peer listens when `start` returns, with the host and settings that were given."""
+    def test_start_listens_with_the_given_host_and_settings(self) -> None:
         self.peer = self.make("localhost", network="chat", config=WAN)
         self.peer.start()
         self.assertEqual(self.node.steps, ["listen", "start"])
@@ -38,15 +37,14 @@ class NetworkTests(NetworkCase):
         self.assertEqual(self.peer.nodes_in_network, self.node.nodes_in_network)
         self.assertEqual(self.peer.connections, [])
 
-    def test_hosts(self) -> None:
-        """A host at which nobody can reach us is refused at once."""
+    def test_unreachable_host_is_rejected_by_the_constructor(self) -> None:
         for host in ("", "::"):
             self.assertRaises(BadAddress, Network, host)
         self.make("::1").start(5)
         self.assertEqual(self.node.arguments["interface"], "::1")
 
-    def test_in_a_container(self) -> None:
-        """It may listen on all addresses if it says under which others reach it; that must be one, too."""
+    def test_wildcard_host_requires_a_specific_advertised_address(self) -> None:
+        """This is the usual setup in a container."""
         for advertise, address in (("peer1", ("peer1", None)), ("192.0.2.7:80", ("192.0.2.7", 80))):
             self.make("0.0.0.0", advertise=advertise, join=["peers:5050"]).start()  # no socket is opened
             arguments = self.node.arguments
@@ -56,8 +54,7 @@ class NetworkTests(NetworkCase):
         self.assertIn("advertise", str(error))
         self.assertRaises(BadAddress, Network, "192.0.2.7", advertise="0.0.0.0")
 
-    def test_arguments(self) -> None:
-        """Texts from a configuration file or a command line are understood; what is wrong is said at once."""
+    def test_string_arguments_are_parsed_and_invalid_arguments_fail_immediately(self) -> None:
         wrong = {"plaintext": "maybe", "history": "1h", "network": "a b", "join": ["host"], "config": 7, "genesis": "x"}
         for name, value in wrong.items():
             self.assertRaises((TypeError, ValueError), Network, **{name: value})
@@ -70,10 +67,10 @@ class NetworkTests(NetworkCase):
         self.assertRaises(TypeError, self.peer.messages, timeout="soon")
         self.assertRaises(TypeError, self.peer.join_network, "h", "7", timeout="soon")
         error = self.assertRaises(BadAddress, self.peer.join_network, "127.0.0.1:5050", 5)
-        self.assertIn("A time-out is given by its name: timeout=5.", str(error))
+        self.assertIn("To set a timeout, pass it by keyword: timeout=5.", str(error))
 
-    def test_taken_port(self) -> None:
-        """A taken port is an error of `start`; nothing is left behind, and another port may be tried."""
+    def test_port_in_use_fails_start_without_leaking_threads(self) -> None:
+        """Another port can be tried afterwards."""
         FakeNode.error = CannotListen("taken")
         threads = threading.active_count()
         error = self.assertRaises(CannotListen, self.peer.start, 5050)
@@ -83,8 +80,7 @@ class NetworkTests(NetworkCase):
         self.peer.start(5051)
         self.assertEqual(self.peer.port, 5051)
 
-    def test_refused_threads(self) -> None:
-        """If the system refuses any of the threads, that is an error of `start`; it can be tried again."""
+    def test_start_can_be_retried_after_a_thread_failed_to_start(self) -> None:
         start = threading.Thread.start
         for name in ("p2p network", "p2p callbacks"):
 
@@ -102,8 +98,7 @@ class NetworkTests(NetworkCase):
         self.peer.start()
         self.assertEqual(self.peer.port, 4711)
 
-    def test_stop(self) -> None:
-        """It leaves, its threads end, and it may be started again, as a new peer."""
+    def test_stop_ends_all_threads_and_allows_a_restart(self) -> None:
         threads = threading.active_count()
         for _ in range(2):
             self.peer.start()
@@ -114,8 +109,7 @@ class NetworkTests(NetworkCase):
         self.assertIsNot(self.nodes[0], self.nodes[1])
         self.peer.stop()
 
-    def test_no_leak(self) -> None:
-        """A program may start and stop as often as it likes."""
+    def test_repeated_start_and_stop_leaks_no_file_descriptors(self) -> None:
 
         def descriptors() -> int:
             self.nodes.clear()
@@ -128,8 +122,7 @@ class NetworkTests(NetworkCase):
             self.peer.stop()
         self.assertEqual(descriptors(), before)
 
-    def test_not_running(self) -> None:
-        """Before the start, and after the stop, there is no network: what needs one says so."""
+    def test_calls_before_start_and_after_stop_raise_not_running(self) -> None:
         for _ in range(2):
             self.assertRaises(NotRunning, self.peer.broadcast, "x")
             self.assertRaises(NotRunning, self.peer.join_network)
@@ -140,13 +133,12 @@ class NetworkTests(NetworkCase):
             self.peer.start()
             self.peer.stop()
 
-    def test_started_twice(self) -> None:
-        """A peer that runs can't be started."""
+    def test_starting_a_running_peer_raises(self) -> None:
         self.peer.start()
         self.assertRaises(P2PError, self.peer.start)
 
-    def test_running(self) -> None:
-        """A peer whose name is lost, as where a notebook's cell is run again, can be found, and stopped."""
+    def test_running_finds_peers_without_a_reference(self) -> None:
+        """References get lost, for example, when a notebook cell is run again."""
         before = Network.running()
         self.make().start()
         self.make().start()
@@ -157,8 +149,7 @@ class NetworkTests(NetworkCase):
         self.assertEqual(Network.running(), before)
         self.assertEqual([node.steps[-1] for node in self.nodes], ["stop", "stop"])
 
-    def test_context(self) -> None:
-        """`with` starts and stops."""
+    def test_context_manager_starts_and_stops_the_peer(self) -> None:
         with self.peer as peer:
             self.assertEqual(peer.port, 4711)
         self.assertEqual(self.node.steps[-1], "stop")
@@ -167,16 +158,16 @@ class NetworkTests(NetworkCase):
             self.assertEqual(peer.port, 7)
         self.assertRaises(NotRunning, lambda: self.peer.port)
 
-    # --- forked
+    # --- forked processes
 
-    @posix_only("nothing is forked on Windows")
-    def test_forked(self) -> None:
-        """In a process that was forked from ours, as a web server's worker is, each call says at once what to do."""
+    @posix_only("Windows has no fork")
+    def test_calls_in_a_forked_child_raise_not_running_with_advice(self) -> None:
+        """The workers of a web server are such children."""
         self.peer.start()
         self.in_reactor(lambda: self.node.keep("a", "b"))
         items = self.peer.messages(after=0)
         self.assertEqual(next(items).cursor, next(self.peer.messages(after=0)).cursor)
-        # As where another thread is in the middle of something while we fork.
+        # Hold all locks, as another thread might at the time of the fork.
         life = self.life
         with threaded(self.peer)._lock, life.thread._lock, life.publishing._lock, life._stopping:
             told = in_child(
@@ -190,7 +181,7 @@ class NetworkTests(NetworkCase):
                 lambda: self.peer.bans,
                 self.peer.messages,
                 lambda: list(items),
-                # These do nothing there.
+                # These calls do nothing in the child.
                 self.peer.stop,
                 items.close,
                 Network.running,
@@ -199,13 +190,12 @@ class NetworkTests(NetworkCase):
             self.assertIsInstance(error, NotRunning)
             self.assertIn("start a peer here", str(error))
         self.assertEqual(told[-3:], [None, None, []])
-        # Nothing of it is felt here.
+        # The parent is unaffected.
         self.assertEqual(len([*self.peer.messages(0, timeout=0)]), 2)
         self.assertEqual(self.node.steps, ["listen", "start"])
 
-    @posix_only("nothing is forked on Windows")
-    def test_started_in_child(self) -> None:
-        """The child may start the same peer for itself, and stop it."""
+    @posix_only("Windows has no fork")
+    def test_forked_child_can_start_and_stop_its_own_copy_of_the_peer(self) -> None:
         self.peer.start(7)
 
         def use() -> int:
@@ -217,22 +207,21 @@ class NetworkTests(NetworkCase):
         self.assertEqual(in_child(use, lambda: self.node.steps), [4711, ["listen", "start", "stop"]])
         self.assertEqual((self.peer.port, self.node.steps), (7, ["listen", "start"]))
 
-    def test_sent_elsewhere(self) -> None:
-        """A peer that is an argument for another process is refused, with what to do."""
+    def test_pickling_or_copying_a_network_raises_with_advice(self) -> None:
         for send in (pickle.dumps, copy.copy):
-            self.assertIn("make and start one there", str(self.assertRaises(TypeError, send, self.peer)))
+            self.assertIn("Create and start a new one", str(self.assertRaises(TypeError, send, self.peer)))
 
-    # --- interrupted
+    # --- interruption
 
-    def test_interrupted(self) -> None:
-        """After Ctrl-C in `with`, threads that still publish end without a traceback; whoever asks later is told."""
+    def test_ctrl_c_ends_publishing_threads_silently_with_system_exit(self) -> None:
+        """The main thread gets NotRunning instead."""
         ends: queue.Queue[Any] = queue.Queue()
 
         def publish(count: int) -> None:
             try:
                 while True:
                     self.peer.broadcast("x" * count)
-            except BaseException as error:  # noqa: BLE001  # it is the test's question what is raised
+            except BaseException as error:  # noqa: BLE001  # the test checks which exception is raised
                 ends.put(type(error))
 
         def interrupt() -> None:
@@ -248,8 +237,7 @@ class NetworkTests(NetworkCase):
         self.assertEqual([ends.get(timeout=PATIENCE) for _ in range(4)], [SystemExit] * 4)
         self.assertRaises(NotRunning, self.peer.broadcast, "x")
 
-    def test_late_answers(self) -> None:
-        """A bot that is stopped in the middle of its work logs no errors: what it still gets can't be answered."""
+    def test_callback_that_broadcasts_during_stop_logs_no_error(self) -> None:
         gate = threading.Event()
         answered: queue.Queue[Any] = queue.Queue()
 
@@ -268,8 +256,7 @@ class NetworkTests(NetworkCase):
 
     # --- callbacks
 
-    def test_callbacks(self) -> None:
-        """Callbacks are called in order, one at a time, in a thread that is neither ours nor the network's."""
+    def test_callbacks_run_in_order_in_one_dedicated_thread(self) -> None:
         threads: list[threading.Thread] = []
         self.peer.on_message(lambda message: threads.append(threading.current_thread()))
         heard = self.heard()
@@ -282,8 +269,7 @@ class NetworkTests(NetworkCase):
         self.assertEqual(len(set(threads)), 1)
         self.assertNotIn(threads[0], (threading.current_thread(), self.node.thread))
 
-    def test_gaps(self) -> None:
-        """A gap is told in its place."""
+    def test_gap_is_delivered_in_order_with_messages(self) -> None:
         heard = self.heard()
         self.peer.on_gap(heard.put)
         self.peer.start()
@@ -293,8 +279,7 @@ class NetworkTests(NetworkCase):
         self.in_reactor(lambda: self.node.heard([message(4)]))
         self.assertEqual([heard.get(timeout=PATIENCE) for _ in range(3)], [1, gap, 4])
 
-    def test_forks(self) -> None:
-        """A fork is told."""
+    def test_fork_is_delivered_to_on_fork(self) -> None:
         forks: queue.Queue[Any] = queue.Queue()
         self.peer.on_fork(forks.put)
         self.peer.start()
@@ -302,8 +287,7 @@ class NetworkTests(NetworkCase):
         self.in_reactor(lambda: self.node.fork(fork))
         self.assertEqual(forks.get(timeout=PATIENCE), fork)
 
-    def test_failing_callback(self) -> None:
-        """A callback that raises, or would end the program, is logged and stops nothing."""
+    def test_exception_or_system_exit_in_a_callback_is_logged_and_delivery_continues(self) -> None:
         error: BaseException
         for error in (ValueError("x"), SystemExit(3)):
 
@@ -318,15 +302,13 @@ class NetworkTests(NetworkCase):
         self.assertEqual(len(self.flushLoggedErrors(ValueError)), 2)
         self.assertEqual(len(self.flushLoggedErrors(SystemExit)), 2)
 
-    def test_broadcast_in_callback(self) -> None:
-        """A callback may broadcast: a bot that answers."""
+    def test_callback_can_broadcast(self) -> None:
         self.peer.on_message(lambda message: self.peer.broadcast(f"re: {message.message}"))
         self.peer.start()
         self.in_reactor(lambda: self.node.heard([message("a")]))
         self.assertEqual(self.node.batches.get(timeout=PATIENCE)[0], [b"re: a"])
 
-    def test_stop_in_callback(self) -> None:
-        """A callback may stop the peer; it gets nothing further, and what it misses is counted in the log."""
+    def test_stop_in_a_callback_drops_later_messages_and_logs_their_count(self) -> None:
         stopped: queue.Queue[Any] = queue.Queue()
 
         def stop(message: Message) -> None:
@@ -339,18 +321,16 @@ class NetworkTests(NetworkCase):
         self.assertEqual(stopped.get(timeout=PATIENCE), 1)
         self.assertRaises(NotRunning, self.peer.broadcast, "x")
         self.assertTrue(stopped.empty())
-        self.assertEqual([event["n"] for event in self.log if "not given" in str(event.get("log_format"))], [1])
+        self.assertEqual([event["n"] for event in self.log if "not delivered" in str(event.get("log_format"))], [1])
 
-    def test_stop_delivers(self) -> None:
-        """What has arrived before the stop is given to the callbacks."""
+    def test_stop_delivers_messages_that_have_already_arrived(self) -> None:
         heard = self.heard()
         self.peer.start()
         self.in_reactor(lambda: self.node.heard([message(number) for number in range(1000)]))
         self.peer.stop()
         self.assertEqual([heard.get_nowait() for _ in range(1000)], list(range(1000)))
 
-    def test_several(self) -> None:
-        """Peers in one program know nothing of one another."""
+    def test_peers_in_one_process_are_independent(self) -> None:
         self.peer.start()
         other = self.make()
         other.start()

@@ -1,4 +1,4 @@
-"""Calls from other threads into a node's own, on a node that is none."""
+"""Tests for calls from other threads into the reactor thread, with a fake node."""
 
 import gc
 from typing import Any
@@ -9,10 +9,9 @@ from twisted_p2p.nodes.messages import Message
 
 
 class NodeThreadTests(NetworkCase):
-    """What crosses from thread to thread."""
+    """Calls and iterators that cross threads."""
 
-    def test_wrong_thread(self) -> None:
-        """In the network's own thread a call that would wait for itself is refused."""
+    def test_blocking_call_in_the_reactor_thread_raises_wrong_thread(self) -> None:
         self.peer.start()
         items = self.peer.messages(0)
         for call in (
@@ -26,8 +25,7 @@ class NodeThreadTests(NetworkCase):
         ):
             self.assertRaises(WrongThread, self.in_reactor, call)
 
-    def test_ends_before_woken(self) -> None:
-        """A peer stops without an error also where its thread has ended before the one that stops it goes on."""
+    def test_stop_succeeds_if_the_reactor_thread_ends_before_it_is_woken(self) -> None:
         self.peer.start()
         life = self.life
         wake = life.thread.reactor.waker.wakeUp
@@ -41,15 +39,14 @@ class NodeThreadTests(NetworkCase):
         self.peer.stop()
         self.assertFalse(life.thread._thread.is_alive())
 
-    def test_late_callback(self) -> None:
-        """A callback that returns after the peer has stopped tells nobody, and that is no error."""
+    def test_call_from_thread_after_stop_is_ignored(self) -> None:
+        """This happens when a callback returns after the peer has stopped."""
         self.peer.start()
         life = self.life
         self.peer.stop()
-        life.thread.reactor.callFromThread(self.fail, "nobody is there")
+        life.thread.reactor.callFromThread(self.fail, "the reactor has stopped")
 
-    def test_messages(self) -> None:
-        """A loop has what is kept, from a cursor on, and then what comes."""
+    def test_messages_yields_stored_messages_after_the_cursor_and_then_new_ones(self) -> None:
         self.peer.start()
         self.in_reactor(lambda: self.node.keep("a", "b"))
         items = self.peer.messages(after=0)
@@ -66,16 +63,14 @@ class NodeThreadTests(NetworkCase):
     def said(self, item: Any) -> Any:
         return item.message
 
-    def test_messages_from_now(self) -> None:
-        """Without a cursor it begins with the call, not with the first item."""
+    def test_messages_without_cursor_starts_at_the_call_not_at_the_first_next(self) -> None:
         self.peer.start()
         self.in_reactor(lambda: self.node.keep("before"))
         items = self.peer.messages()
         self.in_reactor(lambda: self.node.keep("after"))
         self.assertEqual(self.said(next(items)), "after")
 
-    def test_messages_timeout(self) -> None:
-        """Where nothing comes in time, the loop ends; another one goes on behind the last item."""
+    def test_messages_ends_at_the_timeout_and_can_resume_from_the_cursor(self) -> None:
         self.peer.start()
         self.in_reactor(lambda: self.node.keep("a"))
         items = [*self.peer.messages(0, timeout=0.05)]
@@ -84,16 +79,15 @@ class NodeThreadTests(NetworkCase):
         self.in_reactor(lambda: self.node.keep("b"))
         self.assertEqual(self.said(next(self.peer.messages(items[-1].cursor, timeout=PATIENCE))), "b")
 
-    def test_messages_poll(self) -> None:
-        """Who polls with a time-out of 0, as a window's timer does, has each time all that is there."""
+    def test_messages_with_zero_timeout_returns_everything_available(self) -> None:
+        """A GUI timer polls in this way."""
         self.peer.start()
         self.assertEqual([*self.peer.messages(0, timeout=0)], [])
         self.in_reactor(lambda: self.node.keep(*range(10)))
         for _ in range(100):
             self.assertEqual([self.said(item) for item in self.peer.messages(0, timeout=0)], list(range(10)))
 
-    def test_messages_in_threads(self) -> None:
-        """Several threads read at once, each all of it, however slow."""
+    def test_concurrent_iterators_each_get_all_messages(self) -> None:
         self.peer.start()
 
         def read() -> list[Any]:
@@ -110,8 +104,8 @@ class NodeThreadTests(NetworkCase):
         for result in results:
             self.assertEqual(result.get(timeout=PATIENCE), list(range(200)))
 
-    def test_messages_and_stop(self) -> None:
-        """When the peer is stopped, loops end, in whichever thread; a loop may stop it itself."""
+    def test_stop_ends_iterations_in_all_threads(self) -> None:
+        """The loop body may call `stop` itself."""
         self.peer.start()
         waiting = self.in_thread(lambda: [*self.peer.messages()])
         self.in_reactor(lambda: self.node.keep("a", "b"))
@@ -123,8 +117,7 @@ class NodeThreadTests(NetworkCase):
         self.assertLessEqual(len(waiting.get(timeout=PATIENCE)), 2)
         self.assertRaises(NotRunning, self.peer.messages)
 
-    def test_messages_closed(self) -> None:
-        """A loop that is left leaves nothing behind."""
+    def test_abandoned_iterator_leaves_no_pending_call(self) -> None:
         self.peer.start()
         self.in_reactor(lambda: self.node.keep("a"))
         for item in self.peer.messages(after=0):

@@ -1,4 +1,4 @@
-"""Messages that other threads give to a node that is none."""
+"""Tests for broadcasts from other threads, with a fake node."""
 
 import asyncio
 import queue
@@ -15,10 +15,9 @@ from twisted_p2p.networks.publishing import UNACCEPTED_BYTES, UNACCEPTED_MAX
 
 
 class PublishingTests(NetworkCase):
-    """All arrive, and whoever has too many waits."""
+    """Ordering, backpressure and error reporting."""
 
-    def test_broadcast(self) -> None:
-        """A message's id is there at once; the node gets everything, in order, many at a time."""
+    def test_broadcast_returns_the_id_and_passes_all_messages_in_order(self) -> None:
         self.peer.start()
         ids = [self.peer.broadcast(f"{number}") for number in range(5000)]
         self.assertEqual(ids[17], "id of 17" + "0" * 16)
@@ -29,19 +28,18 @@ class PublishingTests(NetworkCase):
             batches += 1
         self.assertEqual(got, [b"%d" % number for number in range(5000)])
 
-    def test_too_big(self) -> None:
-        """What does not fit is an error at once."""
+    def test_oversized_message_raises_immediately(self) -> None:
         self.peer.start()
         self.assertRaises(MessageTooBig, self.peer.broadcast, "big")
 
     def fill(self, size: int, number: int) -> "queue.Queue[Any]":
-        """Broadcast `number` messages of `size` bytes in a thread, to a node that accepts nothing for now."""
+        """Broadcast `number` messages of `size` bytes in a thread, to a node that does not accept them yet."""
         self.peer.start()
         self.node.accepts = False
         return self.in_thread(lambda: [self.peer.broadcast("x" * size) for _ in range(number)])
 
     def accept_all(self) -> tuple[int, int]:
-        """Accept what the node was given while that goes on; how many messages, and the most at once."""
+        """Accept batches until none is pending, and return the total number of messages and the largest batch size."""
         total = most = 0
         while True:
             try:
@@ -52,8 +50,7 @@ class PublishingTests(NetworkCase):
             most = max(most, len(messages))
             self.in_reactor(lambda accepted=accepted: accepted.callback(None))
 
-    def test_back_pressure(self) -> None:
-        """The caller waits while the network takes no more, and goes on when it does."""
+    def test_broadcast_blocks_under_backpressure_and_resumes(self) -> None:
         for size, limit in ((1, UNACCEPTED_MAX), (UNACCEPTED_BYTES // 4, 4)):
             result = self.fill(size, 3 * limit)
             total = most = 0
@@ -65,8 +62,7 @@ class PublishingTests(NetworkCase):
             self.assertLessEqual(most, limit)
             self.peer.stop()
 
-    def test_order(self) -> None:
-        """Calls of coroutines that wait for room are passed on in their order, and before later ones."""
+    def test_blocked_async_broadcasts_keep_their_order(self) -> None:
         self.peer.start()
         self.node.accepts = False
         publishing, count = self.life.publishing, 3 * UNACCEPTED_MAX
@@ -84,8 +80,7 @@ class PublishingTests(NetworkCase):
         later.get(timeout=PATIENCE)
         self.assertEqual({future.result(PATIENCE) for future, _ in waiting}, {None})
 
-    def test_withdrawn(self) -> None:
-        """A call that is given up while it waits for room sends nothing, and holds up nobody."""
+    def test_cancelled_blocked_broadcast_is_not_sent_and_blocks_no_other(self) -> None:
         result = self.fill(1, UNACCEPTED_MAX)
         result.get(timeout=PATIENCE)
         publishing = self.life.publishing
@@ -100,8 +95,7 @@ class PublishingTests(NetworkCase):
         self.assertNotIn(b"given up", got)
         self.assertIsNone(waiting[0].result(PATIENCE))
 
-    def test_interrupted(self) -> None:
-        """A signal handler that raises, as on Ctrl-C, may end a call at any point: others go on, and all arrives."""
+    def test_keyboard_interrupt_at_any_point_does_not_block_later_broadcasts(self) -> None:
         self.peer.start()
         went_on = 0
         for point in count(1):
@@ -116,7 +110,7 @@ class PublishingTests(NetworkCase):
             arrived += self.node.batches.get(timeout=PATIENCE)[0]
 
     def broadcast_until(self, point: int) -> bool:
-        """Broadcast, but be interrupted where so many functions have been called; whether it was over before that."""
+        """Broadcast, with an interrupt at function call number `point`. Return whether the broadcast finished first."""
         calls = count(1)
 
         def interrupt(_: Any, event: str, __: Any) -> None:
@@ -132,23 +126,21 @@ class PublishingTests(NetworkCase):
             sys.settrace(None)
         return True
 
-    def test_refused(self) -> None:
-        """Where the log takes nothing, that is logged in one line with the number of messages, and the next call raises
-        it, once."""
+    def test_log_failure_is_logged_with_a_count_and_raised_once_by_the_next_broadcast(self) -> None:
         self.peer.start()
         self.lose(10)
         told = [event for event in self.log if event.get("why")]
         self.assertEqual(sum(event["n"] for event in told), 10)
-        self.assertIn("are lost, though broadcast() had returned: The disk is full.", formatEvent(told[0]))
+        self.assertIn("are lost, although broadcast() had returned: The disk is full.", formatEvent(told[0]))
         self.assertFalse([event for event in told if "log_failure" in event])
         error = self.assertRaises(LogError, self.peer.broadcast, "next")
-        self.assertEqual(str(error), "The disk is full. 10 messages before this one were not broadcast either.")
+        self.assertEqual(str(error), "The disk is full. 10 earlier messages were not broadcast either.")
         self.node.accepts = True
         self.peer.broadcast("again")
         self.assertEqual(self.node.batches.get(timeout=PATIENCE)[0], [b"again"])
 
     def lose(self, count: int = 3) -> None:
-        """Broadcast so many messages, of which the log takes none."""
+        """Broadcast `count` messages, and have the log reject them all."""
         self.node.accepts = False
         for number in range(count):
             self.peer.broadcast(f"{number}")
@@ -158,8 +150,7 @@ class PublishingTests(NetworkCase):
             refused += len(messages)
             self.in_reactor(lambda accepted=accepted: accepted.errback(LogError("The disk is full.")))
 
-    def test_refused_at_the_end(self) -> None:
-        """Where the log has not taken the last messages, the call that stops the peer raises that, once."""
+    def test_log_failure_of_the_last_messages_is_raised_once_by_stop(self) -> None:
         self.peer.start()
         self.lose()
         error = self.assertRaises(LogError, self.peer.stop)
@@ -170,14 +161,12 @@ class PublishingTests(NetworkCase):
             self.lose()
         self.peer.start()
 
-    def test_refused_and_failed(self) -> None:
-        """It does not hide another exception, which ends the block of the peer."""
+    def test_log_failure_does_not_mask_an_exception_in_the_with_block(self) -> None:
         with self.assertRaises(KeyError), self.peer:
             self.lose()
             raise KeyError
 
-    def test_refused_asyncio(self) -> None:
-        """An asyncio program is told in the same way."""
+    def test_async_network_reports_a_log_failure_in_the_same_way(self) -> None:
         peer = AsyncNetwork()
         threaded(peer).make_node = threaded(self.peer).make_node
 
@@ -195,8 +184,7 @@ class PublishingTests(NetworkCase):
         with self.assertRaises(KeyError):
             asyncio.run(run(KeyError))
 
-    def test_stop_while_waiting(self) -> None:
-        """Who waits to broadcast is told when another thread stops the peer."""
+    def test_stop_from_another_thread_fails_a_blocked_broadcast_with_not_running(self) -> None:
         result = self.fill(1, UNACCEPTED_MAX + 1)
         self.node.batches.get(timeout=PATIENCE)
         self.peer.stop()

@@ -1,4 +1,4 @@
-"""The threads in which the callbacks of a plain program run."""
+"""Tests for the threads that run the callbacks of the blocking API."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ from twisted_p2p.networks.threadcaller import AGAIN, FOR_EACH, THREADS, ThreadCa
 from twisted_p2p.nodes.callbacks import Callback
 from twisted_p2p.nodes.direct import Direct
 
-PATIENCE = 20.0  # seconds for a thread to answer: what hangs must fail
+PATIENCE = 20.0  # seconds to wait for a thread, so that a hang fails the test
 
 
 class Reactor(Clock):
-    """The test's own thread is the reactor's."""
+    """A reactor that queues calls from other threads, for the test's thread to run."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -30,15 +30,14 @@ class Reactor(Clock):
         self.wishes.put(lambda: function(*arguments))
 
     def turn(self) -> None:
-        """Do the next thing that another thread wants."""
+        """Run the next call from another thread."""
         self.wishes.get(timeout=PATIENCE)()
 
 
 class ThreadCallerTests(SynchronousTestCase):
-    """Callbacks that wait until the test lets them go on."""
+    """Each handler blocks until the test releases it."""
 
     def setUp(self) -> None:
-        """No callback runs."""
         self.reactor, self.begun = Reactor(), queue.Queue[Any]()
         self.gates: dict[Any, threading.Event] = {}
         self.is_over = False
@@ -55,11 +54,10 @@ class ThreadCallerTests(SynchronousTestCase):
         return self.caller.answer(self.callback, Direct(value, peer, topic, 0.0))
 
     def begin(self, count: int) -> set[Any]:
-        """So many callbacks begin."""
+        """Wait until `count` handlers have started, and return their values."""
         return {self.begun.get(timeout=PATIENCE) for _ in range(count)}
 
-    def test_order(self) -> None:
-        """What one peer says about a topic is answered in order, one at a time; nothing else waits for that."""
+    def test_requests_are_serialised_only_per_peer_and_topic(self) -> None:
         first, second, other = self.ask("a", 1), self.ask("a", 2), self.ask("b", 3)
         stop = self.ask("a", 4, "stop")
         self.assertEqual(self.begin(3), {1, 3, 4})
@@ -74,8 +72,7 @@ class ThreadCallerTests(SynchronousTestCase):
             self.reactor.turn()
             self.assertEqual(self.successResultOf(asked), value)
 
-    def test_bounds(self) -> None:
-        """One peer can't take all threads, and several can't make more than there may be; the rest waits."""
+    def test_threads_are_limited_per_peer_and_in_total(self) -> None:
         asked = {n: self.ask("a", n, f"{n}") for n in range(FOR_EACH + 1)}
         self.assertEqual(self.begin(FOR_EACH), {*range(FOR_EACH)})
         others = range(100, 100 + THREADS - FOR_EACH + 1)
@@ -90,8 +87,7 @@ class ThreadCallerTests(SynchronousTestCase):
             self.reactor.turn()
         self.assertEqual([self.successResultOf(each) for each in asked.values()], [*asked])
 
-    def test_cancelled(self) -> None:
-        """A question that nobody wants answered any more is not begun; of one that runs the answer is dropped."""
+    def test_cancelled_request_is_not_started_or_its_result_is_dropped(self) -> None:
         running, waiting, last = (self.ask("a", n) for n in range(3))
         self.assertEqual(self.begin(1), {0})
         for each in (running, waiting):
@@ -104,8 +100,7 @@ class ThreadCallerTests(SynchronousTestCase):
         self.assertEqual(self.successResultOf(last), 2)
         self.assertEqual(self.begin(1), {2})
 
-    def test_removed(self) -> None:
-        """A callback that is removed while a question waits is not called: that peer hears that nobody answers."""
+    def test_queued_request_fails_with_ask_error_if_its_handler_is_removed(self) -> None:
         first, second = self.ask("a", 1), self.ask("a", 2)
         self.begin(1)
         self.callback.is_removed = True
@@ -115,8 +110,7 @@ class ThreadCallerTests(SynchronousTestCase):
         self.assertEqual(self.successResultOf(first), 1)
         self.failureResultOf(second, AskError)
 
-    def test_refused_thread(self) -> None:
-        """If the system refuses a new thread, the question is answered as soon as there is one."""
+    def test_request_is_retried_after_a_thread_failed_to_start(self) -> None:
         start = threading.Thread.start
 
         def refuse(thread: threading.Thread) -> None:
@@ -130,8 +124,7 @@ class ThreadCallerTests(SynchronousTestCase):
         self.reactor.turn()
         self.assertEqual(self.successResultOf(asked), 1)
 
-    def test_late_wishes(self) -> None:
-        """A callback that wants something of a peer that was stopped is no fault; before that it is."""
+    def test_not_running_in_a_callback_is_logged_only_before_the_stop(self) -> None:
 
         def want(_: object) -> None:
             raise NotRunning

@@ -1,4 +1,4 @@
-"""A question to everybody, as a Twisted program asks it."""
+"""Tests for `Node.ask_all`, the scatter-gather request."""
 
 from __future__ import annotations
 
@@ -13,15 +13,14 @@ from twisted_p2p.testing import MemoryNetwork
 
 
 class AskAllTests(SynchronousTestCase):
-    """Five nodes; the first one asks."""
+    """Five nodes, of which the first sends the requests."""
 
     def setUp(self) -> None:
         self.network = MemoryNetwork(3)
         self.node, *self.others = [self.network.node() for _ in range(5)]
         self.network.settle()
 
-    def test_answers(self) -> None:
-        """Each answers as it answers a question to itself alone, once, and sees who asks, and what about."""
+    def test_each_handler_is_called_once_with_value_origin_and_topic(self) -> None:
         asked: list[Direct] = []
         for number, other in enumerate(self.others):
 
@@ -38,8 +37,8 @@ class AskAllTests(SynchronousTestCase):
             [(each.message, each.origin, each.topic) for each in asked], [([1, "x"], self.node.peer, "height")] * 4
         )
 
-    def test_some(self) -> None:
-        """Who has no callback for it, fails, has too much to say or takes too long, is left out; that is withdrawn."""
+    def test_missing_failing_oversized_and_slow_responses_are_omitted(self) -> None:
+        """The slow handler is cancelled."""
         silent, failing, long, slow = self.others
         waiting: Deferred[Any] = Deferred()
         silent.on_direct(lambda direct: 1, topic="another")
@@ -53,8 +52,7 @@ class AskAllTests(SynchronousTestCase):
         self.assertTrue(waiting.called)
         self.flushLoggedErrors(ZeroDivisionError)
 
-    def test_frozen(self) -> None:
-        """Who stands still keeps nobody from being heard."""
+    def test_frozen_peer_does_not_block_the_other_responses(self) -> None:
         for other in self.others:
             other.on_direct(lambda direct: direct.message + 1)
         self.network.freeze(self.others[0])
@@ -62,8 +60,7 @@ class AskAllTests(SynchronousTestCase):
             self.network.result(self.node.ask_all(1, timeout=3)), {other.peer: 2 for other in self.others[1:]}
         )
 
-    def test_pace(self) -> None:
-        """Ten questions go out at once; one more waits a second, and is answered like the others."""
+    def test_eleventh_request_is_delayed_by_the_rate_limit_and_then_answered(self) -> None:
         for other in self.others:
             other.on_direct(lambda direct: direct.message)
         began = self.network.world.now
@@ -72,8 +69,7 @@ class AskAllTests(SynchronousTestCase):
             self.assertEqual(self.network.result(each), {other.peer: number for other in self.others})
         self.assertEqual(round(self.network.world.now - began), 1)
 
-    def test_refused(self) -> None:
-        """What is too long, or no time, is refused at once; who stops hears that."""
+    def test_invalid_arguments_raise_and_stop_fails_pending_requests(self) -> None:
         self.assertRaises(MessageTooBig, self.node.ask_all, "x" * QUESTION_MAX)
         self.assertRaises(ValueError, self.node.ask_all, 1, timeout=61)
         self.assertRaises(ValueError, self.node.ask_all, 1, timeout=None)

@@ -1,4 +1,4 @@
-"""The queue between a node and whoever is slower than it."""
+"""Tests for the bounded queue between a node and a slower listener."""
 
 import threading
 from typing import Any
@@ -14,7 +14,7 @@ from twisted_p2p.nodes.backlog import Backlog
 from twisted_p2p.nodes.messages import Message
 
 A, B = "a" * 64, "b" * 64
-PATIENCE = 20.0  # seconds for a thread to end: what hangs must fail
+PATIENCE = 20.0  # seconds to wait for a thread, so that a hang fails the test
 
 
 def message(seq: int, origin: str = A, value: Any = "text") -> Message:
@@ -22,12 +22,12 @@ def message(seq: int, origin: str = A, value: Any = "text") -> Message:
 
 
 def seqs(items: list[Any]) -> list[Any]:
-    """Items in short: the seqs of a list of messages, (first, last) of a gap."""
+    """Summarise items: a list of messages as its seqs, and a gap as (first, last)."""
     return [(i.first, i.last) if isinstance(i, Gap) else [m.seq for m in i] for i in items]
 
 
 class BacklogTests(SynchronousTestCase):
-    """The queue between a node and whoever listens to it."""
+    """Ordering, overflow and closing."""
 
     def setUp(self) -> None:
         self.items: list[Any] = []
@@ -47,8 +47,7 @@ class BacklogTests(SynchronousTestCase):
         backlog.start()
         return backlog.close(PATIENCE)
 
-    def test_order(self) -> None:
-        """Everything is handed on in order, with the time at which it happened."""
+    def test_items_are_delivered_in_order_with_their_enqueue_time(self) -> None:
         backlog = self.backlog()
         changed = Changed(Kind.LEFT, A)
         backlog.messages([message(1), message(2)])
@@ -59,8 +58,7 @@ class BacklogTests(SynchronousTestCase):
         self.assertEqual(self.items, [[message(1), message(2)], changed, [message(3)]])
         self.assertEqual(self.times, [100.0, 101.0, 101.0])
 
-    def test_thread(self) -> None:
-        """The listener is called in a thread of its own, again and again, until the end."""
+    def test_listener_always_runs_in_the_same_separate_thread(self) -> None:
         called = threading.Semaphore(0)
         threads: set[threading.Thread] = set()
 
@@ -77,8 +75,7 @@ class BacklogTests(SynchronousTestCase):
         self.assertEqual(len(threads), 1)
         self.assertNotIn(threading.current_thread(), threads)
 
-    def test_full(self) -> None:
-        """What does not fit is replaced by a gap for each stream, behind all that came before."""
+    def test_overflow_is_reported_as_one_gap_per_stream_after_the_queued_items(self) -> None:
         backlog = self.backlog(limit=3)
         backlog.messages([message(1), message(1)])
         backlog.messages([message(2), message(1, B)])
@@ -92,8 +89,7 @@ class BacklogTests(SynchronousTestCase):
         (text,) = texts(self.events)
         self.assertIn("messages are being dropped", text)
 
-    def test_gap_while_full(self) -> None:
-        """If messages are lost in the network while others are dropped, the listener gets one gap."""
+    def test_network_gap_is_merged_with_the_overflow_gap_of_its_stream(self) -> None:
         backlog = self.backlog(limit=1)
         backlog.messages([message(1)])
         backlog.messages([message(2)])
@@ -103,8 +99,7 @@ class BacklogTests(SynchronousTestCase):
         self.run_to_end(backlog)
         self.assertEqual(seqs(self.items), [[1], (1, 2), (2, 6)])
 
-    def test_listener_fails(self) -> None:
-        """A listener that raises anything gets what comes next all the same."""
+    def test_listener_that_raises_still_gets_later_items(self) -> None:
 
         def consume(entries: list[Any]) -> None:
             self.take(entries)
@@ -117,16 +112,14 @@ class BacklogTests(SynchronousTestCase):
         self.assertEqual(seqs(self.items), [[0], [1], [2]])
         self.assertEqual(len(self.flushLoggedErrors(SystemExit)), 3)
 
-    def test_full_by_bytes(self) -> None:
-        """Big messages fill it sooner."""
+    def test_byte_limit_also_causes_overflow(self) -> None:
         backlog = self.backlog(limit_bytes=1000)
         for seq in range(1, 5):
             backlog.messages([message(seq, value={"text": "x" * 600})])
         self.run_to_end(backlog)
         self.assertEqual(seqs(self.items), [[1], [2], (3, 4)])
 
-    def test_room_again(self) -> None:
-        """A listener that has caught up gets everything again."""
+    def test_delivery_resumes_once_the_listener_has_caught_up(self) -> None:
         seen = threading.Event()
 
         def consume(entries: list[Any]) -> None:
@@ -143,8 +136,7 @@ class BacklogTests(SynchronousTestCase):
         backlog.close(PATIENCE)
         self.assertEqual(seqs(self.items), [[1], (2, 2), [3]])
 
-    def test_close_by_the_listener(self) -> None:
-        """A listener may close the queue itself: it gets nothing further, and nobody waits for anybody."""
+    def test_close_by_the_listener_drops_the_rest_without_deadlock(self) -> None:
         closed = threading.Event()
         left: list[int] = []
 
@@ -161,8 +153,7 @@ class BacklogTests(SynchronousTestCase):
         self.assertEqual(left, [2])
         self.assertEqual(seqs(self.items), [[0]])
 
-    def test_close_while_busy(self) -> None:
-        """A listener that does not come back is not waited for longer than was said; it can see that."""
+    def test_close_abandons_a_busy_listener_after_the_timeout(self) -> None:
         go, busy = threading.Event(), threading.Event()
 
         def consume(entries: list[Any]) -> None:
@@ -179,8 +170,7 @@ class BacklogTests(SynchronousTestCase):
         self.assertEqual(backlog.dropped, 2)
         go.set()
 
-    def test_never_started(self) -> None:
-        """Closing what was never started only counts."""
+    def test_close_without_start_counts_the_queued_messages(self) -> None:
         backlog = self.backlog()
         backlog.messages([message(1)])
         self.assertEqual(backlog.close(PATIENCE), 1)
@@ -191,8 +181,9 @@ class BacklogTests(SynchronousTestCase):
         limit=st.integers(1, 10),
         batch=st.integers(1, 5),
     )
-    def test_nothing_is_lost_silently(self, turns: list[list[str]], limit: int, batch: int) -> None:
-        """In each stream, messages and gaps together are every seq, once and in order."""
+    def test_messages_and_gaps_cover_every_seq_once_and_in_order(
+        self, turns: list[list[str]], limit: int, batch: int
+    ) -> None:
         self.items = []
         backlog = self.backlog(limit=limit, batch=batch)
         counts = {A: 0, B: 0}

@@ -1,4 +1,4 @@
-"""Joining without an address."""
+"""Tests for joining without an address: discovery and bootstrap."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from twisted_p2p.sim.peer import SimPeer
 
 
 class SearchCase(NodeCase):
-    """Peers that are near each other, as far as a test says so."""
+    """Simulated peers, for which each test controls what discovery finds."""
 
     def setUp(self) -> None:
         super().setUp()
@@ -27,12 +27,12 @@ class SearchCase(NodeCase):
         self.addCleanup(globalLogPublisher.removeObserver, self.log)
 
     def log(self, event: Any) -> None:
-        """Keep the warnings."""
+        """Collect the bootstrap warnings."""
         if event.get("log_level") is LogLevel.warn and "said" in event:
             self.said.append(event["said"])
 
     def near(self, count: int) -> list[Node]:
-        """Nodes that run, and would find each other."""
+        """Return started nodes that discovery reports to each other."""
         nodes = [self.node() for _ in range(count)]
         for node in nodes:
             self.peers[node].near = [other.address for other in nodes if other is not node]
@@ -40,13 +40,13 @@ class SearchCase(NodeCase):
         return nodes
 
     def usual(self, **options: Any) -> Node:
-        """A node that listens at the usual address."""
+        """Return a node that listens at the default address."""
         node = self.node(**options)
         self.peers[node].address = USUAL
         return node
 
     def check_company(self, nodes: list[Node], seconds: float) -> None:
-        """All are in one network within so many seconds, and hear what each has said before."""
+        """Assert that the nodes form one network within `seconds`, and receive each other's early broadcasts."""
         heard = [heard_by(node) for node in nodes]
         for number, node in enumerate(nodes):
             node.broadcast(f"first word of {number}")
@@ -56,11 +56,10 @@ class SearchCase(NodeCase):
         self.assertEqual({len(node.nodes_in_network) for node in nodes}, {len(nodes)})
 
 
-class AloneTests(SearchCase):
-    """Nobody is there yet."""
+class NoPeerFoundTests(SearchCase):
+    """No other peer is running yet."""
 
-    def test_begins(self) -> None:
-        """It begins the network at once, says so once, and whoever comes later joins it."""
+    def test_first_peer_creates_the_network_logs_once_and_later_peers_join(self) -> None:
         one, two = self.near(1)[0], self.node()
         joined = one.join_network()
         self.world.run(1)
@@ -69,15 +68,14 @@ class AloneTests(SearchCase):
         two.startService()
         self.peers[two].near = [one.address]
         self.assertEqual(len(self.said), 1)
-        self.assertIn("Nobody else is here yet, so this peer begins the network sim", self.said[0])
+        self.assertIn("No other peer was found, so this peer creates the network sim", self.said[0])
         joined = two.join_network()
         self.world.run(2)
         self.successResultOf(joined)
         self.check_company([one, two], 5)
         self.assertEqual(len(self.said), 1)
 
-    def test_another_network(self) -> None:
-        """Where only a peer of another network is at the usual address, it begins its own."""
+    def test_peer_of_another_network_at_the_default_address_does_not_prevent_bootstrap(self) -> None:
         stranger, (one, two) = self.usual(genesis=True), self.near(2)
         self.peers[stranger].core.links.network = "another"
         stranger.startService()
@@ -87,22 +85,20 @@ class AloneTests(SearchCase):
         self.successResultOf(joined)
         self.assertFalse(one.is_refused)
         self.assertEqual(len(self.said), 1)
-        self.assertIn("begins the network sim", self.said[0])
-        self.assertIn("127.0.0.1:5050 is in another one", self.said[0])
+        self.assertIn("creates the network sim", self.said[0])
+        self.assertIn("127.0.0.1:5050 belongs to a different network", self.said[0])
         two.join_network()
         self.check_company([one, two], 2 * AGAIN)
         self.assertEqual(len(stranger.nodes_in_network), 1)
 
-    def test_late_genesis(self) -> None:
-        """A genesis that is started later at the usual address merges with those who have begun without it."""
+    def test_late_genesis_at_the_default_address_merges_with_the_network(self) -> None:
         one, genesis = self.near(1)[0], self.usual(genesis=True)
         one.join_network()
         self.world.run(20)
         genesis.startService()
         self.check_company([one, genesis], 2 * AGAIN)
 
-    def test_given_up(self) -> None:
-        """Who gives up is what it was before, and others may join through it."""
+    def test_cancelled_search_leaves_a_peer_that_can_be_joined(self) -> None:
         one, two = self.near(2)
         self.peers[one].near = []
         joined = one.join_network()
@@ -114,8 +110,7 @@ class AloneTests(SearchCase):
         self.world.run(3)
         self.successResultOf(joined)
 
-    def test_again(self) -> None:
-        """A second call of a peer that is still alone looks at once."""
+    def test_second_call_of_a_lone_peer_runs_discovery_immediately(self) -> None:
         one, two = self.near(2)
         self.peers[one].near = self.peers[two].near = []
         for node in (one, two):
@@ -126,11 +121,10 @@ class AloneTests(SearchCase):
         self.check_company([one, two], 2)
 
 
-class CompanyTests(SearchCase):
-    """Somebody is there."""
+class PeerFoundTests(SearchCase):
+    """Another peer is running."""
 
-    def test_usual(self) -> None:
-        """Whoever is at the usual address comes first: another network nearby is left alone."""
+    def test_default_address_takes_precedence_over_discovered_peers(self) -> None:
         genesis, (one, other) = self.usual(genesis=True), self.near(2)
         genesis.startService()
         other.join_network("10.9.9.9")
@@ -140,9 +134,8 @@ class CompanyTests(SearchCase):
         self.assertEqual({len(genesis.nodes_in_network), len(one.nodes_in_network)}, {2})
         self.assertEqual(self.said, [])
 
-    def test_earlier_messages(self) -> None:
-        """Who finds a peer near it hears what that one has said while it was alone. Who is given its address, or finds
-        it at the usual one, hears only what comes from then on."""
+    def test_only_a_join_by_discovery_delivers_messages_sent_while_alone(self) -> None:
+        """A peer that joins through a given address or the default address receives only later messages."""
         for how, expected in (("near", ["alone", "together"]), ("given", ["together"]), ("usual", ["together"])):
             speaker, newcomer = self.usual() if how == "usual" else self.node(), self.node()
             self.peers[newcomer].near = [speaker.address] if how == "near" else []
@@ -160,8 +153,7 @@ class CompanyTests(SearchCase):
             self.world.run(1)
             self.assertEqual((how, heard), (how, expected))
 
-    def test_slow(self) -> None:
-        """Whoever is at the usual address, and too busy to answer soon, is waited for."""
+    def test_slow_peer_at_the_default_address_is_awaited(self) -> None:
         genesis, one = self.usual(genesis=True), self.near(1)[0]
         genesis.startService()
         self.peers[genesis].freeze()
@@ -174,16 +166,14 @@ class CompanyTests(SearchCase):
         self.assertTrue(one.has_company)
         self.assertEqual(self.said, [])
 
-    def test_at_once(self) -> None:
-        """Several that begin at the same time are one network soon, and no first word is lost."""
+    def test_peers_that_start_together_merge_without_losing_messages(self) -> None:
         for count in (2, 3, 5):
             nodes = self.near(count)
             for node in nodes:
                 node.join_network()
             self.check_company(nodes, 15)
 
-    def test_called_while_looking(self) -> None:
-        """One that is called by the other while it still looks around hears the other's first words, too."""
+    def test_peer_dialled_during_discovery_receives_the_first_messages(self) -> None:
         for seconds in (0.5, 1.5, 2.5):
             one, two = self.near(2)
             found: Deferred[list[Any]] = Deferred()
@@ -193,8 +183,7 @@ class CompanyTests(SearchCase):
                 node.join_network()
             self.check_company([one, two], 5)
 
-    def test_two_pairs(self) -> None:
-        """Of four that begin together two may find each other, and so may the other two: all meet nevertheless."""
+    def test_two_separately_formed_pairs_merge(self) -> None:
         nodes = self.near(4)
         pairs = nodes[:2], nodes[2:]
         for one, other in pairs:
@@ -209,8 +198,7 @@ class CompanyTests(SearchCase):
         for node in nodes:
             self.assertEqual(self.peers[node].core.detection.genesis, [USUAL])
 
-    def test_loses_company(self) -> None:
-        """A peer that has lost all others, after however long, looks for new ones as soon as one that has begun."""
+    def test_peer_that_loses_all_neighbours_resets_the_discovery_interval(self) -> None:
         one, two, later = *self.near(2), self.node(genesis=True)
         one.join_network()
         two.join_network()
@@ -221,8 +209,7 @@ class CompanyTests(SearchCase):
         self.peers[one].near = [later.address]
         self.assertTrue(self.world.run_until(lambda: one.has_company, 2 * AGAIN))
 
-    def test_waiting_for_another(self) -> None:
-        """Somebody near is still waiting for a genesis that is not there: the two are one network meanwhile."""
+    def test_discovered_peer_that_waits_for_an_absent_genesis_is_joined(self) -> None:
         waits, one = self.near(2)
         waits.join_network("10.9.9.9")
         joined = one.join_network()
@@ -230,8 +217,7 @@ class CompanyTests(SearchCase):
         self.successResultOf(joined)
         self.check_company([waits, one], 2)
 
-    def test_refused(self) -> None:
-        """Who is not let in has made a mistake: it begins no network, and joins once it is let in."""
+    def test_rejected_peer_creates_no_network_and_joins_once_admitted(self) -> None:
         genesis, one = self.usual(genesis=True), self.near(1)[0]
         self.peers[genesis].admit(Access(keys=(derive_key(b"secret", "sim"),)))
         genesis.startService()
@@ -248,8 +234,7 @@ class CompanyTests(SearchCase):
 class InvitationTests(SearchCase):
     """`Node.invite`."""
 
-    def test_joins(self) -> None:
-        """Another node joins by the line; a damaged, an old, and an odd one are refused."""
+    def test_valid_invitation_joins_and_damaged_or_expired_ones_are_rejected(self) -> None:
         one, two = self.near(1)[0], self.near(1)[0]
         one.join_network()
         self.world.run(1)
@@ -264,11 +249,10 @@ class InvitationTests(SearchCase):
         self.assertIn("too old", str(self.assertRaises(BadAddress, two.join_network, old)))
 
 
-class KnownTests(SearchCase):
-    """A peer that has been in a network before."""
+class RestartedPeerTests(SearchCase):
+    """A peer that has been a member of a network before."""
 
-    def test_all_away(self) -> None:
-        """It waits a moment for those that it knows, goes on alone, and meets them when they are back."""
+    def test_peer_waits_briefly_for_known_peers_then_continues_alone_and_reconnects(self) -> None:
         one, two = self.near(2)
         for node in (one, two):
             self.peers[node].near = []
@@ -287,13 +271,12 @@ class KnownTests(SearchCase):
         self.assertNoResult(joined)
         self.world.run(2)
         self.successResultOf(joined)
-        self.assertIn("The only peer known is away", self.said[0])
+        self.assertIn("The only known peer is unreachable", self.said[0])
         self.peers[two].restart()
         self.world.run(40)
         self.assertTrue(again.has_company)
 
-    def test_all_departed(self) -> None:
-        """A peer whose only friend has left, or is known to have failed, goes on, and does not begin the network."""
+    def test_peer_whose_only_known_peer_departed_does_not_report_a_new_network(self) -> None:
         for departs in (SimPeer.kill, SimPeer.leave):
             one, two = self.near(2)
             two.join_network()
@@ -310,5 +293,7 @@ class KnownTests(SearchCase):
             again.startService()
             again.join_network()
             self.world.run(GRACE + 1)
-            self.assertEqual({*self.said}, {"The only peer known is away. This one goes on alone until they meet."})
+            self.assertEqual(
+                {*self.said}, {"The only known peer is unreachable. This peer continues alone until it can reconnect."}
+            )
             self.peers[one].kill()

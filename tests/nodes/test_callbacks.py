@@ -1,4 +1,4 @@
-"""The functions that an application gives to a peer."""
+"""Tests for the registry of application callbacks."""
 
 from typing import Any
 
@@ -17,7 +17,7 @@ GAP = Gap(A, 1, 2, 3, 4)
 
 
 class Panic(BaseException):
-    """What extensions written in Rust raise, and test libraries, and the time-outs of gevent."""
+    """A BaseException, like those of Rust extensions, test libraries and gevent timeouts."""
 
 
 def message(topic: str) -> Message:
@@ -25,15 +25,13 @@ def message(topic: str) -> Message:
 
 
 class CallbacksTests(SynchronousTestCase):
-    """Each callback gets what it was added for."""
+    """Each callback receives only the events for which it was registered."""
 
     def setUp(self) -> None:
-        """No callback yet, and what callbacks were called with."""
         self.callbacks = Callbacks()
         self.heard: list[Any] = []
 
-    def test_kinds_and_topics(self) -> None:
-        """A callback for messages hears of no gaps, and one for a topic of no other topic."""
+    def test_callbacks_are_filtered_by_event_class_and_topic(self) -> None:
         self.callbacks.add(Message, lambda each: self.heard.append(each.topic))
         self.callbacks.add(Message, lambda each: self.heard.append("only news"), "news")
         self.callbacks.add(Gap, self.heard.append)
@@ -41,8 +39,7 @@ class CallbacksTests(SynchronousTestCase):
             self.callbacks.call(item)
         self.assertEqual(self.heard, ["news", "only news", "sport", GAP])
 
-    def test_failures(self) -> None:
-        """A callback may raise anything: that is logged, and the next callback is called."""
+    def test_any_exception_is_logged_and_the_next_callback_runs(self) -> None:
         for error in (ValueError, SystemExit, KeyboardInterrupt, Panic):
 
             def fail(_: object, error: type[BaseException] = error) -> None:
@@ -54,8 +51,7 @@ class CallbacksTests(SynchronousTestCase):
         self.assertEqual(self.heard, [GAP])
         self.assertEqual(len(self.flushLoggedErrors(ValueError, SystemExit, KeyboardInterrupt, Panic)), 4)
 
-    def test_remove(self) -> None:
-        """A callback that was removed is not called again, whatever it was added for; others stay."""
+    def test_remove_unregisters_a_function_everywhere_and_keeps_the_rest(self) -> None:
         hear = self.heard.append
         self.callbacks.add(Gap, hear)
         self.callbacks.add(Message, hear, "news")
@@ -68,8 +64,7 @@ class CallbacksTests(SynchronousTestCase):
         self.assertEqual(self.heard, ["other"])
         self.assertRaises(AskError, self.callbacks.answering, "price")
 
-    def test_remove_in_callback(self) -> None:
-        """A callback that wants only the first one may remove itself, or the next one."""
+    def test_callback_can_remove_itself_and_the_next_callback(self) -> None:
 
         def once(gap: Gap) -> None:
             self.callbacks.remove(once)
@@ -90,7 +85,6 @@ class NodeCallbacksTests(SynchronousTestCase):
     """The callbacks of a node."""
 
     def setUp(self) -> None:
-        """Two nodes."""
         self.network = MemoryNetwork()
         self.alice, self.bob = self.network.node(), self.network.node()
         self.network.settle()
@@ -100,8 +94,7 @@ class NodeCallbacksTests(SynchronousTestCase):
         self.alice.broadcast_all(values)
         self.network.settle()
 
-    def test_panic(self) -> None:
-        """After an exception that is no `Exception`, the rest of what has arrived is handed over, too."""
+    def test_base_exception_in_a_callback_does_not_drop_the_rest_of_the_batch(self) -> None:
 
         def fail(message: Message) -> None:
             self.heard.append(message.message)
@@ -111,11 +104,10 @@ class NodeCallbacksTests(SynchronousTestCase):
         self.say(1, 2, 3)
         self.assertEqual((self.heard, len(self.flushLoggedErrors(Panic))), ([1, 2, 3], 3))
 
-    def test_subclass(self) -> None:
-        """A subclass of `Node` may use any name for its own attributes."""
+    def test_subclass_attributes_do_not_clash_with_those_of_node(self) -> None:
 
         class Game(Node):
-            """Names that programs like."""
+            """A subclass with commonly used private names."""
 
             _callbacks = _files = _running = _stopping = _reactor = _date = None
 
@@ -125,8 +117,7 @@ class NodeCallbacksTests(SynchronousTestCase):
         game.on_message(self.heard.append)
         self.assertTrue(game.remove_callback(self.heard.append))
 
-    def test_remove(self) -> None:
-        """Callbacks of each kind can be removed, also in the middle of what has arrived together."""
+    def test_every_kind_of_callback_can_be_removed_even_within_a_batch(self) -> None:
 
         def first(message: Message) -> None:
             self.heard.append(message.message)

@@ -1,4 +1,4 @@
-"""When a peer has all messages that the others had."""
+"""Tests for `Node.when_caught_up`."""
 
 from __future__ import annotations
 
@@ -16,26 +16,25 @@ from twisted_p2p.sim.peer import SimPeer
 
 MANY = 3_000
 SLOW = attrs.evolve(LAN, burst=10_000)
-"""A turn carries some 30 bundles, so that it takes a while to catch up."""
+"""A turn carries about 30 bundles, so that catching up takes a while."""
 
 
 class CatchingUpTests(NodeCase):
-    """A newcomer that wants what was said before it came."""
+    """A new or returning peer that needs earlier messages."""
 
     def talk(self, node: Node, count: int = MANY) -> None:
-        """It says much, a bundle for each message."""
+        """Broadcast `count` messages, each in its own bundle."""
         for number in range(count):
             node.broadcast(number)
             self.world.run(0.001)
 
     def newcomer(self, *through: Node) -> tuple[Node, list[Any]]:
-        """A node that wants all history, and what it hears."""
+        """Return a node that requests all history, and the list of the values that it receives."""
         node = self.node(join=[each.address for each in through])
         self.peers[node].history = History()
         return node, heard_by(node)
 
-    def test_history(self) -> None:
-        """Once it has caught up it has all that was said before, which it has not yet when it is ready."""
+    def test_newcomer_has_all_history_when_caught_up_but_not_when_ready(self) -> None:
         one = self.node(config=SLOW, genesis=True)
         two = self.node(config=SLOW, join=[one.address])
         for node in (one, two):
@@ -48,7 +47,7 @@ class CatchingUpTests(NodeCase):
         self.assertTrue(self.world.run_until(lambda: ready.called, 60))
         self.assertLess(len(heard), MANY)
         self.assertNoResult(caught_up)
-        # What is said from now on is none of it, or it might never have caught up.
+        # New broadcasts do not count, or the node might never catch up.
         self.assertTrue(self.world.run_until(lambda: one.broadcast("more") and caught_up.called, 60))
         self.successResultOf(caught_up)
         self.assertEqual([each for each in heard if each != "more"], [*range(MANY)])
@@ -56,8 +55,7 @@ class CatchingUpTests(NodeCase):
         self.world.run(0.1)
         self.successResultOf(again)
 
-    def test_latest(self) -> None:
-        """What others have had before the question counts, too, though no neighbour has told of it yet."""
+    def test_messages_not_yet_announced_by_a_neighbour_are_awaited(self) -> None:
         self.world.latency = (0.02, 0.05)
         one = self.node(genesis=True)
         one.startService()
@@ -78,11 +76,10 @@ class CatchingUpTests(NodeCase):
             for its in heard:
                 its.clear()
 
-    def test_in_time(self) -> None:
-        """Whoever waits in vain is told why."""
+    def test_timeout_before_the_join_reports_that_the_peer_has_not_joined(self) -> None:
         node = self.node(join=[("127.0.0.9", 1)])
         node.startService()
-        waiting = node.when_caught_up("5")  # type: ignore[arg-type]  # as a configuration file has it
+        waiting = node.when_caught_up("5")  # type: ignore[arg-type]  # a string, as from a configuration file
         self.world.run(4.9)
         self.assertNoResult(waiting)
         self.world.run(0.2)
@@ -90,8 +87,7 @@ class CatchingUpTests(NodeCase):
         self.assertEqual(str(error), "Not caught up within 5 s: this peer has not joined a network yet.")
         self.assertIsInstance(error, TimeoutError)
 
-    def test_missing(self) -> None:
-        """It is told how much is missing, too."""
+    def test_timeout_reports_the_number_of_missing_bundles(self) -> None:
         one = self.node(config=SLOW, genesis=True)
         one.startService()
         self.talk(one)
@@ -101,10 +97,9 @@ class CatchingUpTests(NodeCase):
         waiting = node.when_caught_up(0)
         self.world.run(0.001)
         error = str(self.failureResultOf(waiting, NotCaughtUp).value)
-        self.assertRegex(error, r"^Not caught up within 0 s: others have [0-9]{3,4} bundles of messages that this ")
+        self.assertRegex(error, r"^Not caught up within 0 s: [0-9]{3,4} bundles of messages that other peers have ")
 
-    def test_alone(self) -> None:
-        """A network of one has nobody to catch up with."""
+    def test_lone_peer_is_caught_up_as_soon_as_it_starts(self) -> None:
         for node in (self.node(genesis=True), self.node()):
             waiting = node.when_caught_up()
             self.world.run(1)
@@ -113,15 +108,14 @@ class CatchingUpTests(NodeCase):
             self.world.run(0.1)
             self.successResultOf(waiting)
 
-    def test_comes_back(self) -> None:
-        """One that was away has what it has missed; where the others are gone it waits for them only for a while."""
+    def test_partitioned_peer_catches_up_after_healing_or_gives_up_waiting_for_a_link(self) -> None:
         one, two = self.pair()
         self.world.partition([self.peers[one]], [self.peers[two]])
         self.world.run(60)
         self.talk(one, 100)
         heard = heard_by(two)
         waiting = two.when_caught_up(None)
-        # A dial that has begun before may have to fail, and the next one comes after a pause.
+        # A dial that started earlier may have to time out, and the next dial follows after a delay.
         self.world.run(LINKED_WITHIN - LAN.dial_timeout - 1.2 * LAN.alone_interval)
         self.world.heal()
         self.assertTrue(self.world.run_until(lambda: waiting.called, 60))
@@ -135,14 +129,15 @@ class CatchingUpTests(NodeCase):
         self.successResultOf(waiting)
 
     def restarted(self, host: str, *, friend_runs: bool, has_failed: bool) -> tuple[Node, SimPeer]:
-        """A peer that was killed and runs again, and its only friend, which was at this host, and has said something.
+        """Return a node that was killed and restarted, and its only known peer, which was at `host`.
 
         Args:
-            friend_runs: the friend stands still, and is found near the peer; else it was killed.
-            has_failed: the peer had noticed that before it was killed itself.
+            friend_runs: if True, the known peer has broadcast a message, is frozen, and is found by discovery.
+                Otherwise it was killed.
+            has_failed: whether the node had detected that failure before it was killed itself.
         """
         one, two = self.world.add(address=("127.0.0.1", 4001)), self.world.add(address=(host, 4002))
-        Node(self.world, shell=lambda reactor, settings: two, config=self.world.config)  # it answers requests
+        Node(self.world, shell=lambda reactor, settings: two, config=self.world.config)  # it responds to requests
         two.start()
         two.join([], genesis=True)
         one.start()
@@ -165,8 +160,7 @@ class CatchingUpTests(NodeCase):
         node.join_network()
         return node, two
 
-    def test_killed_here(self) -> None:
-        """Whose only friend was killed on the same machine goes on as soon as it knows that nobody is there."""
+    def test_dead_peer_on_the_same_machine_is_not_awaited(self) -> None:
         for has_failed in (False, True):
             node, _ = self.restarted("127.0.0.1", friend_runs=False, has_failed=has_failed)
             waiting = node.when_caught_up()
@@ -175,8 +169,7 @@ class CatchingUpTests(NodeCase):
             node.stopService()
             self.world.run(1)
 
-    def test_slow_here(self) -> None:
-        """A friend on the same machine that runs, and does not answer for a while, is waited for."""
+    def test_frozen_peer_on_the_same_machine_is_awaited(self) -> None:
         node, friend = self.restarted("127.0.0.1", friend_runs=True, has_failed=False)
         waiting, positions = node.when_caught_up(), self.world.peers[0].core.positions
         self.world.run(2 * GRACE)
@@ -186,8 +179,7 @@ class CatchingUpTests(NodeCase):
         self.assertTrue(self.world.run_until(lambda: waiting.called, 20))
         self.assertEqual(positions.of(friend.stream), friend.core.positions.of(friend.stream))
 
-    def test_refused_elsewhere(self) -> None:
-        """So does one whose only friend was killed on another machine, which says that nobody listens there."""
+    def test_dead_remote_peer_whose_machine_refuses_connections_is_not_awaited(self) -> None:
         for has_failed in (False, True):
             node, friend = self.restarted("10.9.9.9", friend_runs=False, has_failed=has_failed)
             node.shell.was_refused = lambda address, friend=friend: address == friend.address
@@ -197,8 +189,8 @@ class CatchingUpTests(NodeCase):
             node.stopService()
             self.world.run(1)
 
-    def test_killed_elsewhere(self) -> None:
-        """A friend on another machine that does not answer may only be cut off, and is waited for."""
+    def test_unresponsive_remote_peer_is_awaited(self) -> None:
+        """It may only be partitioned."""
         for has_failed in (False, True):
             node, _ = self.restarted("10.9.9.9", friend_runs=False, has_failed=has_failed)
             waiting = node.when_caught_up()
@@ -208,8 +200,7 @@ class CatchingUpTests(NodeCase):
             self.world.run(1)
             self.failureResultOf(waiting, NotRunning)
 
-    def test_log_fails(self) -> None:
-        """While the log can't be written nobody can be asked; the wait goes on after that, or ends at its time-out."""
+    def test_wait_during_a_log_failure_times_out_or_resumes_after_it(self) -> None:
 
         def broken(call: object) -> None:
             raise LogError
@@ -225,8 +216,7 @@ class CatchingUpTests(NodeCase):
         self.world.run(1)
         self.successResultOf(waiting)
 
-    def test_ends(self) -> None:
-        """Nobody waits for a node that has stopped; a wait may be cancelled, and leaves nothing behind."""
+    def test_wait_can_be_cancelled_and_fails_when_the_node_stops(self) -> None:
         one, two = self.pair()
         for node in (one, two):
             self.world.run(1)

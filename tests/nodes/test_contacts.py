@@ -1,4 +1,4 @@
-"""Through whom a node joins, and who waits for that."""
+"""Tests for seed addresses and pending joins."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class RetryLogTests(NodeCase):
     def test_each_failed_attempt_is_logged_with_reason_and_delay(self):
         self.node(join=["[::1]:5", "[::1]:6"]).startService()
         self.world.run_until(lambda: len(self.lines) == 2, 20)
-        start = r"^Nobody answers at \[::1\]:[56]; is the genesis running\? Trying again "
+        start = r"^No peer is reachable at \[::1\]:[56]; is the genesis running\? Trying again "
         self.assertRegex(self.lines[0], start + r"with the next address\.$")
         self.assertRegex(self.lines[1], start + r"in \d\.\d s\.$")
 
@@ -42,14 +42,13 @@ class RetryLogTests(NodeCase):
         refused.startService()
         refused.join_network()
         self.world.run(10)
-        self.assertIn("127.0.0.1:5050 does not admit this one", self.lines[0])
+        self.assertIn("127.0.0.1:5050 does not admit this peer", self.lines[0])
 
 
-class GivenUpTests(NodeCase):
-    """A program does not want to join any more."""
+class CancelledJoinTests(NodeCase):
+    """The application cancels a join."""
 
-    def test_join_given_up(self) -> None:
-        """Who gives up a join is alone again, as before, and others may join through it."""
+    def test_cancelled_join_leaves_a_lone_peer_that_can_be_joined(self) -> None:
         one, two = self.node(), self.node()
         for node in (one, two):
             node.startService()
@@ -65,8 +64,7 @@ class GivenUpTests(NodeCase):
         self.successResultOf(one.when_ready())
         self.assertTrue(one.has_company and two.has_company)
 
-    def test_one_address_given_up(self) -> None:
-        """Of several joins one may be given up; the others go on, also through the same address."""
+    def test_cancelling_one_join_keeps_other_joins_even_to_the_same_address(self) -> None:
         one, two = self.node(genesis=True), self.node()
         two.startService()
         nowhere = two.join_network("10.9.9.9", 5050)
@@ -79,8 +77,7 @@ class GivenUpTests(NodeCase):
         self.successResultOf(second)
         self.assertEqual(len(two.nodes_in_network), 2)
 
-    def test_genesis_gives_up(self) -> None:
-        """A genesis that gives up to join another network is ready, as it was."""
+    def test_genesis_is_ready_again_after_cancelling_a_join(self) -> None:
         node = self.node(genesis=True)
         node.startService()
         joined = node.join_network("10.9.9.9", 5050)
@@ -90,8 +87,7 @@ class GivenUpTests(NodeCase):
         self.failureResultOf(joined, CancelledError)
         self.successResultOf(node.when_ready())
 
-    def test_genesis_gives_up_one(self) -> None:
-        """A genesis that gives up one of two joins has not joined by that: it still waits for the other one."""
+    def test_genesis_keeps_waiting_after_cancelling_one_of_two_joins(self) -> None:
         one, two = self.node(genesis=True), self.node(genesis=True)
         one.startService()
         nowhere, joined = one.join_network("10.9.9.9", 5050), one.join_network(*two.address)
@@ -105,8 +101,7 @@ class GivenUpTests(NodeCase):
         self.successResultOf(joined)
         self.assertEqual(len(two.nodes_in_network), 2)
 
-    def test_first_of_several(self) -> None:
-        """A program that joins through two addresses may drop the other join as soon as one has worked."""
+    def test_callback_of_a_successful_join_can_cancel_another_join(self) -> None:
         one, two = self.node(genesis=True), self.node()
         one.startService()
         two.startService()

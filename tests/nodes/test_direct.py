@@ -1,4 +1,4 @@
-"""Messages and questions to one peer, as an application has them."""
+"""Tests for direct messages and RPC through the `Node` API."""
 
 from __future__ import annotations
 
@@ -9,11 +9,12 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p import AskError, Direct, LogError, NoAnswer, Node, NotJSON, NotRunning, PeerAway, PeerLost
 from twisted_p2p.nodes.direct import LOGGED
+from twisted_p2p.nodes.wireerrors import HANDLER_FAILED, from_wire, to_wire
 from twisted_p2p.testing import MemoryNetwork
 
 
 class Case(SynchronousTestCase):
-    """Alice asks Bob."""
+    """Two connected nodes: Alice sends requests to Bob."""
 
     def setUp(self) -> None:
         self.network = MemoryNetwork()
@@ -25,10 +26,9 @@ class Case(SynchronousTestCase):
 
 
 class AskTests(Case):
-    """Questions, and what may come of them."""
+    """Requests and their possible outcomes."""
 
-    def test_answer(self) -> None:
-        """The asker gets what the callback returns; the callback knows who asks, and what about."""
+    def test_handler_gets_value_origin_and_topic_and_its_result_is_the_response(self) -> None:
         asked: list[Direct] = []
         self.bob.on_direct(lambda question: asked.append(question) or {"sum": sum(question.message)}, topic="add")
         self.assertEqual(self.ask([1, 2, 3], "add"), {"sum": 6})
@@ -36,8 +36,7 @@ class AskTests(Case):
         self.assertEqual((question.message, question.origin, question.topic), ([1, 2, 3], self.alice.peer, "add"))
         self.assertLess(abs(question.time - self.network.world.seconds()), 1)
 
-    def test_topics(self) -> None:
-        """Each topic has one callback, the last; what has none goes to the one for all, or is refused."""
+    def test_request_goes_to_the_latest_topic_handler_or_the_default_or_is_rejected(self) -> None:
         self.bob.on_direct(lambda question: "first", topic="a")
         self.bob.on_direct(lambda question: "second", topic="a")
         self.assertEqual(self.ask(None, "a"), "second")
@@ -45,8 +44,7 @@ class AskTests(Case):
         self.bob.on_direct(lambda question: "any")
         self.assertEqual((self.ask(None, "b"), self.ask(None), self.ask(None, "a")), ("any", "any", "second"))
 
-    def test_later(self) -> None:
-        """A callback may take its time, by a Deferred or a coroutine, and ask itself; others are answered meanwhile."""
+    def test_async_handler_can_send_requests_and_does_not_block_other_requests(self) -> None:
         slow: Deferred[str] = Deferred()
         self.bob.on_direct(lambda question: slow, topic="slow")
 
@@ -61,8 +59,7 @@ class AskTests(Case):
         slow.callback("at last")
         self.assertEqual(self.network.result(waiting), "at last")
 
-    def test_raising(self) -> None:
-        """An AskError is for the asker; any other error is logged there, and the asker hears only that it failed."""
+    def test_ask_error_reaches_the_caller_and_other_errors_are_only_logged_remotely(self) -> None:
 
         def refuse(question: Direct) -> None:
             raise AskError("No such block \ud800.")
@@ -71,11 +68,16 @@ class AskTests(Case):
         self.assertEqual(str(self.assertRaises(AskError, self.ask, 1, "refuse")), "No such block ?.")
         for topic, answer in (("divide", lambda question: 1 / 0), ("no JSON", lambda question: {1, 2})):
             self.bob.on_direct(answer, topic=topic)
-            self.assertIn("the log of that peer says why", str(self.assertRaises(AskError, self.ask, 1, topic)))
+            self.assertIn("The peer's handler failed", str(self.assertRaises(AskError, self.ask, 1, topic)))
         self.assertEqual([type(failure.value) for failure in self.flushLoggedErrors()], [ZeroDivisionError, NotJSON])
 
-    def test_log_failed(self) -> None:
-        """An answer that is ready while the log takes nothing is nobody's: all links have ended. It is no error."""
+    def test_handler_failure_keeps_its_released_text_on_the_wire(self) -> None:
+        """Peers compare this text to recognise a temporary failure."""
+        released = "The callback there has failed: the log of that peer says why."
+        self.assertEqual((to_wire(HANDLER_FAILED), from_wire(released)), (released, HANDLER_FAILED))
+
+    def test_response_during_a_log_failure_is_dropped_without_an_error(self) -> None:
+        """All links are closed then, so the response has no recipient."""
         answer: Deferred[int] = Deferred()
         self.bob.on_direct(lambda question: answer)
         self.alice.ask(self.bob.peer, None).addErrback(lambda _: None)
@@ -88,8 +90,7 @@ class AskTests(Case):
         answer.callback(1)
         self.assertEqual(self.flushLoggedErrors(), [])
 
-    def test_withdrawn_while_log_fails(self) -> None:
-        """A question can be withdrawn, whatever the log does."""
+    def test_request_can_be_cancelled_during_a_log_failure(self) -> None:
         self.bob.on_direct(lambda question: Deferred())
         asked = self.alice.ask(self.bob.peer, None)
         self.network.advance(1)
@@ -101,15 +102,13 @@ class AskTests(Case):
         asked.cancel()
         self.failureResultOf(asked, CancelledError)
 
-    def test_raising_for_ever(self) -> None:
-        """Who makes a callback fail again and again does not fill the log."""
+    def test_logging_of_handler_failures_is_rate_limited(self) -> None:
         self.bob.on_direct(lambda question: 1 / 0)
         for _ in range(100):
             self.assertRaises(AskError, self.ask, 1)
         self.assertEqual(len(self.flushLoggedErrors(ZeroDivisionError)), LOGGED[0])
 
-    def test_silent(self) -> None:
-        """Who has no answer in time is asked no longer: its own work on it is cancelled."""
+    def test_timeout_or_cancellation_cancels_the_remote_handler(self) -> None:
         cancelled: list[Deferred[None]] = []
         self.bob.on_direct(lambda question: Deferred(cancelled.append))
         self.assertRaises(NoAnswer, self.ask, None, timeout=5)
@@ -122,8 +121,7 @@ class AskTests(Case):
         self.network.advance(1)
         self.assertEqual(len(cancelled), 2)
 
-    def test_killed(self) -> None:
-        """Who dies over a question may have had it; afterwards it is away, which is known at once or after a dial."""
+    def test_killed_peer_fails_pending_requests_as_lost_and_new_ones_as_away(self) -> None:
         self.bob.on_direct(lambda question: Deferred())
         waiting = self.alice.ask(self.bob.peer, None)
         self.network.advance(1)
@@ -131,13 +129,11 @@ class AskTests(Case):
         self.assertRaises(PeerLost, self.network.result, waiting)
         self.assertRaises(PeerAway, self.ask, None)
 
-    def test_frozen(self) -> None:
-        """Who stands still is found out by its link, before a patient asker gives up."""
+    def test_request_without_timeout_to_a_frozen_peer_fails_with_peer_lost(self) -> None:
         self.network.freeze(self.bob)
         self.assertRaises(PeerLost, self.ask, None, timeout=None)
 
-    def test_stopped(self) -> None:
-        """The node that asks stops: nobody waits for ever."""
+    def test_stopping_the_node_fails_its_pending_requests(self) -> None:
         self.bob.on_direct(lambda question: Deferred())
         waiting = self.alice.ask(self.bob.peer, None, timeout=None)
         self.network.advance(1)
@@ -147,8 +143,7 @@ class AskTests(Case):
         self.assertIsInstance(self.failureResultOf(waiting).value, PeerLost | NotRunning)
         self.assertRaises(NotRunning, self.alice.ask, self.bob.peer, None)
 
-    def test_arguments(self) -> None:
-        """What is no peer, no topic or no JSON is said at once."""
+    def test_invalid_peer_topic_timeout_or_value_raises_immediately(self) -> None:
         for peer in ("bob", self.bob.peer.upper(), self.alice.peer):
             self.assertRaises(ValueError, self.alice.ask, peer, 1)
         self.assertRaises(TypeError, self.alice.ask, None, 1)
@@ -158,8 +153,7 @@ class AskTests(Case):
         self.assertRaises(TypeError, self.alice.on_direct, 5)
         self.assertRaises(PeerAway, self.network.result, self.alice.ask("0" * 64, 1))
 
-    def test_strangers(self) -> None:
-        """In a larger network anybody can be asked, neighbour or not, and 5,000 questions are answered in order."""
+    def test_5000_requests_to_a_non_neighbour_are_handled_in_order(self) -> None:
         nodes = [self.network.node() for _ in range(12)]
         self.network.settle()
         heard: list[int] = []
@@ -170,8 +164,7 @@ class AskTests(Case):
         self.assertEqual([self.successResultOf(each) for each in asked[:-1]], [-n for n in range(4_999)])
         self.assertEqual(heard, [*range(5_000)])
 
-    def test_cancelled_at_the_end(self) -> None:
-        """When a node stops, its open questions fail; a program may cancel the others as soon as one has failed."""
+    def test_errback_at_stop_can_cancel_another_pending_request(self) -> None:
         self.bob.on_direct(lambda question: Deferred())
         kinds = (
             (lambda: self.alice.ask(self.bob.peer, 1), self.alice.directs.end),
@@ -186,13 +179,12 @@ class AskTests(Case):
 
 
 class SendTests(Case):
-    """Messages to one peer."""
+    """Direct messages, which have no response."""
 
     def send(self, *values: Any) -> list[Deferred[None]]:
         return [self.alice.send(self.bob.peer, value, "chat") for value in values]
 
-    def test_arrives(self) -> None:
-        """It arrives at that peer alone, in order, and the sender knows when it is there."""
+    def test_messages_reach_only_the_recipient_in_order_and_are_acknowledged(self) -> None:
         carol, heard, elsewhere = self.network.node(), list[Any](), list[Any]()
         self.bob.on_direct(lambda message: heard.append(message.message), topic="chat")
         for callback in (carol.on_direct, carol.on_message, self.bob.on_message):
@@ -203,8 +195,7 @@ class SendTests(Case):
         self.assertEqual([self.successResultOf(each) for each in sent], [None] * 3)
         self.assertEqual((heard, elsewhere), (["one", {"two": 2}, None], []))
 
-    def test_nothing_left(self) -> None:
-        """Of a peer that has said something nothing is left, however long the callback took for it."""
+    def test_queue_of_a_sender_is_removed_once_its_handler_finishes(self) -> None:
         taken: Deferred[None] = Deferred()
         self.bob.on_direct(lambda message: taken)
         self.network.result(self.alice.send(self.bob.peer, 1))
@@ -212,8 +203,8 @@ class SendTests(Case):
         taken.callback(None)
         self.assertEqual(self.bob.directs._queues, {})
 
-    def test_one_at_a_time(self) -> None:
-        """The next message waits until the callback of the one before is done; it has arrived when its own begins."""
+    def test_next_message_waits_for_the_previous_handler(self) -> None:
+        """A message is acknowledged when its own handler starts."""
         heard: list[tuple[str, Deferred[None]]] = []
         self.bob.on_direct(lambda message: heard.append((message.message, Deferred())) or heard[-1][1])
         sent = self.send("one", "two")
@@ -225,8 +216,7 @@ class SendTests(Case):
         self.successResultOf(sent[1])
         self.assertEqual([text for text, _ in heard], ["one", "two"])
 
-    def test_refused(self) -> None:
-        """Nobody listens there: the sender is told. A callback that fails is the receiver's own matter."""
+    def test_missing_handler_is_reported_to_the_sender_but_a_failing_handler_is_not(self) -> None:
         [sent] = self.send("hello")
         self.network.advance(1)
         self.failureResultOf(sent, AskError)
@@ -236,8 +226,7 @@ class SendTests(Case):
         self.successResultOf(sent)
         self.assertEqual(len(self.flushLoggedErrors(ZeroDivisionError)), 1)
 
-    def test_to_and_fro(self) -> None:
-        """Two callbacks that answer each message by another one go on for ever, if they are let."""
+    def test_handlers_that_send_to_each_other_do_not_deadlock(self) -> None:
 
         def play(node: Node) -> Any:
             return lambda ball: node.send(ball.origin, ball.message + 1) if ball.message < 500 else succeed(None)
@@ -251,11 +240,10 @@ class SendTests(Case):
         self.assertEqual(last[-1], 499)
 
 
-class AboutTests(Case):
-    """What peers say of themselves to everybody."""
+class MetadataTests(Case):
+    """The metadata that peers publish about themselves."""
 
-    def test_about(self) -> None:
-        """Everybody can read it, also of who has said it before the start, and the last change counts."""
+    def test_metadata_reaches_all_peers_and_rapid_updates_are_coalesced(self) -> None:
         carol = self.network.node(about={"nick": "Zoë & co", "roles": "miner"})
         self.network.settle()
         for node in (self.alice, carol):
@@ -271,8 +259,7 @@ class AboutTests(Case):
         self.network.advance(10)
         self.assertEqual(self.alice.about(carol.peer), {"nick": "c"})
 
-    def test_arguments(self) -> None:
-        """What can't be said is refused, and nothing changes."""
+    def test_invalid_metadata_and_peer_ids_are_rejected(self) -> None:
         for about in ({"p2p": "3"}, {"p2p-doors": ""}, {"nick": "x" * 400}, {"nick": "\ud800"}):
             self.assertRaises(ValueError, self.alice.set_about, about)
         for about in ("ann", {"age": 5}, ["nick"]):

@@ -1,4 +1,4 @@
-"""What `p2p` prints of what happens."""
+"""Tests for the event lines that `p2p` prints."""
 
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -8,22 +8,20 @@ ANN = "a1b2c3d4" * 8
 
 
 class EventLineTests(SynchronousTestCase):
-    """A line of `p2p follow`."""
+    """The lines of `p2p follow`."""
 
     def said(self, **event: object) -> str:
-        """What follows the time."""
+        """Return the line for an event, without its timestamp."""
         line = event_line({"peer": ANN, "nick": "ann", "time": 0.0, "at": 0.0, **event}, Paint(False))
         assert line is not None
         return line.partition(" ")[2]
 
-    def test_topic(self) -> None:
-        """What a message is about stands before it, and nothing where it has no topic."""
+    def test_topic_precedes_the_message_if_there_is_one(self) -> None:
         self.assertEqual(self.said(event="message", message="12"), "ann 12")
         self.assertEqual(self.said(event="message", message=[12], topic="prices"), "ann #prices [12]")
         self.assertEqual(self.said(event="direct", message="on", topic="door\n"), "ann (to you) #door⏎ on")
 
-    def test_changes(self) -> None:
-        """Who comes, goes or fails can be told from what is said."""
+    def test_membership_changes_are_marked_differently_from_messages(self) -> None:
         self.assertEqual(self.said(event="left"), "-- ann left")
         self.assertEqual(self.said(event="joined", ip_addr="10.0.0.9", port=5), "-- ann joined (10.0.0.9:5)")
         self.assertEqual(self.said(event="joined", ip_addr="::1", port=5), "-- ann joined ([::1]:5)")

@@ -1,4 +1,4 @@
-"""From what Python programs have to plain JSON values."""
+"""Tests for the conversion of Python values to plain JSON values."""
 
 import collections
 import datetime
@@ -17,19 +17,19 @@ from twisted_p2p.nodes.jsonvalues import DEPTH, plain
 
 
 class Colour(str, enum.Enum):
-    """A text that is one of a few."""
+    """A string enum."""
 
     RED = "red"
 
 
 class Level(enum.IntEnum):
-    """A number that is one of a few."""
+    """An integer enum."""
 
     HIGH = 3
 
 
 class Celsius(float):
-    """A number with a meaning, which it shows."""
+    """A float subclass with its own `repr`."""
 
     def __repr__(self) -> str:
         return f"{float(self)} °C"
@@ -43,16 +43,15 @@ VALUES = st.recursive(
 
 
 def kinds(value: Any) -> set[type]:
-    """The types of a value and of all in it."""
+    """Return the types of a value and of everything nested in it."""
     inner = [*value, *value.values()] if isinstance(value, dict) else value if isinstance(value, list) else []
     return {type(value)}.union(*map(kinds, inner))
 
 
-class PlainTests(SynchronousTestCase):
-    """What may be broadcast."""
+class PlainJSONTests(SynchronousTestCase):
+    """Which values can be broadcast."""
 
-    def test_special(self) -> None:
-        """Special kinds of what JSON has travel as json.dumps writes them."""
+    def test_subclasses_of_json_types_are_converted_as_by_json_dumps(self) -> None:
         for value in (
             collections.defaultdict(int, a=1),
             collections.OrderedDict(a=[Level.HIGH]),
@@ -64,21 +63,19 @@ class PlainTests(SynchronousTestCase):
             self.assertEqual(made, json.loads(json.dumps(value)))
             self.assertLessEqual(kinds(made), {dict, list, str, int, float})
 
-    def test_refused(self) -> None:
-        """For what is no JSON value the true reason is given."""
+    def test_non_json_value_is_rejected_with_the_specific_reason(self) -> None:
         for value, words in (
-            (datetime.date(2026, 1, 1), "JSON has no datetime.date. "),
-            (decimal.Decimal(1), "JSON has no decimal.Decimal. "),
-            ({1, 2}, "JSON has no set. "),
-            (b"x", "JSON has no bytes. "),
-            (collections.Counter([1]), "A dict has the key 1; JSON's keys are text"),
-            (math.nan, "JSON has no number nan"),
-            ([math.inf], "JSON has no number inf"),
+            (datetime.date(2026, 1, 1), "JSON cannot represent the type datetime.date. "),
+            (decimal.Decimal(1), "JSON cannot represent the type decimal.Decimal. "),
+            ({1, 2}, "JSON cannot represent the type set. "),
+            (b"x", "JSON cannot represent the type bytes. "),
+            (collections.Counter([1]), "A dict has the key 1, but JSON keys must be strings"),
+            (math.nan, "JSON cannot represent the number nan"),
+            ([math.inf], "JSON cannot represent the number inf"),
         ):
             self.assertIn(words, str(self.assertRaises(NotJSON, plain, value)))
 
-    def test_depth(self) -> None:
-        """Lists in one another have a limit, of special kinds, too; one that has itself in it is no message."""
+    def test_deeply_nested_and_circular_values_are_rejected(self) -> None:
         for kind in (list, collections.deque, lambda items: Point(*items, 1)):
             value: Any = 1
             for _ in range(DEPTH + 1):
@@ -90,6 +87,5 @@ class PlainTests(SynchronousTestCase):
 
     @settings(deadline=None)
     @given(VALUES)
-    def test_ordinary(self, value: Any) -> None:
-        """Ordinary values are left alone."""
+    def test_plain_value_is_returned_without_copying(self, value: Any) -> None:
         self.assertIs(plain(value), value)

@@ -1,4 +1,4 @@
-"""Messages and questions to peers at home, whom nobody can dial, as their applications have them."""
+"""Tests for direct messages and requests that are relayed to peers behind NAT."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ from twisted_p2p.sim.routers import Ports
 from twisted_p2p.testing import MemoryNetwork
 
 
-class HomeTests(SynchronousTestCase):
-    """Two public peers, and three at home, each behind a router of its own."""
+class RelayedRequestTests(SynchronousTestCase):
+    """Two public peers, and three peers that are each behind their own NAT."""
 
     def setUp(self) -> None:
         self.network = MemoryNetwork()
-        # Public peers have addresses of the Internet then.
+        # Any positive share of NATed peers gives the public peers Internet addresses.
         self.network.world.at_home = 1e-9
-        # Homes have no direct links, so that letters are needed.
+        # Symmetric NATs prevent direct links, so that messages must be relayed.
         self.network.world.routers.usual = Ports.DRAWS
         self.public = [self.network.node() for _ in range(2)]
         self.homes = [self.at_home(f"20.1.{n}.1") for n in range(3)]
@@ -33,7 +33,7 @@ class HomeTests(SynchronousTestCase):
             node.on_direct(lambda question, node=node: [question.message, node.peer])
 
     def at_home(self, router: str) -> Node:
-        """A node behind this router."""
+        """Return a started node behind the NAT with the public address `router`."""
         made: list[SimPeer] = []
 
         def shell(world: Any, settings: Settings) -> SimPeer:
@@ -48,8 +48,7 @@ class HomeTests(SynchronousTestCase):
     def ask(self, one: Node, other: Node, value: Any = 1) -> Any:
         return self.network.result(one.ask(other.peer, value))
 
-    def test_everybody(self) -> None:
-        """Each gets an answer of each other one, through a door where there is no other way."""
+    def test_every_peer_can_ask_every_other_peer_through_a_relay_if_necessary(self) -> None:
         for one in (*self.public, *self.homes):
             for other in (*self.public, *self.homes):
                 if one is not other:
@@ -57,8 +56,7 @@ class HomeTests(SynchronousTestCase):
         letters = sum(node.shell.core.letters._ways != {} for node in self.homes)
         self.assertEqual(letters, 3)
 
-    def test_killed(self) -> None:
-        """Who dies behind its router over a question is lost, and away afterwards."""
+    def test_killed_nat_peer_fails_pending_requests_as_lost_and_new_ones_as_away(self) -> None:
         one, other, _ = self.homes
         other.on_direct(lambda question: Deferred())
         waiting = one.ask(other.peer, 1, timeout=None)
@@ -67,8 +65,8 @@ class HomeTests(SynchronousTestCase):
         self.assertRaises(PeerLost, self.network.result, waiting)
         self.assertRaises(PeerAway, self.ask, one, other)
 
-    def test_restarted(self) -> None:
-        """Who is killed over a message and is back at once may have had it, or not: the sender hears so."""
+    def test_message_to_a_peer_that_restarts_immediately_fails_with_peer_lost(self) -> None:
+        """The sender cannot know whether the message arrived."""
         one, other, _ = self.homes
         other.on_direct(lambda message: Deferred())
         self.network.result(one.send(other.peer, 1))
@@ -78,8 +76,7 @@ class HomeTests(SynchronousTestCase):
         self.network._peers[other].restart()
         self.assertRaises(PeerLost, self.network.result, waiting)
 
-    def test_displaced(self) -> None:
-        """An answer also arrives if the one who gives it has lost its place at that door meanwhile."""
+    def test_response_arrives_after_the_relay_has_dropped_the_responder(self) -> None:
 
         def displace(node: Node) -> None:
             door = self.network._peers[node]
@@ -88,12 +85,11 @@ class HomeTests(SynchronousTestCase):
 
         self.answer_after(displace, 10)
 
-    def test_door_dies(self) -> None:
-        """A door that dies over a question is replaced by another one, and the question is heard once."""
+    def test_request_fails_over_to_another_relay_and_is_handled_once(self) -> None:
         self.answer_after(self.network.kill, 3)
 
     def answer_after(self, strike: Callable[[Node], object], seconds: float) -> None:
-        """Something happens to the door by which a question came: the answer arrives, and nothing is heard twice."""
+        """Apply `strike` to the relay of a pending request, and assert that it is handled and answered once."""
         one, other, _ = self.homes
         heard: list[Deferred[str]] = []
         other.on_direct(lambda question: heard.append(Deferred()) or heard[-1])
@@ -106,8 +102,7 @@ class HomeTests(SynchronousTestCase):
         self.assertEqual(self.network.result(waiting), "still there")
         self.assertEqual(len(heard), 1)
 
-    def test_no_door(self) -> None:
-        """Where no door is left there is no way, which is said."""
+    def test_request_without_any_relay_fails_with_peer_away(self) -> None:
         one, other, _ = self.homes
         for node in self.public:
             self.network.kill(node)
@@ -115,8 +110,7 @@ class HomeTests(SynchronousTestCase):
         error = self.assertRaises(PeerAway, self.ask, one, other)
         self.assertIn("router", str(error))
 
-    def test_long(self) -> None:
-        """The longest message fits, and a hundred questions at once are heard in order."""
+    def test_largest_request_fits_and_100_concurrent_requests_keep_their_order(self) -> None:
         one, other, _ = self.homes
         self.assertEqual(self.ask(one, other, "x" * 261_900)[0], "x" * 261_900)
         heard: list[int] = []

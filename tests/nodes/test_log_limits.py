@@ -21,7 +21,7 @@ class RateLimitedLogTests(SynchronousTestCase):
     """The limiter itself."""
 
     def test_each_line_has_its_own_budget_and_summary(self) -> None:
-        """A flood of one line hides no other, and is counted."""
+        """A flood of one line does not suppress other lines, and is counted."""
         events, clock = logged(self), Clock()
         log = RateLimitedLog(Logger(), clock.seconds)
         for _ in range(LINES + 5):
@@ -43,7 +43,7 @@ class RateLimitedLogTests(SynchronousTestCase):
 class FloodTests(SynchronousTestCase):
     """A peer causes the same line a hundred times."""
 
-    def test_undecodable_bundles_and_forks(self) -> None:
+    def test_warnings_of_undecodable_bundles_and_forks_are_rate_limited(self) -> None:
         """Each kind is logged up to the limit, with one notice."""
         events, callbacks = logged(self), Callbacks()
         callbacks.add(Message, lambda message: None)
@@ -62,10 +62,10 @@ class FloodTests(SynchronousTestCase):
         network.advance(1)
         for _ in range(100):
             network.result(node.messages(after=0, own=True).next_batch(0))
-        self.assertEqual(sum("can't be read" in text for text in texts(events)), LINES)
+        self.assertEqual(sum("Cannot decode" in text for text in texts(events)), LINES)
 
-    def test_failing_callbacks(self) -> None:
-        """A callback that fails for each message is still called, and does not hide the failure of another one."""
+    def test_failures_are_rate_limited_per_callback(self) -> None:
+        """A callback that fails for each message is still called, and does not hide another callback's failure."""
         network = MemoryNetwork()
         sender, receiver = network.node(), network.node()
         received: list[int] = []
@@ -78,8 +78,8 @@ class FloodTests(SynchronousTestCase):
         self.assertEqual(len(self.flushLoggedErrors(ZeroDivisionError)), LINES)
         self.assertEqual(len(self.flushLoggedErrors(KeyError)), 1)
 
-    def test_failing_change_callback(self) -> None:
-        """A peer that joins again and again causes few tracebacks."""
+    def test_failures_of_a_change_callback_are_rate_limited(self) -> None:
+        """A peer that joins repeatedly causes only a few tracebacks."""
         directory = PeerDirectory()
         directory.subscribe(lambda changed: 1 / 0)
         for _ in range(100):

@@ -1,4 +1,4 @@
-"""A Node: what an application may do with its peer, and what it is told."""
+"""Tests for the lifecycle, broadcasts and callbacks of `Node`."""
 
 from __future__ import annotations
 
@@ -26,19 +26,18 @@ class NodeCase(SynchronousTestCase):
     """Nodes in a simulated network."""
 
     def setUp(self) -> None:
-        """Nobody is there yet."""
         self.world = World(1)
         self.peers: dict[Node, SimPeer] = {}
 
     def node(self, config: Config = LAN, **options: Any) -> Node:
-        """A node that is not started."""
+        """Return a node that has not been started."""
         peer = self.world.add(config=config)
         node = Node(self.world, shell=lambda reactor, settings: peer, config=config, **options)
         self.peers[node] = peer
         return node
 
     def pair(self) -> tuple[Node, Node]:
-        """A genesis, and another one that has joined through it."""
+        """Return a genesis, and a second node that has joined through it."""
         one = self.node(genesis=True)
         one.startService()
         two = self.node(join=[one.address])
@@ -48,11 +47,10 @@ class NodeCase(SynchronousTestCase):
         return one, two
 
 
-class LifeTests(NodeCase):
+class LifecycleTests(NodeCase):
     """A node starts, joins and stops."""
 
-    def test_listening(self) -> None:
-        """Who waits for the port is told once it is open, and at once if it is already."""
+    def test_when_listening_fires_once_the_port_is_open(self) -> None:
         node = self.node(genesis=True)
         waiting = node.when_listening()
         self.assertNoResult(waiting)
@@ -60,8 +58,8 @@ class LifeTests(NodeCase):
         self.successResultOf(waiting)
         self.successResultOf(node.when_listening())
 
-    def test_privileged(self) -> None:
-        """A port that needs rights is opened before they are given up, and only once."""
+    def test_privileged_start_opens_the_port_only_once(self) -> None:
+        """A privileged port must be opened before twistd drops its privileges."""
         node = self.node(genesis=True)
         node.privilegedStartService()
         self.successResultOf(node.when_listening())
@@ -69,9 +67,9 @@ class LifeTests(NodeCase):
         node.startService()
         self.successResultOf(node.when_ready())
 
-    @posix_only("nothing is forked on Windows")
-    def test_forked(self) -> None:
-        """A process forked while the reactor ran is told that the peer is not its own; a daemon takes it along."""
+    @posix_only("Windows has no fork")
+    def test_node_is_usable_in_a_forked_child_only_if_the_reactor_was_not_running(self) -> None:
+        """A daemon forks before its reactor runs."""
         one, _ = self.pair()
         self.assertEqual(in_child(lambda: len(one.nodes_in_network), lambda: one.broadcast("x").called), [2, False])
         one._Node__parts._reactor = SimpleNamespace(running=True)
@@ -91,8 +89,7 @@ class LifeTests(NodeCase):
         self.assertTrue(stopped)
         self.assertEqual(len(one.nodes_in_network), 2)
 
-    def test_joined(self) -> None:
-        """Who waits for the join is told once the node is in the network: a genesis at once."""
+    def test_when_ready_fires_after_the_join_and_immediately_for_a_genesis(self) -> None:
         one = self.node(genesis=True)
         one.startService()
         self.successResultOf(one.when_ready())
@@ -104,8 +101,7 @@ class LifeTests(NodeCase):
         self.successResultOf(waiting)
         self.successResultOf(two.when_ready())
 
-    def test_join_network(self) -> None:
-        """A node that was started alone joins when it is told to."""
+    def test_lone_node_joins_when_join_network_is_called(self) -> None:
         one = self.node(genesis=True)
         one.startService()
         two = self.node()
@@ -117,8 +113,7 @@ class LifeTests(NodeCase):
         self.successResultOf(joined)
         self.assertEqual(len(two.nodes_in_network), 2)
 
-    def test_keeps_trying(self) -> None:
-        """A join that does not work at first works as soon as the genesis is there."""
+    def test_join_is_retried_until_the_genesis_starts(self) -> None:
         one = self.node(genesis=True)
         two = self.node(join=[self.peers[one].address])
         two.startService()
@@ -128,8 +123,7 @@ class LifeTests(NodeCase):
         self.world.run(30)
         self.successResultOf(two.when_ready())
 
-    def test_given_up_waiting(self) -> None:
-        """Who no longer wants to wait may cancel that; the node goes on."""
+    def test_cancelling_when_ready_does_not_stop_the_join(self) -> None:
         one = self.node(genesis=True)
         one.startService()
         two = self.node(join=[one.address])
@@ -140,16 +134,14 @@ class LifeTests(NodeCase):
         self.world.run(3)
         self.successResultOf(two.when_ready())
 
-    def test_not_started(self) -> None:
-        """A node that was not started can neither broadcast nor join, and says so."""
+    def test_calls_before_the_start_raise_not_running(self) -> None:
         node = self.node()
         self.assertRaises(NotRunning, node.broadcast, "x")
         self.assertRaises(NotRunning, node.broadcast_all, ["x"])
         self.assertRaises(NotRunning, node.join_network)
         self.assertRaises(NotRunning, node.reload)
 
-    def test_stopped(self) -> None:
-        """A node that was stopped is gone, for the others too, and says so when it is used."""
+    def test_stopped_node_leaves_the_network_and_raises_not_running(self) -> None:
         one, two = self.pair()
         changes: list[Changed] = []
         one.on_change(changes.append)
@@ -161,8 +153,7 @@ class LifeTests(NodeCase):
         self.assertEqual([node["peer"] for node in one.nodes_in_network], [one.peer])
         self.assertEqual([c.kind for c in changes if c.peer == two.peer], [Kind.LEFT, Kind.LINK_DOWN])
 
-    def test_last_words(self) -> None:
-        """What was broadcast in the very turn in which the node is stopped still arrives."""
+    def test_messages_broadcast_in_the_turn_of_the_stop_are_delivered(self) -> None:
         one, two = self.pair()
         heard = heard_by(one)
         said = [two.broadcast(number) for number in range(3)]
@@ -175,10 +166,10 @@ class LifeTests(NodeCase):
 
 
 class ArgumentTests(NodeCase):
-    """What a program gives is judged before anything is opened."""
+    """Arguments are validated before any resource is opened."""
 
-    def test_forms(self) -> None:
-        """Addresses, ports and flags may be texts, as they come from a command line or a configuration file."""
+    def test_addresses_ports_and_flags_may_be_strings(self) -> None:
+        """They often come from a command line or a configuration file."""
         one = self.node(genesis="yes")
         one.startService()
         two = self.node(join=[address_text(*one.address)], genesis="no", port="0", advertise="peer.example:7")
@@ -186,8 +177,7 @@ class ArgumentTests(NodeCase):
         self.world.run(3)
         self.successResultOf(two.when_ready())
 
-    def test_wrong(self) -> None:
-        """What would go wrong later, or mean the opposite, is refused at once."""
+    def test_invalid_settings_and_arguments_raise_immediately(self) -> None:
         for options in (
             {"plaintext": "maybe"}, {"genesis": "maybe"}, {"join": [5050]}, {"join": ["host"]}, {"port": "x"},
             {"interface": "host:5050"}, {"advertise": "Ann's-PC"}, {"network": None}, {"history": History(age=-5)},
@@ -203,10 +193,9 @@ class ArgumentTests(NodeCase):
 
 
 class BroadcastTests(NodeCase):
-    """What one broadcasts all others hear."""
+    """A broadcast reaches all other peers."""
 
-    def test_everything_json(self) -> None:
-        """Any JSON value arrives as it was, in order, with its id, its origin and its time."""
+    def test_json_values_arrive_unchanged_in_order_with_id_origin_and_time(self) -> None:
         one, two = self.pair()
         messages: list[Message] = []
         one.on_message(messages.append)
@@ -221,8 +210,7 @@ class BroadcastTests(NodeCase):
             self.assertRegex(message.id, "^[0-9a-f]{64}$")
             self.assertLess(abs(message.time - self.world.now), 2)
 
-    def test_not_to_oneself(self) -> None:
-        """Nobody hears its own words."""
+    def test_sender_does_not_receive_its_own_broadcast(self) -> None:
         one, two = self.pair()
         heard = heard_by(two)
         two.broadcast("x")
@@ -230,8 +218,8 @@ class BroadcastTests(NodeCase):
         self.assertEqual(heard, [])
         self.assertEqual(len(one.nodes_in_network), 2)
 
-    def test_one_turn_one_bundle(self) -> None:
-        """What is broadcast in one turn travels together: it costs one signature."""
+    def test_broadcasts_of_one_turn_share_a_bundle(self) -> None:
+        """They therefore need only one signature."""
         one, two = self.pair()
         messages: list[Message] = []
         one.on_message(messages.append)
@@ -242,8 +230,7 @@ class BroadcastTests(NodeCase):
         self.world.run(1)
         self.assertEqual([message.seq for message in messages], [1] * 100 + [2])
 
-    def test_one_group(self) -> None:
-        """What is broadcast in one call, or within a millisecond, is one group, with its time in milliseconds."""
+    def test_broadcasts_within_a_millisecond_share_a_group_with_a_rounded_time(self) -> None:
         one, two = self.pair()
         two.broadcast_all(["a", "b"])
         two.broadcast("c")
@@ -256,8 +243,7 @@ class BroadcastTests(NodeCase):
         for group in groups:
             self.assertEqual(group["time"], round(group["time"], 3))
 
-    def test_all(self) -> None:
-        """Several values at once are in order, and their ids come together."""
+    def test_broadcast_all_keeps_the_order_and_returns_all_ids(self) -> None:
         one, two = self.pair()
         heard = heard_by(one)
         ids = two.broadcast_all(["a", "b", "a"])
@@ -265,16 +251,14 @@ class BroadcastTests(NodeCase):
         self.assertEqual(heard, ["a", "b", "a"])
         self.assertEqual(len(set(self.successResultOf(ids))), 3)
 
-    def test_all_or_none(self) -> None:
-        """If one of several values can't be broadcast, none is."""
+    def test_broadcast_all_sends_nothing_if_one_value_is_invalid(self) -> None:
         one, two = self.pair()
         heard = heard_by(one)
         self.assertRaises(NotJSON, two.broadcast_all, ["a", object(), "b"])
         self.world.run(1)
         self.assertEqual(heard, [])
 
-    def test_too_big(self) -> None:
-        """A message over the limit is refused at once, with the limit in the text, and nothing is sent."""
+    def test_oversized_message_raises_with_the_limit_and_is_not_sent(self) -> None:
         one, two = self.pair()
         heard = heard_by(one)
         error = self.assertRaises(MessageTooBig, two.broadcast, "x" * LAN.message_max)
@@ -283,16 +267,14 @@ class BroadcastTests(NodeCase):
         self.world.run(1)
         self.assertEqual([len(message) for message in heard], [LAN.message_max - 200])
 
-    def test_alone(self) -> None:
-        """Who is alone may broadcast: it is accepted, and nobody is kept waiting."""
+    def test_broadcasts_of_a_lone_node_are_accepted(self) -> None:
         node = self.node(genesis=True)
         node.startService()
         said = [node.broadcast(number) for number in range(1000)]
         self.world.run(1)
         self.assertEqual(len([self.successResultOf(s) for s in said]), 1000)
 
-    def test_before_the_join(self) -> None:
-        """What is broadcast before the join is through is heard after it."""
+    def test_broadcast_before_the_join_is_delivered_after_it(self) -> None:
         one = self.node(genesis=True)
         one.startService()
         heard = heard_by(one)
@@ -302,8 +284,7 @@ class BroadcastTests(NodeCase):
         self.world.run(5)
         self.assertEqual(heard, ["early"])
 
-    def test_back_pressure(self) -> None:
-        """Where the network can't take more a broadcast is accepted late; all of it arrives in order."""
+    def test_backpressure_delays_broadcasts_without_loss_or_reordering(self) -> None:
         one, two = self.pair()
         heard = heard_by(one)
         self.peers[one].freeze()
@@ -319,8 +300,7 @@ class BroadcastTests(NodeCase):
         for broadcast in said:
             self.successResultOf(broadcast)
 
-    def test_cancelled(self) -> None:
-        """Who no longer waits for a broadcast may cancel that; it is broadcast all the same."""
+    def test_cancelled_broadcast_is_still_sent(self) -> None:
         one, two = self.pair()
         heard = heard_by(one)
         broadcast = two.broadcast("x")
@@ -331,11 +311,10 @@ class BroadcastTests(NodeCase):
         self.assertEqual(heard, ["x", "y"])
 
 
-class ToldTests(NodeCase):
-    """What the application is told."""
+class NotificationTests(NodeCase):
+    """The events and the state that the application sees."""
 
-    def test_several_callbacks(self) -> None:
-        """All callbacks hear all, one by one or in lists."""
+    def test_every_callback_gets_every_message_singly_or_in_batches(self) -> None:
         one, two = self.pair()
         single, lists = heard_by(one), list[list[Any]]()
         again = heard_by(one)
@@ -345,16 +324,14 @@ class ToldTests(NodeCase):
         self.world.run(1)
         self.assertEqual((single, again, lists), (["a", "b"], ["a", "b"], [["a", "b"]]))
 
-    def test_counted(self) -> None:
-        """It is known how many messages were broadcast, and how many wait for the network."""
+    def test_node_counts_sent_and_queued_messages(self) -> None:
         one, _ = self.pair()
         one.broadcast_all(["a", "b"])
         self.assertEqual((one.said, one.waiting), (0, 2))
         self.world.run(1)
         self.assertEqual((one.said, one.waiting), (2, 0))
 
-    def test_callback_fails(self) -> None:
-        """A callback that raises is logged and stops nothing: neither the next message nor the next callback."""
+    def test_failing_message_callback_is_logged_and_delivery_continues(self) -> None:
         one, two = self.pair()
 
         def fail(message: Message) -> None:
@@ -369,8 +346,7 @@ class ToldTests(NodeCase):
         self.assertEqual([str(failure.value) for failure in self.flushLoggedErrors(RuntimeError)], ["a", "b"])
         self.assertEqual(len(two.nodes_in_network), 2)
 
-    def test_change_callback_fails(self) -> None:
-        """The same holds of a callback for changes."""
+    def test_failing_change_callback_is_logged_and_delivery_continues(self) -> None:
         one, two = self.pair()
         changes: list[Changed] = []
         one.on_change(lambda changed: 1 / 0)
@@ -380,8 +356,7 @@ class ToldTests(NodeCase):
         self.assertEqual(len(changes), 2)
         self.assertEqual(len(self.flushLoggedErrors(ZeroDivisionError)), 2)
 
-    def test_broadcast_from_a_callback(self) -> None:
-        """A callback may broadcast: an answer goes out in the next turn."""
+    def test_callback_can_broadcast(self) -> None:
         one, two = self.pair()
         heard = heard_by(two)
         one.on_message(lambda message: one.broadcast(f"re: {message.message}"))
@@ -389,8 +364,7 @@ class ToldTests(NodeCase):
         self.world.run(1)
         self.assertEqual(heard, ["re: a"])
 
-    def test_stop_from_a_callback(self) -> None:
-        """A callback may stop the node."""
+    def test_callback_can_stop_the_node(self) -> None:
         one, two = self.pair()
         stopped: list[Deferred[None]] = []
         one.on_message(lambda message: stopped.append(one.stopService()))
@@ -399,8 +373,7 @@ class ToldTests(NodeCase):
         self.successResultOf(stopped[0])
         self.assertEqual([node["peer"] for node in two.nodes_in_network], [two.peer])
 
-    def test_changes(self) -> None:
-        """A node hears who joins, who becomes its neighbour, and who fails."""
+    def test_on_change_reports_join_link_and_failure(self) -> None:
         one = self.node(genesis=True)
         one.startService()
         changes: list[Changed] = []
@@ -417,8 +390,7 @@ class ToldTests(NodeCase):
         self.world.run(30)
         self.assertEqual([change.kind for change in changes], [Kind.LINK_DOWN, Kind.FAILED])
 
-    def test_gap(self) -> None:
-        """What nobody has any more is told as a gap, with the stream and the range; the rest arrives."""
+    def test_expired_messages_are_reported_as_a_gap_and_the_rest_arrives(self) -> None:
         config = attrs.evolve(LAN, retention_count=5)
         one = self.node(config, genesis=True)
         one.startService()
@@ -439,8 +411,7 @@ class ToldTests(NodeCase):
         self.assertEqual((gap.origin, gap.last), (two.peer, 15))
         self.assertEqual(heard, [*range(gap.first - 1), *range(15, 20)])
 
-    def test_directory(self) -> None:
-        """The directory has everybody, ourselves included, in the shape of the first version."""
+    def test_directory_lists_all_members_in_the_original_format(self) -> None:
         one, two = self.pair()
         entries = [{"ip_addr": n.address[0], "port": n.address[1], "peer": n.peer} for n in (one, two)]
         for node in (one, two):
@@ -448,8 +419,7 @@ class ToldTests(NodeCase):
         self.assertEqual(one.connections, entries[1:])
         self.assertEqual(two.connections, entries[:1])
 
-    def test_two_in_one_process(self) -> None:
-        """Two nodes of one process that were not joined know nothing of each other."""
+    def test_unjoined_nodes_in_one_process_are_independent(self) -> None:
         one, two = self.node(genesis=True), self.node(genesis=True)
         one.startService()
         two.startService()
@@ -460,8 +430,7 @@ class ToldTests(NodeCase):
         self.assertEqual([len(node.nodes_in_network) for node in (one, two)], [1, 1])
         self.assertNotEqual(one.peer, two.peer)
 
-    def test_copies(self) -> None:
-        """What an application does to the lists that it is given changes nothing for us."""
+    def test_modifying_the_returned_directory_does_not_affect_the_node(self) -> None:
         one, two = self.pair()
         one.nodes_in_network.clear()
         one.nodes_in_network[0]["port"] = 0

@@ -23,7 +23,7 @@ class NumpyTests(SynchronousTestCase):
     def test_arrays_and_nan_are_refused(self) -> None:
         """The error names the value that JSON cannot represent."""
         for value, words in (
-            (np.array([1, 2]), "JSON has no numpy.ndarray. "),
-            (np.float64("nan"), "JSON has no number nan"),
+            (np.array([1, 2]), "JSON cannot represent the type numpy.ndarray. "),
+            (np.float64("nan"), "JSON cannot represent the number nan"),
         ):
             self.assertIn(words, str(self.assertRaises(NotJSON, plain, value)))

@@ -1,4 +1,4 @@
-"""What a node broadcasts, on its way to the network."""
+"""Tests for the queue of a node's outgoing broadcasts."""
 
 from typing import Any
 
@@ -12,7 +12,7 @@ from twisted_p2p.nodes.outbox import PAUSE, WINDOW, Outbox
 
 
 class Shell:
-    """Takes groups of messages; `waiting`: bundles that no neighbour has been sent."""
+    """A fake shell that records message groups. `waiting` is the number of bundles not yet sent to any neighbour."""
 
     def __init__(self) -> None:
         self.clock, self.core = Clock(), self
@@ -29,10 +29,9 @@ class Shell:
 
 
 class OutboxTests(SynchronousTestCase):
-    """Messages leave at the end of a turn, and wait where the network can't take more."""
+    """Messages are published at the end of a turn, and queued under backpressure."""
 
     def setUp(self) -> None:
-        """An empty outbox."""
         self.shell, self.told = Shell(), list[bool]()
         self.encoder = Encoder(1000, 1000)
         shell: Any = self.shell
@@ -41,8 +40,7 @@ class OutboxTests(SynchronousTestCase):
     def put(self, value: str) -> "Deferred[None]":
         return self.outbox.put([self.encoder.prepare(value, 0.0)])
 
-    def test_a_turn(self) -> None:
-        """What one turn broadcasts leaves together, and each call hears that it has."""
+    def test_messages_of_one_turn_are_published_together(self) -> None:
         first, second = self.put("a"), self.put("b")
         self.assertNoResult(first)
         self.assertEqual(self.outbox.waiting, 2)
@@ -52,8 +50,7 @@ class OutboxTests(SynchronousTestCase):
         self.assertEqual((len(self.shell.taken), self.outbox.published, self.outbox.waiting), (1, 2, 0))
         self.assertEqual(self.told, [True])
 
-    def test_back_pressure(self) -> None:
-        """While too much waits for the fastest neighbour nothing leaves."""
+    def test_nothing_is_published_while_the_send_window_is_full(self) -> None:
         self.shell.waiting = WINDOW + 1
         accepted = self.put("a")
         self.shell.clock.pump([0, PAUSE, PAUSE])
@@ -62,16 +59,14 @@ class OutboxTests(SynchronousTestCase):
         self.shell.clock.advance(PAUSE)
         self.successResultOf(accepted)
 
-    def test_log_fails(self) -> None:
-        """What the log does not take was not broadcast, and the caller hears why."""
+    def test_log_failure_fails_the_deferred_and_publishes_nothing(self) -> None:
         self.shell.fails = True
         accepted = self.put("a")
         self.shell.clock.advance(0)
         self.failureResultOf(accepted, LogError)
         self.assertEqual(self.outbox.published, 0)
 
-    def test_close(self) -> None:
-        """At the end all that waits leaves at once, however slow the network is."""
+    def test_close_publishes_everything_regardless_of_backpressure(self) -> None:
         self.shell.waiting = WINDOW + 1
         accepted = self.put("a")
         self.outbox.close()

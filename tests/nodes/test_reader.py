@@ -1,4 +1,4 @@
-"""What an application reads from a peer's log, wherever it begins, and whenever it crashes."""
+"""Tests for reading a peer's log from any cursor, including across crashes."""
 
 from __future__ import annotations
 
@@ -22,12 +22,12 @@ from twisted_p2p.sim.world import World
 
 
 def values(items: list[Any]) -> list[Any]:
-    """Items in short: what messages say, the range of a gap."""
+    """Summarise items: a message as its value, and a gap as its range."""
     return [(item.first, item.last) if isinstance(item, Gap) else item.message for item in items]
 
 
 class Taking:
-    """Takes all that a reader has."""
+    """Collects all items of a reader."""
 
     def __init__(self, reader: MessageReader) -> None:
         self.reader = reader
@@ -40,13 +40,13 @@ class Taking:
 
 
 class ReaderCase(SynchronousTestCase):
-    """Two nodes in a simulated network: `one` talks, `two` reads."""
+    """Two nodes in a simulated network: `one` broadcasts, and `two` reads."""
 
     def setUp(self) -> None:
         self.begin()
 
     def begin(self, config: Config = LAN) -> None:
-        """A network of its own."""
+        """Create a new network with `config`."""
         self.world = World(1, config)
         self.peer_one, self.peer_two = self.world.add(), self.world.add()
         self.one = Node(self.world, genesis=True, config=config, shell=lambda reactor, settings: self.peer_one)
@@ -57,36 +57,35 @@ class ReaderCase(SynchronousTestCase):
         self.successResultOf(self.two.when_ready())
 
     def make_two(self, config: Config = LAN) -> Node:
-        """A node on the reading peer, not started."""
+        """Return a node for the reading peer, without starting it."""
         join = [self.peer_one.address]
         return Node(self.world, join=join, config=config, shell=lambda reactor, settings: self.peer_two)
 
     def restart_two(self) -> None:
-        """As by kill -9 and a new process with the same log; the node is started later."""
+        """Simulate kill -9 and a new process with the same log. The new node is not started yet."""
         peer: SimPeer = self.peer_two
         peer.kill()
         peer.core, peer.listeners = peer._make_core(), []
         self.two = self.make_two()
 
     def say(self, *messages: Any) -> None:
-        """Broadcast each of these in a bundle of its own."""
+        """Broadcast each message in its own bundle."""
         for message in messages:
             self.one.broadcast(message)
             self.world.run(0.01)
         self.world.run(1)
 
     def take(self, *arguments: Any, **options: Any) -> Taking:
-        """All that a new reader has for now, and what comes later."""
+        """Start collecting the current and future items of a new reader."""
         taking = Taking(self.two.messages(*arguments, **options))
         self.world.run(1)
         return taking
 
 
 class ReadingTests(ReaderCase):
-    """Where it begins, how it goes on, when it ends."""
+    """How a reader starts, continues and ends."""
 
-    def test_from_now(self) -> None:
-        """Without a cursor it has what comes from now on, as callbacks have it."""
+    def test_reader_without_cursor_gets_the_same_new_messages_as_callbacks(self) -> None:
         self.say("before")
         heard: list[Message] = []
         self.two.on_message(heard.append)
@@ -97,13 +96,11 @@ class ReadingTests(ReaderCase):
         self.assertEqual(list(map(msgspec.structs.astuple, messages)), list(map(msgspec.structs.astuple, heard)))
         self.assertNoResult(taking.done)
 
-    def test_from_the_oldest(self) -> None:
-        """From 0 on it has all that is held."""
+    def test_cursor_zero_starts_at_the_oldest_message(self) -> None:
         self.say("a", "b")
         self.assertEqual(values(self.take(0).items), ["a", "b"])
 
-    def test_from_any_cursor(self) -> None:
-        """Behind each cursor comes just what followed, in the middle of a bundle too; cursors go up."""
+    def test_reader_resumes_after_any_cursor_even_inside_a_bundle(self) -> None:
         self.one.broadcast_all(range(3))
         self.world.run(0.1)
         self.one.broadcast_all(range(3, 7))
@@ -116,8 +113,7 @@ class ReadingTests(ReaderCase):
         for number, cursor in enumerate(cursors):
             self.assertEqual(values(self.take(cursor).items), list(range(number + 1, 8)))
 
-    def test_own(self) -> None:
-        """Our own broadcasts are there if they are asked for, in the order in which they were kept."""
+    def test_own_messages_are_included_in_log_order_only_on_request(self) -> None:
         without, with_own = self.take(), self.take(own=True)
         self.say("a")
         self.two.broadcast("ours")
@@ -126,16 +122,14 @@ class ReadingTests(ReaderCase):
         self.assertEqual(values(without.items), ["a", "b"])
         self.assertEqual(values(with_own.items), ["a", "ours", "b"])
 
-    def test_own_alone(self) -> None:
-        """What is broadcast to nobody is read, too."""
+    def test_own_messages_of_a_lone_peer_are_read(self) -> None:
         reading = Taking(self.one.messages(own=True))
         self.two.stopService()
         self.world.run(5)
         self.say("ours")
         self.assertEqual(values(reading.items), ["ours"])
 
-    def test_batches(self) -> None:
-        """Batches have the same items, many at a time, and may be mixed with single ones."""
+    def test_next_batch_can_be_mixed_with_single_reads(self) -> None:
         self.one.broadcast_all(range(100))
         self.world.run(1)
         reader = self.two.messages(0)
@@ -150,8 +144,7 @@ class ReadingTests(ReaderCase):
         self.say("more")
         self.assertEqual(values(self.successResultOf(more)), ["more"])
 
-    def test_poll(self) -> None:
-        """Who will not wait gets what is there, also behind much that is left out; and nothing where nothing is."""
+    def test_zero_timeout_returns_available_items_even_after_many_skipped_entries(self) -> None:
         for _ in range(20):
             self.two.broadcast("x" * 100_000)
             self.world.run(0.01)
@@ -162,8 +155,7 @@ class ReadingTests(ReaderCase):
             self.world.run(0.001)
             self.assertEqual(values(self.successResultOf(batch)), expected)
 
-    def test_waits_in_vain(self) -> None:
-        """After so many seconds without an item the list is empty; what comes later is in the next one."""
+    def test_next_batch_returns_an_empty_list_at_the_timeout_and_loses_nothing(self) -> None:
         reader = self.two.messages()
         batch = Deferred.fromCoroutine(reader.next_batch(timeout=5))
         self.world.run(1)
@@ -176,8 +168,7 @@ class ReadingTests(ReaderCase):
         self.say("a")
         self.assertEqual(values(self.successResultOf(batch)), ["a"])
 
-    def test_leaves_turns(self) -> None:
-        """Who reads much does not keep the event loop from all else."""
+    def test_long_read_yields_to_the_reactor(self) -> None:
         for number in range(20):
             self.say(f"{number}".rjust(100_000))
         turns: list[int] = []
@@ -193,8 +184,7 @@ class ReadingTests(ReaderCase):
         self.assertEqual([int(text) for text in values(taking.items)], list(range(20)))
         self.assertGreater(len(set(turns)), 5)
 
-    def test_before_the_start(self) -> None:
-        """A reader may be made before the node is started: it then begins with this life, or at its cursor."""
+    def test_reader_created_before_the_start_begins_at_the_start_or_its_cursor(self) -> None:
         self.say("a", "b")
         cursor = self.take(0).items[0].cursor
         self.restart_two()
@@ -207,8 +197,7 @@ class ReadingTests(ReaderCase):
         self.assertEqual(values(oldest.items), ["a", "b", "c"])
         self.assertEqual(values(behind.items), ["b", "c"])
 
-    def test_beyond_the_log(self) -> None:
-        """A cursor that the log has never given is told in the log, and all goes on from the end."""
+    def test_cursor_beyond_the_log_warns_and_continues_from_the_end(self) -> None:
         events = logged(self)
         self.say("a")
         cursor = self.take(0).items[-1].cursor
@@ -219,12 +208,10 @@ class ReadingTests(ReaderCase):
         [again] = taking.items
         self.assertEqual(taking.reader.cursor, again.cursor)
 
-    def test_no_cursor(self) -> None:
-        """No cursor is negative."""
+    def test_negative_cursor_is_rejected(self) -> None:
         self.assertRaises(ValueError, self.two.messages, -1)
 
-    def test_stop(self) -> None:
-        """When the node stops, what is there comes, and then the end; a node that has stopped may still be read."""
+    def test_reader_drains_and_ends_at_the_stop_and_a_stopped_node_is_readable(self) -> None:
         self.say("a")
         taking = self.take()
         for number in range(10):
@@ -236,8 +223,7 @@ class ReadingTests(ReaderCase):
         self.successResultOf(after.done)
         self.assertEqual(values(after.items)[1:], values(taking.items))
 
-    def test_close(self) -> None:
-        """A reader that is closed ends, whether it waits, has items, or is about to read."""
+    def test_close_ends_a_waiting_buffered_or_starting_reader(self) -> None:
         self.one.broadcast_all(range(10))
         self.world.run(1)
         waiting = self.take()
@@ -255,8 +241,7 @@ class ReadingTests(ReaderCase):
         self.successResultOf(reading.done)
         self.assertEqual(reading.items, [])
 
-    def test_cancelled(self) -> None:
-        """Who no longer waits may cancel that; nothing is lost for the next call, and others are not disturbed."""
+    def test_cancelled_wait_loses_nothing_and_does_not_affect_other_readers(self) -> None:
         other = self.take()
         reader = self.two.messages()
         for has_something in (False, True):
@@ -271,34 +256,32 @@ class ReadingTests(ReaderCase):
         self.assertEqual(values(self.successResultOf(batch)), ["a", "a"])
         self.assertEqual(values(other.items), ["a", "a"])
 
-    def test_nobody_holds_it(self) -> None:
-        """A loop goes on although the program keeps no reference to it."""
+    def test_unreferenced_reading_loop_survives_garbage_collection(self) -> None:
         items: list[Any] = []
 
         async def run() -> None:
             async for item in self.two.messages():
-                items.append(item)  # what is tested is the loop
+                items.append(item)  # the loop itself is under test
 
         Deferred.fromCoroutine(run())
         gc.collect()
         self.say("a")
         self.assertEqual(values(items), ["a"])
 
-    def test_replayed(self) -> None:
-        """What is from before we joined says so."""
+    def test_messages_from_before_the_join_are_marked_as_replayed(self) -> None:
         self.say("a")
         log = self.peer_two.log
         [entry] = log.entries(0, 10_000)
-        log.append(entry.stream, 2, entry.line, self.world.now, replayed=True)  # type: ignore[arg-type]  # a bundle has a line
+        # The entry is a bundle, so it has a line
+        log.append(entry.stream, 2, entry.line, self.world.now, replayed=True)  # type: ignore[arg-type]
         items = self.take(0).items
         self.assertEqual([item.replayed for item in items if isinstance(item, Message)], [False, True])
 
 
-class MissingTests(ReaderCase):
-    """What can't be read is told."""
+class MissingMessageTests(ReaderCase):
+    """Messages that cannot be read are reported."""
 
-    def test_gap(self) -> None:
-        """A gap that was told is read in its place, and one may go on behind it."""
+    def test_network_gap_is_read_in_order_and_its_cursor_can_be_resumed(self) -> None:
         self.begin(attrs.evolve(LAN, retention_count=5))
         taking = self.take()
         self.world.cut(self.peer_one, self.peer_two)
@@ -311,8 +294,8 @@ class MissingTests(ReaderCase):
         self.assertEqual(values(taking.items), [*range(gap.first - 1), (gap.first, 15), *range(15, 20)])
         self.assertEqual(values(self.take(gap.cursor).items), list(range(15, 20)))
 
-    def test_too_slow(self) -> None:
-        """What retention takes before it is read is a gap of unknown stream; who is done with an entry misses none."""
+    def test_entries_dropped_before_they_are_read_become_a_gap_without_a_stream(self) -> None:
+        """A reader that has finished an entry gets no gap for it."""
         self.begin(attrs.evolve(LAN, retention_count=5))
         self.say(*range(3))
         items = self.take(0).items
@@ -328,21 +311,19 @@ class MissingTests(ReaderCase):
         self.assertEqual(values(self.take(0).items), list(range(15, 20)))
 
     def drain(self, reader: MessageReader) -> list[Any]:
-        """What there is now."""
+        """Return the items that are available now."""
         batch = Deferred.fromCoroutine(reader.next_batch())
         self.world.run(1)
         return self.successResultOf(batch)
 
-    def test_all_gone(self) -> None:
-        """A gap is told at once, although nothing follows it yet."""
+    def test_gap_is_reported_even_if_no_message_follows(self) -> None:
         self.begin(attrs.evolve(LAN, retention_age=100))
         reader = self.two.messages()
         self.say(*range(3))
         self.world.run(1000)
         self.assertEqual(values(self.drain(reader)), [(1, 3)])
 
-    def test_own_are_passed(self) -> None:
-        """Our own broadcasts leave no gaps for a reader that is up to date, and its cursor passes them."""
+    def test_own_messages_advance_the_cursor_and_cause_no_gap_for_a_current_reader(self) -> None:
         self.begin(attrs.evolve(LAN, retention_count=5, retention_share=1.0))
         taking = self.take()
         for number in range(20):
@@ -356,8 +337,8 @@ class MissingTests(ReaderCase):
         self.assertEqual(values(self.take(taking.items[0].cursor).items), [(22, 37)])
         self.assertEqual(self.take(taking.reader.cursor).items, [])
 
-    def test_flood(self) -> None:
-        """A flood takes only from itself, and a reader that lags is told what of it: of our own nothing."""
+    def test_flood_evicts_only_its_own_stream_and_a_slow_reader_gets_that_gap(self) -> None:
+        """Evicted messages of the reader's own peer cause no gap."""
         self.begin(attrs.evolve(LAN, retention_count=8))
         self.say(*"ab")
         [a, b] = self.take(0).items
@@ -377,16 +358,14 @@ class MissingTests(ReaderCase):
         self.assertEqual(values(taking.items), [(4, 15), *range(13, 20)])
         self.assertEqual(self.take(taking.reader.cursor).items, [])
 
-    def test_not_held(self) -> None:
-        """A bundle of which only the place is left is a gap of its stream, unless it was our own."""
+    def test_skipped_bundles_become_a_gap_and_own_ones_only_on_request(self) -> None:
         log = self.peer_two.log
         for number, origin in enumerate((self.one.peer, self.two.peer), 1):
             log.skip((origin, 7), number, number + 1, self.world.now)
         self.assertEqual(self.take(0).items, [Gap(self.one.peer, 7, 1, 2)])
         self.assertEqual(self.take(0, own=True).items, [Gap(self.one.peer, 7, 1, 2), Gap(self.two.peer, 7, 2, 3)])
 
-    def test_unreadable(self) -> None:
-        """A bundle of which nothing can be read stops nobody; it is warned of."""
+    def test_undecodable_bundle_is_skipped(self) -> None:
         self.say("a")
         stream = (self.one.peer, 7)
         line = bundle_line(*stream, 1, "0" * 128, b"[5]")
@@ -394,8 +373,7 @@ class MissingTests(ReaderCase):
         self.say("b")
         self.assertEqual(values(self.take(0).items), ["a", "b"])
 
-    def test_withdrawn(self) -> None:
-        """What was withdrawn from the log is not there, and is no gap."""
+    def test_withdrawn_bundle_is_neither_read_nor_a_gap(self) -> None:
         self.say("a")
         log, stream = self.peer_two.log, (self.two.peer, 7)
         log.append(stream, 1, bundle_line(*stream, 1, "0" * 128, b"[]"), self.world.now)
@@ -404,8 +382,7 @@ class MissingTests(ReaderCase):
         self.say("b")
         self.assertEqual(values(taking.items), ["a", "b"])
 
-    def test_disk(self) -> None:
-        """While the log can't be read it waits, and goes on when something comes; the log may be another one then."""
+    def test_reader_waits_during_a_log_failure_and_resumes_with_the_new_log(self) -> None:
         taking = self.take()
         log = self.peer_two.log
         self.peer_two.core.log = Broken(log)
@@ -415,8 +392,7 @@ class MissingTests(ReaderCase):
         self.say("b")
         self.assertEqual(values(taking.items), ["a", "b"])
 
-    def test_damaged(self) -> None:
-        """That the log is damaged is told once, and who reads on has what comes once it is repaired, without a call."""
+    def test_corrupt_log_raises_once_and_reading_resumes_after_the_repair(self) -> None:
         self.say("a")
         log = self.peer_two.core.log
         reader = self.two.messages(after=0)
@@ -434,7 +410,7 @@ class MissingTests(ReaderCase):
 
 
 class Broken:
-    """A log on a disk that can't be read."""
+    """A log whose entries cannot be read."""
 
     def __init__(self, log: Any, error: LogError | None = None) -> None:
         self._log = log
@@ -450,8 +426,7 @@ class Broken:
 class ForkTests(ReaderCase):
     """Two processes with one key."""
 
-    def test_fork(self) -> None:
-        """Whoever asked is told; the log has a line."""
+    def test_fork_is_passed_to_callbacks_and_logged(self) -> None:
         forks: list[Fork] = []
         self.two.on_fork(forks.append)
         self.two.on_fork(lambda fork: 1 / 0)
@@ -466,17 +441,17 @@ class ForkTests(ReaderCase):
 
 @attrs.define
 class Store:
-    """What an application keeps: its state and its cursor change together, or not at all."""
+    """An application's storage, in which the state and the cursor are updated atomically."""
 
     state: list[Any] = attrs.field(factory=list)
     cursor: int = 0
 
 
 class CrashTests(ReaderCase):
-    """An application that stores its cursor with its state acts on each message exactly once."""
+    """An application that stores its cursor with its state processes each message exactly once."""
 
     async def run_application(self, reader: MessageReader, store: Store, lives_for: int, in_batches: bool) -> None:
-        """Act on so many items, then crash."""
+        """Process `lives_for` items, and then crash."""
         while lives_for:
             items = await reader.next_batch() if in_batches else [await reader.__anext__()]
             for item in items[:lives_for]:
@@ -489,8 +464,10 @@ class CrashTests(ReaderCase):
         bundles=st.lists(st.integers(1, 4), min_size=1, max_size=6),
         lives=st.lists(st.tuples(st.integers(1, 3), st.booleans(), st.booleans()), min_size=1, max_size=25),
     )
-    def test_exactly_once(self, bundles: list[int], lives: list[tuple[int, bool, bool]]) -> None:
-        """Wherever it crashes, alone or with its peer, while others talk: each message once, in order."""
+    def test_each_message_is_processed_once_in_order_despite_any_crashes(
+        self, bundles: list[int], lives: list[tuple[int, bool, bool]]
+    ) -> None:
+        """The application crashes alone or together with its peer, while another peer broadcasts."""
         self.begin()
         store, said = Store(), 0
         running: Deferred[None] | None = None
@@ -520,8 +497,7 @@ class CrashTests(ReaderCase):
         self.failureResultOf(rest, CancelledError)
         self.assertEqual(store.state, list(range(said)))
 
-    def test_every_cut(self) -> None:
-        """Read anew behind every item in turn, the rest is the same each time, and nothing is told twice."""
+    def test_resuming_after_each_item_returns_exactly_the_rest(self) -> None:
         self.begin(attrs.evolve(LAN, retention_count=8))
         self.one.broadcast_all(range(5))
         self.say(*range(5, 9))
@@ -529,8 +505,7 @@ class CrashTests(ReaderCase):
         for number, item in enumerate(whole):
             self.assertEqual(self.take(item.cursor).items, whole[number + 1 :])
 
-    def test_delivered_cursors(self) -> None:
-        """The messages of callbacks have the same cursors: one may change from the one way to the other."""
+    def test_cursors_from_callbacks_can_be_used_with_a_reader(self) -> None:
         delivered: list[Message] = []
         self.two.on_messages(delivered.extend)
         self.one.broadcast_all(range(5))

@@ -22,7 +22,7 @@ NEW = [f"new {number}" for number in range(6)]
 
 
 class RestoredLogTests(SynchronousTestCase):
-    """The backup has "old". The original went on with three messages, and the restored log with six others."""
+    """The backup contains "old". The original log then got three more messages, and the restored log gets six."""
 
     def setUp(self) -> None:
         self.folder, self.backup = Path(self.mktemp()), Path(self.mktemp())

@@ -1,4 +1,4 @@
-"""No call waits for ever on a node that has stopped."""
+"""No call waits forever on a node that has stopped."""
 
 from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase

@@ -1,4 +1,4 @@
-"""Messages about topics: who listens to some of them gets those, in order, and nothing else."""
+"""Tests for pub/sub topics: a subscriber receives only the messages on its topic, in order."""
 
 import json
 
@@ -13,7 +13,7 @@ from twisted_p2p.testing import MemoryNetwork
 
 
 class TopicTests(SynchronousTestCase):
-    """Two nodes, of which one talks about several things."""
+    """Two nodes, of which Alice publishes on several topics."""
 
     def setUp(self) -> None:
         self.network = MemoryNetwork()
@@ -25,8 +25,7 @@ class TopicTests(SynchronousTestCase):
             self.alice.broadcast(text, topic=topic)
         self.network.settle()
 
-    def test_callbacks(self) -> None:
-        """A callback for a topic hears of that alone; one without hears everything, and what it is about."""
+    def test_callback_gets_only_its_topic_or_all_topics_without_a_filter(self) -> None:
         everything: list[tuple[str, str]] = []
         blocks: list[str] = []
         plain: list[str] = []
@@ -39,8 +38,7 @@ class TopicTests(SynchronousTestCase):
         self.assertEqual(blocks, ["one", "four"])
         self.assertEqual(plain, ["two"])
 
-    def test_accents(self) -> None:
-        """A topic that a Mac writes with accents of their own is the one that a keyboard elsewhere makes."""
+    def test_topics_match_regardless_of_unicode_normalisation(self) -> None:
         typed, of_a_mac = "caf\u00e9", "cafe\u0301"
         heard: list[str] = []
         self.bob.on_message(lambda message: heard.append(message.topic), topic=typed)
@@ -49,8 +47,7 @@ class TopicTests(SynchronousTestCase):
         self.assertEqual(heard, [of_a_mac, typed])
         self.assertEqual(self.network.result(self.alice.ask(self.bob.peer, "?", topic=typed)), typed)
 
-    def test_reader(self) -> None:
-        """`messages` gives one topic from any cursor on, and its cursor goes on behind what it has left out."""
+    def test_reader_filters_by_topic_from_any_cursor(self) -> None:
         self.say(("one", "block"), ("two", "chat"), ("three", "block"), ("four", "chat"))
         read = self.network.result(self.read(0))
         self.assertEqual([message.message for message in read], ["one", "three"])
@@ -60,22 +57,20 @@ class TopicTests(SynchronousTestCase):
         reader = self.bob.messages(after=after, topic="block")
         return Deferred.fromCoroutine(reader.next_batch(timeout=1))
 
-    def test_arguments(self) -> None:
-        """What is no topic is refused at once, and nothing is broadcast."""
+    def test_invalid_topic_raises_immediately(self) -> None:
         for topic in ("x" * (TOPIC_MAX + 1), "two\nlines"):
             self.assertRaises(ValueError, self.alice.broadcast, "text", topic=topic)
         for call in (lambda: self.alice.broadcast("text", topic=5), lambda: self.bob.on_message(print, topic=5)):
             self.assertRaises(TypeError, call)
 
 
-class WireTests(SynchronousTestCase):
-    """What topics are on the wire."""
+class TopicEncodingTests(SynchronousTestCase):
+    """The encoding of topics on the wire."""
 
     def setUp(self) -> None:
         self.encoder = Encoder(10_000, 1_000)
 
-    def test_groups(self) -> None:
-        """Messages of one topic share a group, which names it once; without a topic no byte is spent on it."""
+    def test_group_names_its_topic_once_and_omits_an_empty_topic(self) -> None:
         prepared = [self.encoder.prepare(value, 1.5, topic) for value, topic in ((1, "a"), (2, "a"), (3, ""), (4, "b"))]
         groups = [json.loads(group) for group in self.encoder.groups(prepared)]
         self.assertEqual(
@@ -83,8 +78,7 @@ class WireTests(SynchronousTestCase):
         )
         self.assertGreaterEqual(prepared[0].size, len(self.encoder.groups(prepared[:1])[0]))
 
-    def test_too_long(self) -> None:
-        """A topic that is longer than it may be makes its messages unreadable, and no others."""
+    def test_overlong_topic_makes_only_its_own_group_undecodable(self) -> None:
         good, bad = (
             self.encoder.groups([self.encoder.prepare(text, 1.5, "t" * size)])[0]
             for text, size in (("a", 64), ("b", 65))

@@ -1,4 +1,4 @@
-"""What peers tell of their links, and that no application is asked for it."""
+"""Tests for the `p2p-map` request, by which peers report their links."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def names(text: str) -> list[str]:
     return [text[at : at + NAME] for at in range(0, len(text), NAME)]
 
 
-class OutlineTests(SynchronousTestCase):
+class TopologyReportTests(SynchronousTestCase):
     """Eight nodes in virtual time."""
 
     def setUp(self) -> None:
@@ -29,8 +29,7 @@ class OutlineTests(SynchronousTestCase):
         answers: dict[str, Any] = self.network.result(self.nodes[0].ask_all(None, topic=MAP))
         return answers
 
-    def test_links(self) -> None:
-        """Everybody names its neighbours, each once, and how long a word takes there and back."""
+    def test_each_peer_reports_every_neighbour_once_with_its_rtt(self) -> None:
         for _ in range(20):
             for node in self.nodes:
                 node.broadcast("hello")
@@ -43,15 +42,15 @@ class OutlineTests(SynchronousTestCase):
             told = names(answer["tree"] + answer["other"])
             self.assertEqual(sorted(told), sorted(short(str(entry["peer"])) for entry in node.connections))
             self.assertEqual(len(answer["trips"]), len(told))
-            # There and back is twice 0.5 to 5 ms in this network.
+            # The one-way latency in this network is 0.5 to 5 ms.
             self.assertTrue(all(1 <= trip <= 10 for trip in answer["trips"]), answer)
             self.assertEqual((answer["behind"], answer["warn"]), (0, []))
             tree += len(names(answer["tree"]))
-        # A tree of eight has seven links, each told of by both ends, but for those of the one who asks.
+        # A tree of eight peers has seven links. Both ends report each link, except for the requesting peer.
         self.assertLess(tree, 2 * 7 + 3)
 
-    def test_not_the_application(self) -> None:
-        """No callback gets the protocol's own questions, and none can be made for them."""
+    def test_internal_topics_never_reach_application_handlers(self) -> None:
+        """A handler cannot be registered for them either."""
         heard: list[Direct] = []
         for node in self.nodes:
             node.on_direct(heard.append)
@@ -63,8 +62,7 @@ class OutlineTests(SynchronousTestCase):
         self.assertEqual(heard, [])
         self.assertRaises(ValueError, second.on_direct, heard.append, MAP)
 
-    def test_bounds(self) -> None:
-        """The longest answer still travels."""
+    def test_largest_response_fits_the_reply_limit(self) -> None:
         node = self.nodes[1]
         node.outline.warnings = lambda: ["a-long-word"] * 100
         answer = self.ask()[node.peer]
@@ -72,8 +70,7 @@ class OutlineTests(SynchronousTestCase):
         longest = {"tree": "x" * NAME * LINKS_MAX, "other": "", "trips": [99_999] * LINKS_MAX, "behind": 10**9}
         self.assertLess(len(node.prepare({**longest, **answer}).value), REPLY_MAX)
 
-    def test_no_trip_yet(self) -> None:
-        """Before the first answer to a ping nothing is known of how long one takes."""
+    def test_rtt_is_minus_one_until_measured_and_then_rounded_to_milliseconds(self) -> None:
         node = self.nodes[1]
         for trip, told in ((float("inf"), -1), (0.0126, 13)):
             for link in node.shell.core.overlay.active.values():

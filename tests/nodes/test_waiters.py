@@ -1,4 +1,4 @@
-"""Several that wait for the same thing."""
+"""Tests for several Deferreds that wait for the same event."""
 
 from __future__ import annotations
 
@@ -9,22 +9,19 @@ from twisted_p2p.nodes.waiters import Waiters
 
 
 class WaitersTests(SynchronousTestCase):
-    """Callbacks of one that concern the others."""
+    """Callbacks that change the list of waiters while it is being woken."""
 
     def setUp(self) -> None:
-        """Two wait."""
         self.waiters = Waiters()
         self.first, self.second = self.waiters.wait(), self.waiters.wait()
 
-    def test_cancelled(self) -> None:
-        """Who was cancelled is not woken, be it by the one that was woken before it."""
+    def test_waiter_cancelled_by_an_earlier_callback_is_not_woken(self) -> None:
         self.first.addCallback(lambda _: self.second.cancel())
         self.waiters.wake()
         self.successResultOf(self.first)
         self.failureResultOf(self.second, CancelledError)
 
-    def test_again(self) -> None:
-        """Who waits again when it is woken waits for the next time."""
+    def test_wait_started_in_a_callback_waits_for_the_next_wake(self) -> None:
         again: list[Deferred[None]] = []
         self.first.addCallback(lambda _: again.append(self.waiters.wait()))
         self.waiters.wake()

@@ -1,4 +1,4 @@
-"""The sender sees who has its message: `who_has`, as a Twisted program calls it."""
+"""Tests for delivery receipts: `Node.who_has`."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from twisted_p2p.testing import MemoryNetwork
 
 
 class WhoHasTests(SynchronousTestCase):
-    """Four nodes, of which the first talks."""
+    """Four nodes, of which the first broadcasts."""
 
     def setUp(self) -> None:
         self.network = MemoryNetwork(3)
@@ -20,8 +20,7 @@ class WhoHasTests(SynchronousTestCase):
     def ids(self, *nodes: Node) -> set[str]:
         return {node.peer for node in nodes}
 
-    def test_everybody(self) -> None:
-        """All have it within a moment, and the receipt says so in words."""
+    def test_receipt_lists_all_peers_promptly(self) -> None:
         began = self.network.world.now
         receipt = self.network.result(self.node.broadcast("hello").addCallback(self.node.who_has))
         self.assertEqual(set(receipt.has), self.ids(*self.others))
@@ -29,16 +28,14 @@ class WhoHasTests(SynchronousTestCase):
         self.assertEqual(str(receipt), "3 of 3 have it")
         self.assertLess(self.network.world.now - began, 0.1)
 
-    def test_at_once(self) -> None:
-        """It may be asked before the message is on its way; messages that went out together have a receipt each."""
+    def test_receipt_can_be_requested_for_each_message_before_it_is_published(self) -> None:
         prepared = [self.node.prepare(text) for text in "abc"]
         sent = self.node.broadcast_prepared(prepared)
         receipts = [self.network.result(self.node.who_has(message.id)) for message in prepared]
         self.successResultOf(sent)
         self.assertEqual([str(receipt) for receipt in receipts], ["3 of 3 have it"] * 3)
 
-    def test_missing(self) -> None:
-        """Who stands still is named; who is found to have failed is not waited for."""
+    def test_frozen_peer_is_listed_as_waiting_and_then_as_gone(self) -> None:
         *there, frozen = self.others
         self.network.freeze(frozen)
         seen: list[Receipt] = []
@@ -51,8 +48,7 @@ class WhoHasTests(SynchronousTestCase):
         asked = self.node.broadcast("hello").addCallback(self.node.who_has, timeout=None)
         self.assertEqual(str(self.network.result(asked)), "2 of 3 have it, 1 gone")
 
-    def test_comes_late(self) -> None:
-        """Who comes back while it is waited for, has it then."""
+    def test_peer_that_resumes_during_the_wait_is_counted(self) -> None:
         self.network.freeze(self.others[0])
         asked = self.node.broadcast("hello").addCallback(self.node.who_has)
         self.network.advance(2)
@@ -60,22 +56,19 @@ class WhoHasTests(SynchronousTestCase):
         self.network.thaw(self.others[0])
         self.assertEqual(str(self.network.result(asked)), "3 of 3 have it")
 
-    def test_newcomer(self) -> None:
-        """Who came later is not counted."""
+    def test_peer_that_joined_after_the_broadcast_is_not_counted(self) -> None:
         sent = self.network.result(self.node.broadcast("hello"))
         self.network.node()
         self.network.settle()
         self.assertEqual(str(self.network.result(self.node.who_has(sent))), "3 of 3 have it")
 
-    def test_alone(self) -> None:
-        """Where nobody else is, nobody is waited for."""
+    def test_receipt_of_a_lone_peer_is_complete(self) -> None:
         network = MemoryNetwork()
         alone = network.node()
         receipt = network.result(alone.broadcast("hello").addCallback(alone.who_has))
         self.assertEqual((str(receipt), receipt.complete), ("nobody else was there", True))
 
-    def test_unknown(self) -> None:
-        """A message of somebody else, or one that was never sent, is refused with what to do."""
+    def test_foreign_unknown_or_malformed_message_id_is_rejected(self) -> None:
         sent = self.network.result(self.others[0].broadcast("hello"))
         for wrong in (sent, "0" * 64):
             self.assertRaises(UnknownMessage, self.network.result, self.node.who_has(wrong))
@@ -83,8 +76,7 @@ class WhoHasTests(SynchronousTestCase):
         self.assertRaises(TypeError, self.node.who_has, 5)
         self.assertRaises(TypeError, self.node.who_has, sent, progress=5)
 
-    def test_log_failed(self) -> None:
-        """A peer whose log takes nothing says so at once, and nothing is left of the question."""
+    def test_log_failure_fails_the_call_and_leaves_no_pending_state(self) -> None:
 
         def broken(call: object) -> None:
             raise LogError
@@ -95,8 +87,7 @@ class WhoHasTests(SynchronousTestCase):
         self.network.advance(60)
         self.assertEqual((self.node._Node__parts.inquiries._open, self.node._Node__parts.inquiries._polls), ({}, {}))
 
-    def test_given_up(self) -> None:
-        """Who cancels hears nothing more; a node that is stopped says that it is."""
+    def test_cancel_ends_progress_reports_and_stop_returns_the_latest_receipt(self) -> None:
         self.network.freeze(self.others[0])
         sent = self.network.result(self.node.broadcast("hello"))
         seen: list[Receipt] = []
@@ -110,7 +101,7 @@ class WhoHasTests(SynchronousTestCase):
         for_ever.cancel()
         self.failureResultOf(for_ever, CancelledError)
         self.network.advance(1)
-        self.assertEqual(self.node.shell.core.receipts._questions, {}, "everybody is still asked")
+        self.assertEqual(self.node.shell.core.receipts._questions, {}, "the core is still collecting receipts")
         self.node.stopService()
         self.assertEqual(len(seen), told)
         self.successResultOf(stopped)

@@ -16,12 +16,16 @@ from twisted_p2p import testing
 from twisted_p2p.settings import PeerSettings
 
 INTRODUCTION = """\
-# Reference
+# Python API reference
 
-Every public name of `twisted_p2p`, from its docstrings. [python.md](../guides/python.md) shows how they are used.
+This page is generated from the docstrings of every public name in `twisted_p2p`. For a guide with examples, see
+[python.md](../guides/python.md).
+
+A peer has three APIs: [`Network`](#network) (blocking), [`AsyncNetwork`](#asyncnetwork) (asyncio) and
+[`Node`](#node) (Twisted). The methods that they share are documented in full under `Network`.
 """
 GROUPS = {
-    "A peer": ["Network", "AsyncNetwork", "Node", "MessageReader", "HistoryReader"],
+    "Peers": ["Network", "AsyncNetwork", "Node", "MessageReader", "HistoryReader"],
     "Shared dictionaries (CRDT)": ["Dictionary", "AsyncDictionary", "NodeDictionary", "Change"],
     "Messages and events": [
         "Message",
@@ -42,6 +46,23 @@ GROUPS = {
 """The public names by section. The errors are collected automatically."""
 MADE_BY_US = ("Dictionary", "AsyncDictionary", "NodeDictionary")
 """Classes that only a peer instantiates, so that their constructors are not part of the API."""
+LOW_LEVEL = {
+    "Node": (
+        "privilegedStartService",
+        "accept",
+        "mute_join_warnings",
+        "is_refused",
+        "mapped",
+        "shared_lately",
+        "reopen_dictionaries",
+        "dictionaries",
+        "offers",
+        "prepare",
+        "broadcast_prepared",
+        "lines",
+    ),
+}
+"""The members that are listed under a separate "Low-level" heading, by class."""
 LINE = 100
 """A signature of this length or more is written with one parameter per line."""
 METHOD = re.compile(r"`(Network|Dictionary)\.(\w+)`")
@@ -104,16 +125,26 @@ def described(name: str, thing: type) -> Iterator[str]:
         # `help` shows the settings for every peer class, but the page lists them only once, for `Network`.
         settings = () if thing is twisted_p2p.Network else text(PeerSettings).splitlines()
         yield "\n".join(line for line in text(thing.__init__).splitlines() if not line or line not in settings) + "\n"
-    for member, function in vars(thing).items():
-        if member.startswith("_") or is_field(thing, member):
-            continue
-        if isinstance(function, staticmethod):
-            function = function.__func__
-        if isinstance(function, property):
-            yield f"#### `{name}.{member}`\n\n{text(function)}\n"
-        elif inspect.isfunction(function) and function.__doc__:
-            yield f"#### `{name}.{member}`\n\n    {member}{signature(function)}\n"
-            yield f"{text(function)}\n"
+    low_level = LOW_LEVEL.get(name, ())
+    for member in vars(thing):
+        if not (member.startswith("_") or is_field(thing, member) or member in low_level):
+            yield from described_member(name, member, vars(thing)[member])
+    if low_level:
+        yield f"### Low-level `{name}` API\n"
+        yield "The other APIs and the `p2p` command are built on these members. Most applications do not need them.\n"
+        for member in low_level:
+            yield from described_member(name, member, vars(thing)[member])
+
+
+def described_member(name: str, member: str, function: Any) -> Iterator[str]:
+    """Yield the documentation of a method or property of the class `name`."""
+    if isinstance(function, staticmethod):
+        function = function.__func__
+    if isinstance(function, property):
+        yield f"#### `{name}.{member}`\n\n{text(function)}\n"
+    elif inspect.isfunction(function) and function.__doc__:
+        yield f"#### `{name}.{member}`\n\n    {member}{signature(function)}\n"
+        yield f"{text(function)}\n"
 
 
 def is_field(thing: type, member: str) -> bool:

@@ -155,7 +155,7 @@ class AsyncDictionary(_ThreadedDictionary):
         super().__init__(life, opened, life.publishing.begin)
 
     async def set(self, key: str, value: Any) -> str:
-        """Set a key and return the message id. Unlike assignment, this applies backpressure, which bounds memory use."""
+        """Set a key and return the message id. Unlike assignment, this applies backpressure to bound memory use."""
         message, _ = self._write(key, value)
         assert message is not None  # an unconditional write always produces a message
         with self._rolling_back(message):

@@ -22,11 +22,10 @@ from twisted_p2p.core.directory.facts import OURS
 from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.core.wire import ERROR_MAX
 from twisted_p2p.errors import AskError, LogError, NoAnswer, NotRunning, P2PError, PeerAway, PeerLost
-from twisted_p2p.nodes.wireerrors import NO_HANDLER, from_wire, to_wire
+from twisted_p2p.nodes.wireerrors import HANDLER_FAILED, NO_HANDLER, from_wire, to_wire
 
 LOGGED = 10, 6.0
 """The token bucket for logging handler failures: the burst size, and the seconds per further log entry."""
-_FAILED = "The callback there has failed: the log of that peer says why."
 _UNREADABLE = "The peer cannot decode the message or request as JSON."
 _ERRORS: dict[Fault, type[P2PError]] = {
     Fault.AWAY: PeerAway,
@@ -258,7 +257,7 @@ class Directs:
             self._say(peer, number, error=str(result.value))
         else:
             self._log_failure("An application request handler failed", result)
-            self._say(peer, number, error=_FAILED)
+            self._say(peer, number, error=HANDLER_FAILED)
 
     def _log_failure(self, what: str, failure: Failure) -> None:
         """Log a handler failure. This is rate-limited, because remote peers control how often it happens."""

@@ -9,13 +9,14 @@ from twisted_p2p.errors import AskError, PeerAway
 from twisted_p2p.nodes.pull.failures import Busy, Unavailable, Unsupported
 from twisted_p2p.nodes.pull.puller import redial_soon
 from twisted_p2p.nodes.pull.source import Source
+from twisted_p2p.nodes.wireerrors import HANDLER_FAILED
 
 TEMPORARY = frozenset(
     {
         "It has answered, but the answer is lost.",
         "It does not admit this peer.",
         "It was restarted before this arrived. Try again in a moment.",
-        "The callback there has failed: the log of that peer says why.",
+        HANDLER_FAILED,
         "This peer is stopping.",
     }
 )

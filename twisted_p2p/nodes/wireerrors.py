@@ -9,6 +9,7 @@ from __future__ import annotations
 from twisted_p2p.core.direct.answering import BUSY
 
 NO_HANDLER = "The peer has no handler for this message or request."
+HANDLER_FAILED = "The peer's handler failed. See that peer's log for the cause."
 TOO_MANY_REQUESTS = "The peer has too many open requests. Try again later."
 ARCHIVE_FILLING = "The archive is still copying the history from another archive. Try again later."
 ARCHIVE_BAD_REQUEST = "The archive does not support this request."
@@ -19,6 +20,7 @@ FILE_NOT_HELD = "The peer does not have this part of the file."
 
 _TO_WIRE = {
     NO_HANDLER: "Nobody there answers this.",
+    HANDLER_FAILED: "The callback there has failed: the log of that peer says why.",
     TOO_MANY_REQUESTS: BUSY,
     ARCHIVE_FILLING: "This archive is still being filled from another one.",
     ARCHIVE_BAD_REQUEST: "That is no question for a page of an archive.",

@@ -68,19 +68,23 @@ _WHY = {
     "unknown-host": "Cannot resolve the host name in {address}; check the spelling.",
     "no-name-server": "Cannot resolve the host name in {address}: no DNS server responds; is the network up?",
     "no-resources": f"Cannot connect to {{address}}: this process has too many open connections{machine.FILES_LIMIT}.",
-    "wrong-network": "The peer at {address} is not in the network {network}, but in a different one; check the network name.",
+    "wrong-network": "The peer at {address} is not in the network {network}, but in a different one; check the network "
+    "name.",
     "wrong-version": "The peer at {address} uses another version of the protocol; update the older peer.",
     "own-address": "{address} is this peer's own address; give the address of another peer.",
-    "handshake-timeout": "The handshake with {address} timed out: another program listens there, the peer is suspended, or the path "
-    "drops large packets, as some VPNs do; check the port, or try a smaller MTU.",
+    "handshake-timeout": "The handshake with {address} timed out: another program listens there, the peer is "
+    "suspended, or the path drops large packets, as some VPNs do; check the port, or try a smaller MTU.",
     "bad-frame": "The program at {address} does not use the peer protocol; is it the right port?",
     "closed": "The program at {address} closed the connection without a response: it is not a peer, or it rejects "
     "connections from this address; check the port, and its --allow and --deny lists.",
-    "wrong-clock": "The clocks of this peer and the peer at {address} differ by more than a day; correct the wrong clock.",
-    "other-directory": "Only one of this peer and the peer at {address} uses --max-known; use --max-known for both, or for neither.",
-    "not-admitted": "The peer at {address} does not admit this peer, or this peer does not admit it; check --network-key-file, "
-    "and the --allow and --deny lists of both.",
-    "no-tls": "The peer at {address} and this peer do not agree on encryption; use --plaintext for both, or for neither.",
+    "wrong-clock": "The clocks of this peer and the peer at {address} differ by more than a day; correct the wrong "
+    "clock.",
+    "other-directory": "Only one of this peer and the peer at {address} uses --max-known; use --max-known for both, or "
+    "for neither.",
+    "not-admitted": "The peer at {address} does not admit this peer, or this peer does not admit it; check "
+    "--network-key-file, and the --allow and --deny lists of both.",
+    "no-tls": "The peer at {address} and this peer do not agree on encryption; use --plaintext for both, or for "
+    "neither.",
     "not-joined-yet": "The peer at {address} has not joined the network {network} itself yet.",
     "too-many-links": "The peer at {address} has reached its connection limit.",
     "foreign-lan": "The peer at {address} is unknown, and one of the two is not on its trusted LAN; to merge their "
@@ -103,19 +107,19 @@ _LET_IN = (
     "peers can join through a publicly reachable peer."
 )
 _MET = {
-    "refused": "The connection was refused by {host}, which has no reachable peer on port {port}. If a peer runs there, it "
-    "may listen on loopback only: start it with --lan, or in Python with Network(lan=True).",
-    "silence": "The connection to {address} timed out: the machine is off or has changed its address, or a firewall there "
-    "or a router drops connections to port {port}. Allow that port, or join through a peer that both can reach.",
-    "no-way": f"No route to {{host}}: the machine is off or on another private network, or the Wi-Fi isolates its clients; "
-    f"try the main Wi-Fi, or a phone's hotspot.{machine.LOCAL_NETWORK}",
+    "refused": "The connection was refused by {host}, which has no reachable peer on port {port}. If a peer runs "
+    "there, it may listen on loopback only: start it with --lan, or in Python with Network(lan=True).",
+    "silence": "The connection to {address} timed out: the machine is off or has changed its address, or a firewall "
+    "there or a router drops connections to port {port}. Allow that port, or join through a peer that both can reach.",
+    "no-way": f"No route to {{host}}: the machine is off or on another private network, or the Wi-Fi isolates its "
+    f"clients; try the main Wi-Fi, or a phone's hotspot.{machine.LOCAL_NETWORK}",
     "no-network": "This machine has no network through which to reach {host}; is it connected?",
 }
 """The explanation for an unreachable address, by dial error."""
 _MET_OUTSIDE = {
     "refused": "The connection was refused by {host}, which has no reachable peer on port {port}. " + _LET_IN,
-    "silence": "The connection to {address} timed out: the machine is off, or a firewall drops connections to port {port}. "
-    + _LET_IN,
+    "silence": "The connection to {address} timed out: the machine is off, or a firewall drops connections to port "
+    "{port}. " + _LET_IN,
     "no-way": "No route to {host} across the Internet: that machine, or a link on the path, is down.",
 }
 """The explanations that differ for a public address."""
