@@ -1,4 +1,4 @@
-"""Sends the first request of a round, and tells a member's denial from a temporary failure."""
+"""Sends the first request of a round, and distinguishes a member's denial from a temporary failure."""
 
 from __future__ import annotations
 
@@ -9,23 +9,27 @@ from twisted_p2p.errors import AskError, PeerAway
 from twisted_p2p.nodes.pull.failures import Busy, Unavailable, Unsupported
 from twisted_p2p.nodes.pull.puller import redial_soon
 from twisted_p2p.nodes.pull.source import Source
+from twisted_p2p.nodes.wireerrors import HANDLER_FAILED
 
 TEMPORARY = frozenset(
     {
         "It has answered, but the answer is lost.",
         "It does not admit this peer.",
         "It was restarted before this arrived. Try again in a moment.",
-        "The callback there has failed: the log of that peer says why.",
+        HANDLER_FAILED,
         "This peer is stopping.",
     }
 )
-"""The error texts, apart from "busy", by which twisted_p2p refuses a topic that it may support."""
+"""The error texts, apart from "busy", by which twisted_p2p refuses a topic that it may support.
+
+Released peers send these texts, so they must not be reworded.
+"""
 
 
 async def ask_summary(shell: IPeerShell, source: Source, request: Any, reply_type: Any, max_bytes: int) -> Any:
-    """Like `Source.ask`, for a job without retries, but an unknown error text raises `Unsupported`.
+    """Send a request like `Source.ask`, for a job without retries, but raise `Unsupported` for an unknown error text.
 
-    The protocol has no error codes, so another implementation refuses a topic that it lacks in its own words.
+    The protocol has no error codes, so another implementation refuses a topic that it lacks with its own text.
     """
     try:
         return await source.ask(request, reply_type, max_bytes)
