@@ -1,1 +1,1 @@
-"""Broadcasts: bundles are pushed along a tree (Plumtree), and missing ones are found by comparing."""
+"""Reliable broadcast: Plumtree pushes bundles along a spanning tree, and anti-entropy finds the missing ones."""

@@ -1,12 +1,12 @@
-"""Anti-entropy: two peers compare what they have, by digests, and each learns what it lacks.
+"""Anti-entropy: two peers exchange digests to find the records and bundles that each of them lacks.
 
-On a new neighbour link both ends send a digest of their positions, and then the positions in those buckets that differ.
-After that each end knows which bundle of each stream the other end wants next, and bundles may be sent. If one end has
-told lower positions it asks for the missing bundles by a GRAFT.
+On a new neighbour link, both ends send a digest of their positions, and then the positions in the buckets that differ.
+After this initial sync, each end knows which bundle of each stream the other end expects next, and the link goes live.
+An end that reported a lower position requests the missing bundles with a GRAFT.
 
-Later two peers compare their directories and positions now and then, and after each probe: first the roots, then the
-digests, then the entries that differ. If one end lacks something, and does not get it within the graft time-out, it
-asks for it. If the two ends are no neighbours, it asks to become one.
+Peers also compare their directories and positions periodically and after each probe: first the roots, then the digests,
+then the entries that differ. A peer requests any missing bundle that does not arrive within the graft timeout. If the
+two peers are not neighbours, it requests a neighbour link.
 """
 
 from __future__ import annotations
@@ -34,19 +34,19 @@ from twisted_p2p.core.wire import Digest, NodesInNetwork, Position, Roots
 Hashes = dict[int, str]
 
 _LOOKS = 4
-"""After so many comparisons without progress two peers are taken for parts of a split network."""
+"""The number of comparison rounds without progress after which two peers assume a network partition."""
 
 
 @attrs.define(eq=False, repr=False)
 class Sync:
-    """The first comparison on a neighbour link.
+    """The state of the first comparison on a neighbour link.
 
     Attributes:
-        ours: the hashes of our positions that we have sent.
-        theirs: the hashes of the other end; None before they have come.
-        own: the position of our own stream in `ours`.
-        told: the positions that we have sent; None before we have sent our hashes.
-        heard: the positions that the other end has sent.
+        ours: The bucket hashes of our positions, as sent.
+        theirs: The neighbour's bucket hashes, or None until they arrive.
+        own: The position of our own stream when `ours` was computed.
+        sent: The positions that we sent, or None until we have sent our hashes.
+        received: The positions that the neighbour sent.
     """
 
     flow: Flow
@@ -59,14 +59,14 @@ class Sync:
 
 @attrs.define(eq=False, repr=False)
 class Comparison:
-    """A later comparison, which looks at the positions of both ends several times.
+    """The state of a later comparison, which can take several rounds.
 
     Attributes:
-        ours: our positions at the first look.
-        theirs: the positions of the other end at the first look.
-        looks: how many looks there were.
-        told: the positions of the other end at the present look.
-        buckets: the buckets that differ at the present look.
+        ours: Our positions in the first round.
+        theirs: The remote positions in the first round.
+        rounds: The number of rounds started.
+        received: The remote positions in the current round.
+        buckets: The buckets that differ in the current round.
     """
 
     ours: dict[Stream, int] = attrs.field(factory=dict)
@@ -78,7 +78,7 @@ class Comparison:
 
 @attrs.define(eq=False, repr=False)
 class AntiEntropy:
-    """Compares our directory and positions with those of other peers, so that all become equal."""
+    """Compares the local directory and positions with those of other peers, so that all peers converge."""
 
     turn: Turn
     membership: Membership
@@ -88,21 +88,20 @@ class AntiEntropy:
     catchup: CatchUp
     baseline: Baseline
     on_split: Callable[[Link], None]
-    """Called with a link to a peer that is no neighbour, if the two peers are in different parts of a split network."""
+    """Called with a link to a non-neighbour that is on the other side of a network partition."""
     on_live: Callable[[], None]
-    """Called when the first comparison on a neighbour link is done, so that bundles can be sent on it."""
+    """Called when a neighbour link has finished its initial sync and can carry bundles."""
     _syncs: dict[int, Sync] = attrs.field(factory=dict)
     _compared: dict[int, Comparison] = attrs.field(factory=dict)
 
     def start(self) -> None:
-        """Begin to compare with a random neighbour now and then."""
+        """Schedule the next periodic comparison with a random neighbour."""
         self.turn.now_and_then(self.turn.config.sync_interval, self._compare_with_neighbour)
 
-    # --- a new neighbour link
+    # --- initial sync on a new neighbour link
 
     def neighbour_up(self, link: Link) -> None:
-        """A link has become a neighbour's. Compare directories now, and positions as soon as both ends have a
-        baseline."""
+        """Compare directories with a new neighbour now, and positions once both ends have a baseline."""
         self.spread.sender.open(link)
         self._compared.pop(link.id, None)
         self.links.send(link, self._roots(answer=False))
@@ -112,7 +111,7 @@ class AntiEntropy:
             self._begin(link)
 
     def lost(self, link: Link) -> None:
-        """A link has ended."""
+        """Drop all broadcast state of a closed link."""
         self._syncs.pop(link.id, None)
         self._compared.pop(link.id, None)
         self.spread.sender.close(link)
@@ -120,7 +119,7 @@ class AntiEntropy:
         self.baseline.lost(link)
 
     def compare_all(self) -> None:
-        """We have a baseline now: compare positions on the neighbour links that were waiting for it."""
+        """Start the initial sync on the neighbour links that were waiting for our baseline."""
         for flow in [*self.spread.flows.values()]:
             if not flow.live:
                 self._begin(flow.link)
@@ -133,14 +132,14 @@ class AntiEntropy:
         elif sync.told is not None:
             return
         sync.ours, sync.told, sync.own = hashes, {}, self.positions.of(self.spread.own)
-        # From here on the flow notes what moves, since our digest does not have it.
+        # From now on, the flow records the streams that advance, because the digest does not include those changes.
         sync.flow.level_on_all()
         self.links.send(link, self._digest("streams", hashes))
         if sync.theirs is not None:
             self._tell(link, sync)
 
     def on_digest(self, link: Link, frame: Digest) -> None:
-        """The other end has sent the hashes of its directory, or of its positions."""
+        """Handle the bucket hashes of a peer's directory or positions."""
         theirs = _numbered(frame.buckets)
         if theirs is None:
             self.links.hang_up(link, Reason.BAD_FRAME)
@@ -168,7 +167,7 @@ class AntiEntropy:
             self._tell(link, sync)
 
     def _tell(self, link: Link, sync: Sync) -> None:
-        """Both ends know now in which buckets their positions differ: send ours in these buckets."""
+        """Send our positions in the buckets that differ, now that both ends have exchanged digests."""
         buckets = differing(sync.ours, sync.theirs or {})
         if not buckets:
             self._go_live(link, sync)
@@ -176,8 +175,7 @@ class AntiEntropy:
         sync.told = self._send_positions(link, buckets)
 
     def _go_live(self, link: Link, sync: Sync) -> None:
-        """Both ends know now which bundles the other one wants next: begin to send bundles, and ask for those that we
-        lack."""
+        """Finish the initial sync: start sending bundles, and request the missing ones."""
         told = sync.told or {}
         del self._syncs[link.id]
         self._prove_own_stream(sync, told)
@@ -188,13 +186,13 @@ class AntiEntropy:
             if theirs > told.get(stream, 1):
                 self.catchup.behind(link, stream, theirs)
         if link.attempt.is_arranged and sync.flow.eager:
-            # Each end of a hole-punched link decides by itself whether it starts as lazy: see `Sender.open`.
+            # Each end of a hole-punched link decides independently whether it starts lazy. See `BundleSender.open`.
             self.catchup.grafts.stay_eager(link)
         self.spread.is_heard()
         self.on_live()
 
     def _prove_own_stream(self, sync: Sync, told: dict[Stream, int]) -> None:
-        """Learn from the first neighbour whether our log is an old copy, which lacks bundles of our own stream."""
+        """Use the first neighbour's position to detect a stale log that lacks bundles of our own stream."""
         own = self.spread.own
         is_equal = own not in told and own not in sync.heard
         theirs = sync.own if is_equal else sync.heard.get(own, 1)
@@ -202,7 +200,7 @@ class AntiEntropy:
             told[own], sync.heard[own] = self.positions.of(own), theirs
 
     def on_nodes_in_network(self, link: Link, frame: NodesInNetwork) -> bool:
-        """Take records, claims, and perhaps a page of the baseline; False if a signature was bad."""
+        """Merge records, claims and any page of the baseline. Return False if a signature is invalid."""
         before, is_page = self.membership.digest.root(), self.baseline.is_page(link, frame)
         if not self.membership.merge(frame.nodes, frame.claims, "" if is_page else link.peer):
             return False
@@ -212,7 +210,7 @@ class AntiEntropy:
             self.baseline.take_page(link, frame)
         return True
 
-    # --- later comparisons
+    # --- periodic comparisons
 
     def _compare_with_neighbour(self) -> None:
         self.start()
@@ -221,25 +219,25 @@ class AntiEntropy:
             self.compare(self.turn.rng.choice(live))
 
     def compare(self, link: Link) -> None:
-        """Compare directory and positions with the other end of an open link."""
+        """Start comparing the directory and positions with the peer on an open link."""
         self._compared[link.id] = Comparison()
         self.links.send(link, self._roots(answer=True))
 
     def compare_with_neighbours(self) -> None:
-        """Ask all neighbours what they have. `is_comparing` is true until they have answered."""
+        """Start a comparison with every neighbour. `is_comparing` is true until all have responded."""
         for flow in self.spread.flows.values():
             if flow.live and flow.link.id not in self._compared:
                 self.compare(flow.link)
 
     @property
     def is_comparing(self) -> bool:
-        """Whether the answer of a neighbour is still awaited."""
+        """Whether a neighbour's response is still outstanding."""
         return any(flow.live and number in self._compared for number, flow in self.spread.flows.items())
 
     def compare_once(self, link: Link) -> None:
-        """Compare directories with the genesis, and end the link soon.
+        """Compare directories with the genesis, and close the link shortly afterwards.
 
-        A newcomer has its directory from a peer that another peer has named. But its user has named the genesis, and
+        A new peer receives its directory from a peer that it was referred to. Its user, however, chose the genesis and
         trusts it.
         """
         if self.membership.is_sample:
@@ -249,7 +247,7 @@ class AntiEntropy:
             self.turn.timers.after(self.turn.config.graft_timeout, lambda: self._done(link))
 
     def on_roots(self, link: Link, frame: Roots) -> None:
-        """The other end has sent its roots. Where they differ from ours, send more details."""
+        """Handle a peer's root hashes, and send a digest for each root that differs."""
         if frame.answer:
             self.links.send(link, self._roots(answer=False))
         if frame.nodes != self.membership.digest.root() and not self.membership.is_sample:
@@ -258,7 +256,8 @@ class AntiEntropy:
             self.spread.sender.level_on_all(link)
         comparison = self._compared.get(link.id)
         if comparison is None or comparison.looks or (link.is_asked and not link.is_neighbour):
-            # Where we have asked to be neighbours, our digest would be taken for the first one of those.
+            # While our neighbour request is pending, the peer would mistake our digest for the start of an initial
+            # sync.
             return
         if frame.streams == self.positions.digest.root() or not self.baseline.is_there:
             self._compared_equal(link)
@@ -271,8 +270,7 @@ class AntiEntropy:
         self.links.send(link, self._digest("streams", self.positions.digest.hashes()))
 
     def on_positions(self, link: Link, frame: wire.Positions) -> None:
-        """The other end has sent positions: for the first comparison, for a later one, or because it has found us
-        behind."""
+        """Handle positions sent for the initial sync, for a later comparison, or because we are behind the sender."""
         told = {(origin, epoch): position for origin, epoch, position in frame.streams}
         sync, comparison = self._syncs.get(link.id), self._compared.get(link.id)
         if sync is not None:
@@ -288,15 +286,17 @@ class AntiEntropy:
             self._behind(link, told)
 
     def _is_bounded(self, link: Link, told: dict[Stream, int]) -> bool:
-        """Whether a peer claims no more positions than any peer may keep. If it does, its link ends."""
+        """Return whether a peer has reported at most `max_streams` positions. Otherwise close its link."""
         if len(told) > self.turn.config.max_streams:
             self.links.hang_up(link, Reason.BAD_FRAME)
             return False
         return True
 
     def _looked(self, link: Link, comparison: Comparison) -> None:
-        """All positions of a look have come. If a stream of ours is in a bucket that differs, and the other end has not
-        named it, the other end is at position 1."""
+        """Evaluate a round whose positions have all arrived.
+
+        If the peer did not list a stream that we have in a differing bucket, its position in that stream is 1.
+        """
         for bucket in comparison.buckets:
             for origin, epoch, _ in self.positions.in_bucket(bucket):
                 comparison.told.setdefault((origin, epoch), 1)
@@ -308,14 +308,14 @@ class AntiEntropy:
             self._later_look(link, comparison)
 
     def _look_at_neighbour(self, link: Link, comparison: Comparison) -> None:
-        """A comparison with a neighbour is done: ask for what we lack, and tell it what it lacks."""
+        """Finish a comparison with a neighbour: request what we lack, and send the positions in which we are ahead."""
         del self._compared[link.id]
         self._behind(link, comparison.told)
         back = [(*s, self.positions.of(s)) for s, there in comparison.told.items() if there < self.positions.of(s)]
         self._send_pages(link, back, [], answers=False)
 
     def on_frontier(self, link: Link, frame: wire.Frontier) -> None:
-        """A neighbour tells its positions on a lazy link, on which it does not push bundles."""
+        """Handle the positions that a neighbour announces on a lazy link in place of bundles."""
         if link.is_neighbour:
             self._behind(link, {(origin, epoch): position for origin, epoch, position in frame.streams})
 
@@ -328,7 +328,7 @@ class AntiEntropy:
                 self.catchup.behind(link, stream, position, patient=True)
 
     def _first_look(self, link: Link, comparison: Comparison) -> None:
-        """The other end is no neighbour. Look again later, when bundles that are on their way have arrived."""
+        """Record the first round with a non-neighbour, and compare again once the bundles in transit have arrived."""
         comparison.theirs = comparison.told
         comparison.ours = {stream: self.positions.of(stream) for stream in comparison.told}
         self._look_later(link, comparison)
@@ -341,11 +341,11 @@ class AntiEntropy:
         self.turn.timers.after(self.turn.config.graft_timeout, again)
 
     def _later_look(self, link: Link, comparison: Comparison) -> None:
-        """Decide whether a path of neighbours leads from the other peer to us.
+        """Decide whether the overlay still connects the two peers.
 
-        There is none if one of the two is still behind, and has received nothing of what it lacked. A peer that is
-        catching up receives some of it. It must not become a neighbour of every peer that finds it behind: it would
-        lose those neighbours that serve it.
+        It does not if either peer is still behind and has received none of its missing bundles. A peer that is catching
+        up does receive some. It must not become a neighbour of every peer that finds it behind, because it would lose
+        the neighbours that are serving it.
         """
         ours, theirs, told = comparison.ours, comparison.theirs, comparison.told
         is_behind = gets_on = False
@@ -385,8 +385,7 @@ class AntiEntropy:
         return Digest("nodes" if of == "nodes" else "streams", buckets)
 
     def _send_facts(self, link: Link, buckets: list[int]) -> None:
-        """Send records and claims of these buckets, as many as fit into a page. The other end asks again while there is
-        news."""
+        """Send up to one page of the records and claims in `buckets`. The peer asks again while it gets new entries."""
         peers, size = (
             [peer for bucket in buckets for peer in self.membership.digest.keys(bucket)],
             self.turn.config.page,
@@ -398,13 +397,13 @@ class AntiEntropy:
             self.links.send(link, facts(self.membership, peers))
 
     def _send_positions(self, link: Link, buckets: list[int]) -> dict[Stream, int]:
-        """Send our positions in these buckets, and return them."""
+        """Send our positions in `buckets`, and return them."""
         positions = [position for bucket in buckets for position in self.positions.in_bucket(bucket)]
         self._send_pages(link, positions, buckets, answers=True)
         return {(origin, epoch): position for origin, epoch, position in positions}
 
     def _send_pages(self, link: Link, positions: list[Position], buckets: list[int], answers: bool) -> None:
-        """Send positions in pages. If there are none, an empty page is sent only if it `answers` a question."""
+        """Send positions in pages. Send an empty page only as a response, as indicated by `is_response`."""
         size = self.turn.config.page
         for begin in range(0, max(len(positions), int(answers)), size):
             more = begin + size < len(positions)
@@ -412,7 +411,7 @@ class AntiEntropy:
 
 
 def _numbered(buckets: dict[str, str]) -> Hashes | None:
-    """The hashes of a frame by the number of their bucket; None if a key is no bucket."""
+    """Return a frame's hashes by bucket number, or None if a key is not a valid bucket number."""
     try:
         numbered = {int(key): value for key, value in buckets.items()}
     except ValueError:

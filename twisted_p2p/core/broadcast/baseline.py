@@ -1,12 +1,13 @@
-"""The baseline: a newcomer gets the directory, and the position of every stream, from a neighbour, page by page.
+"""Initial state transfer: a new peer fetches the directory and all stream positions from a neighbour, in pages.
 
-From these positions on the newcomer misses nothing. If it wants earlier messages, too, it asks several neighbours,
-since their logs may reach back differently far: each stream then begins at the earliest bundle that one of them has.
+These positions are the peer's *baseline*: it misses no bundle from there on. A peer that also wants history asks
+several neighbours, because their logs may go back to different points. Each stream then starts at the earliest bundle
+that any of them holds.
 
-A peer that may begin the network (a genesis) is ready alone, so it must miss nothing from its own start on. When it
-meets others it asks for what they have received since then. It takes a stream from its first bundle if the stream was
-begun together with its own, or later: several such peers may start together, and each may broadcast before it meets the
-others.
+A peer that may create the network (a genesis) is ready while alone, so it must miss nothing from its own start onwards.
+When it finds other peers, it requests what they have received since then. It takes a stream from its first bundle if
+that stream started at about the same time as its own, or later: several genesis peers may start together, and each may
+broadcast before it finds the rest.
 """
 
 from __future__ import annotations
@@ -28,14 +29,16 @@ from twisted_p2p.core.turn import Turn
 from twisted_p2p.core.wire import GiveNodesInNetwork, History, NodesInNetwork, Position
 
 _GIVERS = 4
-"""How many neighbours are asked for earlier messages at most."""
+"""The maximum number of neighbours that are asked for history."""
 TOGETHER = 60.0
-"""Two peers have started together if there are no more seconds between their starts."""
+"""Peers that start at most this many seconds apart count as having started together."""
 
 
 def facts(membership: Membership, peers: Iterable[str]) -> NodesInNetwork:
-    """The records and claims of these peers that we hold. For each claim the record of its accuser is added: without
-    that record other peers ignore the claim."""
+    """Return a frame with the records and claims that we hold for `peers`.
+
+    The frame includes the record of each claim's accuser, without which the receiver would ignore the claim.
+    """
     held = membership.entries
     claims = {peer: held[peer].claim for peer in peers}
     accusers = [claim.accuser for claim in claims.values() if claim is not None and claim.accuser in held]
@@ -43,30 +46,30 @@ def facts(membership: Membership, peers: Iterable[str]) -> NodesInNetwork:
     found = [claim for claim in claims.values() if claim is not None]
     for accuser in dict.fromkeys(claim.accuser for claim in found if claim.accuser not in held):
         if (former := membership.former_accusers.get(accuser)) is not None:
-            # With its own claim, so that the receiver does not take it for alive.
+            # Include the claim against the accuser, so that the receiver does not consider it alive.
             records.append(former.record)
             found += [former.claim] if former.claim is not None else []
     return NodesInNetwork(records, found)
 
 
 class Phase(enum.Enum):
-    """Where our baseline is from. A peer that leaves keeps its phase, since it serves others until the end."""
+    """The source of the baseline. A leaving peer keeps its phase, because it serves other peers until it stops."""
 
     JOINING = enum.auto()
-    """We have no baseline yet: we are joining, or have only been started."""
+    """There is no baseline yet: the peer is joining or has just started."""
     ALONE = enum.auto()
-    """The baseline is our own, and we have never met anybody. If we meet a network, we take over its baseline."""
+    """The peer has its own baseline and has never met another peer. If it finds a network, it adopts that baseline."""
     MEMBER = enum.auto()
-    """The baseline is that of a network of several peers."""
+    """The baseline is shared by a network of several peers."""
 
 
 @attrs.define(eq=False, repr=False)
 class Baseline:
-    """Gets our baseline from neighbours, and gives it to newcomers.
+    """Fetches the baseline from neighbours, and serves it to new peers.
 
     Attributes:
-        phase: where our baseline is from; only the methods below change it.
-        wanted: which messages from before our join the user wants; None: none.
+        phase: The source of the baseline. Only the methods of this class change it.
+        wanted: The history from before the join that the user wants, or None.
     """
 
     turn: Turn
@@ -75,72 +78,70 @@ class Baseline:
     positions: Positions
     spread: EagerPush
     on_adopted: Callable[[], None]
-    """Called when we have taken over the baseline of a network."""
+    """Called after adopting the baseline of a network."""
     on_there: Callable[[], None]
-    """Called when we have a baseline, and can compare positions."""
+    """Called once there is a baseline, so that positions can be compared."""
     phase: Phase = Phase.JOINING
     wanted: History | None = None
 
     _equal_since: float | None = None
-    """Since when we have been one of several peers that may begin the network together, by `turn.now`; None if we join
-    one as a newcomer."""
+    """The `turn.now` at which this peer became one of the possible founders of the network, or None for a joining peer.
+    """
     _waiting: list[Link] = attrs.field(factory=list)
-    """Neighbours that can give us their baseline."""
+    """The neighbours that can serve a baseline."""
     _asked: Link | None = None
-    """The neighbour whose pages we are getting."""
+    """The neighbour that is currently sending pages."""
     _after: str = ""
-    """The last peer of the latest page. If another neighbour has to go on, it begins behind this peer."""
+    """The last peer id of the latest page. If another neighbour takes over, it continues after this id."""
     _begun: dict[Stream, tuple[int, int]] = attrs.field(factory=dict)
-    """For each stream that our pages have named: the bundle at which we have started it, and its position there."""
+    """For each stream listed in a page: the seq at which we started it, and its position in that page."""
     _givers: int = 0
-    """How many neighbours have given us all their pages."""
+    """The number of neighbours that have sent all their pages."""
     _gathers_until: float | None = None
-    """Until when we wait for more neighbours that can be asked for earlier messages."""
+    """The deadline for collecting more neighbours to ask for history."""
 
     _histories: dict[int, tuple[float, dict[Stream, int]]] = attrs.field(factory=dict)
-    """For each link whose other end wants earlier messages: where each stream begins for that peer, and when we looked
-    that up."""
+    """For each link whose peer requested history: the time of the lookup, and the first seq of each stream."""
     _lookups: TokenBuckets = attrs.field(init=False)
-    """How often we may look up earlier messages, for all peers together: that costs us much, and the asking peer
-    nothing."""
+    """The rate limit on history lookups, shared by all peers. A lookup is expensive to serve and free to request."""
 
     def __attrs_post_init__(self) -> None:
         config = self.turn.config
         self._lookups = TokenBuckets(config.histories_burst, config.histories_interval)
 
-    # --- how far we are
+    # --- phases
 
     @property
     def is_there(self) -> bool:
-        """Whether we have a baseline, be it our own or that of a network."""
+        """Whether there is a baseline, either our own or a network's."""
         return self.phase is not Phase.JOINING
 
     @property
     def is_member(self) -> bool:
-        """Whether we have the baseline of a network of several peers."""
+        """Whether the baseline is shared by a network of several peers."""
         return self.phase is Phase.MEMBER
 
     def resume(self) -> None:
-        """We were a member before this start, and have all positions from our log."""
+        """Continue as a member after a restart, with all positions restored from the log."""
         self.phase = Phase.MEMBER
 
     def be_alone(self) -> None:
-        """There is no network whose baseline we could take over, so our own positions are the baseline."""
+        """Use our own positions as the baseline, because there is no network to adopt one from."""
         self.be_equal()
         self._begin(Phase.ALONE)
 
     def be_equal(self) -> None:
-        """Miss nothing of what others say from now on: the peers that let us in may have started together with us."""
+        """Miss no broadcast from now on, because the peers that admit us may have started at the same time."""
         if self._equal_since is None:
             self._equal_since = self.turn.now
 
     def met(self) -> None:
-        """Another peer has the same baseline as we from now on, so it is that of a network."""
+        """Record that another peer now shares our baseline, which makes it a network's baseline."""
         if self.phase is Phase.ALONE:
             self.phase = Phase.MEMBER
 
     def give_up(self) -> None:
-        """We are to join a network, so we drop the baseline that we had alone."""
+        """Discard the baseline that we had while alone, in order to join a network."""
         self._equal_since = None
         self.phase = Phase.JOINING
 
@@ -152,8 +153,7 @@ class Baseline:
     # --- links
 
     def lost(self, link: Link) -> None:
-        """A link has ended, or is no neighbour's any more. If we were getting pages on it, another neighbour has to go
-        on."""
+        """Forget a link that closed or is no longer a neighbour link. If it was sending pages, ask another neighbour."""
         self._histories.pop(link.id, None)
         if not self.membership.is_alive(link.peer):
             self.membership.where.presence.went(link.peer)
@@ -163,16 +163,16 @@ class Baseline:
             self._asked = None
             self._ask()
 
-    # --- a newcomer asks
+    # --- requesting a baseline
 
     def ask(self, link: Link) -> None:
-        """This neighbour has a baseline. Ask for it, unless another neighbour is giving us its own."""
+        """Request this neighbour's baseline, or queue the neighbour if another transfer is in progress."""
         if link not in self._waiting:
             self._waiting.append(link)
             self._ask()
 
     def _ask(self) -> None:
-        """Ask the next neighbour for its pages. If it takes too long, another one is asked for the rest."""
+        """Request pages from the next neighbour. After a timeout, another neighbour is asked for the rest."""
         if self._asked is not None:
             return
         if not self._waiting:
@@ -190,10 +190,10 @@ class Baseline:
         self.links.send(link, GiveNodesInNetwork(self._after, self._wanted_from(link)))
 
     def _wanted_from(self, link: Link) -> History | None:
-        """Which earlier messages we ask this neighbour for: those that our user wants, or all since our own start."""
+        """Return the history to request on `link`: what the user wants, or else everything since our own start."""
         if self.wanted is not None or self._equal_since is None:
             return self.wanted
-        # The question is under way for less time than it took to open the link.
+        # The request is in transit for less time than it took to open the link.
         on_its_way = min(self.turn.now - link.since, self.turn.config.handshake_timeout)
         return History(age=self.turn.now - self._equal_since + on_its_way)
 
@@ -206,8 +206,10 @@ class Baseline:
             self._ask()
 
     def _is_gathering(self) -> bool:
-        """Whether to wait for more neighbours before we ask for earlier messages: the first one may have joined just
-        now, and have none."""
+        """Return whether to wait for more neighbours before requesting history.
+
+        The first neighbour may have only just joined, and have no history.
+        """
         pause = self.turn.config.refill_interval
         if self._gathers_until is None:
             self._gathers_until = self.turn.now + pause
@@ -215,11 +217,11 @@ class Baseline:
         return self.turn.now < self._gathers_until
 
     def is_page(self, link: Link, frame: NodesInNetwork) -> bool:
-        """Whether this frame is a page of the baseline that we have asked for."""
+        """Return whether `frame` is a page of the requested baseline."""
         return link is self._asked and frame.streams is not None
 
     def take_page(self, link: Link, frame: NodesInNetwork) -> None:
-        """Begin the streams of a page, and ask for the next page."""
+        """Start the streams listed in a page, and request the next page."""
         history = frame.history if self._wanted_from(link) is not None else ()
         begins = {(origin, epoch): first for origin, epoch, first in history}
         for origin, epoch, position in frame.streams or ():
@@ -234,15 +236,15 @@ class Baseline:
 
     @staticmethod
     def _is_of_together(epoch: int, start: float) -> bool:
-        """Whether a stream was begun together with a peer that started at this date, or later."""
+        """Return whether a stream started together with a peer that started at the Unix time `start`, or later."""
         return epoch >= (start - TOGETHER) * 1000
 
     def _begin_stream(self, stream: Stream, first: int, position: int) -> None:
-        """Begin a stream of a page at bundle `first`. Bundles from `position` on are broadcast after our join."""
+        """Start a stream at seq `first`. Bundles from `position` onwards are broadcast after our join."""
         begun = self._begun.get(stream)
         if begun is not None:
-            # Another neighbour's page has started it. It can start earlier only while nothing of it is delivered, and a
-            # genesis may already receive bundles on a live link.
+            # Another neighbour's page has already started this stream. Its start can move back only while nothing has
+            # been delivered, and a genesis may already be receiving bundles on a live link.
             if first < begun[0] == self.positions.of(stream):
                 self.spread.begin_replayed(stream, first, begun[1])
                 self._begun[stream] = first, begun[1]
@@ -254,7 +256,7 @@ class Baseline:
             self._begun[stream] = first, position
 
     def _given(self, link: Link) -> None:
-        """All pages of one neighbour are there. If we want earlier messages, other neighbours are asked, too."""
+        """Finish the transfer from one neighbour. If history is wanted, continue with further neighbours."""
         self._givers += 1
         self._waiting.remove(link)
         if self.wanted is None or self._givers >= _GIVERS:
@@ -269,10 +271,10 @@ class Baseline:
         self.on_adopted()
         self._begin(Phase.MEMBER)
 
-    # --- a newcomer is answered
+    # --- serving a baseline
 
     def on_give_nodes_in_network(self, link: Link, frame: GiveNodesInNetwork) -> None:
-        """Answer with a page of the directory and of our positions, in the order of peer ids."""
+        """Respond with a page of the directory and of our positions, ordered by peer id."""
         if not (self.is_there and self._may_look_up(link, frame)):
             self.turn.counts["baseline_not_given"] += 1
             return
@@ -293,15 +295,15 @@ class Baseline:
         history = [(origin, epoch, begins[origin, epoch]) for origin, epoch, _ in streams if (origin, epoch) in begins]
         self.links.send(link, NodesInNetwork(page.nodes, page.claims, streams, following, history=history))
         if following is None and link.is_neighbour:
-            # Its application may be told that it has joined before its record is here. It gets what we say from now on.
+            # The new peer may report its join before its record arrives here. It receives our broadcasts from now on.
             self.membership.where.presence.came(link.peer)
 
     def _for_genesis(self, streams: list[Position], start: float) -> list[Position]:
-        """The positions for a genesis that started at this date, and was alone until now.
+        """Return the positions to send to a genesis that started at the Unix time `start` and has been alone since.
 
-        What we have broadcast while we had no neighbour has reached nobody, so we give the position where that begins.
-        A genesis takes streams as a whole that were begun together with it. One of an earlier version does so only if
-        we say that they are at 1.
+        Bundles that we broadcast without a neighbour have reached no peer, so report the position of the first of them.
+        A genesis takes whole streams that started together with it, but an older release does so only if their reported
+        position is 1.
         """
         unheard = self.spread.unheard
         return [
@@ -310,16 +312,15 @@ class Baseline:
         ]
 
     def _may_look_up(self, link: Link, frame: GiveNodesInNetwork) -> bool:
-        """Whether we can look up earlier messages now. If not, the newcomer gets no answer, and asks another peer or
-        again."""
+        """Return whether the rate limit allows this request. If not, it is ignored, and the new peer retries."""
         is_free = frame.history is None or link.id in self._histories
         return is_free or self._lookups.try_take("", self.turn.now)
 
     def _history(self, link: Link, frame: GiveNodesInNetwork, is_last: bool) -> dict[Stream, int]:
-        """Where each stream begins among the earlier messages that a newcomer wants.
+        """Return the first seq of each stream within the requested history.
 
-        All of them are looked up for the first page. For later pages we add what has come since then: the positions in
-        these pages are behind it.
+        The first page looks up all streams. Later pages add the bundles that have arrived since, because the positions
+        in those pages are past them.
         """
         if frame.history is None:
             return {}
@@ -334,8 +335,7 @@ class Baseline:
         return begins
 
     def _by_peer(self, after: str) -> Iterator[tuple[str, list[Position]]]:
-        """All peers behind `after` of which we know a record or streams, sorted by id, with the positions of their
-        streams."""
+        """Yield each peer after `after` that has a record or streams here, in id order, with its stream positions."""
         for bucket in range(bucket_of(after) if after else 0, BUCKETS):
             found: dict[str, list[Position]] = {peer: [] for peer in self.membership.digest.keys(bucket)}
             for position in self.positions.in_bucket(bucket):

@@ -1,4 +1,4 @@
-"""Tells the parts of `core.broadcast` what happens to bundles."""
+"""Dispatches bundle events to the components of `core.broadcast`."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ if TYPE_CHECKING:
 
 @attrs.define(eq=False, repr=False)
 class BundleEvents:
-    """One method for each event, which tells all parts concerned, in the order that they need.
+    """Has one method per event, which notifies the affected components in the required order.
 
-    `PeerCore` gives this object to the parts that take and send bundles, and sets the attributes below once it has made
-    the parts that are told.
+    `PeerCore` passes this object to the components that receive and send bundles, and sets its attributes once the
+    listeners exist.
 
     Attributes:
-        seek: gets in touch with the origin of a stream, or with another peer that is no neighbour.
+        seek: Contacts the origin of a stream, or another non-neighbour.
     """
 
     promises: Promises = attrs.field(init=False)
@@ -36,28 +36,28 @@ class BundleEvents:
     seek: Callable[[str], None] = attrs.field(init=False)
 
     def log_loaded(self, values: Mapping[str, int]) -> None:
-        """The peer has started, and has read these values from its log."""
+        """Handle the values that were read from the log at start-up."""
         self.receipts.waves.delivered.load(values)
 
     def published(self, stream: Stream, seq: int, groups: list[bytes]) -> None:
-        """We have made a bundle of these groups of messages."""
+        """Handle a bundle that the local peer has built from these message groups."""
         self.receipts.published(stream, seq, groups)
 
     def accepted(self, link: Link | None, stream: Stream, seq: int) -> None:
-        """We have taken the next bundle of a stream. `link`: None if we made the bundle, or had held it back."""
+        """Handle the next bundle of a stream. `link` is None if the bundle is our own or came from the reorder buffer."""
         self.tree.accepted(link, stream, seq)
         self.catchup.progressed(link, stream, seq + 1)
 
     def arrived_early(self, link: Link, stream: Stream, seq: int) -> None:
-        """A bundle has come before those that precede it in its stream."""
+        """Handle a bundle that arrived out of order."""
         self.catchup.arrived_early(link, stream, seq)
 
     def ends_gap(self, stream: Stream, seq: int) -> bool:
-        """Whether to take a bundle although those before it can't be had; then `EagerPush.skip_to` has been called."""
+        """Return whether to accept a bundle that follows a gap. If so, `EagerPush.skip_to` has been called."""
         return self.catchup.ends_gap(stream, seq)
 
     def came_again(self, flow: Flow, stream: Stream, seq: int) -> None:
-        """A neighbour has sent a bundle that we had."""
+        """Handle a duplicate bundle from a neighbour."""
         self.promises.kept(flow.link, stream)
         self.promises.serves(flow.link)
         self.tree.duplicate(flow, stream, seq)
@@ -66,13 +66,13 @@ class BundleEvents:
             self.tree.give_back(needless)
 
     def not_pushed(self, flow: Flow, stream: Stream) -> None:
-        """A stream has moved, and its new bundle is not sent on this link, since the link is lazy."""
+        """Handle a new bundle that was not sent on a link because the link is lazy."""
         self.tree.moved(flow, stream)
 
     def forgotten(self, stream: Stream) -> None:
-        """The position of a stream has been dropped."""
+        """Handle the removal of a stream's position."""
         self.catchup.forget(stream)
 
     def nobody_has(self, origin: str) -> None:
-        """No neighbour holds what we lack of this origin."""
+        """Handle missing bundles of `origin` that no neighbour holds."""
         self.seek(origin)

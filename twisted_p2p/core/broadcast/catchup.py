@@ -23,28 +23,28 @@ from twisted_p2p.core.turn import Turn
 from twisted_p2p.core.wire import Floor
 
 _UNTRUE = 2.0
-"""How much we doubt a link whose FLOOR did not help us. The FLOOR may still be true: if all logs have dropped some
-bundles, all neighbours say so."""
+"""The penalty for a FLOOR that did not help. The FLOOR may still be true: if every log has dropped some bundles, every
+neighbour reports that.
+"""
 _WHILE_BUSY = 4.0
-"""How much longer a bundle may take, as a multiple of the time-out, if its link brings other missing bundles
-meanwhile."""
+"""The extra time allowed for a bundle while its link delivers other missing bundles, as a multiple of the timeout."""
 
 
 @attrs.define(eq=False)
 class Want:
-    """A stream of which other peers have bundles that we lack.
+    """The catch-up state of a stream in which other peers are ahead.
 
     Attributes:
-        since: when we first heard of the missing bundles, or when our position last moved.
-        round_began: when we began to ask all neighbours in turn for the next bundle.
-        raised_by: the link that told us first.
-        ahead: the links whose other ends are further than we are, with their positions.
-        source: the link that we have asked last; None: we wait without asking.
-        deadline: when to ask a link, or the next one.
-        asked: the links that we have asked since our position last moved. If a link has answered that it lacks the next
-            bundle, too, the value is the first bundle that it has.
-        missing_since: when all links had been asked, and none had the next bundle.
-        resume: the bundle that must prove that the stream continues behind a gap.
+        since: When the missing bundles were first announced, or when our position last advanced.
+        round_began: When the current round of requests for the next bundle started.
+        raised_by: The link that first announced the missing bundles.
+        ahead: The remote position on each link whose peer is ahead.
+        source: The link that was asked last, or None while waiting without a request.
+        deadline: When to send the next request.
+        asked: The links asked since our position last advanced. If a peer responded that it also lacks the next bundle,
+            the value is the first seq that it holds.
+        missing_since: When a full round first failed to find the next bundle.
+        resume: The seq of the bundle that must prove that the stream continues after a gap.
     """
 
     since: float
@@ -60,8 +60,7 @@ class Want:
 
 @attrs.define(eq=False)
 class CatchUp:
-    """Finds the streams in which we are behind, asks neighbours for the missing bundles, and decides when these are
-    lost."""
+    """Tracks the streams in which we are behind, requests the missing bundles, and decides when they are lost."""
 
     turn: Turn
     membership: Membership
@@ -72,15 +71,15 @@ class CatchUp:
     events: BundleEvents
     wants: dict[Stream, Want] = attrs.field(factory=dict)
     _missing: dict[Stream, tuple[float, float]] = attrs.field(factory=dict)
-    """For streams whose next bundle was found nowhere: since when, and when we looked last."""
+    """For each stream whose next bundle no neighbour has: the times of the first and the latest failed round."""
     _origin_floors: dict[Stream, int] = attrs.field(factory=dict)
     """For wanted streams: the first bundle that the origin has reported to hold. Its link may end before the gap
     timeout does."""
     _raised: dict[int, dict[Stream, None]] = attrs.field(factory=dict)
-    """The wanted streams of which each link was the first to tell."""
+    """For each link, the wanted streams that it announced first."""
     _timer: Timer | None = None
     _sought: float = float("-inf")
-    """When we last looked for other peers."""
+    """When we last looked beyond our neighbours for missing bundles."""
     lateness: Lateness = attrs.field(default=attrs.Factory(lambda catchup: Lateness(catchup.turn), takes_self=True))
     bringers: Bringers = attrs.field(
         default=attrs.Factory(lambda catchup: Bringers(catchup.turn, catchup.spread), takes_self=True)
@@ -90,13 +89,13 @@ class CatchUp:
     def _make_grafts(self) -> Grafts:
         return Grafts(self.turn, self.links, self.spread, self.promises, self.lateness)
 
-    # --- what makes us want
+    # --- detecting missing bundles
 
     def behind(self, link: Link, stream: Stream, position: int, patient: bool = False) -> None:
-        """The other end of a link is at this position of a stream.
+        """Handle the position that the peer on `link` has reported for a stream.
 
         Args:
-            patient: the missing bundles may be on their way, so ask for them only after a time-out.
+            delay_request: The missing bundles may be in transit, so request them only after the graft timeout.
         """
         if stream == self.spread.own:
             self.turn.counts["own_stream_elsewhere"] += 1
@@ -124,11 +123,10 @@ class CatchUp:
             self._timer = self.turn.timers.after(self.lateness.timeout / 2, self._look)
 
     def _has_room(self, number: int) -> bool:
-        """Whether one more stream may be wanted because this link has told of it. If there are too many, the link with
-        the most loses one.
+        """Return whether this link may add a wanted stream, evicting one from the link with the most if necessary.
 
-        So a neighbour that invents streams does not keep out those of others, but may use all the space if nobody else
-        needs it.
+        A neighbour that invents streams therefore cannot crowd out other neighbours, but it may use all the space that
+        they do not need.
         """
         if len(self.wants) < self.turn.config.max_wants:
             return True
@@ -139,8 +137,7 @@ class CatchUp:
         return True
 
     def progressed(self, link: Link | None, stream: Stream, position: int) -> None:
-        """Our position in a stream has moved. Tell the neighbours that are level with us now, so that they push the
-        next bundles."""
+        """Handle an advance of our position, and notify the neighbours that we have caught up with so that they push."""
         if link is not None:
             self.bringers.brought(link.id, stream)
             if self.promises.are_open:
@@ -151,7 +148,7 @@ class CatchUp:
             return
         if link is not None:
             self.bringers.served(link.id)
-            # How late bundles are is learnt from those that came without a question, by links that carried them before.
+            # Sample the delay only for unrequested bundles on links that were already eager.
             if link.id not in want.asked and link.id != want.source:
                 self.lateness.came(link, want.since)
         timeout = self.turn.config.graft_timeout
@@ -167,7 +164,7 @@ class CatchUp:
             self._drop(stream)
 
     def lost(self, link: Link) -> None:
-        """A link has ended: ask others for what it should have sent."""
+        """Redirect the requests of a closed link to other neighbours."""
         self.bringers.lost(link.id)
         self.lateness.lost(link)
         self.promises.lost(link)
@@ -182,10 +179,10 @@ class CatchUp:
         if stream in self.wants:
             self._give_up(stream)
 
-    # --- asking
+    # --- requesting
 
     def _look(self) -> None:
-        """Look for links that have not sent in time what we have asked for. This is called again and again."""
+        """Retry overdue requests. This runs periodically while any stream is wanted."""
         self._timer = None
         for stream, want in list(self.wants.items()):
             if self._is_overdue(stream, want):
@@ -198,10 +195,10 @@ class CatchUp:
             self._timer = self.turn.timers.after(self.lateness.timeout / 2, self._look)
 
     def _is_overdue(self, stream: Stream, want: Want) -> bool:
-        """Whether it is time to ask a link for a stream, or to ask the next link.
+        """Return whether it is time to send the first or the next request for a stream.
 
-        The link that should bring the next bundle is not late while it brings other missing ones. If we have not asked
-        it, we wait only for a limited time.
+        The link that should deliver the next bundle is not late while it delivers other missing bundles. If that link
+        was not asked, the extra wait is limited.
         """
         now, backlog = self.turn.now, self.lateness.backlog
         if want.deadline + backlog > now:
@@ -214,15 +211,14 @@ class CatchUp:
         return self.bringers.has_paused(number, timeout)
 
     def _ask_instead(self, link: Link, stream: Stream, want: Want) -> None:
-        """This link will not send what we want: ask another one, if any has told a higher position."""
+        """Ask another link in place of `link`, or give up if no peer has reported a higher position."""
         if not want.ahead:
             self._give_up(stream)
         elif want.source == link.id:
             self._ask_next(stream, want)
 
     def _ask_next(self, stream: Stream, want: Want) -> None:
-        """Ask a link that was not asked yet, first those whose other ends are further than we are. If all were asked,
-        call `_settle`."""
+        """Ask a link that has not been asked yet, preferring peers that are ahead. If none is left, end the round."""
         fresh = [number for number in want.ahead if number not in want.asked]
         if not fresh:
             position, refusals = self.positions.of(stream), self.spread.refusals
@@ -235,15 +231,15 @@ class CatchUp:
             self._settle(stream, want)
             return
         if len(fresh) > 1:
-            # A link that has kept its word goes first.
+            # Prefer neighbours that answered earlier GRAFTs.
             least = min(map(self.promises.doubt, fresh))
             fresh = [number for number in fresh if self.promises.doubt(number) <= least]
-        # A link that is asked for something else in this turn needs no frame more, and no further link becomes eager.
+        # Prefer a link that already has a request in this turn: that saves a frame, and no further link becomes eager.
         number = self.turn.rng.choice([number for number in fresh if number in self.grafts.asks] or fresh)
         if number in want.ahead:
             self.promises.expect(number, stream)
         if not want.asked:
-            # If the bundle comes by another link all the same we have asked too early.
+            # If the bundle still arrives on another link, this request was premature.
             self.lateness.asked(number, stream, self.positions.of(stream), want.since)
         want.source = number
         want.asked[number] = None
@@ -254,12 +250,11 @@ class CatchUp:
         return [flow for flow in self.spread.flows.values() if flow.live]
 
     def _settle(self, stream: Stream, want: Want) -> None:
-        """All neighbours were asked, and none has the next bundle. Some may have later ones.
+        """End a round in which no neighbour had the next bundle, although some may have later ones.
 
-        The next bundle may still be elsewhere: a neighbour that joined late never had it. So for `gap_patience` we look
-        for other peers, first for the origin, and ask all again. If no neighbour has any later bundle either, we give
-        up: the neighbours that have told of some have not kept their word. The next comparison may bring the stream up
-        again.
+        The bundle may still exist elsewhere, because a neighbour that joined late never had it. So for `gap_patience`
+        seconds, look for other peers, starting with the origin, and repeat the round. If no neighbour has a later
+        bundle either, the announcements were false, so give up. The next comparison may raise the stream again.
         """
         if want.resume is not None and want.source is not None:
             want.asked[want.source] = None
@@ -276,10 +271,10 @@ class CatchUp:
             self._give_up(stream)
 
     def _missing_since(self, stream: Stream, is_continuous: bool) -> float:
-        """Since when the next bundle of a stream was found nowhere, even if we had given up in between.
+        """Return since when the next bundle of a stream has been unavailable, even across abandoned attempts.
 
         Args:
-            is_continuous: we have not given up since the last round. Then the time counts, however long the round took.
+            is_continuous: We have not given up since the last round, so the time counts however long the round took.
         """
         now, patience = self.turn.now, self.turn.config.gap_patience
         since, last = self._missing.get(stream, (now, now))
@@ -291,13 +286,12 @@ class CatchUp:
         return since
 
     def _resume_after_gap(self, stream: Stream, want: Want, floors: list[tuple[int, int]]) -> None:
-        """Ask for the first later bundle that a neighbour has. Its signature proves that the stream continues behind
-        the gap.
+        """Request the earliest bundle that a neighbour still holds. Its signature proves that the stream continues.
 
-        If no neighbour has any later bundle, the origin must confirm that, or must be gone. Else liars could end a
-        stream that still goes on. What others say of our own stream is never a proof.
+        If no neighbour holds a later bundle, the origin must either confirm the gap or be gone. Otherwise, lying
+        neighbours could end a stream that is still active. Reports about our own stream never count as proof.
         """
-        # A peer that holds nothing any more proves nothing.
+        # A peer that holds no bundle of the stream cannot prove anything.
         first, number = min([(floor, link) for floor, link in floors if floor < want.ahead.get(link, 0)] or floors)
         held = self.spread.early.earliest(stream)
         if held is not None and held <= first:
@@ -317,12 +311,12 @@ class CatchUp:
             self._give_up(stream)
 
     def has_ended(self, stream: Stream, most_say_so: bool) -> bool:
-        """Whether nothing more can come of a stream: its origin is gone, or has begun another stream.
+        """Return whether a stream has ended, because its origin is gone or has started a newer stream.
 
-        An origin that comes back continues its stream only if no other peer is further in it.
+        An origin that returns continues its stream only if no other peer is ahead in it.
 
         Args:
-            most_say_so: whether most neighbours say that they have nothing of the stream. This counts if the origin is
+            majority_lacks: Whether most neighbours report holding nothing of the stream. This applies if the origin is
                 not in our sample of the network.
         """
         origin = stream[0]
@@ -333,21 +327,20 @@ class CatchUp:
         return self.positions.has_later(stream) or not self.membership.is_alive(origin)
 
     def _is_untrue(self, number: int) -> None:
-        """What this link has said of its log did not help us within the gap patience: doubt it."""
+        """Penalise a link whose FLOOR did not help within the gap timeout."""
         link = self.links.by_id.get(number)
         if link is not None:
             self.promises.doubted(link, _UNTRUE)
 
     def arrived_early(self, link: Link, stream: Stream, seq: int) -> None:
-        """A bundle came before those that precede it, which may be on their way."""
+        """Handle a bundle that arrived before its predecessors, which may still be in transit."""
         self.promises.kept(link, stream)
         self.behind(link, stream, seq + 1, patient=True)
         if stream not in self.wants:
             self.spread.early.drop(stream)
 
     def ends_gap(self, stream: Stream, seq: int) -> bool:
-        """Whether this bundle proves that its stream continues behind a gap. If so, the application has been told of
-        the gap."""
+        """Return whether this bundle proves that its stream continues after a gap. If so, report the gap."""
         want = self.wants.get(stream)
         if want is None or want.resume != seq:
             return False
@@ -360,7 +353,7 @@ class CatchUp:
         self.progressed(None, stream, self.positions.of(stream))
 
     def _give_up(self, stream: Stream) -> None:
-        """Want no more of a stream, since no neighbour has more of it."""
+        """Stop wanting a stream that no neighbour can supply, and drop its buffered bundles."""
         self._drop(stream)
         self.spread.early.drop(stream)
 
@@ -372,12 +365,12 @@ class CatchUp:
             del self._raised[number]
 
     def on_floor(self, link: Link, frame: Floor) -> None:
-        """A neighbour lacks the bundle that we have asked for."""
+        """Handle a neighbour's response that it lacks the requested bundle."""
         stream = (frame.origin, frame.epoch)
         self.promises.kept(link, stream)
         want, position = self.wants.get(stream), self.positions.of(stream)
         if frame.asked < position:
-            # We have got it elsewhere since.
+            # The bundle has since arrived from another peer.
             self.grafts.tell_level(link.id, stream)
             return
         if want is None:
@@ -385,11 +378,11 @@ class CatchUp:
                 self.behind(link, stream, frame.next)
             return
         if frame.next <= position:
-            # It is no further than we are, whatever we had heard.
+            # The neighbour is not ahead of us, whatever it announced before.
             want.ahead.pop(link.id, None)
             want.asked.setdefault(link.id, None)
         elif frame.first > position:
-            # It holds only later ones. If all say so there is a gap: `_settle`.
+            # The neighbour holds only later bundles. If all neighbours do, `_end_round` finds a gap.
             want.asked[link.id] = frame.first
             want.ahead[link.id] = frame.next
             if link.peer == frame.origin:
@@ -400,8 +393,7 @@ class CatchUp:
         self._ask_instead(link, stream, want)
 
     def _refused(self, link: Link, stream: Stream) -> None:
-        """A link has brought a bundle that we refuse. It has kept its promise, but we do not ask it for the stream
-        again."""
+        """Stop asking a link for a stream after refusing its bundle. The link has still kept its promise."""
         self.promises.kept(link, stream)
         want = self.wants.get(stream)
         if want is None:
@@ -411,12 +403,12 @@ class CatchUp:
         self._ask_instead(link, stream, want)
 
     def has_asked(self, stream: Stream) -> bool:
-        """Whether we have asked a link for the next bundle of this stream."""
+        """Return whether the next bundle of a stream has been requested."""
         want = self.wants.get(stream)
         return want is not None and want.source is not None
 
     def flush(self) -> None:
-        """At the end of a turn, send its GRAFTs."""
+        """Send the GRAFTs collected during this turn."""
         for link, stream in self.spread.refusals.take_news():
             self._refused(link, stream)
         self.promises.judge()

@@ -1,4 +1,4 @@
-"""Stores in the log which `ask_all` questions the application has received, to detect duplicates after a restart.
+"""Persists which `ask_all` requests the application has received, to detect duplicates after a restart.
 
 The `age` of a wave is not enough for this: it does not include the time that the wave has spent in transit.
 """
@@ -12,14 +12,14 @@ import attrs
 from twisted_p2p.core.interfaces import IMessageLog
 
 MAX_STORED = 500
-"""How many names are stored. Only questions from the last seconds before a restart can still be in transit."""
+"""The number of names stored. Only requests from the last seconds before a restart can still be in transit."""
 _PREFIX = "question "
-"""Starts the name of a question among the log's values. The value is a serial number."""
+"""The prefix of a request's name among the log's values. The value is a serial number."""
 
 
 @attrs.define(eq=False, repr=False)
 class DeliveredQuestions:
-    """The names of the most recent questions that were delivered to the application, before or after a restart."""
+    """The names of the most recent polls that were delivered to the application, before or after a restart."""
 
     log: IMessageLog
     _names: dict[str, None] = attrs.field(factory=dict)
@@ -30,7 +30,7 @@ class DeliveredQuestions:
         return name in self._names
 
     def add(self, name: str) -> None:
-        """Record a question. The shell commits the log before it notifies the application."""
+        """Record a request. The shell commits the log before it notifies the application."""
         self._serial += 1
         self._names[name] = None
         self.log.keep(f"{_PREFIX}{name}", self._serial)

@@ -1,4 +1,4 @@
-"""Keeps bundles that arrive too early until the ones before them arrive. Each link has a share of the space."""
+"""Reorder buffer for bundles that arrive before their predecessors. Links share its capacity fairly."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from twisted_p2p.core.wire import Broadcast
 
 @attrs.frozen(eq=False)
 class Held:
-    """A bundle that is held back, and the link that brought it."""
+    """A buffered bundle and the id of the link that delivered it."""
 
     frame: Broadcast
     line: bytes
@@ -20,7 +20,7 @@ class Held:
 
 @attrs.define(eq=False, repr=False)
 class _Brought:
-    """The bundles of one link that are held back, in the order in which they came."""
+    """The buffered bundles of one link, in arrival order."""
 
     size: int = 0
     bundles: dict[tuple[Stream, int], None] = attrs.field(factory=dict)
@@ -28,22 +28,22 @@ class _Brought:
 
 @attrs.define(eq=False, repr=False)
 class Early:
-    """All bundles that are held back until the bundles before them arrive.
+    """Buffers out-of-order bundles until their predecessors arrive.
 
-    If there are too many, the link whose bundles take most space loses its newest one, which is asked for again later.
-    So a neighbour that withholds earlier bundles does not keep out the bundles of other neighbours, but may use all the
-    space if nobody else needs it.
+    When the buffer is full, the link that uses the most space loses its newest bundle, which is requested again later.
+    A neighbour that withholds earlier bundles therefore cannot crowd out other neighbours, but it may use all the space
+    that they do not need.
     """
 
     turn: Turn
     streams: dict[Stream, dict[int, Held]] = attrs.field(factory=dict)
-    """The bundles by stream and seq. Streams without any are left out."""
+    """The bundles by stream and seq. Streams without buffered bundles have no entry."""
     count: int = 0
     size: int = 0
     _links: dict[int, _Brought] = attrs.field(factory=dict)
 
     def add(self, link: int, frame: Broadcast, line: bytes) -> None:
-        """Hold a bundle back, if there is space, or another link has to give up some."""
+        """Buffer a bundle if there is space, or if space can be taken from another link."""
         if not self._make_room(link, len(line)):
             self.turn.counts["early_dropped"] += 1
             return
@@ -81,15 +81,15 @@ class Early:
         return held
 
     def earliest(self, stream: Stream) -> int | None:
-        """The lowest seq of a stream that is held back; None if there is none."""
+        """Return the lowest buffered seq of a stream, or None."""
         return min(self.streams.get(stream, ()), default=None)
 
     def drop(self, stream: Stream) -> None:
-        """Drop all bundles of a stream: nobody has the ones before them."""
+        """Drop all buffered bundles of a stream, because their predecessors are unavailable."""
         for seq in list(self.streams.get(stream, ())):
             self.take(stream, seq)
 
 
 def _taken(brought: _Brought, is_many: bool) -> int:
-    """How much a link uses of what is scarce: the number of its bundles, or their bytes."""
+    """Return a link's use of the exhausted resource: its number of bundles, or their size in bytes."""
     return len(brought.bundles) if is_many else brought.size

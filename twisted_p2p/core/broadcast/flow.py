@@ -1,11 +1,12 @@
-"""What each neighbour link carries: new bundles, and older ones from the log if the other end lacks them.
+"""Sends bundles on each neighbour link: new ones immediately, and older ones from the log if the neighbour lacks them.
 
-Plumtree (Leitao, Pereira, Rodrigues, SRDS 2007), section 3. There a link has a set of message ids to send. Here it has
-a position for each stream, and the bundles are in the log. So a link may pause, or start in the middle of a stream, and
-nothing is lost.
+Implements Plumtree (Leitao, Pereira, Rodrigues, SRDS 2007), section 3. In the paper, a link has a set of message ids to
+send. Here it has a position for each stream, and the bundles stay in the log. A link can therefore pause, or start in
+the middle of a stream, without losing anything.
 
-The `Flow` of a link has a *cursor* for a stream, the next seq to send, if the other end may not be as far as we are.
-Without a cursor the two ends are level, and the next bundle is sent at once. Only this module changes cursors.
+A link's `LinkFlow` has a *cursor* (the next seq to send) for each stream in which the neighbour may not be at our
+position. Without a cursor the two ends are *level*, and the next bundle is sent immediately. Only this module changes
+cursors.
 """
 
 from __future__ import annotations
@@ -26,91 +27,91 @@ from twisted_p2p.core.wire import Floor
 
 @attrs.define(eq=False)
 class Flow:
-    """What one neighbour link carries.
+    """The send state of one neighbour link.
 
-    Sets of streams are dicts without values here, since their order must be the same in each run.
+    Sets of streams are dicts without values, so that their order is deterministic.
     """
 
     link: Link
     live: bool = False
     eager: bool = True
-    """Whether bundles are pushed on this link as they come. A lazy link carries only positions. See
-    `broadcast.tree`."""
+    """Whether new bundles are pushed on this link. A lazy link carries only positions. See `broadcast.tree`."""
     cursor: dict[Stream, int] = attrs.field(factory=dict)
     owed: dict[Stream, None] = attrs.field(factory=dict)
-    """The streams with a cursor that must be sent now. The others wait until the other end asks for them, or until we
-    are as far."""
+    """The streams with a cursor that are due to be sent. The rest wait until the neighbour requests them, or until we
+    reach the cursor.
+    """
     requested: dict[Stream, None] = attrs.field(factory=dict)
-    """The owed streams for which the other end has asked. They are sent however slowly it reads, since it asks nobody
-    else."""
+    """The owed streams that the neighbour has requested. They are sent however slowly it reads, because it asks no
+    other peer for them.
+    """
     moved: dict[Stream, None] = attrs.field(factory=dict)
-    """On a lazy link: the streams whose new positions the other end must be told."""
+    """On a lazy link, the streams whose new positions have yet to be announced."""
     quiet_until: float = 0.0
-    """The other end is told nothing of `moved` before this time."""
+    """The earliest time for the next announcement."""
     served: dict[Stream, int] = attrs.field(factory=dict)
     """The position up to which each stream was sent from the log."""
     grafts_sent: int = 0
     grafts_heard: int = 0
 
-    # --- where the other end is
+    # --- the neighbour's positions
 
     def level(self, stream: Stream) -> None:
-        """The other end is as far as we are in this stream: it gets the next bundle at once."""
+        """Record that the neighbour is level in this stream, so that it gets the next bundle immediately."""
         self.cursor.pop(stream, None)
 
     def level_on_all(self) -> None:
-        """The other end is as far as we are in every stream."""
+        """Record that the neighbour is level in every stream."""
         self.moved.clear()
         self.cursor.clear()
 
     def wait_at(self, stream: Stream, position: int) -> None:
-        """The other end wants this bundle next. Send nothing of the stream until we have it, or until the other end
-        asks."""
+        """Pause the stream at `position` until we have that bundle or the neighbour sends a request."""
         self.cursor[stream] = position
         self.owed.pop(stream, None)
 
     def brought(self, stream: Stream, seq: int) -> None:
-        """The other end has sent us this bundle, so it needs no bundle of the stream up to this one."""
+        """Advance the cursor past a bundle that the neighbour itself has sent."""
         if self.cursor.get(stream, seq + 1) <= seq:
             self.cursor[stream] = seq + 1
 
     def ahead(self, stream: Stream, position: int) -> None:
-        """The other end is further than we are in this stream: send it nothing before this position."""
+        """Record that the neighbour is ahead in this stream, and needs nothing before `position`."""
         self.cursor.setdefault(stream, position)
 
     # --- eager or lazy
 
     def graft(self) -> int:
-        """Ask the other end to push bundles to us, which makes the link eager. Returns the number of this GRAFT."""
+        """Make the link eager for an outgoing GRAFT, and return the serial number of that GRAFT."""
         self.eager = True
         self.grafts_sent += 1
         return self.grafts_sent
 
     def grafted(self, number: int) -> None:
-        """The other end has asked us, by its GRAFT of this number, to push bundles to it."""
+        """Make the link eager because of the neighbour's GRAFT with this serial number."""
         self.eager, self.grafts_heard = True, number
 
     def rest(self) -> None:
-        """Make the link lazy. What is owed is still sent, and of other streams only the positions are told."""
+        """Make the link lazy. Owed streams are still sent; for other streams, only positions are announced."""
         self.eager = False
         self.cursor = {stream: cursor for stream, cursor in self.cursor.items() if stream in self.owed}
 
     def drop_unrequested(self) -> list[Stream]:
-        """Owe only the streams for which the other end has asked; returns those that are not owed any more."""
+        """Stop owing the streams that the neighbour has not requested, and return them."""
         dropped = [stream for stream in self.owed if stream not in self.requested]
         for stream in dropped:
             del self.owed[stream]
         return dropped
 
     def tell_of(self, stream: Stream) -> None:
-        """Tell the other end soon how far we are in this stream."""
+        """Queue an announcement of our position in this stream."""
         self.moved[stream] = None
 
     def take_moved(self, quiet_until: float) -> list[Stream]:
-        """The streams whose positions must be told; they count as told from now on.
+        """Return and clear the streams whose positions have yet to be announced.
 
         Args:
-            quiet_until: tell nothing more before this time.
+            quiet_until: The earliest time for the next announcement.
         """
         moved = list(self.moved)
         self.moved.clear()
@@ -120,7 +121,7 @@ class Flow:
 
 @attrs.define(eq=False)
 class Sender:
-    """Sends bundles on all neighbour links, on each only as many in a turn as it may take."""
+    """Sends bundles on all neighbour links, within each link's byte budget per turn."""
 
     turn: Turn
     links: Links
@@ -128,20 +129,20 @@ class Sender:
     log: IMessageLog
     events: BundleEvents
     flows: dict[int, Flow] = attrs.field(factory=dict)
-    """The flows by the number of their link."""
+    """The flows by link id."""
     _pump: Timer | None = None
 
     def open(self, link: Link) -> None:
-        """A link has become a neighbour's. Nothing is sent on it before `go_live`.
+        """Add a flow for a new neighbour link. Nothing is sent on it before `go_live`.
 
-        A direct link between two homes begins as a lazy one where there is another way: where a door serves all, the
-        way through it has two hops, and no other one is shorter for everybody.
+        A hole-punched link starts lazy if there is another kind of link. When one relay serves all peers, the path
+        through it has two hops, and no other tree is shorter for every peer.
         """
         has_others = any(not flow.link.attempt.is_arranged for flow in self.flows.values())
         self.flows[link.id] = Flow(link, eager=not (link.attempt.is_arranged and has_others))
 
     def close(self, link: Link) -> None:
-        """A link has ended, or is no neighbour's any more."""
+        """Remove the flow of a link that closed or is no longer a neighbour link."""
         self.flows.pop(link.id, None)
 
     def forget(self, stream: Stream) -> None:
@@ -151,15 +152,14 @@ class Sender:
                 by_stream.pop(stream, None)
 
     def go_live(self, flow: Flow, told: Mapping[Stream, int], heard: Mapping[Stream, int]) -> None:
-        """The first comparison on a link is done. If one end has told lower positions than the other, it asks for the
-        missing bundles.
+        """Start sending after the initial sync. An end that reported a lower position requests the missing bundles.
 
         Args:
-            told: the positions that we have sent, of streams in which the two ends may differ.
-            heard: the positions of the other end. If it has not named a stream, it is at 1.
+            sent: The positions that we sent, for the streams in which the two ends may differ.
+            received: The neighbour's positions. A stream that it did not list is at position 1.
         """
         flow.live = True
-        # A cursor that is there already is of a stream that has moved since we told our positions.
+        # An existing cursor belongs to a stream that has advanced since we sent our positions.
         moved = dict(flow.cursor)
         for stream in {**told, **heard}:
             moved.pop(stream, None)
@@ -169,21 +169,21 @@ class Sender:
                 continue
             flow.cursor[stream] = theirs
             if told.get(stream, 1) <= theirs < now:
-                # It can't know that we have got ahead of it, so it will not ask.
+                # The neighbour cannot know that we have overtaken it, so it will not send a request.
                 self._owe(flow, stream)
         for stream in moved:
             self._owe(flow, stream)
 
-    # --- bundles as they come
+    # --- pushing new bundles
 
     def forward(self, source: Link | None, stream: Stream, seq: int, line: bytes, is_own: bool = False) -> None:
-        """Push a new bundle on all eager links, and tell its position on the lazy ones.
+        """Push a new bundle on all eager links, and announce its position on the lazy links.
 
-        Our own bundles are sent only after they are committed to the log. Else we could give the same number to another
-        bundle after a crash.
+        Our own bundles are sent only after they are committed to the log. Otherwise a seq could be reused for a
+        different bundle after a crash.
 
         Args:
-            source: the link on which the bundle has come; None: on none.
+            source: The link on which the bundle arrived, if any.
         """
         write = self.turn.write_payload if is_own else self.turn.pass_on
         for flow in self.flows.values():
@@ -201,7 +201,8 @@ class Sender:
         cursor = flow.cursor.get(stream)
         if cursor is not None:
             if not seq <= cursor <= seq + 1:
-                # Further behind, it is served from the log; further ahead, it has this one and the next.
+                # A neighbour further behind is served from the log. One further ahead already has this bundle and the
+                # next.
                 return
             del flow.cursor[stream]
             if cursor == seq + 1:
@@ -214,16 +215,16 @@ class Sender:
         if flow.live:
             self._owe(flow, stream)
 
-    # --- bundles out of the log
+    # --- sending bundles from the log
 
     def send_from(self, flow: Flow, stream: Stream, position: int) -> None:
-        """The other end has asked for a stream from this position on: send it soon."""
+        """Schedule sending a stream from `position` onwards, as the neighbour requested."""
         flow.cursor[stream] = position
         flow.requested[stream] = None
         self._owe(flow, stream)
 
     def drained(self, link: Link) -> None:
-        """The link takes more bundles again."""
+        """Resume sending on a link that is no longer congested."""
         flow = self.flows.get(link.id)
         if flow is not None and flow.owed:
             self._pump_soon()
@@ -246,7 +247,7 @@ class Sender:
             self._pump_soon()
 
     def _serve(self, flow: Flow) -> None:
-        """Send what is owed on a link, one stream after another, until the link has had enough for this turn."""
+        """Send a link's owed streams in round-robin order, until its budget for this turn is used up."""
         link = flow.link
         while flow.owed and not link.congested and self.turn.room(link.id) > 0:
             stream = next(iter(flow.owed))
@@ -258,7 +259,7 @@ class Sender:
                 continue
             lines = self.log.read(stream, cursor, self.turn.room(link.id)) if cursor < position else []
             if cursor < position and not lines:
-                # Retention has dropped it since: the other end must look for it elsewhere.
+                # Retention has since dropped the bundle, so the neighbour must find it elsewhere.
                 self.send_floor(link, stream, cursor)
                 continue
             for line in lines:
@@ -269,25 +270,27 @@ class Sender:
             if cursor + len(lines) == position:
                 del flow.cursor[stream]
             else:
-                # There is more: it goes to the end of the line, so that a long stream does not hold up the others.
+                # Move the stream to the back of the queue, so that a long stream does not delay the rest.
                 flow.cursor[stream] = cursor + len(lines)
                 flow.owed[stream] = None
                 if is_requested:
                     flow.requested[stream] = None
 
     def send_floor(self, link: Link, stream: Stream, asked: int) -> None:
-        """Say where what we hold of a stream goes on, in place of what was asked for."""
+        """Send a FLOOR with the next seq that we hold, in place of the requested bundle."""
         position = self.positions.of(stream)
         first = self.log.floor(stream, asked if asked < position else 1) or position
         if first <= asked < position:
             first = position
         self.links.send(link, Floor(*stream, asked, first, position))
 
-    # --- where the others are
+    # --- neighbours' positions
 
     def as_far(self, link: Link, stream: Stream, position: int) -> None:
-        """The other end is as far as we are in this stream, or further, so it need not be told. If it is level it gets
-        the next bundle at once."""
+        """Record that the neighbour is level or ahead in a stream, and needs no announcement.
+
+        A neighbour that is level gets the next bundle immediately.
+        """
         flow = self.flows.get(link.id)
         if flow is not None and flow.live:
             flow.moved.pop(stream, None)
@@ -295,15 +298,15 @@ class Sender:
                 flow.level(stream)
 
     def level_on_all(self, link: Link) -> None:
-        """The other end of this link is as far as we are in every stream."""
+        """Record that the peer on `link` is level in every stream."""
         flow = self.flows.get(link.id)
         if flow is not None and flow.live:
             flow.level_on_all()
 
     def skipped_to(self, stream: Stream, position: int) -> None:
-        """We continue behind a gap. If a neighbour waits for a bundle before it, send it the next bundle at once.
+        """Handle a skip over a gap: push the next bundle to each neighbour that waits for an earlier one.
 
-        So it learns that we are further, and asks us or others for what is between.
+        The neighbour thereby learns that we are ahead, and requests the bundles in between from us or from other peers.
         """
         for flow in self.flows.values():
             if flow.cursor.get(stream, position + 1) <= position and stream not in flow.owed:

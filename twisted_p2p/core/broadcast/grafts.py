@@ -1,4 +1,4 @@
-"""The GRAFTs of a turn: which bundles we ask each link for, and in which streams we are as far as its other end."""
+"""Batches a turn's GRAFT frames: requests for bundles, and notices that we have caught up in a stream."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from twisted_p2p.core.wire import Graft, Position
 
 @attrs.define(eq=False, repr=False)
 class Grafts:
-    """Collects what to ask each link for, and sends it in as few frames as possible. A GRAFT makes its link eager."""
+    """Collects the requests for each link, and sends them in as few frames as possible. A GRAFT makes its link eager."""
 
     turn: Turn
     links: Links
@@ -25,25 +25,27 @@ class Grafts:
     promises: Promises
     lateness: Lateness
     asks: dict[int, list[Position]] = attrs.field(factory=dict)
-    """What to ask each link for. An empty list: ask its other end only to push bundles to us."""
+    """The requests for each link. An empty list only asks the neighbour to push new bundles."""
     level: dict[int, list[Position]] = attrs.field(factory=dict)
-    """Streams in which we are as far as the other end. It waits to hear so before it pushes the next bundle."""
+    """For each link, the streams in which we have caught up. The neighbour waits for this notice before it pushes
+    again.
+    """
 
     def ask(self, number: int, stream: Stream, position: int) -> None:
-        """Ask this link for a stream from this bundle on."""
+        """Request a stream on a link, from `position` onwards."""
         self.asks.setdefault(number, []).append((*stream, position))
 
     def stay_eager(self, link: Link) -> None:
-        """Ask this link to push to us, without asking it for a bundle."""
+        """Ask the neighbour to push new bundles, without requesting a particular bundle."""
         self.asks.setdefault(link.id, [])
 
     def tell_level(self, number: int, stream: Stream) -> None:
-        """Tell the other end, if its link is eager, that we are as far as it is in this stream, or further."""
+        """Notify the neighbour, if its link is eager, that we are level or ahead in this stream."""
         self.promises.void(number, stream)
         self.level.setdefault(number, []).append((*stream, self.spread.positions.of(stream)))
 
     def send(self) -> None:
-        """Send all GRAFTs of this turn. On a lazy link nothing is pushed, so we do not say there how far we are."""
+        """Send this turn's GRAFTs. Links that stay lazy get no catch-up notices, because nothing is pushed on them."""
         asks, self.asks, level, self.level = self.asks, {}, self.level, {}
         for number in (*asks, *(number for number in level if number not in asks)):
             flow = self.spread.flows.get(number)

@@ -1,8 +1,8 @@
-"""Questions to all peers. Each travels with a wave, and the signed answers return with its echo.
+"""Scatter-gather polls (`ask_all`): a wave carries the request to all peers, and its echo returns signed responses.
 
-A question is asked again, by further waves, if a link was lost while answers were awaited: peers behind that link may
-not have been asked, or their answers may be lost. So a peer remembers which questions its application was handed, and
-what it has answered: nobody is handed a question twice.
+If a link is lost while responses are outstanding, further waves repeat the request, because the peers beyond that link
+may have missed it or their responses may be lost. Each peer therefore remembers the requests that it has delivered and
+its responses, so that no application receives a request twice.
 """
 
 from __future__ import annotations
@@ -21,33 +21,33 @@ from twisted_p2p.core.interfaces import ISigner, IVerifier
 from twisted_p2p.core.turn import Turn
 
 WAVES = 2**64
-"""Our application knows a question to everybody by its name and this: no other number is so high."""
+"""The application sees a poll's name plus this offset as the request number. All other request numbers are lower."""
 AT_ONCE, PAUSE = 10, 1.0
-"""Questions that we ask everybody at once, and the seconds until we may ask one more."""
+"""The rate limit on our own polls: the burst size, and the seconds between further polls."""
 BORNE = 2 * AT_ONCE
-"""Questions of one peer that are passed on at once: some may have been under way for longer than others."""
+"""The burst of polls forwarded per requester. It exceeds our own burst because transit times vary."""
 REMEMBERED = 100_000
-"""Questions of others that are never handed over again: over a day of one a second."""
+"""The number of polls remembered for deduplication: more than a day's worth at one per second."""
 REPEATS = 8
-"""Waves by which one question is passed on at most: whoever repeats it may be hostile."""
+"""The maximum number of waves forwarded per poll, because the peer that repeats it may be hostile."""
 _PROMPT = 0.5
-"""The share of a wave's time in which no peer up to six hops away times out, since each hop passes on 90%."""
+"""The fraction of a wave's time within which no peer up to six hops away times out, since each hop passes on 90%."""
 _AGAIN = 0.5
-"""Seconds before a question is repeated for the second time; the pause doubles with each further time."""
+"""The delay in seconds before the second repeat of a poll. It doubles with each further repeat."""
 
 
 @attrs.define(eq=False, repr=False)
 class _Poll:
-    """A question of ours.
+    """A poll started by the local peer.
 
     Attributes:
-        caller: whom the answers are for.
-        waves: names of the waves that are under way with it.
-        repeats: how often it was repeated.
-        is_waiting: it is to be asked, or repeated, a little later.
-        is_streamed: the caller is notified of answers as they arrive.
-        is_cut: a link was lost, and the request was not repeated afterwards.
-        prompt_until: an echo after this time may come from a peer that has given up waiting for those behind it.
+        caller: The id of the caller that receives the responses.
+        waves: The names of the active waves that carry the request.
+        repeats: The number of repeats so far.
+        is_waiting: The request is waiting to be sent or repeated.
+        is_streamed: The caller is notified of responses as they arrive.
+        is_cut: A link was lost, and the request was not repeated afterwards.
+        prompt_until: An echo after this time may come from a peer that has timed out waiting for its subtree.
     """
 
     caller: int
@@ -65,12 +65,12 @@ class _Poll:
 
 @attrs.define(eq=False, repr=False)
 class _Heard:
-    """A question of another peer that can still be answered.
+    """Another peer's poll that can still be answered.
 
     Attributes:
-        waves: names of the waves that have brought it, and by which the answer returns.
-        times: how many there were.
-        is_answered: our application has answered, or is not asked; then `reply` is the answer, None if there is none.
+        waves: The names of the active waves that delivered the request, and that carry the response back.
+        wave_count: The total number of waves that delivered the request.
+        is_answered: The application has responded, or will not be asked. `reply` then holds the response, if any.
     """
 
     asker: str
@@ -83,7 +83,7 @@ class _Heard:
 
 @attrs.define(eq=False, repr=False)
 class Polls:
-    """Questions of ours to everybody, and those of others to us."""
+    """Runs the local peer's polls, and responds to the polls of other peers."""
 
     turn: Turn
     network: str
@@ -91,17 +91,17 @@ class Polls:
     verifier: IVerifier
     waves: Waves
     _polls: dict[str, _Poll] = attrs.field(factory=dict)
-    """Our questions, by name."""
+    """Our polls by name."""
     _queue: dict[str, None] = attrs.field(factory=dict)
-    """Names of our questions whose turn has not come yet. Others drop what is over their bound, so we wait."""
+    """The names of our polls that are waiting for the rate limit. Other peers would drop polls that exceed it."""
     _heard: dict[str, _Heard] = attrs.field(factory=dict)
-    """Questions of others, by name."""
+    """The open polls of other peers, by name."""
     _had: dict[str, None] = attrs.field(factory=dict)
-    """Names of all questions of others that have come, the latest last."""
+    """The names of all received polls, oldest first."""
     _was_internal: bool = False
-    """Whether the last request that left the queue was one of the protocol itself."""
+    """Whether the last request that left the queue was internal to the protocol."""
     _since: float = 0.0
-    """When this life began."""
+    """When this peer started."""
     _rates: TokenBuckets = attrs.field(factory=lambda: TokenBuckets(BORNE, PAUSE))
     _pace: TokenBuckets = attrs.field(factory=lambda: TokenBuckets(AT_ONCE, PAUSE))
 
@@ -109,15 +109,15 @@ class Polls:
         self.waves.carry_questions(self._asked, self._answered, self._cut, self._done, self._late)
 
     def start(self) -> None:
-        """A life begins."""
+        """Record the start time, to recognise polls from before a restart."""
         self._since = self.turn.now
 
-    # --- ours
+    # --- outgoing polls
 
     def ask(self, caller: int, topic: str, value: bytes, timeout: float, is_streamed: bool = False) -> None:
-        """Ask everybody; one `Polled` has the answers that have come once all have, or the time is up.
+        """Poll all peers. A final `Polled` action carries the responses once all have arrived or the timeout expires.
 
-        The time begins now, also if the question has to wait for its turn.
+        The timeout starts now, even if the poll has to wait in the queue.
         """
         peer, name, now = self.signer.peer, self.waves.new_name(), self.turn.now
         sig = self.signer.sign(wire.inquiry_bytes(self.network, peer, name, topic, value))
@@ -130,13 +130,13 @@ class Polls:
             self.turn.timers.after(timeout, lambda: self._leave_queue(name))
 
     def _ask_next(self) -> None:
-        """Ask the questions whose turn has come."""
+        """Send as many queued polls as the rate limit allows."""
         while self._queue:
-            # The application and the protocol take turns, so that neither starves the other.
+            # Alternate between the application and the protocol, so that neither starves the other.
             others = (name for name in self._queue if self._is_internal(name) != self._was_internal)
             name = next(others, next(iter(self._queue)))
             if self._polls[name].until <= self.turn.now:
-                # On a slow machine its turn may come before we notice that its time is up.
+                # On a slow machine, a poll may reach the head of the queue before its expired timer fires.
                 self._leave_queue(name)
                 continue
             if not self._pace.try_take("", self.turn.now):
@@ -150,14 +150,14 @@ class Polls:
         return self._polls[name].inquiry.topic.startswith(OURS)
 
     def _leave_queue(self, name: str) -> None:
-        """The time is up for a question; if its turn has not come until now it is never asked."""
+        """Fail a poll that timed out while still in the queue."""
         if name in self._queue:
             del self._queue[name]
             self.turn.counts["polls_not_asked"] += 1
             self.turn.tell(Polled(self._polls.pop(name).caller, {}, PollState.NOT_SENT))
 
     def _send(self, name: str, wave: str) -> None:
-        """Send a question by a wave of this name."""
+        """Send the poll `name` in a wave named `wave`."""
         poll = self._polls[name]
         poll.is_waiting, poll.is_cut, poll.waves[wave] = False, False, None
         poll.prompt_until = self.turn.now + _PROMPT * (poll.until - self.turn.now)
@@ -165,14 +165,14 @@ class Polls:
         self.waves.poll(wave, Carried(name, poll.inquiry, age), poll.until - self.turn.now)
 
     def abandon(self) -> list[Polled]:
-        """This core ends, and nothing more comes."""
+        """Return the final results of all open polls, because this core is stopping."""
         return [
             Polled(poll.caller, poll.answers, PollState.NOT_SENT if name in self._queue else PollState.UNFINISHED)
             for name, poll in self._polls.items()
         ]
 
     def _answered(self, name: str, wave: str, answers: Sequence[wire.Reply]) -> None:
-        """Answers to a question of ours have come. A peer that has passed them on may have made some up."""
+        """Collect responses to our poll. Verify each signature, because a forwarding peer may have forged responses."""
         poll = self._polls.get(name)
         if poll is None:
             return
@@ -185,7 +185,7 @@ class Polls:
             self.turn.tell(Polled(poll.caller, new, PollState.RUNNING))
 
     def _cut(self, name: str) -> None:
-        """A link was lost by which answers were to come: ask again, those who know the question repeat their answer."""
+        """Repeat a poll after the loss of a link with outstanding responses. Peers that have responded do so again."""
         poll = self._polls.get(name)
         if poll is None:
             return
@@ -205,7 +205,7 @@ class Polls:
             self._finish(name)
 
     def _done(self, name: str, wave: str) -> None:
-        """No more answers come by this wave."""
+        """Finish the poll if this was its last wave."""
         poll = self._polls.get(name)
         if poll is not None:
             poll.waves.pop(wave, None)
@@ -217,10 +217,10 @@ class Polls:
         is_finished = self.turn.now < poll.prompt_until and not poll.is_cut
         self.turn.tell(Polled(poll.caller, poll.answers, PollState.FINISHED if is_finished else PollState.UNFINISHED))
 
-    # --- those of others
+    # --- incoming polls
 
     def _asked(self, wave: str, question: Carried, source: str) -> bool:
-        """A wave brings a question; whether it is to be passed on. Our application is handed it if it is new."""
+        """Deliver a wave's request to the application if it is new. Return whether to forward the wave."""
         name, inquiry = question.name, question.inquiry
         heard = self._heard.get(name)
         if heard is not None and name != wave and heard.sig == inquiry.sig and heard.times < REPEATS:
@@ -238,7 +238,7 @@ class Polls:
             del self._had[next(iter(self._had))]
         heard = self._heard[name] = _Heard(inquiry.peer, inquiry.sig, {wave: None})
         if name in self.waves.delivered or question.age > self.turn.now - self._since:
-            # The question is older than this life of our peer, so our application may have answered it already.
+            # The request predates our restart, so the application may have responded already.
             heard.is_answered = True
             self._reply_soon(heard, wave)
         else:
@@ -247,9 +247,9 @@ class Polls:
         return True
 
     def _is_good(self, name: str, inquiry: wire.Inquiry, source: str) -> bool:
-        """Whether a question is signed by its asker, and is not one too many."""
+        """Return whether a request is signed by its requester and is within the size and rate limits."""
         now, peer, value = self.turn.now, inquiry.peer, inquiry.value
-        # Anybody can make keys without end, so what those ask of whom we do not know counts as of who brings it.
+        # Keys are free to create (Sybil attack), so charge an unknown requester's polls to the forwarding neighbour.
         is_known = self.waves.membership.is_sample or self.waves.membership.is_alive(peer)
         payer = peer if is_known else source
         if peer == self.signer.peer or len(value) > wire.QUESTION_MAX or not self._rates.has(payer, now):
@@ -264,12 +264,12 @@ class Polls:
         return True
 
     def _reply_soon(self, heard: _Heard, wave: str) -> None:
-        """Send the answer, if there is one already, by a wave that is just being taken."""
+        """Send any existing response once the incoming wave has been registered."""
         if heard.is_answered:
             self.turn.timers.after(0, lambda: self.waves.reply(wave, heard.reply))
 
     def answer(self, number: int, value: bytes, error: str) -> None:
-        """Say what our application answers; with an error, nothing."""
+        """Send the application's response to a poll. If `error` is set, send no response."""
         name = f"{number - WAVES:016x}"
         heard = self._heard.get(name)
         if heard is None or heard.is_answered:
@@ -282,7 +282,7 @@ class Polls:
             self.waves.reply(wave, heard.reply)
 
     def _late(self, name: str, wave: str) -> None:
-        """The time of a wave is up; after the last one nobody waits for our answer any more."""
+        """Handle the expiry of a wave. After the last wave, withdraw the request if it is still unanswered."""
         heard = self._heard.get(name)
         if heard is None:
             return
@@ -293,5 +293,5 @@ class Polls:
                 self.turn.tell(Withdrawn(heard.asker, WAVES + int(name, 16)))
 
     def expire(self) -> None:
-        """Forget who has asked nothing for a while."""
+        """Drop the rate-limit state of idle requesters."""
         self._rates.expire(self.turn.now)

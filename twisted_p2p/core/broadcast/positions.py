@@ -1,4 +1,4 @@
-"""Positions: the next seq of each stream. They are kept longer than the bundles, so that none is delivered twice."""
+"""Tracks the next expected seq of each stream. Positions outlive the bundles, so that no bundle is delivered twice."""
 
 from __future__ import annotations
 
@@ -18,29 +18,29 @@ def _new_digest(positions: Positions) -> BucketDigest[Stream]:
 
 @attrs.define(eq=False, repr=False)
 class Positions:
-    """The positions of one peer. A stream that the peer does not know is at 1.
+    """The stream positions of one peer. An unknown stream is at position 1.
 
-    A stream *rests* if its origin is not in the directory any more, and no bundle of it comes.
+    A stream is *idle* if its origin has left the directory and no further bundle arrives.
     """
 
     moved: dict[Stream, None] = attrs.field(factory=dict)
-    """Streams whose positions have changed, and must be written to the log."""
+    """The streams whose changed positions have yet to be written to the log."""
     rested: dict[Stream, None] = attrs.field(factory=dict)
-    """Streams that have begun or ceased to rest, which must be written to the log."""
+    """The streams whose changed idle state has yet to be written to the log."""
     tombstones: Tombstones = attrs.field(factory=Tombstones)
 
     _at: dict[Stream, int] = attrs.field(factory=dict)
     _epochs: dict[str, dict[int, None]] = attrs.field(factory=dict)
     _idle: dict[Stream, float] = attrs.field(factory=dict)
-    """The streams that rest, and since when."""
+    """The time at which each idle stream became idle."""
     digest: BucketDigest[Stream] = attrs.field(default=attrs.Factory(_new_digest, takes_self=True))
 
     def of(self, stream: Stream) -> int:
-        """The seq of the bundle that we want next."""
+        """Return the next expected seq of a stream."""
         return self._at.get(stream, 1)
 
     def move(self, stream: Stream, position: int) -> None:
-        """Set the seq of the bundle that we want next."""
+        """Set the next expected seq of a stream."""
         if stream not in self._at:
             self._epochs.setdefault(stream[0], {})[stream[1]] = None
             self.tombstones.discard(stream)
@@ -50,42 +50,44 @@ class Positions:
         self.digest.touch(bucket_of(stream[0]), stream)
 
     def restore(self, positions: Mapping[Stream, int], resting: Mapping[Stream, float]) -> None:
-        """Take positions and times of rest from the log. Without the latter we would tell others of streams that they
-        have forgotten."""
+        """Restore positions and idle times from the log.
+
+        Without the idle times, we would announce streams that other peers have already forgotten.
+        """
         for stream, position in positions.items():
             self.move(stream, position)
         self._idle = {stream: since for stream, since in resting.items() if stream in positions}
         self.moved.clear()
 
     def epochs(self, origin: str) -> int:
-        """How many streams of this origin we know."""
+        """Return the number of known streams of `origin`."""
         return len(self._epochs.get(origin, ()))
 
     def has_later(self, stream: Stream) -> bool:
-        """Whether the origin has begun another stream after this one."""
+        """Return whether the origin has started a newer stream."""
         origin, epoch = stream
         return any(other > epoch for other in self._epochs.get(origin, ()))
 
     def knows(self, stream: Stream) -> bool:
-        """Whether we know this stream."""
+        """Return whether the stream has a position."""
         return stream in self._at
 
     def take_moved(self) -> dict[Stream, None]:
-        """Streams whose positions have changed since this was last called."""
+        """Return the streams whose positions have changed since the last call."""
         moved, self.moved = self.moved, {}
         return moved
 
     def take_rested(self) -> dict[Stream, None]:
-        """Streams that have begun to rest, or to move again, since this was last called."""
+        """Return the streams that have become idle or active since the last call."""
         rested, self.rested = self.rested, {}
         return rested
 
     def rests_since(self, stream: Stream) -> float | None:
-        """Since when a stream rests; None if it does not."""
+        """Return when a stream became idle, or None if it is active."""
         return self._idle.get(stream)
 
     def _wake(self, stream: Stream) -> bool:
-        """Note that a stream does not rest any more; whether it did."""
+        """Mark a stream as active, and return whether it was idle."""
         if self._idle.pop(stream, None) is None:
             return False
         self.rested[stream] = None
@@ -94,15 +96,16 @@ class Positions:
     def expire(
         self, known: Container[str], now: float, age: float, gone: Mapping[str, float], epochs: int, own: str = ""
     ) -> list[Stream]:
-        """Forget streams that have rested for long, and return them.
+        """Forget long-idle streams, and return them.
 
-        If a stream has rested for `age` seconds we do not tell others of it any more. After twice that time we forget
-        it: by then no other peer tells us of it as something new. If an origin is `known`, only its newest `epochs`
-        streams are exempt: there is a limit for the streams of one origin, so old ones must make room.
+        A stream that has been idle for `age` seconds is no longer announced. It is forgotten after twice that time,
+        when no other peer announces it either. If an origin is `known`, only its newest `epochs` streams are exempt:
+        the number of streams per origin is limited, so old ones must make room.
 
         Args:
-            gone: origins that have just been forgotten, and when that was due. It may have been due before our start.
-            own: our own id. As long as we have not joined it is not in the directory, but our numbers must go on.
+            gone: The origins that have just been forgotten, with the time at which that was due. It may predate our
+                start.
+            own: The local peer id. It is not in the directory before the join, but its numbering must continue.
         """
         forgotten = list[Stream]()
         for stream in list(self._at):
@@ -122,9 +125,9 @@ class Positions:
         return forgotten
 
     def displace(self, may_go: Callable[[Stream], bool], count: int) -> list[Stream]:
-        """Forget the oldest streams that may go, and return them: there are too many.
+        """Evict the `count` oldest streams that `may_evict` allows, and return them.
 
-        The oldest streams are those with the lowest epochs. So all peers forget nearly the same ones.
+        The oldest streams are those with the lowest epochs, so all peers evict nearly the same streams.
         """
         gone = nsmallest(count, filter(may_go, self._at), key=lambda stream: (stream[1], stream[0]))
         for stream in gone:
@@ -133,7 +136,7 @@ class Positions:
         return gone
 
     def _is_over(self, stream: Stream, epochs: int) -> bool:
-        """Whether the origin has begun this many streams after this one."""
+        """Return whether the origin has started at least `epochs` newer streams."""
         begun = self._epochs[stream[0]]
         return len(begun) > epochs and stream[1] < sorted(begun)[-epochs]
 
@@ -147,11 +150,11 @@ class Positions:
             del self._epochs[stream[0]]
 
     def in_bucket(self, bucket: int) -> list[tuple[str, int, int]]:
-        """(origin, epoch, position) of the streams of one bucket."""
+        """Return (origin, epoch, position) for each stream in a bucket."""
         return [(*stream, self._at[stream]) for stream in self.digest.keys(bucket)]
 
     def streams(self) -> list[Stream]:
-        """All streams that we know."""
+        """Return all known streams."""
         return list(self._at)
 
     def __len__(self) -> int:

@@ -1,9 +1,9 @@
-"""Counts how often neighbours announce bundles but do not send them when asked.
+"""Counts broken promises: bundles that a neighbour announces but does not send on request.
 
-A neighbour that has done so is asked after the others, and at a limit its link is closed.
+A neighbour with broken promises is asked last, and its link is closed at a limit.
 
-GossipSub v1.1 counts broken promises, too (its specification, "Spam Protection Measures"). There a peer promises
-messages, and here it promises positions. A neighbour that answers late, in part or by a FLOOR is honest, and has kept
+GossipSub v1.1 also counts broken promises (see "Spam Protection Measures" in its specification). There a peer promises
+messages; here it promises positions. A neighbour that responds late, in part or with a FLOOR is honest, and has kept
 its promise.
 """
 
@@ -21,7 +21,7 @@ from twisted_p2p.core.turn import Turn
 
 @attrs.define
 class Score:
-    """How many promises a peer has broken, at a given time. A kept promise lowers the number, and so does time."""
+    """A peer's number of broken promises at time `at`. It decreases with each kept promise, and decays over time."""
 
     broken: float
     at: float
@@ -29,45 +29,44 @@ class Score:
 
 @attrs.define(eq=False, repr=False)
 class Promises:
-    """Notes which bundles neighbours were asked for, and which neighbours sent nothing."""
+    """Tracks outstanding bundle requests, and scores the neighbours that ignore them."""
 
     turn: Turn
     links: Links
     _expected: dict[int, dict[Stream, float]] = attrs.field(factory=dict)
-    """For each link the streams that we have asked it for, and since when we wait. The stream for which we have waited
-    longest is the first."""
+    """For each link, the requested streams and the time of each request, oldest first."""
     _served: dict[int, float] = attrs.field(factory=dict)
-    """When each link last brought any bundle."""
+    """When each link last delivered any bundle."""
     _scores: dict[str, Score] = attrs.field(factory=dict)
-    """The scores by peer, so that a peer does not lose its score by a new link."""
+    """The scores by peer id, so that reconnecting does not reset a score."""
     _over: dict[int, Link] = attrs.field(factory=dict)
     """Links of peers that have broken too many promises."""
     _timer: Timer | None = None
 
     def expect(self, number: int, stream: Stream) -> None:
-        """We ask this link for a stream, of which its other end has told a higher position than ours."""
+        """Record a request on a link whose peer has announced a higher position in `stream`."""
         self._expected.setdefault(number, {}).setdefault(stream, self.turn.now)
         if self._timer is None:
             self._timer = self.turn.timers.after(self.turn.config.ping_timeout, self._look)
 
     @property
     def are_open(self) -> bool:
-        """Whether we wait for anything that we have asked for."""
+        """Whether any request is outstanding."""
         return bool(self._expected)
 
     def serves(self, link: Link) -> None:
-        """The link has sent a bundle that we did not ask for. The bundle that we have asked for may wait behind it."""
+        """Record that a link delivered some bundle. The requested bundle may be queued after it."""
         if link.id in self._expected:
             self._served[link.id] = self.turn.now
 
     def void(self, number: int, stream: Stream) -> None:
-        """We do not need any more what we have asked this link for, and tell the other end so."""
+        """Cancel the promise for a stream that we no longer need from this link. The caller notifies the neighbour."""
         streams = self._expected.get(number)
         if streams is not None and streams.pop(stream, None) is not None and not streams:
             del self._expected[number]
 
     def kept(self, link: Link, stream: Stream) -> None:
-        """The link has brought a bundle of the stream that we have asked for, or has said why it can't."""
+        """Record that a link delivered a bundle of a requested stream, or reported why it cannot."""
         streams = self._expected.get(link.id)
         if streams is None or stream not in streams:
             return
@@ -76,8 +75,9 @@ class Promises:
             self._change(link.peer, -1.0)
 
     def doubted(self, link: Link, weight: float) -> None:
-        """What this peer has said of its log did not help us. It is asked after others, but its link does not end for
-        this alone."""
+        """Penalise a peer for an unhelpful report about its log. It is asked last, but this alone never closes its
+        link.
+        """
         score, most = self._scores.get(link.peer), self.turn.config.promises_max / 2
         before = self._left(score) if score is not None else 0.0
         self._change(link.peer, max(0.0, min(weight, most - before)))
@@ -100,7 +100,7 @@ class Promises:
         return max(0.0, score.broken - (self.turn.now - score.at) / self.turn.config.promises_decay)
 
     def doubt(self, number: int) -> float:
-        """How little we expect of a link. We ask the link with the least doubt first."""
+        """Return a link's penalty. The link with the lowest penalty is asked first."""
         link = self.links.by_id.get(number)
         score = self._scores.get(link.peer) if link is not None else None
         streams, timeout = self._expected.get(number), self.turn.config.graft_timeout
@@ -108,8 +108,7 @@ class Promises:
         return is_late + (self._left(score) if score is not None else 0.0)
 
     def _look(self) -> None:
-        """Look for links that have sent nothing of what we have asked for. Each counts as one broken promise, for
-        however many streams."""
+        """Count one broken promise for each link that has ignored its requests, however many streams they cover."""
         self._timer = None
         now, patience = self.turn.now, self.turn.config.ping_timeout
         for number, streams in list(self._expected.items()):
@@ -126,14 +125,13 @@ class Promises:
             self._timer = self.turn.timers.after(patience / 2, self._look)
 
     def lost(self, link: Link) -> None:
-        """A link has ended. The score of its peer stays."""
+        """Forget a closed link, but keep its peer's score."""
         self._expected.pop(link.id, None)
         self._served.pop(link.id, None)
         self._over.pop(link.id, None)
 
     def judge(self) -> None:
-        """End the links of peers that have broken too many promises. If such a peer comes back it keeps half of its
-        score."""
+        """Close the links of peers that have broken too many promises. A peer that returns keeps half of its score."""
         while self._over:
             _, link = self._over.popitem()
             self._change(link.peer, -self.turn.config.promises_max / 2)

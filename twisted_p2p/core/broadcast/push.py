@@ -1,7 +1,7 @@
-"""Signs and publishes our own bundles. Checks those of others, keeps their order, and passes them on.
+"""Signs and publishes local bundles, and verifies, orders and forwards the bundles of other peers.
 
-Plumtree (Leitao, Pereira, Rodrigues, SRDS 2007), section 3. `broadcast.flow` sends bundles to neighbours, and
-`broadcast.tree` decides on which links they are sent at once.
+Implements Plumtree (Leitao, Pereira, Rodrigues, SRDS 2007), section 3. `broadcast.flow` sends bundles to neighbours,
+and `broadcast.tree` decides which links are eager.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ from twisted_p2p.core.turn import Turn
 from twisted_p2p.core.wire import Broadcast, Unreadable
 
 _REPLAY = "replay "
-"""Begins the name under which the log keeps the end of a stream's replayed part. The origin and the epoch follow."""
+"""The prefix of the log key that stores the end of a stream's replayed history. The origin and the epoch follow."""
 _DISPLACED = "displaced"
-"""The name under which the log keeps the highest epoch of the streams that were forgotten early."""
+"""The log key that stores the highest epoch among the evicted streams."""
 _PAUSE = 10.0
-"""Seconds between searches for streams that can make room, if there was none."""
+"""The seconds to wait before searching for evictable streams again, after a search found none."""
 
 
 @attrs.define(eq=False)
@@ -48,22 +48,22 @@ class EagerPush:
     events: BundleEvents
     epoch: int = 0
     unproven: int = 0
-    """The first bundle of our own stream in this life, until a neighbour has confirmed what was before it; then 0.
+    """The first seq of our own stream in this run, or 0 once a neighbour has confirmed the earlier part of the stream.
 
-    Our log may be an old copy. Then other peers have other bundles for the same numbers.
+    The log may be a stale copy, in which case other peers hold different bundles with the same seqs.
     """
     replay: dict[Stream, int] = attrs.field(factory=dict)
-    """For streams with messages from before our join: the first bundle that was broadcast after it."""
+    """For each stream with history from before our join: the first seq that was broadcast after the join."""
     _went_on: bool = False
-    """Whether our stream was begun before this start. Then our log may be an old copy."""
+    """Whether our stream predates this run, in which case the log may be a stale copy."""
     _full_until: float = float("-inf")
-    """No stream can make room for another one before this time."""
+    """No eviction is attempted before this time."""
     _has_twin: bool = False
-    """Whether a record has shown that another process has our key."""
+    """Whether a record has shown that another process uses our key."""
     _forked: dict[Stream, None] = attrs.field(factory=dict)
-    """Streams of which the application was told that they have a fork."""
+    """The streams whose forks have been reported to the application."""
     unheard: dict[Stream, int] = attrs.field(factory=dict)
-    """The first of our own bundles that no neighbour has received yet, by stream."""
+    """For each of our own streams, the first seq that no neighbour has received yet."""
     early: Early = attrs.field(default=attrs.Factory(lambda spread: Early(spread.turn), takes_self=True))
     refusals: Refusals = attrs.field(
         default=attrs.Factory(lambda spread: Refusals(spread.turn.config.max_wants), takes_self=True)
@@ -71,23 +71,23 @@ class EagerPush:
 
     @property
     def flows(self) -> Mapping[int, Flow]:
-        """What each neighbour link carries, by the number of the link."""
+        """The flow of each neighbour link, by link id."""
         return self.sender.flows
 
     @property
     def own(self) -> Stream:
-        """The stream in which we broadcast."""
+        """The stream in which the local peer broadcasts."""
         return self.signer.peer, self.epoch
 
-    # --- a later life
+    # --- restarts
 
     def resume(self, epoch: int, is_whole: bool, unproven: int) -> None:
-        """Continue our stream if the log surely has all of it. Else, or at the first start, begin a new stream.
+        """Continue our stream if the log certainly holds all of it. Otherwise, or on the first run, start a new stream.
 
         Args:
-            epoch: the epoch of our last stream; 0 if there was none.
-            is_whole: whether the log surely has all that was written to it.
-            unproven: the value of `unproven` at the end of the last life.
+            epoch: The epoch of our last stream, or 0 if there was none.
+            is_whole: Whether the log certainly holds everything that was written to it.
+            unproven: The value of `unproven` at the end of the previous run.
         """
         if epoch and is_whole:
             self.epoch, self._went_on = epoch, True
@@ -96,7 +96,7 @@ class EagerPush:
             self.epoch = max(int(self.turn.date * 1000), epoch + 1)
 
     def resume_replay(self, values: Mapping[str, int]) -> None:
-        """Take from the log which messages from before our join are still to come."""
+        """Restore from the log which history from before our join is still outstanding."""
         self.new_streams.displaced = values.get(_DISPLACED, 0)
         for name, position in values.items():
             if name.startswith(_REPLAY):
@@ -107,12 +107,12 @@ class EagerPush:
                     self.end_replay(stream)
 
     def end_replay(self, stream: Stream) -> None:
-        """All messages of this stream from before our join have come."""
+        """Record that all of a stream's history from before our join has arrived."""
         if self.replay.pop(stream, None) is not None:
             self.log.keep(_replay_of(stream), None)
 
     def forget(self, stream: Stream) -> None:
-        """A stream is not known any more: drop what was noted of it."""
+        """Drop all state of a forgotten stream."""
         self._forked.pop(stream, None)
         self.end_replay(stream)
         self.sender.forget(stream)
@@ -127,10 +127,10 @@ class EagerPush:
             self.positions.move(stream, position)
 
     def prove(self, position: int) -> bool:
-        """Compare our stream with the position that the first neighbour has of it; whether our log lacks some bundles.
+        """Compare our stream with the first neighbour's position in it, and return whether our log is stale.
 
-        If it does, what we have broadcast since this start has numbers that other bundles have already. Nobody has
-        received it yet, so we publish it again in a new stream.
+        If it is, the bundles broadcast in this run reuse existing seqs. No peer has received them yet, so they are
+        published again in a new stream.
         """
         first, self.unproven = self.unproven, 0
         if not first or position <= first:
@@ -151,10 +151,10 @@ class EagerPush:
         return True
 
     def met_twin(self) -> None:
-        """A record of ours has come that we have not made. Another process has our key, or our log is an old copy.
+        """Handle a record with our id that we did not create: another process has our key, or the log is a stale copy.
 
-        Begin a new stream, before two bundles get the same number. We do so only once after each start: the other
-        process does it, too. If no neighbour has confirmed our stream yet, `prove` comes first.
+        Start a new stream before two bundles get the same seq. Do so only once per run, because the other process does
+        the same. If no neighbour has confirmed our stream yet, leave the switch to `prove`.
         """
         if self._has_twin:
             return
@@ -166,11 +166,11 @@ class EagerPush:
     # --- publishing
 
     def is_heard(self) -> None:
-        """A neighbour receives our bundles from now on."""
+        """Record that a neighbour receives our bundles from now on."""
         self.unheard.clear()
 
     def publish(self, groups: list[bytes]) -> None:
-        """Broadcast encoded groups of messages in this order, with as many in a bundle as fit."""
+        """Broadcast encoded message groups in order, packing as many into each bundle as fit."""
         room, batch = self.turn.config.bundle_bytes, list[bytes]()
         for group in groups:
             if batch and len(group) + 1 > room:
@@ -191,7 +191,7 @@ class EagerPush:
         self.events.published(stream, seq, groups)
 
     def unsent(self) -> int:
-        """How many of our own bundles were not sent to any neighbour yet; 0 if there is no neighbour."""
+        """Return how many of our own bundles have not been sent to any neighbour, or 0 if there is no neighbour."""
         position = self.positions.of(self.own)
         sent = [flow.cursor.get(self.own, position) for flow in self.flows.values() if flow.live and flow.eager]
         return max(0, position - max(sent, default=position))
@@ -199,8 +199,10 @@ class EagerPush:
     # --- receiving
 
     def receive(self, link: Link, frame: Broadcast, line: bytes) -> None:
-        """A neighbour has sent a bundle. Ignore it if it is known, hold it back if it is early, or else take it and its
-        successors."""
+        """Handle a neighbour's bundle: ignore a duplicate, buffer an out-of-order bundle, or accept the next one.
+
+        Accepting a bundle also releases its buffered successors.
+        """
         flow = self.sender.flows.get(link.id)
         if flow is None or not flow.live:
             self.turn.counts["bundle_from_stranger"] += 1
@@ -213,7 +215,7 @@ class EagerPush:
         if flow.cursor:
             flow.brought(stream, seq)
             if flow.cursor.get(stream) == position and stream not in flow.owed:
-                flow.level(stream)  # it has got the bundles that it lacked from another peer
+                flow.level(stream)  # The neighbour has caught up through another peer.
         early = self.early.streams.get(stream)
         if seq < position or (early is not None and seq in early):
             self.turn.counts["duplicate"] += 1
@@ -247,12 +249,12 @@ class EagerPush:
             self._release(stream)
 
     def _check(self, link: Link, frame: Broadcast) -> bool:
-        """Check a bundle. If it is bad, end the link of the neighbour that has sent it.
+        """Verify a bundle, and close the sender's link if it is invalid.
 
-        If only the origin is to blame, and is not that neighbour, the link stays, and we refuse the bundle.
+        If only the origin is at fault and the sender merely forwarded the bundle, refuse the bundle but keep the link.
 
         Returns:
-            Whether the signature is good, and no peer refuses the bundle.
+            Whether the signature is valid and the bundle is acceptable to every peer.
         """
         data = wire.bundle_bytes(self.network, *frame.stream, frame.seq, frame.messages)
         if self.verifier.verify(frame.origin, data, frame.sig):
@@ -260,7 +262,7 @@ class EagerPush:
                 return True
             reason, is_origins = Reason.BAD_FRAME, True
         else:
-            # To find out takes longer than to check a signature; once is enough to know an origin by.
+            # `is_disputed` costs more than a signature check, so run it only once per origin.
             reason = Reason.BAD_SIGNATURE
             is_origins = self.refusals.concern(frame.origin) or self.verifier.is_disputed(frame.origin, data, frame.sig)
         if not is_origins or link.peer == frame.origin:
@@ -273,41 +275,41 @@ class EagerPush:
         return False
 
     def _differs(self, link: Link, frame: Broadcast, line: bytes, kept: bytes) -> None:
-        """A bundle has the number of another one that we have: its origin has signed two. We keep the first one."""
+        """Handle a fork: the origin has signed two different bundles with the same seq. The first bundle is kept."""
         if self._check(link, frame):
             self.turn.counts["forks"] += 1
             if self.positions.knows(frame.stream):
-                # Of streams that we do not know yet anybody can make up any number.
+                # Report only known streams, because any peer can invent an unlimited number of unknown streams.
                 self._tell_fork(frame, kept, line)
             if frame.stream == self.own:
                 self._renew()
 
     def _tell_fork(self, frame: Broadcast, kept: bytes, line: bytes) -> None:
-        """Tell the application of a fork, once for each stream."""
+        """Report a fork to the application, once per stream."""
         if frame.stream not in self._forked:
             self._forked[frame.stream] = None
             self.turn.tell(Fork(*frame.stream, frame.seq, kept, line))
 
     def _renew(self) -> None:
-        """Another process has broadcast in our stream. Begin a new stream."""
+        """Start a new stream, because another process has broadcast in ours."""
         self.turn.counts["own_forks"] += 1
         self.epoch = max(int(self.turn.date * 1000), self.epoch + 1)
         self.unproven, self._went_on = 0, False
 
     def doubt_own(self) -> None:
-        """Neighbours claim to be further in our stream than we are, but none has a bundle that proves it.
+        """Handle neighbours that claim to be ahead in our own stream, but hold no bundle that proves it.
 
-        Our log may be an old copy, so we begin a new stream. We believe them only once after each start: nobody else
-        can have a stream that we have begun just now.
+        The log may be a stale copy, so start a new stream. Accept such a claim only once per run: no other peer can be
+        ahead in a stream that has only just started.
         """
         if self._went_on:
             self._renew()
 
     def may_begin(self, stream: Stream, link: Link | None = None) -> bool:
-        """Whether a stream is known, or may be added.
+        """Return whether a stream is known or may be added.
 
         Args:
-            link: the neighbour link that brings the stream, or news of it. None: we want it ourselves.
+            link: The neighbour link that delivered or announced the stream, or None if we requested it ourselves.
         """
         config = self.turn.config
         if self.positions.knows(stream):
@@ -324,9 +326,9 @@ class EagerPush:
         return True
 
     def _has_room(self) -> bool:
-        """Whether there is room for one more stream. If not, those of departed peers make room, the oldest ones first.
+        """Return whether another stream fits, evicting the oldest streams of departed peers if necessary.
 
-        Each program that starts without a data directory, says something and stops leaves such a stream.
+        Every program that starts without a data directory, broadcasts and stops leaves such a stream behind.
         """
         membership, most = self.new_streams.membership, self.turn.config.max_streams
         if len(self.positions) < most:
@@ -338,13 +340,13 @@ class EagerPush:
             lambda stream: stream[0] != own and not membership.is_alive(stream[0]), max(1, most // 100)
         )
         if not gone:
-            # To look for them takes long, and anybody may bring a new stream.
+            # The search is slow, and any peer can trigger it with a new stream.
             self._full_until = self.turn.now + _PAUSE
             return False
         for stream in gone:
             self.log.forget(stream)
             self.forget(stream)
-        # An invented stream may have any epoch. One that is still to come must not keep out the streams of others.
+        # An invented stream can have any epoch. A future epoch must not block the streams of other peers.
         past = [epoch for _, epoch in gone if epoch <= self.turn.date * 1000]
         self.new_streams.displaced = max(self.new_streams.displaced, *past) if past else self.new_streams.displaced
         self.log.keep(_DISPLACED, self.new_streams.displaced)
@@ -352,11 +354,11 @@ class EagerPush:
         return True
 
     def _accept(self, source: Link | None, stream: Stream, seq: int, line: bytes, frame: Broadcast | None) -> None:
-        """Take the next bundle of a stream: write it to the log, send it to neighbours, and hand it to the application.
+        """Append the next bundle of a stream to the log, forward it, and deliver it to the application.
 
         Args:
-            source: the link on which it has come; None if we have made it, or had held it back.
-            frame: None if we have made it.
+            source: The link on which it arrived, or None if it is our own or came from the reorder buffer.
+            frame: The decoded bundle, or None if it is our own.
         """
         self.positions.move(stream, seq + 1)
         is_replayed = bool(self.replay) and self._is_replayed(stream, seq)
@@ -368,37 +370,36 @@ class EagerPush:
         self.events.accepted(source, stream, seq)
 
     def _is_replayed(self, stream: Stream, seq: int) -> bool:
-        """Whether the next bundle of a stream was broadcast before our join."""
+        """Return whether the next bundle of a stream was broadcast before our join."""
         end = self.replay.get(stream, 0)
         if end and seq + 1 >= end:
             self.end_replay(stream)
         return seq < end
 
     def _release(self, stream: Stream) -> None:
-        """Take the bundles that were held back and are next now. Drop those that we have got in another way."""
+        """Accept the buffered bundles that are now in order, and drop those that have arrived by another path."""
         while (seq := self.early.earliest(stream)) is not None and seq <= self.positions.of(stream):
             held = self.early.take(stream, seq)
             if seq == self.positions.of(stream):
                 self._accept(None, stream, seq, held.line, held.frame)
 
-    # --- where streams begin
+    # --- starting streams
 
     def begin_at(self, stream: Stream, position: int) -> None:
-        """Begin a stream at this position. Earlier bundles that were held back are dropped."""
+        """Start a stream at `position`, dropping any earlier buffered bundles."""
         self.positions.move(stream, position)
         self._release(stream)
 
     def begin_replayed(self, stream: Stream, first: int, position: int) -> None:
-        """Begin a stream at bundle `first`. Bundles before `position` were broadcast before our join."""
+        """Start a stream at seq `first`. Bundles before `position` were broadcast before our join."""
         self.replay[stream] = position
         self.log.keep(_replay_of(stream), position)
         self.begin_at(stream, first)
 
-    # --- telling the application
+    # --- reporting gaps
 
     def skip_to(self, stream: Stream, position: int) -> None:
-        """Nobody has the bundles before `position` any more: tell the application of the gap, and continue behind
-        it."""
+        """Report a gap up to `position` to the application and continue after it, because no peer holds those bundles."""
         if stream == self.own:
             self._renew()
         first, last = self.positions.of(stream), position - 1
@@ -410,5 +411,5 @@ class EagerPush:
 
 
 def _replay_of(stream: Stream) -> str:
-    """The name under which the log keeps the end of a stream's replayed part."""
+    """Return the log key that stores the end of a stream's replayed history."""
     return f"{_REPLAY}{stream[0]} {stream[1]}"

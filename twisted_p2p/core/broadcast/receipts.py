@@ -1,4 +1,4 @@
-"""Receipts: which peers have a message, of those that were members when it was broadcast."""
+"""Delivery receipts: finds out which peers have a message, among those that were members when it was broadcast."""
 
 from __future__ import annotations
 
@@ -22,55 +22,55 @@ from twisted_p2p.core.timers import Timer
 from twisted_p2p.core.turn import Turn
 
 AGAIN = 0.5
-"""Seconds until everybody is asked again, if a peer has not answered. Each further pause is twice as long."""
+"""The seconds before the first repeat of a wave if a peer has not responded. Each further delay is twice as long."""
 LONGEST = 10.0
-"""The longest pause between two waves, and the longest time that a wave waits for answers, in seconds."""
+"""The maximum delay between two waves, and the maximum timeout of a wave, in seconds."""
 _SHORTEST = 1.0
-"""The shortest time that a wave waits for answers, in seconds."""
+"""The minimum timeout of a wave, in seconds."""
 BELIEVED = 3
-"""How many echoes must say that a peer will never have the bundle. A single one may be a lie, and the peer's own answer
-may come later."""
+"""The number of echoes that must report that a peer will never have the bundle. A single echo may be false, and the
+peer's own response may arrive later.
+"""
 _NAME = len(short("0" * 64))
 
 
 @attrs.define(eq=False, repr=False)
 class _Question:
-    """What is known of one bundle, and which callers want to know it."""
+    """The delivery state of one bundle, and the callers that are waiting for it."""
 
     place: wire.Place
     members: dict[str, str]
-    """The peers that were members when the bundle was made, by the short names that echoes use."""
+    """The peers that were members when the bundle was published, by the short ids that echoes use."""
     callers: dict[int, float] = attrs.field(factory=dict)
-    """The callers, and until when each of them waits."""
+    """The deadline of each caller."""
     has: dict[str, None] = attrs.field(factory=dict)
     lost: Counter[str] = attrs.field(factory=Counter)
-    """For each peer how many echoes have said that it will never have the bundle."""
+    """For each peer, the number of echoes that reported that it will never have the bundle."""
     others: dict[str, None] = attrs.field(factory=dict)
-    """Short names of peers that have the bundle, and were not in our sample of the network."""
+    """The short ids of peers that have the bundle but were not in our sample of the network."""
     pause: float = AGAIN
     due: float = 0.0
-    """When everybody is asked again."""
+    """When the next wave is due."""
     receipt: Receipt | None = None
     is_news: bool = True
-    """An echo has come since the receipt was made."""
+    """Whether an echo has arrived since the receipt was computed."""
 
 
 @attrs.define(eq=False, repr=False)
 class Receipts:
-    """Finds out which peers have our messages. It asks everybody again until all have answered, or no caller waits any
-    more."""
+    """Finds out which peers have our messages, repeating waves until all have responded or no caller is waiting."""
 
     turn: Turn
     membership: Membership
     spread: EagerPush
     log: IMessageLog
     seek: Callable[[str], None]
-    """Dial this peer, or another one that is no neighbour."""
+    """Dials this peer, or another non-neighbour."""
     waves: Waves = attrs.field(init=False)
     sent: SentMessages = attrs.field(init=False)
     _questions: dict[wire.Place, _Question] = attrs.field(factory=dict)
     _pace: Bucket = attrs.field(factory=lambda: Bucket(BURST / 2, RATE / 2))
-    """How often we may ask. Other peers drop waves above a limit, so we stay below it."""
+    """The rate limit on our own waves. It stays below the limit at which other peers drop waves."""
     _ticking: Timer | None = None
 
     def __attrs_post_init__(self) -> None:
@@ -82,12 +82,12 @@ class Receipts:
         return self.membership.where.presence
 
     def published(self, stream: Stream, seq: int, groups: list[bytes]) -> None:
-        """We have made a bundle of these groups."""
+        """Index the message groups of a bundle that the local peer has published."""
         self.sent.add(stream, seq, groups, self._presence.said)
         self._presence.said += 1
 
     def ask(self, caller: int, message: str, timeout: float) -> None:
-        """Find out who has a message; a `Seen` tells what is known at once, and whenever there is more."""
+        """Find out which peers have a message. A `Seen` action reports the current state, and then each change."""
         found = self.sent.find(message)
         if found is None:
             self.turn.tell(Seen(caller, None))
@@ -105,16 +105,16 @@ class Receipts:
         self._tick_later()
 
     def cancel(self, caller: int) -> None:
-        """This caller does not wait any more."""
+        """Stop reporting to `caller`."""
         for question in self._questions.values():
             question.callers.pop(caller, None)
 
     def abandon(self) -> list[Seen]:
-        """This core ends, and the next one knows none of our messages."""
+        """Return a final result for each caller. This core is stopping, and the next one will not know our messages."""
         return [Seen(caller, None) for question in self._questions.values() for caller in question.callers]
 
     def _echoed(self, place: wire.Place, has: str, lost: str) -> None:
-        """Peers have said that they have a bundle, or will never have it."""
+        """Record the peers that have a bundle, and the peers that will never have it."""
         question = self._questions.get(place)
         if question is None:
             return
@@ -127,13 +127,13 @@ class Receipts:
                 question.others[name] = None
 
     def flush(self) -> None:
-        """At the end of a turn, tell the callers what has come in it."""
+        """Notify the callers of the echoes received during this turn."""
         for question in [*self._questions.values()]:
             if question.is_news:
                 self._look(question)
 
     def _look(self, question: _Question) -> None:
-        """Make a new receipt, and tell the callers if it differs from the last one."""
+        """Recompute the receipt, and notify the callers if it has changed."""
         question.is_news = False
         receipt = self._receipt(question)
         if receipt != question.receipt:
@@ -161,7 +161,7 @@ class Receipts:
         return Receipt(tuple(has), tuple(waiting), tuple(gone), tuple(silent), tuple(lost), len(question.others))
 
     def _go_on(self, question: _Question) -> None:
-        """Ask everybody again if it is time: the first time by the tree, later by all links."""
+        """Send a wave if one is due: the first along the tree, and later ones on all links."""
         self._look(question)
         now = self.turn.now
         if question.place not in self._questions or question.due > now or self._pace.missing(now):
@@ -177,8 +177,9 @@ class Receipts:
             self.seek(self.turn.rng.choice(far))
 
     def opened(self, link: Link) -> None:
-        """A link has opened. If its peer has not answered yet, ask it directly: perhaps only peers of an earlier
-        version lead to it."""
+        """Query the peer on a new link directly if it has not responded. It may be reachable only through older
+        releases.
+        """
         for question in self._questions.values():
             if question.receipt is not None and link.peer in question.receipt.waiting:
                 self.waves.begin_on(link, question.place, _SHORTEST)
@@ -188,7 +189,7 @@ class Receipts:
             self._ticking = self.turn.timers.after(TICK, self._tick)
 
     def _tick(self) -> None:
-        """Look again: a missing peer may have gone meanwhile."""
+        """Re-evaluate all open queries, because a missing peer may have left in the meantime."""
         self._ticking = None
         for place, question in [*self._questions.items()]:
             question.callers = {caller: until for caller, until in question.callers.items() if until > self.turn.now}
@@ -199,11 +200,11 @@ class Receipts:
         self._tick_later()
 
     def expire(self) -> None:
-        """Forget peers that had left before the oldest message that we can be asked about."""
+        """Forget the peers that left before the oldest message that can still be queried."""
         self._presence.expire(self.sent.eldest, self.turn.config.max_peers)
         self.waves.expire()
 
 
 def _split(names: str) -> Iterator[str]:
-    """The single names."""
+    """Split concatenated short ids."""
     return (names[begin : begin + _NAME] for begin in range(0, len(names), _NAME))

@@ -1,7 +1,8 @@
-"""Bundles that are signed, but that we refuse while other peers accept them, so a peer that passes them on is honest.
+"""Tracks signed bundles that we refuse but other peers accept, so that forwarding them is not misbehaviour.
 
-We neither keep such a bundle nor pass it on, as all who go by the same rules, so their positions stay equal. A peer
-that holds one has nothing more for us of its stream, until another peer brings a bundle for that seq which is good.
+We neither store nor forward such a bundle. All peers with the same rules do likewise, so their positions stay equal. A
+peer that holds the bundle can supply nothing more of that stream, until another peer delivers a valid bundle with that
+seq.
 """
 
 from __future__ import annotations
@@ -19,18 +20,17 @@ Key = TypeVar("Key")
 
 @attrs.define(eq=False, repr=False)
 class Refusals:
-    """Bundles that we have refused. If there are too many, the oldest are forgotten: we then ask for them again, and
-    refuse them again."""
+    """A bounded record of refused bundles. The oldest are forgotten, and are then requested and refused again."""
 
     _bound: int
     _held: dict[tuple[str, Stream], int] = attrs.field(factory=dict)
-    """The seq of the refused bundle that each peer has brought of a stream."""
+    """The seq of the refused bundle, by sending peer and stream."""
     _streams: dict[Stream, int] = attrs.field(factory=dict)
     _origins: dict[str, int] = attrs.field(factory=dict)
     _news: list[tuple[Link, Stream]] = attrs.field(factory=list)
 
     def add(self, link: Link, frame: Broadcast) -> None:
-        """A link has brought a bundle that we refuse."""
+        """Record a refused bundle that arrived on `link`."""
         self._note(self._streams, frame.stream, frame.seq)
         self._note(self._origins, frame.origin, frame.seq)
         self._note(self._held, (link.peer, frame.stream), frame.seq)
@@ -43,18 +43,18 @@ class Refusals:
         known[key] = seq
 
     def has(self, peer: str, stream: Stream, position: int) -> bool:
-        """Whether a peer can give us nothing of a stream, since it has brought a refused bundle for this position."""
+        """Return whether `peer` cannot supply a stream, because it sent a refused bundle at or after `position`."""
         return bool(self._held) and self._held.get((peer, stream), 0) >= position
 
     def stops(self, stream: Stream, position: int) -> bool:
-        """Whether refused bundles may be the only reason why we lack the rest of a stream."""
+        """Return whether refused bundles may be the only reason why we lack the rest of a stream."""
         return self._streams.get(stream, 0) >= position
 
     def concern(self, origin: str) -> bool:
-        """Whether we have refused a bundle of this origin before."""
+        """Return whether a bundle of `origin` has been refused before."""
         return origin in self._origins
 
     def take_news(self) -> list[tuple[Link, Stream]]:
-        """The links that have brought refused bundles since the last call, with the streams of these bundles."""
+        """Return the link and stream of each bundle refused since the last call."""
         news, self._news = self._news, []
         return news

@@ -1,4 +1,4 @@
-"""Finds our own messages by their ids: the stream and the bundle of each."""
+"""Index of the local peer's own messages: finds the stream and bundle of a message id."""
 
 from __future__ import annotations
 
@@ -12,15 +12,15 @@ from twisted_p2p.core import wire
 from twisted_p2p.core.interfaces import IMessageLog, Stream
 
 KEPT = 10_000
-"""How many groups of our own messages we can find. Older groups are forgotten."""
+"""The number of message groups in the index. Older groups are forgotten."""
 _PREFIX = 48
-"""The first digits of a message id, which are the same for all messages of one sender. The other digits count up."""
+"""The length of the id prefix that all messages of one sender share. The remaining digits are a counter."""
 _decode = msgspec.json.Decoder(wire.Group[msgspec.Raw]).decode
 
 
 @attrs.frozen
 class Sent:
-    """Where a group of messages is: the id of its first message, and the number of our bundles before it."""
+    """The location of a message group. `id` is its first message id; `moment` counts our earlier bundles."""
 
     id: bytes
     stream: Stream
@@ -30,24 +30,24 @@ class Sent:
 
 @attrs.define(eq=False, repr=False)
 class SentMessages:
-    """The messages that we have broadcast since our start."""
+    """The messages that the local peer has broadcast in this run."""
 
     log: IMessageLog
     _sent: deque[Sent] = attrs.field(factory=lambda: deque(maxlen=KEPT))
 
     def add(self, stream: Stream, seq: int, groups: Sequence[bytes], moment: int) -> None:
-        """Note that these groups of messages are in this bundle."""
+        """Index the message groups of a bundle."""
         self._sent.extend([Sent(group[wire.GROUP_ID], stream, seq, moment) for group in groups])
 
     @property
     def eldest(self) -> int:
-        """The number of our bundles before the oldest group that we can find."""
+        """The number of bundles that we had broadcast before the oldest indexed group."""
         return self._sent[0].moment if self._sent else 0
 
     def find(self, identity: str) -> tuple[Sent, bytes] | None:
-        """Where a message is, and the line of its bundle; None if it is not ours, or not held any more."""
+        """Return a message's location and encoded bundle, or None if it is not ours or is no longer retained."""
         wanted, found = identity.encode(), None
-        # What was published again is in its newer place.
+        # Search backwards, so that a republished message is found at its newer location.
         for sent in reversed(self._sent):
             if sent.id == wanted:
                 found = sent

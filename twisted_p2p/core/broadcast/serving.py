@@ -1,4 +1,4 @@
-"""Answers requests for bundles, with limits for repeated requests."""
+"""Serves GRAFT requests for bundles, and rate-limits repeated requests."""
 
 from __future__ import annotations
 
@@ -18,18 +18,18 @@ from twisted_p2p.core.wire import Graft
 
 @attrs.define(eq=False, repr=False)
 class Serving:
-    """Answers GRAFTs, and remembers how much each peer has asked for."""
+    """Responds to GRAFTs, and tracks how much each peer has requested."""
 
     turn: Turn
     links: Links
     positions: Positions
     spread: EagerPush
     _budgets: dict[str, Bucket] = attrs.field(factory=dict)
-    """How many more bundles each peer may ask for that it may have got already."""
+    """Each peer's budget for bundles that it may already have received."""
     _repeats: TokenBuckets = attrs.field(init=False)
-    """How often a stream may be sent to the same link again, by link and stream."""
+    """The rate limit on resending a stream, by link and stream."""
     _refusals: TokenBuckets = attrs.field(init=False)
-    """How often a link may ask for what it has got already."""
+    """The rate limit on refused requests, by link."""
 
     def __attrs_post_init__(self) -> None:
         config = self.turn.config
@@ -37,14 +37,14 @@ class Serving:
         self._refusals = TokenBuckets(config.grafts_refused, config.grafts_again_interval)
 
     def on_graft(self, link: Link, frame: Graft) -> None:
-        """The other end asks for streams from given positions on."""
+        """Handle a neighbour's request for streams from the given positions onwards."""
         flow = self.spread.flows.get(link.id)
         if flow is None:
             self.turn.counts["graft_by_stranger"] += 1
             return
         flow.grafted(frame.n)
         if not flow.live:
-            # Nothing goes out before the first comparison: it may tell that our log is an old copy.
+            # Send nothing before the initial sync, which may reveal that our log is a stale copy.
             self.turn.counts["graft_too_early"] += 1
             return
         sender, is_refused = self.spread.sender, False
@@ -72,7 +72,7 @@ class Serving:
             self._was_refused(link)
 
     def _may_serve(self, peer: str, bundles: int) -> bool:
-        """Whether this peer may have so many bundles that it may have got already."""
+        """Return whether `peer` has budget left for bundles that it may already have, and charge `bundles` to it."""
         config, now = self.turn.config, self.turn.now
         bucket = self._budgets.setdefault(peer, Bucket(config.served_burst, config.served_rate))
         if bucket.missing(now):
@@ -81,7 +81,7 @@ class Serving:
         return True
 
     def _may_repeat(self, flow: Flow, stream: Stream) -> bool:
-        """Whether to send this stream once more to a link that has got it already."""
+        """Return whether to resend a stream on a link that has already carried it."""
         key = (flow.link.id, stream)
         if self._repeats.try_take(key, self.turn.now):
             return True
@@ -89,16 +89,16 @@ class Serving:
         return False
 
     def _was_refused(self, link: Link) -> None:
-        """A peer asks again for what it has got already. If it does so without end, its link ends.
+        """Count a refused request for bundles that were already sent, and close the link if it persists.
 
-        The bundles may still be on their way, perhaps of a hundred streams at once. So we count requests and not
-        streams, and old requests do not count.
+        The bundles may still be in transit, perhaps for a hundred streams at once. So the limit counts requests rather
+        than streams, and old requests expire.
         """
         if not self._refusals.try_take(link.id, self.turn.now):
             self.links.hang_up(link, Reason.ASKS_AGAIN)
 
     def expire(self) -> None:
-        """Forget peers that were sent much long ago."""
+        """Drop the rate-limit state of peers whose budgets have refilled."""
         now = self.turn.now
         self._repeats.expire(now)
         self._refusals.expire(now)

@@ -1,6 +1,6 @@
-"""New streams: known peers may begin one at any time, unknown peers only at a limited rate.
+"""Rate-limits new streams from unknown origins. Known peers may start a stream at any time.
 
-Anybody can invent a key and sign with it, and each stream takes a place that is kept for long.
+Keys are free to create (Sybil attack), and each stream occupies a slot for a long time.
 """
 
 from __future__ import annotations
@@ -15,36 +15,37 @@ from twisted_p2p.core.turn import Turn
 
 @attrs.define(eq=False, repr=False)
 class NewStreamLimit:
-    """Limits how many streams of peers outside our directory a neighbour may bring.
+    """Limits how many streams a neighbour may introduce for origins outside our directory.
 
-    If our directory is only a sample of the network, most origins are outside it, and there is no limit.
+    If the directory is only a sample of the network, most origins are outside it, and no limit applies.
     """
 
     turn: Turn
     membership: Membership
     _ration: TokenBuckets = attrs.field(init=False)
     displaced: int = 0
-    """The highest epoch of those streams that were forgotten early, since there were too many."""
+    """The highest epoch among the streams that were evicted because there were too many."""
     _expected: dict[Stream, None] = attrs.field(factory=dict)
-    """Streams that we have asked for. They count against the limit already: else a neighbour could make us ask for any
-    number."""
+    """The requested streams. They already count against the limit; otherwise a neighbour could trigger unlimited
+    requests.
+    """
 
     def __attrs_post_init__(self) -> None:
         config = self.turn.config
         self._ration = TokenBuckets(config.introductions_burst, config.introductions_interval)
 
     def may_begin(self, stream: Stream, source: str) -> bool:
-        """Whether this neighbour may bring a new stream, or tell us of it."""
+        """Return whether the neighbour `source` may deliver or announce a new stream."""
         return stream in self._expected or self._is_known(stream[0]) or self._ration.has(source, self.turn.now)
 
     def is_forgotten(self, stream: Stream) -> bool:
-        """Whether we may have known this stream, and have forgotten it since, so that its bundles are no news.
+        """Return whether this may be a stream that we have forgotten, whose bundles are therefore not new.
 
-        An epoch is the date at which its stream was begun. A stream is forgotten some time after its origin was, so
-        each forgotten stream is at least that old. An unknown stream of that age can still be new to us, if its origin
-        has said nothing in it for long; but then we know the origin.
+        An epoch is the time at which its stream started. A stream is forgotten some time after its origin, so every
+        forgotten stream has a minimum age. An unknown stream of that age can still be new if its origin has long been
+        silent, but then the origin is in the directory.
 
-        If there were too many streams, those of departed origins were forgotten earlier, the oldest ones first.
+        If there were too many streams, those of departed origins were evicted earlier, oldest first.
         """
         origin, epoch = stream
         if epoch <= self.displaced and not self.membership.is_alive(origin):
@@ -54,23 +55,23 @@ class NewStreamLimit:
         return epoch < oldest * 1000 and not self._is_known(origin)
 
     def expect(self, stream: Stream, source: str) -> None:
-        """We ask for a new stream, since this neighbour has told us of it."""
+        """Charge a new stream that we are requesting to the neighbour that announced it."""
         if not (stream in self._expected or self._is_known(stream[0])):
             self._ration.take(source, self.turn.now)
             self._expected[stream] = None
 
     def begins(self, stream: Stream, source: str) -> None:
-        """A new stream begins with a bundle that this neighbour has brought."""
+        """Charge a new stream to the neighbour that delivered its first bundle, unless it is already charged."""
         self.expect(stream, source)
         self.forget(stream)
 
     def forget(self, stream: Stream) -> None:
-        """We do not ask for the stream any more."""
+        """Record that the stream is no longer requested."""
         self._expected.pop(stream, None)
 
     def _is_known(self, origin: str) -> bool:
         return self.membership.is_sample or origin in self.membership.entries
 
     def expire(self) -> None:
-        """Forget neighbours that have brought no new stream for long."""
+        """Drop the rate-limit state of neighbours that have not introduced a stream recently."""
         self._ration.expire(self.turn.now)

@@ -15,7 +15,7 @@ from twisted_p2p.core.interfaces import IMessageLog, Stream
 MAX_TOMBSTONES = 10_000
 """Above this number, the oldest tombstone is dropped."""
 _PREFIX = "tombstone "
-"""Starts the name of a tombstone among the log's values. The origin and the epoch follow."""
+"""The prefix of a tombstone's name among the log's values. The origin and the epoch follow."""
 
 
 @attrs.define(eq=False, repr=False)

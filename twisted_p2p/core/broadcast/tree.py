@@ -1,12 +1,11 @@
-"""Which neighbour links carry bundles at once, and which only tell of them.
+"""Plumtree: classifies each neighbour link as eager or lazy.
 
-Plumtree (Leitao, Pereira, Rodrigues, SRDS 2007), sections 3.4 and 3.5. The eager links form a tree that reaches all
-peers, and bundles are pushed on them. A lazy link carries, now and then, the positions of the streams that have moved.
+Implements Plumtree (Leitao, Pereira, Rodrigues, SRDS 2007), sections 3.4 and 3.5. The eager links form a spanning tree
+along which bundles are pushed. A lazy link periodically carries the positions of the streams that have advanced.
 
-This differs from the paper. There a link becomes lazy if it brings any duplicate. But bundles of many origins travel at
-the same time, and each reaches a peer first by another link, so the tree would be cut in several places. Here only
-duplicates of one bundle at a time count, the *marker*. The links on which the marker came first are a tree, and only
-these stay eager.
+In the paper, any duplicate makes a link lazy. Here, bundles of many origins travel at the same time and reach a peer
+first on different links, so that rule would cut the tree in several places. Instead, only the duplicates of one bundle
+at a time count: the *marker*. The links on which the marker arrived first form a tree, and only they stay eager.
 """
 
 from __future__ import annotations
@@ -24,52 +23,54 @@ from twisted_p2p.core.timers import Timer
 from twisted_p2p.core.turn import Turn
 
 _SELDOM = 5
-"""On a direct link between two homes the intervals are so many times as long. A home has several of them, which are for
-the time when no door is left."""
+"""The factor by which announcements are less frequent on a hole-punched link. A peer behind NAT has several such links,
+as a fallback for when no relay is left.
+"""
 _SLOW = 2.0
-"""A link becomes lazy if it takes nothing for this time, in initial graft time-outs. If many peers share the cores of a
-machine, each may be silent for most of a second. That alone must not cut the tree, since a tree that is mended carries
-everything twice for a while."""
+"""How long a link may stay congested before it becomes lazy, in initial graft timeouts. When many peers share a
+machine's cores, each may stall for most of a second. That alone must not cut the tree, because a repaired tree carries
+every bundle twice for a while.
+"""
 _LOWEST = 16
-"""How many origins are remembered with the time of their last bundle: the reference, and those that may follow it."""
+"""The number of origins whose last bundle time is tracked: the reference origin and its possible successors."""
 
 
 @attrs.define(eq=False)
 class Tree:
-    """Decides which links of one peer are eager."""
+    """Decides which of the local peer's links are eager."""
 
     turn: Turn
     links: Links
     spread: EagerPush
     catchup: CatchUp
     _heard: dict[str, float] = attrs.field(factory=dict)
-    """When the last bundle of each origin came. Only the lowest ids are remembered."""
+    """When the last bundle of each origin arrived. Only the lowest ids are tracked."""
     _marker: tuple[Stream, int] = (("", 0), 0)
     _marked: float = float("-inf")
-    """When the present marker was chosen."""
+    """When the current marker was chosen."""
     _parent: int = 0
-    """The link on which the marker came first."""
+    """The id of the link on which the marker arrived first."""
     _duplicates: dict[int, Flow] = attrs.field(factory=dict)
-    """Links on which the marker came again."""
+    """The links on which a duplicate of the marker arrived."""
     _slow: dict[int, Timer] = attrs.field(factory=dict)
-    """For each link that takes nothing: the timer that makes it lazy."""
+    """For each congested link, the timer that makes it lazy."""
     _telling: Timer | None = None
 
-    # --- eager links become lazy
+    # --- pruning
 
     def accepted(self, source: Link | None, stream: Stream, seq: int) -> None:
-        """A new bundle came on the link `source`. None: we have made the bundle, or had held it back."""
+        """Consider a new bundle as the marker. `source` is None if it is our own or came from the reorder buffer."""
         origin, now, config = stream[0], self.turn.now, self.turn.config
         if not self._is_reference(origin):
             return
         age = now - self._marked
         if age < config.prune_interval:
-            # There is a marker. Only soon after it, a bundle of a lower origin takes its place.
+            # A bundle of a lower origin can replace the current marker, but only shortly after that was chosen.
             if age >= config.prune_delay or origin >= self._marker[0][0]:
                 return
         elif not self._is_due(stream, seq):
             return
-        # What we asked for, or had held back, has not come by the tree, and says nothing of it.
+        # A requested or buffered bundle did not arrive along the tree, so it reveals nothing about the tree.
         if self.catchup.has_asked(stream) or (source is None and stream != self.spread.own):
             return
         if age >= config.prune_interval:
@@ -79,9 +80,9 @@ class Tree:
         self._parent = source.id if source is not None else 0
 
     def _is_reference(self, origin: str) -> bool:
-        """Whether bundles of this origin can be markers: it has the lowest id of all that have sent a bundle lately.
+        """Return whether `origin` supplies the markers, which it does if it has the lowest id of all recent origins.
 
-        So all peers choose the same origin, and soon choose the same next one if it sends nothing more.
+        All peers therefore choose the same origin, and soon choose the same successor if it falls silent.
         """
         now, keep, heard = self.turn.now, self.turn.config.reference_keep, self._heard
         heard[origin] = now
@@ -94,13 +95,15 @@ class Tree:
         return True
 
     def _is_due(self, stream: Stream, seq: int) -> bool:
-        """Whether this bundle can be the next marker. Other peers may have chosen the last marker a little earlier or
-        later, and must choose the same next one."""
+        """Return whether this bundle can be the next marker.
+
+        Other peers may have chosen the last marker slightly earlier or later, and must still agree on the next one.
+        """
         last_stream, last = self._marker
         return stream != last_stream or seq <= last or seq % (1 << (seq - last).bit_length() - 1) == 0
 
     def duplicate(self, flow: Flow, stream: Stream, seq: int) -> None:
-        """A bundle came again. It may be the marker: on a slow link the marker may come again late."""
+        """Prune a link that delivers a duplicate of the marker. On a slow link, the duplicate may arrive late."""
         if (stream, seq) != self._marker:
             return
         if self.turn.now - self._marked > self.turn.config.prune_delay:
@@ -109,7 +112,7 @@ class Tree:
             self._duplicates[flow.link.id] = flow
 
     def _prune(self) -> None:
-        """Make the links lazy on which the marker came again. By now all peers have chosen the same marker."""
+        """Prune the links that delivered duplicates of the marker. By now, all peers have chosen the same marker."""
         duplicates, self._duplicates = self._duplicates, {}
         for flow in duplicates.values():
             self._prune_one(flow)
@@ -121,14 +124,13 @@ class Tree:
             self.links.send(flow.link, wire.Prune(flow.grafts_heard))
 
     def give_back(self, number: int) -> None:
-        """Make a link lazy again that became eager without need: the missing bundle has come on the tree after all."""
+        """Prune a link that was grafted needlessly, because the missing bundle arrived along the tree after all."""
         flow = self.spread.flows.get(number)
         if flow is not None:
             self._prune_one(flow)
 
     def on_prune(self, link: Link, frame: wire.Prune) -> None:
-        """The other end asks us not to push bundles to it. We refuse if the marker came on this link, or if it is our
-        last eager one."""
+        """Stop pushing on a link as requested, unless it delivered the marker or is the last eager link."""
         flow = self.spread.flows.get(link.id)
         if flow is None or not flow.eager:
             return
@@ -141,10 +143,9 @@ class Tree:
             flow.rest()
 
     def congested(self, link: Link) -> None:
-        """The other end reads too slowly. If it takes nothing for long, its link becomes lazy, so that no other peer
-        depends on it.
+        """Schedule pruning a link whose peer reads too slowly, so that no other peer depends on it.
 
-        This differs from the paper, where a link becomes lazy only for duplicates.
+        This differs from the paper, where only duplicates make a link lazy.
         """
         if link.id in self.spread.flows and link.id not in self._slow:
             lateness = self.catchup.lateness
@@ -152,10 +153,9 @@ class Tree:
             self._slow[link.id] = self.turn.timers.after(patience, lambda: self._relieve(link))
 
     def _relieve(self, link: Link) -> None:
-        """Push nothing more on a link that takes nothing. We tell the other end what it lacks, and it may ask for that.
+        """Stop pushing on a link that is still congested, and announce what its peer lacks so that it can request that.
 
-        We still send what it has asked for. It asks nobody else for that, and would take us for a peer that does not
-        keep its promises.
+        Requested streams are still sent. The peer asks no other neighbour for them, and would count a broken promise.
         """
         del self._slow[link.id]
         flow = self.spread.flows.get(link.id)
@@ -173,12 +173,12 @@ class Tree:
     def _others(self, flow: Flow) -> bool:
         return any(other.eager and other.live and other is not flow for other in self.spread.flows.values())
 
-    # --- lazy links become eager
+    # --- repairing the tree
 
     def lost(self, link: Link) -> None:
-        """A neighbour link has ended. The tree may be cut there, so a lazy link becomes eager.
+        """Graft a lazy link when an eager link closes, because the tree may be cut there.
 
-        Where only direct links with other homes are left nobody knows yet which of them the tree needs: then all do.
+        If only hole-punched links remain, it is not yet known which of them the tree needs, so graft them all.
         """
         flow = self.spread.flows.get(link.id)
         if flow is None or not flow.eager:
@@ -191,15 +191,15 @@ class Tree:
             for chosen in lazy if is_last_door else [self.turn.rng.choice(lazy)]:
                 self.catchup.grafts.stay_eager(chosen)
 
-    # --- telling on lazy links
+    # --- announcements on lazy links
 
     def moved(self, flow: Flow, stream: Stream) -> None:
-        """A stream has moved, and its bundle was not pushed on this lazy link: tell the other end soon."""
+        """Schedule an announcement for a stream whose new bundle was not pushed on this lazy link."""
         flow.tell_of(stream)
         self._tell_soon()
 
     def drained(self, link: Link) -> None:
-        """The link takes more again: tell its other end now which streams have moved."""
+        """Cancel the pruning of a link that is no longer congested, and schedule its pending announcements."""
         patience = self._slow.pop(link.id, None)
         if patience is not None:
             patience.cancel()

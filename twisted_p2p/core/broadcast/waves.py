@@ -1,8 +1,8 @@
-"""Asks all peers: a wave goes down the tree on which bundles travel, and an echo comes back up.
+"""Echo algorithm for querying all peers: a wave travels down the broadcast tree, and an echo returns the responses.
 
-The model is the echo algorithm (E. J. H. Chang, IEEE Transactions on Software Engineering 8, 1982). This differs in two
-ways. If a peer takes long, the answers of others go up meanwhile. And a wave is not mended if a link is lost: the
-echoes tell the peer that has asked, and it sends a new wave with another name.
+Based on E. J. H. Chang, IEEE Transactions on Software Engineering 8, 1982, with two differences. First, partial results
+travel up while a slow peer is still outstanding. Second, a wave is not repaired when a link is lost: the echoes notify
+the initiator, which sends a new wave under another name.
 """
 
 from __future__ import annotations
@@ -24,42 +24,44 @@ from twisted_p2p.core.timers import Timer
 from twisted_p2p.core.turn import Turn
 
 TICK = 0.25
-"""Seconds after which answers go up, though others are still missing."""
+"""The seconds after which partial results are sent up."""
 SHARE = 0.9
-"""The part of its own time that a peer gives to those behind it. So they have finished before it has to."""
+"""The fraction of its own timeout that a peer gives to its children, so that they finish first."""
 _SHORTEST = 0.05
-"""A wave with less time than this, in seconds, is not passed on. So no wave travels for ever."""
+"""A wave with fewer seconds left than this is not forwarded, so that no wave travels for ever."""
 BURST, RATE = 500, 50
-"""How many waves a link may bring at once, and then in a second. Each peer passes on what all its neighbours bring."""
+"""The rate limit on waves per link: the burst size, and waves per second. A peer forwards the waves of all its
+neighbours.
+"""
 KEPT = 2_000
-"""How many waves are known at once. If there are more, the oldest one of another peer is dropped."""
+"""The maximum number of tracked waves. Above it, the oldest wave of another peer is dropped."""
 HELD = 32 * 2**20
-"""How many bytes of names and answers may wait here, for all waves together. A neighbour may ask, and not read the
-answers."""
+"""The maximum bytes of short ids and responses buffered for all waves. A neighbour may send waves and never read the
+echoes.
+"""
 ANSWERS = 4 * 2**20
-"""How many bytes of answers to one question are passed on."""
+"""The maximum bytes of responses forwarded for one request."""
 _AROUND = 200
-"""The size of an answer without its value, in bytes."""
+"""The size of a response without its value, in bytes."""
 _PAGE = 100
-"""How many answers fit into one echo."""
+"""The maximum number of responses in one echo."""
 _LONGEST = 60.0
 SPARE = 100
-"""An echo may bring twice as many names as we know peers, and so many more."""
+"""An echo may list twice as many peers as we know, plus this number."""
 
 
 def short(peer: str) -> str:
-    """The short name of a peer in an echo: the first 48 bits of its id. A peer gains nothing if it has the same name as
-    another."""
+    """Return the short id that echoes use: the first 48 bits of the peer id. A collision gains a peer nothing."""
     return urlsafe_b64encode(bytes.fromhex(peer[:12])).decode()
 
 
 @attrs.frozen
 class Carried:
-    """A question that a wave carries.
+    """A poll request that a wave carries.
 
     Attributes:
-        name: the name of the wave that had it first, by which everybody knows the question.
-        age: seconds since it was asked, if this wave repeats it.
+        name: The name of the first wave that carried the request, which identifies it at every peer.
+        age: The seconds since the original request, if this wave is a repeat.
     """
 
     name: str
@@ -69,60 +71,57 @@ class Carried:
 
 @attrs.define(eq=False, repr=False)
 class _Wave:
-    """A wave that we have begun or received."""
+    """The state of a wave that the local peer has started or received."""
 
     name: str
     place: wire.Place | None
     question: Carried | None
     source: Link | None
-    """The link on which it came; None: we have begun it."""
+    """The link on which the wave arrived, or None if the local peer started it."""
     until: float
     awaited: dict[int, int] = attrs.field(factory=dict)
-    """The links on which we have sent it, and that may still bring answers. For each, how many characters of names it
-    may still bring."""
+    """For each link with an outstanding echo, how many more characters of short ids it may deliver."""
     has: str = ""
     lost: str = ""
-    """Names that have not been sent up yet. `has` and `lost`: of peers that have the bundle, and that will never have
-    it."""
+    """The short ids not yet sent up: `has` for peers that have the bundle, and `lost` for peers that never will."""
     answers: list[wire.Reply] = attrs.field(factory=list)
-    """Answers that have not been sent up yet."""
+    """The responses not yet sent up."""
     size: int = 0
-    """Bytes of all answers that have come."""
+    """The total bytes of responses received."""
     held: int = 0
-    """Bytes of names and answers that have not been sent up yet."""
+    """The bytes of short ids and responses not yet sent up."""
     is_settled: bool = False
-    """Whether our own answer is there, or we have none."""
+    """Whether the local response is ready, or there will be none."""
     is_cut: bool = False
-    """Whether a link has ended on which answers to its question were awaited, here or further down, and we have not
-    told so yet."""
+    """Whether a link with outstanding responses was lost, here or further down, and that has not been reported yet."""
     is_over: bool = False
-    """Whether everything has been sent up. The wave is still remembered, since it may come on another link, too."""
+    """Whether everything has been sent up. The wave is still tracked, because it may also arrive on another link."""
 
 
 @attrs.define(eq=False, repr=False)
 class Waves:
-    """Passes waves on, and collects their echoes."""
+    """Forwards waves and collects their echoes."""
 
     turn: Turn
     membership: Membership
     spread: EagerPush
     on_names: Callable[[wire.Place, str, str], None]
-    """Called when peers have answered one of our own waves: those that have the bundle, and those that will never have
-    it."""
+    """Called with the results of our own wave: the peers that have the bundle, and the peers that never will."""
     _on_question: Callable[[str, Carried, str], bool] = lambda wave, question, source: False
-    """Called with the name of a wave, its question, and the peer that has brought it. Returns whether we take part;
-    then `reply` must be called."""
+    """Called with a wave's name, its request and the forwarding peer. Returns whether the local peer takes part, in
+    which case `reply` must be called.
+    """
     _on_answers: Callable[[str, str, Sequence[wire.Reply]], None] = lambda question, wave, answers: None
-    """Called when a wave has brought answers to one of our questions."""
+    """Called when a wave returns responses to our poll."""
     _on_cut: Callable[[str], None] = lambda question: None
-    """Called when a link was lost, so that some peers may not have got one of our questions."""
+    """Called when a link was lost, so that some peers may have missed our poll."""
     _on_done: Callable[[str, str], None] = lambda question, wave: None
-    """Called when a wave brings no more answers to one of our questions."""
+    """Called when a wave will return no more responses to our poll."""
     _on_late: Callable[[str, str], None] = lambda question, wave: None
-    """Called when the time of a wave is up that has brought a question of another peer."""
+    """Called when a wave that carried another peer's poll expires."""
     _waves: dict[str, _Wave] = attrs.field(factory=dict)
     _held: int = 0
-    """Bytes of names and answers that wait here, of all waves together."""
+    """The bytes of short ids and responses buffered for all waves."""
     _rates: TokenBuckets = attrs.field(factory=lambda: TokenBuckets(BURST, 1 / RATE))
     _ticking: Timer | None = None
     delivered: DeliveredQuestions = attrs.field(
@@ -137,22 +136,21 @@ class Waves:
         on_done: Callable[[str, str], None],
         on_late: Callable[[str, str], None],
     ) -> None:
-        """Call these functions with questions to everybody, and with what becomes of them."""
+        """Register the callbacks that handle polls and their results."""
         self._on_question, self._on_answers, self._on_late = on_question, on_answers, on_late
         self._on_cut, self._on_done = on_cut, on_done
 
     def begin(self, place: wire.Place, wait: float, is_all: bool) -> None:
-        """Ask everybody whether they have one of our bundles.
+        """Ask all peers whether they have one of our bundles.
 
         Args:
-            wait: for how many seconds answers are awaited.
-            is_all: ask by all neighbour links, and not only by the tree.
+            wait: The timeout for responses, in seconds.
+            is_all: Send the wave on all neighbour links instead of only along the tree.
         """
         self._pass_on(self._begin(place, wait), wait, is_all)
 
     def begin_on(self, link: Link, place: wire.Place, wait: float) -> None:
-        """Ask by one link whether its peer has one of our bundles. Perhaps no neighbour leads to this peer, or to
-        others behind it."""
+        """Start a receipt wave on a single link, whose peer and subtree may be unreachable through our neighbours."""
         if _knows_waves(link):
             wave = self._begin(place, wait)
             self._send(link, wave, wire.Wave(wave.name, round(wait, 2), place, all=True))
@@ -163,13 +161,13 @@ class Waves:
         return wave
 
     def new_name(self) -> str:
-        """A name for a wave that is to begin."""
+        """Return a random name for a new wave."""
         return f"{self.turn.rng.getrandbits(64):016x}"
 
     def poll(self, name: str, question: Carried, wait: float) -> None:
-        """Ask everybody a question of ours. If the wave has another name than the question, it repeats the question.
+        """Send our poll request to all peers. A wave whose name differs from the request's name is a repeat.
 
-        It goes by all links: while nobody broadcasts the tree may be in pieces, and some peers would not be asked.
+        The wave uses all links, because the tree may be disconnected while no peer broadcasts.
         """
         wave = self._add(name, None, question, None, wait)
         wave.is_settled = True
@@ -177,7 +175,7 @@ class Waves:
         self._tell(wave)
 
     def reply(self, name: str, reply: wire.Reply | None) -> None:
-        """Our own answer to the question that the wave of this name carries; None: we have none."""
+        """Supply the local response to the request in the wave `name`, or None for no response."""
         wave = self._waves.get(name)
         if wave is not None and not wave.is_settled:
             wave.is_settled = True
@@ -185,7 +183,7 @@ class Waves:
             self._tell(wave)
 
     def on_wave(self, link: Link, frame: wire.Wave) -> None:
-        """A neighbour, or another member, has sent a wave."""
+        """Handle a wave from a neighbour or another member."""
         is_member = link.is_neighbour or self.membership.is_alive(link.peer)
         if not is_member or not self._rates.try_take(link.peer, self.turn.now):
             self.turn.counts["waves_dropped"] += 1
@@ -201,15 +199,14 @@ class Waves:
             self._look(wave)
             self._tell(wave)
         elif wave is not None and link.id in wave.awaited:
-            # It has crossed with ours: neither owes the other anything.
+            # The wave crossed with our own copy on this link, so neither end owes an echo.
             del wave.awaited[link.id]
             self._tell(wave)
         elif wave is None or wave.source is not link:
             self.spread.links.send(link, wire.Echo(frame.wave))
 
     def _is_taken(self, link: Link, frame: wire.Wave, question: Carried | None) -> bool:
-        """Whether a new wave is complete, has enough time left, and does not exceed the limits of the peer that
-        asks."""
+        """Return whether a new wave is well formed, has enough time left, and is within its initiator's limits."""
         if frame.wait < _SHORTEST:
             return False
         if frame.has is not None:
@@ -229,7 +226,7 @@ class Waves:
         return wave
 
     def _pass_on(self, wave: _Wave, wait: float, is_all: bool) -> None:
-        """Send a wave on by the tree. If a peer of an earlier version would cut the tree, send it by all links."""
+        """Forward a wave along the tree, or on all links if a neighbour of an older release would cut the tree."""
         flows = [flow for flow in self.spread.flows.values() if flow.live and flow.link is not wave.source]
         is_all = is_all or any(flow.eager and not _knows_waves(flow.link) for flow in flows)
         frame = wire.Wave(wave.name, round(wait, 2), wave.place, is_all)
@@ -243,7 +240,7 @@ class Waves:
             if not flow.link.congested:
                 self._send(flow.link, wave, frame)
             elif wave.question is not None and wave.question.name == wave.name:
-                # Peers behind a link that takes nothing can be asked by other links.
+                # The peers beyond a congested link may be reachable on other links.
                 wave.is_cut = True
 
     def _send(self, link: Link, wave: _Wave, frame: wire.Wave) -> None:
@@ -252,7 +249,7 @@ class Waves:
         self.spread.links.send(link, frame)
 
     def _look(self, wave: _Wave) -> None:
-        """Answer whether we have the bundle, as soon as that is certain."""
+        """Add the local peer to a receipt wave's results once it is certain whether we have the bundle."""
         if wave.is_settled or wave.place is None:
             return
         origin, epoch, seq, sig = wave.place
@@ -266,14 +263,14 @@ class Waves:
             wave.lost += name
 
     def on_echo(self, link: Link, frame: wire.Echo) -> None:
-        """The other end of a link has sent answers."""
+        """Collect the results in an echo."""
         wave = self._waves.get(frame.wave)
         if wave is None or link.id not in wave.awaited:
             self.turn.counts["echo_unasked"] += 1
             return
         size = len(frame.peers) + len(frame.lost)
         wave.awaited[link.id] -= size
-        # The names of all peers that have answered go up the tree in one frame, with our own name.
+        # All short ids go up the tree in one frame, together with our own.
         longest = max(len(wave.has) + len(frame.peers), len(wave.lost) + len(frame.lost)) + len(short(link.peer))
         are_taken = wave.place is not None and wave.awaited[link.id] >= 0 and longest <= wire.NAMES_MAX
         if are_taken and self._has_room(wave, size):
@@ -292,7 +289,7 @@ class Waves:
         self._tell(wave)
 
     def _has_room(self, wave: _Wave, size: int) -> bool:
-        """Whether so many more bytes may wait here. If so, they are counted."""
+        """Reserve `size` bytes of buffer space, and return whether that succeeded."""
         has = self._held + size <= HELD
         if has:
             wave.held += size
@@ -300,12 +297,12 @@ class Waves:
         return has
 
     def _clear(self, wave: _Wave) -> None:
-        """Nothing of this wave waits to be sent up any more."""
+        """Discard a wave's buffered results, and release their space."""
         self._held -= wave.held
         wave.has, wave.lost, wave.answers, wave.held, wave.is_cut = "", "", [], 0, False
 
     def gone(self, link: Link) -> None:
-        """A link has ended: no more answers come from it, and none can be sent there."""
+        """Stop expecting echoes from a closed link, and stop sending echoes to it."""
         for wave in self._waves.values():
             if wave.source is link:
                 wave.is_over = True
@@ -315,7 +312,7 @@ class Waves:
                 self._tell(wave)
 
     def _tell(self, wave: _Wave, is_late: bool = False) -> None:
-        """Send the answers up once all are there, or those that are there if it `is_late`."""
+        """Send the results up once they are complete, or send partial results if `is_late`."""
         is_done = wave.is_settled and not wave.awaited
         if wave.is_over:
             return
@@ -340,7 +337,7 @@ class Waves:
         return bool(wave.has or wave.lost or wave.answers or wave.is_cut)
 
     def _tell_asker(self, wave: _Wave, question: str, is_done: bool) -> None:
-        """Report what has come of one of our own questions."""
+        """Report the progress of our own poll."""
         if wave.answers:
             self._on_answers(question, wave.name, wave.answers)
         if wave.is_cut:
@@ -361,7 +358,7 @@ class Waves:
             self._ticking = self.turn.timers.after(TICK, self._tick)
 
     def _end(self, wave: _Wave) -> None:
-        """The time of a wave is up: send up what is there, and forget it."""
+        """Expire a wave: send up its remaining results, and forget it."""
         del self._waves[wave.name]
         wave.is_settled = True
         wave.awaited.clear()
@@ -371,7 +368,7 @@ class Waves:
             self._on_late(wave.question.name, wave.name)
 
     def expire(self) -> None:
-        """Forget limits of peers that have sent no wave for a while."""
+        """Drop the rate-limit state of peers that have not sent a wave recently."""
         self._rates.expire(self.turn.now)
 
 
