@@ -1,1 +1,1 @@
-"""Messages and questions to one peer."""
+"""Unicast: direct messages and requests (RPC) to a single peer."""

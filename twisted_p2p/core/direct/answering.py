@@ -1,4 +1,4 @@
-"""Questions and messages from single peers, which the application answers, within limits."""
+"""Server side of RPC: delivers requests and direct messages to the application once each, and sends the responses."""
 
 from __future__ import annotations
 
@@ -17,19 +17,17 @@ from twisted_p2p.core.turn import Turn
 from twisted_p2p.core.wire import Answer, Ask, Cancel
 
 OPEN, OPEN_ALL, BYTES_ALL = 64, 1_000, 64 * 2**20
-"""How many questions of one peer may be open at a time, how many of all peers, and how many bytes all open questions
-and their answers may have."""
+"""The limits on open requests: the number per peer, the total number, and the total bytes of requests and responses."""
 _SAID, _SAID_BYTES = 1_000, 8 * 2**20
-"""How many answers are kept after they were written, and how many bytes of them: the link may have ended before they
-arrived."""
+"""The number and total bytes of cached responses. A link may close before a written response arrives."""
 _ASKERS, _NUMBERS = 1_000, 2 * OPEN
-"""Peers of whose questions the last numbers are kept, and how many of these."""
+"""The number of peers whose recent request numbers are kept, and how many numbers are kept for each."""
 _PACKED = 50_000
-"""Further peers that have asked, of which only the highest numbers are kept: some 300 bytes for each."""
+"""The number of further requesters for which only the highest numbers are kept, at about 300 bytes each."""
 _LIFE = 2**32
-"""Numbers that lie further apart are of two lives of the asking peer."""
+"""Request numbers that are at least this far apart belong to different runs of the requester."""
 _LIVES = 16
-"""Lives of one peer whose highest numbers are kept."""
+"""The number of runs per peer whose highest numbers are kept."""
 
 BUSY = "It has too many questions at the moment."
 _LOST = "It has answered, but the answer is lost."
@@ -37,38 +35,38 @@ _LOST = "It has answered, but the answer is lost."
 
 @attrs.define(eq=False, repr=False)
 class Held:
-    """A question that our application is answering, or whose answer waits to be written.
+    """A request that the application is handling, or whose response is waiting to be written.
 
     Attributes:
-        link: where the peer has asked last, and awaits the answer.
-        size: bytes of the question, and of its answer once there is one.
+        link: The link on which the request last arrived, and on which the response is expected.
+        size: The bytes of the request, plus those of its response once it exists.
     """
 
     link: Link
     size: int
     answer: Answer | None = None
     waits: Outgoing | None = None
-    """The answer, while it waits to be written."""
+    """The response, while it is in a send queue."""
 
 
 @attrs.define(eq=False, repr=False)
 class _Numbers:
-    """Which questions of one peer we have had. A door may lose some, and then bring them behind later ones."""
+    """The request numbers received from one peer. A relay may drop requests, so retries can arrive out of order."""
 
     last: deque[int] = attrs.field(factory=deque)
     highest: tuple[int, ...] = ()
-    """The highest number that is not in `last` any more, for each life of the peer, the last life at the end.
+    """For each run of the peer, oldest first, the highest number that is no longer in `last`.
 
-    We have had all questions below it, or the peer has given them up.
+    Every lower request has either been received or been abandoned by the peer.
     """
 
     def add(self, number: int) -> None:
-        """We have had this question now."""
+        """Record a received request."""
         self.last.append(number)
         self.pack(_NUMBERS)
 
     def pack(self, rest: int = 0) -> tuple[int, ...]:
-        """Keep so many single numbers, and of the others only the highest ones, which are returned."""
+        """Keep `rest` individual numbers, fold the others into `highest`, and return `highest`."""
         while len(self.last) > rest:
             number = self.last.popleft()
             others = [high for high in self.highest if abs(high - number) >= _LIFE]
@@ -77,33 +75,33 @@ class _Numbers:
         return self.highest
 
     def has(self, number: int) -> bool:
-        """Whether we have had this question, in any life of the peer."""
+        """Return whether this request has been received, in any run of the peer."""
         return number in self.last or any(0 <= high - number < _LIFE for high in self.highest)
 
 
 @attrs.define(eq=False, repr=False)
 class Answering:
-    """The questions of others."""
+    """Tracks and deduplicates the requests of other peers."""
 
     turn: Turn
     links: Links
     outlets: Outlets
     on_forgotten: Callable[[], None] = lambda: None
-    """Called when we have forgotten the numbers of some old questions: a door could now bring these questions again."""
+    """Called after old request numbers have been forgotten, which would let a relay replay those requests."""
     open: dict[str, dict[int, Held]] = attrs.field(factory=dict)
-    """The open questions, by the peer that asks and by number."""
+    """The open requests, by requester and number."""
     _count: int = 0
     _bytes: int = 0
     _said: dict[tuple[str, int], Answer] = attrs.field(factory=dict)
-    """The last answers, the oldest first."""
+    """The most recent responses, oldest first."""
     _said_bytes: int = 0
     _had: dict[str, _Numbers] = attrs.field(factory=dict)
-    """The question numbers of the peers that have asked last; the most recent peer is at the end."""
+    """The request numbers of recent requesters, with the most recent requester last."""
     _packed: dict[str, tuple[int, ...]] = attrs.field(factory=dict)
-    """`_Numbers.highest` of the peers that asked before those in `_had`."""
+    """`_SeenRequests.highest` for the requesters that have dropped out of `_seen`."""
 
     def on_ask(self, link: Link, frame: Ask) -> None:
-        """A peer asks a question. If we had it before, the answer is now awaited on this link."""
+        """Handle a request. For a duplicate, only redirect the response to this link."""
         peer, number, size = link.peer, frame.n, len(frame.value)
         mine = self.open.get(peer, {})
         if number in mine:
@@ -146,8 +144,7 @@ class Answering:
         held.link.begin_talk()
 
     def _move(self, peer: str, held: Held, link: Link) -> None:
-        """The peer awaits the answer on another link now. An answer waits for one link at a time, so asking again costs
-        no more memory."""
+        """Redirect a response to another link. It is queued on one link at a time, so retries cost no extra memory."""
         if held.link is link:
             return
         held.link.end_talk(held.link.kept_until)
@@ -157,7 +154,7 @@ class Answering:
             self._say(peer, held, held.answer)
 
     def _say_again(self, peer: str, number: int, link: Link) -> None:
-        """The link on which we have answered has ended, perhaps before that came through."""
+        """Resend a cached response, because its link closed and it may not have arrived."""
         answer = self._said.pop((peer, number))
         self._said_bytes -= len(answer.value)
         held = Held(link, len(answer.value), answer)
@@ -170,7 +167,7 @@ class Answering:
         held.waits = self.outlets.say(held.link, answer, lambda: self._written(peer, answer))
 
     def answer(self, peer: str, number: int, value: bytes, error: str = "") -> None:
-        """Say what our application answers. The peer may not wait for it any more."""
+        """Send the application's response, unless the request has been withdrawn."""
         held = self.open.get(peer, {}).get(number)
         if held is None or held.answer is not None:
             return
@@ -182,7 +179,7 @@ class Answering:
         self._say(peer, held, held.answer)
 
     def _written(self, peer: str, answer: Answer) -> None:
-        """The answer is on its way, or the link has ended before: then the peer asks again."""
+        """Cache a response that was written, or whose link closed first. In that case the peer retries."""
         if self._close(peer, answer.n) is None:
             return
         self._said[peer, answer.n] = answer
@@ -201,7 +198,7 @@ class Answering:
         return held
 
     def on_cancel(self, link: Link, frame: Cancel) -> None:
-        """The peer does not wait for the answer any more."""
+        """Withdraw a request that the peer has cancelled."""
         self._withdraw(link.peer, frame.n)
 
     def _withdraw(self, peer: str, number: int) -> None:
@@ -210,9 +207,9 @@ class Answering:
             self.turn.tell(Withdrawn(peer, number))
 
     def lost(self, link: Link, reason: Reason) -> None:
-        """A link has ended. Its peer asks again, unless that was restarted: then nobody awaits the answers any more.
+        """Withdraw the requests of a closed link, after a grace period if the peer may retry them.
 
-        Of a peer behind a door we do not know whether it was restarted, whatever the reason.
+        A restarted peer does not retry. On a relayed link, the reason does not show whether the peer restarted.
         """
         if link.peer not in self.open:
             return

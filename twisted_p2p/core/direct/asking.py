@@ -1,7 +1,7 @@
-"""Messages and questions to single peers, on an existing link or a new one.
+"""Client side of RPC: sends requests and direct messages to a single peer, on an existing link or a new one.
 
-Where a link ends though nothing is amiss with the other end, as when a neighbour makes room for another one, what is
-still open is said again on the next link. The other end goes by the numbers, and acts on each once.
+If a link closes although the peer is healthy, for example because it evicted a neighbour, the open requests are resent
+on the next link. The receiver deduplicates them by number.
 """
 
 from __future__ import annotations
@@ -24,20 +24,20 @@ from twisted_p2p.core.turn import Turn
 from twisted_p2p.core.wire import Answer, Ask, Cancel, Record
 
 UNDER_WAY = 64
-"""Questions to one peer that are open at a time; the next ones wait here."""
+"""The maximum number of requests in flight to one peer. Further requests are queued."""
 _IDLE = 64
-"""How many links that were dialled for a question, and have none now, are kept for the next question."""
+"""The maximum number of idle request links that are kept open for reuse."""
 _TRIES = 3
-"""A question is said on so many links at most."""
+"""The maximum number of links on which a request is sent."""
 
 _NOBODY = "Nobody of that id is known here."
 _GONE = "It has left, or failed."
 TOO_OLD = "It runs an older version, which takes no messages of this kind."
 _HIDDEN = "It is behind a router, and none of those through whom it takes part can be reached."
 _WATCH = 5.0
-"""Every so many seconds we look in the directory whether a peer behind a door is still alive."""
+"""The seconds between directory checks that a peer reached through a relay is still alive."""
 _AGAIN = 10.0
-"""Seconds after which a question is said again for the first time by a way through a door."""
+"""The seconds before a relayed request is first resent."""
 _LEFT_OUT = "The lists of this peer leave it out."
 _IN_VAIN = "It could not be reached a moment ago."
 _ANOTHER = "Somebody else is at its address."
@@ -45,16 +45,16 @@ _ANOTHER = "Somebody else is at its address."
 
 @attrs.define(eq=False)
 class Question:
-    """A question of ours, or a message, whose answer says that it has arrived.
+    """An outgoing request, or a direct message whose response is only an acknowledgement.
 
     Attributes:
-        key: what our application calls it.
-        answer: whether the application awaits an answer; else only the word that the message has arrived.
-        number: its number on the wire, once it was written.
-        tries: on how many links it was written.
-        incarnation: the newest incarnation of the peer that we knew when we last wrote it.
-        again_at: when it is written again, if it goes through a door.
-        pause: seconds between the last two times; the next pause is twice as long.
+        key: The application's id for the request.
+        answer: Whether the application expects a response rather than an acknowledgement.
+        number: The request number on the wire, once it has been sent.
+        tries: The number of links on which it has been sent.
+        incarnation: The peer's newest known incarnation when the request was last sent.
+        resend_at: When to resend the request, if it is relayed.
+        pause: The current seconds between resends. The delay doubles each time.
     """
 
     key: int
@@ -71,22 +71,22 @@ class Question:
 
 @attrs.define(eq=False)
 class Talk:
-    """All that we have to say to one peer."""
+    """The queued and in-flight requests to one peer."""
 
     peer: str
     waiting: deque[Question] = attrs.field(factory=deque)
     open: dict[int, Question] = attrs.field(factory=dict)
-    """The questions that were written and not answered yet, by number, the oldest first."""
+    """The requests in flight, by number, oldest first."""
     link: Link | None = None
     door: str = ""
-    """If nobody can dial the peer: the neighbour of the peer that we dial instead, to pass our messages on."""
+    """If the peer is not dialable, the relay that we are dialling instead."""
     vain: set[str] = attrs.field(factory=set)
-    """Doors through which we could not reach the peer."""
+    """The relays through which the peer could not be reached."""
 
 
 @attrs.define(eq=False)
 class Asking:
-    """Our questions to single peers. Each ends in one `Answered`, unless our application cancels it."""
+    """Sends requests to single peers. Each ends with one `Answered` action, unless the application cancels it."""
 
     turn: Turn
     membership: Membership
@@ -94,22 +94,21 @@ class Asking:
     overlay: Overlay
     outlets: Outlets
     way_to: Callable[[str, Container[str]], Link | None] = attrs.field(init=False)
-    """The way to a hidden peer by a door with which we have a link, other than these."""
+    """Returns a relayed link to a NATed peer through a connected relay, excluding the given relays."""
     talks: dict[str, Talk] = attrs.field(factory=dict)
     _questions: dict[int, tuple[Talk, Question]] = attrs.field(factory=dict)
-    """All open questions, by key, each with the `Talk` that it belongs to."""
+    """All open requests by key, each with its `RequestChannel`."""
     _met: dict[str, dict[int, Link]] = attrs.field(factory=dict)
-    """The open links with each peer that may carry messages, by number; the last one that has opened is at the end."""
+    """The open links that can carry requests, by peer and link id, newest last."""
     _idle: dict[int, Link] = attrs.field(factory=dict)
-    """The links that we dialled for a question and that have none now; the one that is unused for longest comes
-    first."""
+    """The idle links that were dialled for requests, least recently used first."""
     _number: int = 0
-    """The number of the last question."""
+    """The number of the last request."""
 
-    # --- what our application does
+    # --- application interface
 
     def ask(self, peer: str, question: Question, timeout: float | None = None) -> None:
-        """Send this question after all that was said to the same peer before."""
+        """Send a request after all earlier requests to the same peer."""
         talk = self.talks.setdefault(peer, Talk(peer))
         self._questions[question.key] = talk, question
         talk.waiting.append(question)
@@ -118,7 +117,7 @@ class Asking:
         self._go_on(talk)
 
     def cancel(self, key: int) -> None:
-        """Our application does not wait for this answer any more."""
+        """Cancel a request, and notify the peer if it has been sent."""
         if key not in self._questions:
             return
         talk, question = self._questions[key]
@@ -128,7 +127,7 @@ class Asking:
         self._go_on(talk)
 
     def abandon(self) -> list[Answered]:
-        """This core ends: returns the ends of all open questions."""
+        """Return a failure for each open request, because this core is stopping."""
         return [Answered(key, fault=Fault.LOST) for key in self._questions]
 
     def _late(self, question: Question) -> None:
@@ -142,10 +141,10 @@ class Asking:
         if question.timer is not None:
             question.timer.cancel()
 
-    # --- writing the questions
+    # --- sending requests
 
     def _go_on(self, talk: Talk) -> None:
-        """Send what may be sent now."""
+        """Send as many queued requests as the in-flight limit allows."""
         if self.talks.get(talk.peer) is not talk:
             return
         if not (talk.open or talk.waiting):
@@ -156,7 +155,7 @@ class Asking:
         assert talk.link is not None
         while talk.waiting and len(talk.open) < UNDER_WAY:
             question = talk.waiting.popleft()
-            # The first number is drawn by chance, so that nobody takes a question for one from before our restart.
+            # The first number is random, so that no peer mistakes a request for one from before our restart.
             self._number = self._number + 1 if self._number else 1 + self.turn.rng.getrandbits(51)
             question.number = self._number
             talk.open[question.number] = question
@@ -174,7 +173,7 @@ class Asking:
         self.outlets.say(link, Ask(question.number, value, question.topic, question.answer, again))
 
     def _find_link(self, talk: Talk) -> bool:
-        """Whether there is a link to the peer now; else one is dialled, or all its questions have failed."""
+        """Return whether a link to the peer is available. If not, dial one or fail all its requests."""
         link = self.link_with(talk.peer)
         if link is None and self.links.access.admits_letters(talk.peer):
             link = self.way_to(talk.peer, talk.vain)
@@ -194,10 +193,11 @@ class Asking:
         return True
 
     def _watch(self, talk: Talk, way: Link) -> None:
-        """Look whether a peer behind a door still answers: no link of ours ends when it dies.
+        """Check that a peer reached through a relay is alive, because none of our own links closes when it fails.
 
-        A door drops letters while too many wait for a slow reader. It tells their writer, but not us if that was an
-        answer. So we say again now and then what is open; the other end answers again, or goes on with it.
+        A relay drops messages while too many are queued for a slow reader. It notifies their sender, so we do not learn
+        of a dropped response. Open requests are therefore resent periodically; the peer resends its response or
+        continues working on it.
         """
         if self.talks.get(talk.peer) is not talk or talk.link is not way:
             return
@@ -212,11 +212,11 @@ class Asking:
                 self._write(way, question, again=True)
 
     def link_with(self, peer: str) -> Link | None:
-        """An open link with this peer."""
+        """Return an open link to `peer`, or None."""
         return self.overlay.active.get(peer) or next(reversed(self._met.get(peer, {}).values()), None)
 
     def _dial(self, talk: Talk) -> None:
-        """Dial the address that the directory has of a peer, and no other."""
+        """Dial the peer or one of its relays, using only addresses from the directory."""
         entry = self.membership.entries.get(talk.peer)
         if entry is None:
             self._fail(talk, Fault.AWAY, _NOBODY)
@@ -237,12 +237,14 @@ class Asking:
         return self.membership.where.can_dial(record) or self.links.access.admits_letters(record.peer)
 
     def _is_in_other_lan(self, record: Record) -> bool:
-        """Whether a dial to a hidden peer has failed. Peers behind a carrier-grade NAT share only a public address."""
+        """Return whether a dial to a NATed peer has failed. Peers behind a carrier-grade NAT share only a public
+        address.
+        """
         is_unreachable = standing_of(record.more).is_hidden and self.links.dials.was_in_vain(record)
         return is_unreachable and self.links.access.admits_letters(record.peer)
 
     def _dial_door(self, talk: Talk, record: Record) -> None:
-        """Dial one of the doors of a hidden peer."""
+        """Dial one of the relays of a NATed peer."""
         doors = self.membership.where.doors(standing_of(record.more))
         for door in [door for door in doors if door.peer not in talk.vain and level_of(door.more) > 1]:
             talk.door = door.peer
@@ -254,23 +256,23 @@ class Asking:
         self._fail(talk, Fault.AWAY, _HIDDEN)
 
     def _rest(self, talk: Talk) -> None:
-        """There is nothing to say to this peer now."""
+        """Remove a channel that has no requests left."""
         del self.talks[talk.peer]
         if talk.link is not None:
             talk.link.end_talk(self.turn.now + KEPT)
             self._keep(talk.link)
 
     def _keep(self, link: Link) -> None:
-        """A link that was dialled for this serves the next question, too, unless there are too many."""
+        """Keep an idle request link for reuse, closing the oldest if there are too many."""
         if link.purpose is Purpose.TALK and not link.talks:
             self._idle[link.id] = link
             if len(self._idle) > _IDLE:
                 self.links.hang_up(self._idle.pop(next(iter(self._idle))), Reason.DONE)
 
-    # --- answers, and what goes wrong
+    # --- responses and failures
 
     def on_answer(self, link: Link, frame: Answer) -> None:
-        """An answer, or the word that a message is there."""
+        """Handle a response or an acknowledgement."""
         talk = self.talks.get(link.peer)
         question = None if talk is None else talk.open.get(frame.n)
         if talk is None or question is None:
@@ -282,9 +284,9 @@ class Asking:
         self._go_on(talk)
 
     def opened(self, link: Link) -> None:
-        """There is a link, perhaps with somebody else than was expected.
+        """Resume the requests that were waiting for a link, which may have reached an unexpected peer.
 
-        It may have ended already, or be for something else alone: what has waited for that dial needs another one.
+        If the link has already closed or is dedicated to another purpose, those requests need another dial.
         """
         is_of_use = link.end is None and link.purpose not in APART
         if is_of_use:
@@ -297,7 +299,7 @@ class Asking:
             self._keep(link)
 
     def failed(self, peer: str, why: str) -> None:
-        """A peer could not be dialled; but it may be dialled at another address, too."""
+        """Handle a failed dial, unless the peer is connected or is being dialled at another address."""
         entry = self.membership.entries.get(peer)
         is_dialled = entry is not None and self.links.dials.is_dialling(entry.record)
         if not peer or is_dialled or self.link_with(peer) is not None:
@@ -312,7 +314,7 @@ class Asking:
                 self._fail(talk, Fault.AWAY, why)
 
     def returned(self, way: Link, door: str) -> None:
-        """A door could not pass on what we have said; there may be another door."""
+        """Try another relay, because `relay` could not forward our messages."""
         talk = self.talks.get(way.peer)
         if talk is None or talk.link is not way:
             return
@@ -322,7 +324,7 @@ class Asking:
         self.lost(way, Reason.DONE)
 
     def lost(self, link: Link, reason: Reason) -> None:
-        """A link has ended. If the other end has changed meanwhile, nobody knows which messages it has had."""
+        """Resend or fail the requests on a closed link. If the peer may have restarted, their delivery is unknown."""
         self._idle.pop(link.id, None)
         if not link.is_open:
             self.failed(link.attempt.peer, f"It could not be reached: {reason.value}.")
@@ -334,7 +336,7 @@ class Asking:
         if talk is None or talk.link is not link:
             return
         talk.link = None
-        # A way through a door may serve again.
+        # A relayed link can be reused.
         link.end_talk(self.turn.now + KEPT)
         successor = self.link_with(link.peer) if reason is Reason.REPLACED else None
         for question in [*talk.open.values()]:
@@ -343,11 +345,11 @@ class Asking:
             if reason not in KINDLY or may_have_restarted or question.tries >= _TRIES:
                 self._close(question)
                 self.turn.tell(Answered(question.key, fault=Fault.LOST, why=reason.value))
-        # The other end may have replaced this link by another one, which we may hear of only after this.
+        # The peer may have replaced this link with another, which may be reported only after this call.
         self.turn.timers.after(0.0, lambda: self._go_on(talk))
 
     def _fail(self, talk: Talk, fault: Fault, why: str) -> None:
-        """Nothing can be said to this peer. What was said on an earlier link may have arrived."""
+        """Fail all requests to a peer. A request that was sent on an earlier link may have arrived."""
         for question in (*talk.open.values(), *talk.waiting):
             self._close(question)
             is_lost = fault is Fault.AWAY and question.tries > 0

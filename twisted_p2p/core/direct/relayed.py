@@ -1,7 +1,7 @@
-"""Letters: messages between two peers through a third one, if nobody can connect to the receiver.
+"""Relayed messages: end-to-end encrypted frames that reach a peer behind NAT through one of its relays.
 
-The third one is a door of it: a neighbour that its record names. It passes letters on, can't read them, and keeps none.
-For whoever asks and answers, the way through a door is a link like any other, but for its number, which is negative.
+A relay is a neighbour listed in the recipient's record. It forwards messages, but can neither read nor store them. To
+the request client and server, a route through a relay looks like any other link, except that its id is negative.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ from twisted_p2p.core.turn import Turn
 from twisted_p2p.core.wire import Answer, Ask, Cancel, Letter, Returned
 
 _WAYS = 1_000
-"""How many ways are kept. If there are more, the oldest one without an open question is forgotten; open questions have
-limits of their own."""
+"""The maximum number of routes. Above it, the oldest route without an open request is dropped; open requests have their
+own limits.
+"""
 _PAIRS = 100
-"""A door remembers for each link so many others with whose peers it has exchanged letters: when the link ends, it tells
-those peers."""
+"""The number of correspondent links that a relay remembers for each link, in order to notify them when it closes."""
 
 _LEFT_OUT = "It does not admit this peer."
 _RESTARTED = "It was restarted before this arrived. Try again in a moment."
@@ -37,7 +37,7 @@ _RESTARTED = "It was restarted before this arrived. Try again in a moment."
 
 @attrs.define(eq=False)
 class _Way:
-    """A way to a hidden peer, used like a link. `life`: an incarnation of that peer; letters count in no later one."""
+    """A route to a peer through a relay, used like a link. Messages are valid only in the run that has `incarnation`."""
 
     link: Link
     door: Link
@@ -46,7 +46,7 @@ class _Way:
 
 @attrs.define(eq=False)
 class Letters:
-    """Our letters, and those of others that pass through us."""
+    """Sends and receives relayed messages, and forwards those of other peers."""
 
     turn: Turn
     network: str
@@ -55,45 +55,44 @@ class Letters:
     outlets: Outlets
     signer: ISigner
     link_with: Callable[[str], Link | None]
-    """An open link with this peer."""
+    """Returns an open link to a peer, or None."""
     on_frame: Callable[[Link, Ask | Answer | Cancel], None]
     on_lost: Callable[[Link, Reason], None]
     on_doubt: Callable[[Link, Reason], None]
-    """What we have asked by this way may not have arrived."""
+    """Called when the requests sent on a route may not have arrived."""
     on_no_way: Callable[[Link, str], None]
-    """Called with a way and its door, if that door can't pass letters on to the peer."""
+    """Called with a route and its relay if the relay cannot forward messages to the peer."""
     throttle: LetterThrottle = attrs.field(init=False)
     _ways: dict[int, _Way] = attrs.field(factory=dict)
     _by_end: dict[tuple[str, int], int] = attrs.field(factory=dict)
-    """The number of the way to a peer by a door's link."""
+    """The id of each route, by remote peer and the id of the link to the relay."""
     _numbers: count[int] = attrs.field(factory=lambda: count(1))
     _born: int = 0
-    """Our first incarnation of this life."""
+    """Our first incarnation in this run."""
     _asked_since: int = 0
-    """The incarnation of ours that a question in a letter must name, or a later one."""
+    """The lowest incarnation of ours that a relayed request may name."""
     _pairs: dict[int, dict[int, Link]] = attrs.field(factory=dict)
-    """For each link, by number, the other links between which and this one we have passed letters on; the last used one
-    is at the end."""
+    """For each link id, the links with which it has exchanged forwarded messages, most recently used last."""
 
     def __attrs_post_init__(self) -> None:
         self.throttle = LetterThrottle(self.turn, self._forward)
 
     def start(self) -> None:
-        """Accept letters from now on, but only those that are for this life."""
+        """Start accepting messages, but only those addressed to this run."""
         self._born = self._asked_since = self.membership.own.incarnation
 
     def refuse_old_questions(self) -> None:
-        """Accept only questions that are written from now on: a door may have kept older ones, to send them again.
+        """Accept only requests written from now on, because a relay could replay older ones.
 
-        Their writers learn of our new incarnation as of any other.
+        Senders learn of the new incarnation in the usual way.
         """
         self.membership.begin_incarnation()
         self._asked_since = self.membership.own.incarnation
 
-    # --- ways
+    # --- routes
 
     def way_to(self, peer: str, besides: Container[str]) -> Link | None:
-        """The way to a hidden peer by a door with which we have a link, other than these."""
+        """Return a relayed link to a NATed peer through a connected relay that is not in `exclude`, or None."""
         entry = self.membership.entries.get(peer)
         if entry is None or not self.membership.is_alive(peer):
             return None
@@ -130,7 +129,7 @@ class Letters:
         self.on_lost(way.link, reason)
 
     def lost(self, link: Link, reason: Reason) -> None:
-        """A link has ended: with a door, and the peers behind it are still there; or with one to whom we are a door."""
+        """Close the routes that used this link, and notify the peers whose messages we forwarded on it."""
         self.throttle.discard(link)
         for way in [way for way in self._ways.values() if way.door is link]:
             self._end(way, Reason.DONE)
@@ -138,10 +137,10 @@ class Letters:
             del self._pairs[other.id][link.id]
             self.links.send(other, Returned(link.peer, reason.value))
 
-    # --- our own letters
+    # --- our own messages
 
     def put(self, link: Link, line: bytes) -> tuple[Link, bytes] | None:
-        """The letter of a line for the other end of a way, and the link by which it goes; None: there is no way."""
+        """Encrypt a line for a relayed link. Return the link to the relay and the frame to send on it, or None."""
         way = self._ways.get(link.id)
         if way is None:
             return None
@@ -154,14 +153,15 @@ class Letters:
         return way.door, wire.encode(Letter(link.peer, self.signer.peer, text))
 
     def _open(self, door: Link, letter: Letter) -> None:
-        """Read a letter to us. If it is damaged, no peer that we know is to blame."""
+        """Decrypt and dispatch a message addressed to us. A damaged message cannot be attributed to any peer."""
         try:
             text = self.signer.unseal(letter.origin, base64.b64decode(letter.box, validate=True))
             life, theirs, line = wire.read_letter(self.network, text or b"")
             frame = wire.decode(line)
         except (ValueError, wire.BadFrame):
             life, theirs, frame = 0, 0, None
-        # Where our clock was far ahead when this life began, and was put right, our records count from there anew.
+        # If our clock was far ahead at start-up and has been corrected, our incarnations restart from the corrected
+        # time.
         first = self._asked_since if isinstance(frame, Ask) else self._born
         is_late = life < min(first, self.membership.own.incarnation)
         if is_late or not isinstance(frame, (Ask, Answer, Cancel)):
@@ -172,19 +172,19 @@ class Letters:
         if isinstance(frame, Ask) and not self._admits(letter.origin):
             self.outlets.say(way, Answer(frame.n, error=_LEFT_OUT))
         elif isinstance(frame, Ask) and is_late:
-            # Its writer has not heard of this life yet, and may wait without a time limit.
+            # The request predates our restart. Reply with an error, because the sender may have no timeout.
             self.outlets.say(way, Answer(frame.n, error=_RESTARTED))
         else:
             self.on_frame(way, frame)
 
     def _admits(self, peer: str) -> bool:
-        """Whether we would take a link with this peer: a way through a door is as good as one."""
+        """Return whether we would accept a link from `peer`. The same rules apply to relayed messages."""
         return self.links.access.admits_letters(peer) and not self.links.conduct.is_banned(peer)
 
-    # --- letters of others
+    # --- forwarding
 
     def on_letter(self, link: Link, letter: Letter) -> None:
-        """A letter for us, or from one peer that has a link with us to another one; one of the two is a neighbour."""
+        """Receive a message addressed to us, or forward it if its sender or recipient is our neighbour."""
         if letter.to == self.signer.peer:
             self._open(link, letter)
             return
@@ -207,10 +207,10 @@ class Letters:
         self.outlets.pass_on(link, line)
 
     def _way_back(self, link: Link, peer: str) -> Link | None:
-        """The link by which a peer has last exchanged letters with the one at the end of `link`.
+        """Return the link on which `peer` last exchanged messages with the peer on `link`.
 
-        The peer may have several links with us. If it asks by one, and that link ends, it asks again; so its answers go
-        there, too. The end of another link would tell it nothing, and an answer that was lost there would be missing.
+        A peer may have several links to us, and retries a request only if the link that carried it closes. The response
+        must therefore use that link: on another link, it could be lost without the peer noticing.
         """
         others = reversed(self._pairs.get(link.id, {}).values())
         return next((other for other in others if other.peer == peer and other.end is None), None)
@@ -227,15 +227,15 @@ class Letters:
         return link.record is not None and level_of(link.record.more) > 1
 
     def on_returned(self, link: Link, frame: Returned) -> None:
-        """A door can't pass a letter on, or has lost its link with the peer behind it: to us that is our own link."""
+        """Handle a relay's notice that it cannot forward a message or has lost its link to the peer, like a lost link."""
         way = self._ways.get(self._by_end.get((frame.to, link.id), 0))
         if way is None:
             return
         if frame.reason is None:
             self.on_no_way(way.link, link.peer)
         elif (reason := Reason.of(frame.reason)) in KINDLY:
-            # The peer goes on as it was. What it has asked us it may have asked by its next link with the door already,
-            # so the way stays. What we have asked it may be lost.
+            # The peer has not restarted. It may already have resent its requests on its next link to the relay, so keep
+            # the route. Our own requests may be lost.
             self.on_doubt(way.link, reason)
         else:
             self._end(way, reason)

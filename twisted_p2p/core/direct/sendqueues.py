@@ -1,4 +1,4 @@
-"""Writes messages to single peers only as fast as their links take them."""
+"""Per-link send queues that apply backpressure to requests, responses and relayed messages."""
 
 from __future__ import annotations
 
@@ -16,23 +16,25 @@ from twisted_p2p.core.turn import Turn
 from twisted_p2p.core.wire import Answer, Ask, Cancel
 
 KEPT = 30.0
-"""Seconds for which both ends keep a link after the last question on it."""
+"""The seconds for which both ends keep a link open after its last request."""
 KINDLY = (Reason.DONE, Reason.DISPLACED, Reason.REPLACED, Reason.TOO_MANY)
-"""A peer that ends a link for one of these reasons goes on as it was."""
+"""The reasons for closing a link which imply that the peer keeps running."""
 _WAITING = 1_000
-"""Frames that others have us write and that may wait for one link: several times as many as two peers need that talk to
-each other. More of them end the link."""
+"""The maximum number of remotely triggered frames queued for one link, above which the link is closed. This is several
+times what two peers need in normal use.
+"""
 _PASSED_ON, _PASSED_ON_BYTES = _WAITING // 2, 4 * 2**20
-"""A letter of others is passed on by a link only if fewer such frames, and fewer bytes in all, wait for the link."""
+"""A relayed message is forwarded only while the link's queue has fewer remotely triggered frames and fewer total bytes.
+"""
 
 
 @attrs.define(eq=False, repr=False)
 class Outgoing:
-    """A frame that its link has not taken yet.
+    """A frame that is waiting for its link.
 
     Attributes:
-        on_written: called once it has, or never will.
-        is_caused: others have us write it.
+        on_written: Called when the frame has been written, or never will be.
+        is_remote_triggered: Whether another peer caused the frame, as with responses and forwarded messages.
     """
 
     line: bytes
@@ -40,13 +42,13 @@ class Outgoing:
     is_caused: bool = False
 
     def take_back(self) -> None:
-        """Do not write the frame: it is sent on another link instead."""
+        """Cancel the frame, because it is being sent on another link."""
         self.line, self.on_written = b"", lambda: None
 
 
 @attrs.define(eq=False, repr=False)
 class _Queue:
-    """The frames that wait for one link, in order. `caused`: how many of these frames others have us write."""
+    """The frames queued for one link, in order, and the number of them that other peers triggered."""
 
     link: Link
     frames: deque[Outgoing] = attrs.field(factory=deque)
@@ -55,19 +57,19 @@ class _Queue:
 
 @attrs.define(eq=False, repr=False)
 class Outlets:
-    """For each link, the frames that it has not taken yet, in order."""
+    """Queues frames for each link, and writes them in order as fast as the link accepts them."""
 
     turn: Turn
     links: Links
     put: Callable[[Link, bytes], tuple[Link, bytes] | None] = attrs.field(init=False)
-    """Puts a line for a peer behind a door into a letter, and says by which link the letter goes."""
+    """Wraps a line for a relayed link in an encrypted message, and returns it with the link to the relay."""
     _waiting: dict[int, _Queue] = attrs.field(factory=dict)
     _next: Timer | None = None
 
     def say(
         self, link: Link, frame: Ask | Answer | Cancel, on_written: Callable[[], object] = lambda: None
     ) -> Outgoing:
-        """Write a frame after all those before it; `on_written` is called once it is, or never will be."""
+        """Queue a frame. `on_written` is called when it has been written, or never will be."""
         written = link, wire.encode(frame)
         put = written if link.id >= 0 else self.put(*written)
         if put is not None and put[0].end is None:
@@ -76,11 +78,11 @@ class Outlets:
         return Outgoing(b"", on_written)
 
     def pass_on(self, link: Link, line: bytes) -> None:
-        """Write a letter that two other peers exchange."""
+        """Queue a relayed message between two other peers."""
         self._write(link, line, lambda: None, is_caused=True)
 
     def has_room(self, link: Link) -> bool:
-        """Whether more letters of others may wait for this link."""
+        """Return whether the link's queue can take another forwarded message."""
         queue = self._waiting.get(link.id)
         if queue is None:
             return True
@@ -96,7 +98,7 @@ class Outlets:
         return frame
 
     def drained(self, link: Link) -> None:
-        """The link may take more: write a part of the rest in each turn, so that pings get through."""
+        """Write queued frames, but only up to the budget of this turn, so that pings get through."""
         queue = self._waiting.get(link.id)
         if queue is None:
             return
@@ -118,7 +120,7 @@ class Outlets:
             self.drained(queue.link)
 
     def lost(self, link: Link) -> None:
-        """The link has ended."""
+        """Discard the queue of a closed link, and call each frame's `on_written`."""
         queue = self._waiting.pop(link.id, None)
         for frame in () if queue is None else queue.frames:
             frame.on_written()

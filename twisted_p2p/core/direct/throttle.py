@@ -1,4 +1,4 @@
-"""Applies `relay_rate` to the letters that a relay forwards, because long letters carry file data."""
+"""Applies `relay_rate` to the messages that a relay forwards, because long messages carry file data."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from twisted_p2p.core.timers import Timer
 from twisted_p2p.core.turn import Turn
 
 SHORT_LETTER = 4_096
-"""Bytes up to which a letter counts as a message, which the relay rate neither counts nor delays."""
+"""The size in bytes up to which a relayed message is neither counted nor delayed by the relay rate."""
 MAX_QUEUED, MAX_QUEUED_BYTES = 250, 4 * 2**20
 """Limits of the queue for one link."""
 HIGH_WATER = MAX_QUEUED_BYTES // 2
@@ -24,7 +24,7 @@ _BURST_SECONDS = 0.25
 
 @attrs.define(eq=False, repr=False)
 class _Queue:
-    """The letters that wait for one link, each with its sender, and the timer that ends the wait."""
+    """The messages queued for one link, each with its sender, and the timer that ends the wait."""
 
     letters: deque[tuple[str, bytes]] = attrs.field(factory=deque)
     senders: Counter[str] = attrs.field(factory=Counter)
@@ -34,13 +34,13 @@ class _Queue:
 
 @attrs.define(eq=False, repr=False)
 class LetterThrottle:
-    """Delays long letters. After each one its link waits until the rate has paid for it, as a relayed connection does.
+    """Delays long relayed messages. After each, the link waits for the token bucket, as a relay circuit does.
 
     Pausing a sender's link also delays its pings and broadcasts, so that is done only when the queue fills up.
 
     Attributes:
-        write: Writes a letter to a link.
-        charge: Counts forwarded bytes, and returns the seconds to wait. A shell that also relays connections replaces
+        write: Writes a message to a link.
+        charge: Counts forwarded bytes, and returns the seconds to wait. A shell that also runs relay circuits replaces
             it, so that both share one rate limit.
     """
 
@@ -55,7 +55,7 @@ class LetterThrottle:
         self.charge = lambda size: bucket.spend(size, self.turn.now) if rate else 0.0
 
     def forward(self, link: Link, source: Link, line: bytes) -> bool:
-        """Write a letter now or later, after the sender's earlier ones. Return False if the link's queue is full."""
+        """Write a message now or later, after the sender's earlier ones. Return False if the link's queue is full."""
         queue, sender = self._queues.get(link.id), source.peer
         if len(line) <= SHORT_LETTER and (queue is None or sender not in queue.senders):
             self.write(link, line)
@@ -81,7 +81,7 @@ class LetterThrottle:
             self.turn.connect(Pause(source.id, seconds))
 
     def _release(self, link: Link, queue: _Queue) -> None:
-        """Write letters until the rate limit requires a wait. Short letters directly behind a long one go with it."""
+        """Write messages until the rate limit requires a wait. Short messages directly after a long one go with it."""
         wait = 0.0
         while queue.letters and link.end is None and (not wait or len(queue.letters[0][1]) <= SHORT_LETTER):
             sender, line = queue.letters.popleft()
@@ -98,7 +98,7 @@ class LetterThrottle:
             self._queues.pop(link.id, None)
 
     def discard(self, link: Link) -> None:
-        """Drop the letters for a link that has ended."""
+        """Drop the messages queued for a closed link."""
         queue = self._queues.pop(link.id, None)
         if queue is not None and queue.timer is not None:
             queue.timer.cancel()

@@ -1,7 +1,7 @@
-"""Links for pieces of files only, so that nothing else waits behind a piece.
+"""Sets up dedicated links for file pieces, so that other traffic does not queue behind a piece.
 
-Such a link begins as any other does: so who may join, who is banned and how many links there may be holds for it, too.
-Then both ends say `#PIECES`, and the core has no more to do with it than to end it.
+A transfer link starts like any other, so access control, bans and link limits apply to it. Both ends then send
+`#PIECES` and hand the link to the shell; the core only closes it.
 """
 
 from __future__ import annotations
@@ -21,49 +21,49 @@ from twisted_p2p.core.overlay.punching import Punching
 from twisted_p2p.core.turn import Turn
 
 TAKEN, TAKEN_OF = 64, 4
-"""Links for pieces that others may have made to us at a time, and one peer alone. Anybody can make keys without end, so
-where all places are taken those make room that are unused, or that one party has beside others."""
+"""The maximum number of inbound transfer links, in total and per peer. Keys are free to create (Sybil attack), so when
+all slots are taken, unused links and those of the party with the most are evicted.
+"""
 _AGAIN = 0.25
-"""Seconds to wait before a peer is dialled for pieces while another dial to it is under way."""
+"""The seconds to wait before dialling a peer for a transfer while another dial to it is in progress."""
 
 
 @attrs.define(eq=False, repr=False)
 class Transfers:
-    """All links for pieces that this peer has with others.
+    """Manages the local peer's transfer links.
 
     Attributes:
-        is_able: whether our shell takes links over; nobody has one else.
+        is_supported: Whether the shell can take over links. Without that, there are no transfer links.
     """
 
     turn: Turn
     membership: Membership
     links: Links
     on_over: Callable[[Link], None]
-    """Called with a link that becomes one for pieces: questions and answers that were using it need another link."""
+    """Called with a link that becomes a transfer link. Requests that were using it need another link."""
     punching: Punching
     is_able: bool = False
     _open: dict[int, Link] = attrs.field(factory=dict)
     _unused: dict[int, None] = attrs.field(factory=dict)
-    """Links on which others take no pieces, the one first that has been so for longest."""
+    """The links on which the remote peer is not downloading, longest idle first."""
     _later: dict[tuple[str, bool], None] = attrs.field(factory=dict)
-    """Peers to dial when another dial to them has ended, and whether we are to give pieces or ask for them."""
+    """The peers to dial once another dial to them has ended, each with whether we will upload."""
     _lan_dials: dict[tuple[str, bool], None] = attrs.field(factory=dict)
     """Dials in progress to the private addresses of peers that share our public address. Behind a carrier-grade NAT
     such peers are in different LANs, so a failed dial falls back to a relay."""
 
     def can_dial(self, peer: str) -> bool:
-        """Whether we can make a link for pieces with a peer: its version knows them, and it can be dialled, or reached
-        through a door."""
+        """Return whether `peer` supports transfer links, and is dialable or reachable through a relay."""
         entry = self.membership.entries.get(peer)
         if entry is None or not self.membership.is_alive(peer) or level_of(entry.record.more) < TALKS:
             return False
         return self.membership.where.can_dial(entry.record) or self.punching.may_meet(peer)
 
     def dial(self, peer: str, give: bool) -> None:
-        """Dial a peer for a link for pieces. A `HandOver` reports the link, or that there is none.
+        """Dial a transfer link. A `HandOver` action reports the link or the failure.
 
         Args:
-            give: whether we give pieces on the link; else we ask for them.
+            give: Whether we upload pieces on the link instead of requesting them.
         """
         record = self.membership.entries[peer].record if self.is_able and self.can_dial(peer) else None
         purpose = Purpose.GIVE if give else Purpose.PIECES
@@ -71,7 +71,7 @@ class Transfers:
         if record is not None and not self.membership.where.can_dial(record):
             self.punching.meet(peer, purpose)
         elif record is not None and self.links.dials.is_dialling(record):
-            # Two peers may want pieces of each other at the same time.
+            # Two peers may want pieces from each other at the same time.
             if (peer, give) not in self._later:
                 self._later[peer, give] = None
                 self.turn.timers.after(_AGAIN, lambda: self._dial_again(peer, give))
@@ -89,7 +89,7 @@ class Transfers:
         self.dial(peer, give)
 
     def opened(self, link: Link) -> None:
-        """A link that we have dialled for pieces is open: tell the other end what it is for."""
+        """Send `#PIECES` on a newly opened outbound transfer link."""
         if link.end is not None:
             return
         if link.peer == link.attempt.peer:
@@ -99,7 +99,7 @@ class Transfers:
             self.links.hang_up(link, Reason.DONE)
 
     def on_pieces(self, link: Link, frame: Pieces) -> None:
-        """`#PIECES` has come: the other end wants to use this link for pieces, or agrees that we do."""
+        """Handle `#PIECES`, which either requests this link for a transfer or confirms our request."""
         is_ours = link.purpose in FOR_PIECES
         if link.id in self._open:
             return
@@ -121,7 +121,7 @@ class Transfers:
         self.turn.connect(HandOver(link.id, link.peer, give, is_ours=is_ours))
 
     def set_unused(self, number: int, is_unused: bool) -> None:
-        """Note that the other end has taken no pieces on a link for some seconds, or that it takes pieces again."""
+        """Record that the remote peer has requested no pieces on a link for some seconds, or has resumed."""
         if is_unused and number in self._open:
             self._unused[number] = None
         else:
@@ -129,14 +129,14 @@ class Transfers:
 
     @property
     def is_full(self) -> bool:
-        """Whether all places for links of others are in use. Links that are open but unused do not count."""
+        """Whether all inbound slots are in use. Open but unused links do not count."""
         return sum(link.id not in self._unused for link in self._taken()) >= TAKEN
 
     def _taken(self) -> list[Link]:
         return [link for link in self._open.values() if link.purpose is Purpose.INBOUND]
 
     def _has_room(self, newcomer: Link) -> bool:
-        """Whether a new link of another peer can be accepted. If all places are taken, this may end another link."""
+        """Return whether to accept an inbound transfer link. If all slots are taken, this may close another link."""
         taken = self._taken()
         if sum(link.peer == newcomer.peer for link in taken) >= TAKEN_OF:
             return False
@@ -148,13 +148,13 @@ class Transfers:
         return least is not None
 
     def lost(self, link: Link) -> None:
-        """A link has ended."""
+        """Forget a closed link, and report a failure if it closed before the handover."""
         self._unused.pop(link.id, None)
         if self._open.pop(link.id, None) is None and link.purpose in FOR_PIECES:
             self.failed(link.attempt.peer, link.purpose is Purpose.GIVE)
 
     def failed(self, peer: str, give: bool) -> None:
-        """Report that no link for pieces could be made with a peer, unless a relay remains to be tried."""
+        """Report that no transfer link could be made to a peer, unless a relay remains to be tried."""
         if (peer, give) in self._lan_dials:
             del self._lan_dials[peer, give]
             self.punching.meet(peer, Purpose.GIVE if give else Purpose.PIECES)

@@ -1,1 +1,1 @@
-"""The overlay: who is whose neighbour (HyParView), and who is alive (SWIM)."""
+"""The overlay network: neighbour selection (HyParView), failure detection (SWIM) and NAT traversal."""

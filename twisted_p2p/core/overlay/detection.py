@@ -1,8 +1,8 @@
-"""Failure detection: a peer is first suspected, then others are asked, and only then is it declared failed.
+"""Failure detection: suspects an unreachable peer, has witnesses probe it, and only then declares it failed.
 
-SWIM (Das, Gupta, Motivala, DSN 2002) with Lifeguard's restraint (arXiv 1707.00788). Differs: a probe is a short
-connection, which also compares directory and positions; a link that breaks makes a suspicion at once; and the suspicion
-itself is not gossiped, since a peer that any witness reaches is cleared.
+Implements SWIM (Das, Gupta, Motivala, DSN 2002) with Lifeguard's local health awareness (arXiv 1707.00788). There are
+three differences. A probe is a short connection that also compares the directory and positions. A broken link raises a
+suspicion immediately. Suspicions are not gossiped, because a peer is cleared as soon as any witness reaches it.
 """
 
 from __future__ import annotations
@@ -23,28 +23,31 @@ from twisted_p2p.core.turn import Turn
 from twisted_p2p.core.wire import Record, Suspect, Verdict
 
 _ASKED_MAX = 100
-"""At most so many suspects are probed for others at the same time, or suspected after one failed dial."""
+"""The maximum number of suspects probed on behalf of other peers at once, or suspected after one failed dial."""
 _RELAY_SEARCH_MAX = 100
 """At most this many records are followed from a peer behind NAT, so that invented records cost little CPU."""
 _CALM = 5
-"""While nothing goes wrong, a peer probes so many times more rarely: the others' neighbours watch them, too."""
+"""The factor by which probes are less frequent while nothing is failing. Every peer is also monitored by its
+neighbours.
+"""
 _UNREST = 30
-"""For so many intervals after a suspicion it probes often: a peer may have failed together with its neighbours."""
+"""The number of intervals of frequent probing after a suspicion. A peer may have failed together with its neighbours.
+"""
 _HARMLESS_ENDS = (Reason.DONE, Reason.DISPLACED, Reason.REPLACED, Reason.LEAVING, Reason.NOT_ADMITTED)
-"""Ends of a neighbour link that say nothing against the peer."""
+"""The reasons for closing a neighbour link that do not raise a suspicion."""
 
 
 @attrs.define(eq=False, repr=False)
 class Suspicion:
-    """A peer that we could not reach.
+    """The state of a suspected peer.
 
     Attributes:
-        ours: failed dials of our own.
-        silent: whether it was a neighbour, and did not answer our pings: that is a failed attempt, and one time-out.
-        asked: the neighbours that we have asked to reach it, our witnesses.
-        theirs: the witnesses that could not reach it either.
-        waited: time-outs that have passed.
-        began: when it arose.
+        failed_dials: The number of our own failed dials.
+        silent: Whether it was a neighbour that ignored our pings. That counts as one failed attempt and one timeout.
+        asked: The witnesses: the neighbours that we asked to probe the suspect.
+        confirmations: The witnesses that could not reach it either.
+        waited: The number of timeouts that have elapsed.
+        began: When the suspicion was raised.
     """
 
     incarnation: int
@@ -58,31 +61,31 @@ class Suspicion:
 
 @attrs.define(eq=False, repr=False)
 class Detection:
-    """Probes, suspicions, and claims of failure."""
+    """Probes peers, tracks suspicions and publishes failure claims."""
 
     turn: Turn
     membership: Membership
     links: Links
     overlay: Overlay
     on_reached: Callable[[Link], None]
-    """Called with the link of a successful probe, to compare what we know with the peer at the other end."""
+    """Called with the link of a successful probe, to run anti-entropy with its peer."""
     genesis: list[Address] = attrs.field(factory=list)
     suspicions: dict[str, Suspicion] = attrs.field(factory=dict)
     _askers: dict[str, list[tuple[Link, int]]] = attrs.field(factory=dict)
     _met: dict[Address, str] = attrs.field(factory=dict)
-    """For each genesis address the peer that answered there: the address may be a name, or differ from the one in that
-    peer's record."""
+    """The peer that responded at each genesis address. The address may be a host name, or differ from the peer's
+    record.
+    """
     _probed: dict[str, Link] = attrs.field(factory=dict)
-    """The open links of probes, by peer. If another peer asks us whether one of these peers is alive, we need not dial
-    it."""
+    """The open probe links by peer. An indirect probe of one of these peers needs no further dial."""
     _calm_from: float = 0.0
-    """When the last suspicion will be long ago."""
+    """When the period of frequent probing after the last suspicion ends."""
     _next_probe: Timer | None = None
     _refuted: int = 0
-    """How often we had refuted a claim about ourselves when we last looked."""
+    """The number of refuted claims about the local peer at the last check."""
 
     def start(self) -> None:
-        """Probe from now on."""
+        """Start the periodic probes."""
         self._probe_later()
         self.turn.timers.after(self.turn.jitter(self.turn.config.alone_interval), self._seek_genesis)
         self.turn.timers.after(self.turn.jitter(self.turn.config.departed_probe_interval), self._probe_departed)
@@ -90,7 +93,7 @@ class Detection:
     # --- probing
 
     def _probe_next(self) -> None:
-        """Probe one directory entry, drawn uniformly; a neighbour is watched by its link already."""
+        """Probe one directory entry, chosen uniformly at random. A neighbour is already monitored through its link."""
         was_missed = self._had_to_refute()
         if was_missed:
             self.turn.health.worse()
@@ -108,7 +111,7 @@ class Detection:
             self.turn.timers.after(self.turn.config.probe_timeout, lambda: self._judge_probe(record), judges=True)
 
     def doubt(self) -> None:
-        """Something goes wrong: probe often for a while."""
+        """Probe more often for a while, because something has failed."""
         was_calm, self._calm_from = self._is_calm, self.turn.now + _UNREST * self.turn.config.probe_interval
         if was_calm and self._next_probe is not None:
             self._next_probe.cancel()
@@ -119,25 +122,26 @@ class Detection:
         return self.turn.now >= self._calm_from and not self.turn.health.score
 
     def _probe_later(self) -> None:
-        """Not together with something else: all peers would do it at the same moment, and then nobody for long."""
+        """Schedule the next probe with jitter. Probes tied to a shared event would come in bursts with long pauses."""
         interval = self.turn.config.probe_interval * (_CALM if self._is_calm else 1)
         self._next_probe = self.turn.timers.after(self.turn.jitter(interval), self._probe_next)
 
     def _judge_probe(self, record: Record) -> None:
-        """A probe that has no result yet is late: let others try. It goes on meanwhile."""
+        """Suspect the target of an overdue probe, so that witnesses try too. The probe continues."""
         if self.links.dials.is_dialling(record):
             self._suspect(record.peer)
 
     def _had_to_refute(self) -> bool:
-        """Whether we had to refute a claim that we have failed: others could not reach us.
+        """Return whether we have had to refute a failure claim since the last call, which shows that we were
+        unreachable.
 
-        That says nothing about a hidden peer.
+        Such a claim proves nothing about a peer that is not publicly reachable.
         """
         before, self._refuted = self._refuted, self.turn.counts["refuted"]
         return self._refuted > before and not self.membership.standing.is_hidden
 
     def _probe_departed(self) -> None:
-        """Probe one departed peer, and one genesis address at which nobody is known to live."""
+        """Probe one departed peer, and one genesis address without a known live peer."""
         self.turn.timers.after(self.turn.jitter(self.turn.config.departed_probe_interval), self._probe_departed)
         departed = [record for record in self.membership.departed() if self.links.may_dial(record)]
         if departed:
@@ -146,26 +150,24 @@ class Detection:
         self._miss_guests()
 
     def look_for(self, addresses: Iterable[Address]) -> None:
-        """Meet whoever is at these addresses, whenever somebody is."""
+        """Keep probing `addresses` for peers."""
         self.genesis = [*addresses]
 
     def withdraw(self, address: Address) -> None:
-        """Do not look for peers at this address any more."""
+        """Stop probing `address`."""
         self.genesis = [other for other in self.genesis if other != address]
 
     def _seek_genesis(self) -> None:
-        """A peer without neighbours also dials the genesis addresses that its user has given, however often that was in
-        vain."""
+        """While there are no neighbours, dial the configured genesis addresses, however often that has failed."""
         self.turn.timers.after(self.turn.jitter(self.turn.config.alone_interval), self._seek_genesis)
         others = [address for address in self.genesis if address not in self.links.hints.own]
         if others and not self.overlay.active and self.membership.where.living:
             self.links.dial(Purpose.PROBE, self.turn.rng.choice(others))
 
-    # --- peers that nobody can dial
+    # --- peers behind NAT
 
     def _look_at_doors(self, record: Record) -> None:
-        """Look whether a peer behind a router may be alive: its doors would notice its end. Without any living door it
-        is suspected."""
+        """Check a peer behind NAT through its relays, which would notice its failure. Suspect it if none is alive."""
         doors = self.membership.where.doors(standing_of(record.more))
         if any(door.peer in self.overlay.active for door in doors):
             self.turn.health.better()
@@ -191,18 +193,18 @@ class Detection:
         return True
 
     def _miss_guests(self) -> None:
-        """A peer that names us as a door, and has no link with us, may have died while we were away."""
+        """Suspect peers that list us as a relay but have no link to us. They may have failed while we were down."""
         for peer in [peer for peer in self.membership.where.guests if peer not in self.overlay.active]:
             self._suspect(peer)
 
     def _is_missed(self, peer: str, suspicion: Suspicion) -> bool:
-        """Whether a peer behind a router has surely failed: it has not come back, and we are not cut off ourselves."""
+        """Return whether a peer behind NAT has certainly failed: it has not returned, and we are not cut off ourselves."""
         has_answer = any(link.timing.answered_at > suspicion.began for link in self.overlay.active.values())
         is_alone_in_it = bool(suspicion.theirs) or not self._witnesses(peer)
         return has_answer and is_alone_in_it and suspicion.waited >= self.turn.health.factor
 
     def meet_genesis(self) -> bool:
-        """Dial one genesis address at which nobody is known to live; whether there is one."""
+        """Dial one genesis address without a known live peer, and return whether there is such an address."""
         vacant = [
             address
             for address in self.genesis
@@ -214,12 +216,12 @@ class Detection:
         return bool(vacant)
 
     def miss(self, origin: str) -> None:
-        """Our neighbours do not give us what there is of this origin: others may hold it, so look for them."""
+        """Search for other peers, because our neighbours cannot supply the bundles of `origin`."""
         self.doubt()
         self.seek(origin)
 
     def seek(self, origin: str) -> None:
-        """Probe this peer, or one of its doors, or else anybody: somebody who is no neighbour."""
+        """Probe a non-neighbour: preferably `origin`, then one of its relays, then any other peer."""
         entry, where = self.membership.entries.get(origin), self.membership.where
         own = [entry.record] if entry is not None and self.membership.is_alive(origin) else []
         own += [door for record in own for door in where.doors(standing_of(record.more))]
@@ -229,16 +231,16 @@ class Detection:
                 return
 
     def _probe(self, record: Record) -> bool:
-        """Dial this peer, unless its address is being dialled or left alone; whether we do."""
+        """Dial a peer unless its address is being dialled or is in backoff. Return whether a dial was started."""
         may = self.links.may_dial(record)
         if may:
             self.links.dial(Purpose.PROBE, (record.ip_addr, record.port), record.peer)
         return may
 
     def opened(self, link: Link) -> None:
-        """Any link of ours or to us has opened: its peer is there. A dial that found another peer has failed.
+        """Clear the peer of any link that has opened. A dial that reached a different peer counts as failed.
 
-        That we failed to reach others while we reached nobody says nothing any more.
+        Suspicions raised while we had no neighbour are discarded, because we may have been cut off ourselves.
         """
         if not self.overlay.active:
             self.suspicions = {}
@@ -253,17 +255,17 @@ class Detection:
             self._probed[link.peer] = link
             self.on_reached(link)
             if link.baseline and self.membership.has_failed(link.peer):
-                # We had lost each other, and perhaps the overlay is in two pieces.
+                # The two peers had lost contact, so the overlay may be partitioned.
                 self.overlay.bridge(link)
             elif link.baseline and not self.overlay.active:
                 self.overlay.ask(link, urgent=True)
         self.membership.acquit(link.peer)
 
     def failed(self, attempt: Attempt, is_ours: bool = False) -> None:
-        """A dial has failed. One during which we stood still speaks against nobody, and nobody is told of it.
+        """Handle a failed dial. If this process was stalled meanwhile, suspect no peer and send no verdict.
 
         Args:
-            is_ours: we could not even try; the same holds for that.
+            is_ours: The dial failed locally before it was attempted, which is treated like a stall.
         """
         if is_ours or self.turn.health.stood_still_since(attempt.began):
             self._askers.pop(attempt.peer, None)
@@ -271,7 +273,7 @@ class Detection:
             self._unreachable(attempt.peer)
 
     def _unreachable(self, peer: str) -> None:
-        """A peer was not found at its address: suspect it, and all others that are said to be at this address."""
+        """Suspect a peer that was not found at its address, and all other peers listed at that address."""
         for link, incarnation in self._askers.pop(peer, []):
             if link.end is None:
                 self.links.send(link, Verdict(peer, incarnation, reached=False))
@@ -279,7 +281,9 @@ class Detection:
             self._suspect(other, ours=1)
 
     def _said_to_be_with(self, peer: str) -> list[str]:
-        """Other peers with the same address: former lives of one that has started anew without its key."""
+        """Return the other peers listed at the same address, such as earlier runs of a peer that restarted with a new
+        key.
+        """
         entry = self.membership.entries.get(peer)
         if entry is None:
             return []
@@ -289,7 +293,7 @@ class Detection:
         return [other for other in there if other != peer and other not in met][:_ASKED_MAX]
 
     def link_lost(self, link: Link, reason: Reason) -> None:
-        """A link has ended: a failed dial if it was not open yet; suspicious if a neighbour's, without good reason."""
+        """Treat a link that never opened as a failed dial, and suspect a neighbour whose link closed unexpectedly."""
         if self._probed.get(link.peer) is link:
             del self._probed[link.peer]
         if not link.is_open:
@@ -309,28 +313,28 @@ class Detection:
                 self._probe(entry.record)
 
     def _not_admitted(self, link: Link) -> None:
-        """A dial found a peer that does not admit us, or that we do not admit: it is there, if that is proven."""
+        """Handle a dial that access control rejected at either end. The peer is alive if it proved its identity."""
         if link.proven:
             self._clear(link.proven)
         else:
             self._askers.pop(link.attempt.peer, None)
 
     def late(self, link: Link) -> None:
-        """A neighbour does not answer a ping in time: have others try, if there are others, and try to dial it."""
+        """Handle an overdue ping: if there are witnesses, ask them to probe the neighbour, and dial it too."""
         entry = self.membership.entries.get(link.peer)
         if link.is_neighbour and entry is not None and self._witnesses(link.peer):
             self._suspect(link.peer)
             self._probe(entry.record)
             self.links.pings.ask(link, lambda: self._clear(link.peer))
 
-    # --- suspecting
+    # --- suspicions
 
     def _suspect(self, peer: str, ours: int = 0, silent: bool = False) -> None:
-        """Suspect a peer, unless our lists leave it out: of those we judge none.
+        """Suspect a peer, unless our access lists exclude it.
 
         Args:
-            ours: failed dials of our own.
-            silent: it has not answered our pings.
+            failed_dials: The number of our own failed dials to add.
+            silent: The peer has not answered our pings.
         """
         if not (self.membership.is_alive(peer) and self.links.may_connect(self.membership.entries[peer].record)):
             return
@@ -351,15 +355,16 @@ class Detection:
             suspicion.asked[link.peer] = None
             self.links.send(link, Suspect(peer, suspicion.incarnation))
         left = factor**factor - suspicion.waited
-        # Where there is nobody to ask, the last round is no longer than it has to be.
+        # Without witnesses, the last round lasts only as long as necessary.
         waits = left if 0 < left < factor and not witnesses else factor
         timeout = self.turn.config.suspicion_timeout * waits / factor
         self.turn.timers.after(timeout, lambda: self._decide(peer, suspicion, waits), judges=True)
 
     def _witnesses(self, peer: str) -> Sequence[Link]:
-        """Neighbours to ask; nobody where each knows others, and forgets for itself whom it can't reach.
+        """Return the neighbours to ask about a suspect. For a peer behind NAT, only its other relays qualify.
 
-        About a hidden peer only its other doors know anything.
+        With sampled directories there are no witnesses: each peer knows different peers, and drops unreachable ones by
+        itself.
         """
         if self.membership.is_sample:
             return []
@@ -371,7 +376,7 @@ class Detection:
         return self.turn.rng.sample(links, min(self.turn.config.witnesses, len(links)))
 
     def _decide(self, peer: str, suspicion: Suspicion, waited: int) -> None:
-        """After each time-out: claim that the suspect has failed, if that is certain; else ask and dial once more."""
+        """After each timeout, declare the suspect failed if that is certain. Otherwise ask and dial again."""
         if self.suspicions.get(peer) is not suspicion:
             return
         entry = self.membership.entries.get(peer)
@@ -390,10 +395,11 @@ class Detection:
         self._probe(entry.record)
 
     def _is_certain(self, peer: str, suspicion: Suspicion) -> bool:
-        """Whether a suspect has surely failed: we and a witness could not reach it, or, without any witness, we twice.
+        """Return whether a suspect has certainly failed: we and a witness missed it, or, without witnesses, we did
+        twice.
 
-        Our health may have got worse since the time-out was set. On our own word alone it counts for far more, minutes
-        if two neighbours fell silent, and hours if four did: it is rather we who have been cut off.
+        Our local health may have worsened since the timer was set. Without a witness, it weighs far more: the wait is
+        minutes if two neighbours fell silent and hours if four did, because it is then more likely that we are cut off.
         """
         factor = self.turn.health.factor
         if not self.membership.where.can_dial(self.membership.entries[peer].record):
@@ -408,20 +414,20 @@ class Detection:
         )
 
     def _clear(self, peer: str) -> None:
-        """Drop the suspicion: the peer has been reached."""
+        """Drop the suspicion of a peer that has been reached, and notify the neighbours that asked about it."""
         if self.suspicions.pop(peer, None) is not None:
             self.turn.counts["cleared"] += 1
         for link, incarnation in self._askers.pop(peer, []):
             if link.end is None:
                 self.links.send(link, Verdict(peer, incarnation, reached=True))
 
-    # --- being a witness
+    # --- acting as a witness
 
     def on_suspect(self, link: Link, frame: Suspect) -> None:
-        """A neighbour asks us to try a peer: dial it, unless we have just done so, and tell what came of it.
+        """Handle an indirect probe request: dial the suspect unless we just did, and send the verdict.
 
-        One that is our neighbour is pinged: if it answers it is there, though it may take no more connections. It is
-        not if it has answered a moment ago: else a peer that asks us without end would make us flood it.
+        A suspect that is our neighbour is pinged instead, because it may be alive but refuse further connections. The
+        ping is skipped if it responded recently, so that repeated requests cannot make us flood it.
         """
         entry = self.membership.entries.get(frame.peer)
         crowded = len(self._askers) >= _ASKED_MAX and frame.peer not in self._askers
@@ -450,7 +456,7 @@ class Detection:
                 askers.append((link, frame.incarnation))
 
     def on_verdict(self, link: Link, frame: Verdict) -> None:
-        """A neighbour that we have asked about a suspect tells whether it has reached that peer."""
+        """Handle a witness's report on whether it reached a suspect."""
         suspicion = self.suspicions.get(frame.peer)
         if suspicion is None or frame.incarnation != suspicion.incarnation or link.peer not in suspicion.asked:
             self.turn.counts["verdict_unasked"] += 1

@@ -1,6 +1,6 @@
-"""Keeps links between peers at home that lead through no door, so that they go on talking when all doors are gone.
+"""Maintains hole-punched links between peers behind different NATs, so that they stay connected without any relay.
 
-They are dialled by `punching`. For the overlay each end is a guest of the other one.
+`punching` dials these links. The overlay counts each end as a NATed neighbour of the other.
 """
 
 from __future__ import annotations
@@ -17,19 +17,21 @@ from twisted_p2p.core.timers import Timer
 from twisted_p2p.core.turn import Turn
 
 TARGET, MOST = 3, 6
-"""Direct links that a peer at home looks for, and those with which it accepts no more. Where each looks for three all
-of them hang together, and on average nobody has six: so somebody always accepts."""
+"""The number of direct links that a peer behind NAT seeks, and the number that it accepts. With three each, the peers
+form a connected graph, and the average stays below six, so some peer always accepts.
+"""
 _LOOK, _LOOK_MAX = 2.0, 600.0
-"""Seconds until the next peer is asked; after each one that was not reached twice as long."""
+"""The initial and maximum seconds between attempts. The delay doubles after each failure."""
 _NOBODY_MAX = 30.0
-"""Seconds until we look again where there was nobody to ask. At first it is less, since others may be joining."""
+"""The maximum seconds between searches that find no candidate. Early delays are shorter, because peers may be joining.
+"""
 _TRIED = 20
-"""Peers that are looked at each time, in search of one that can be asked."""
+"""The number of peers examined in each search for a candidate."""
 
 
 @attrs.define(eq=False, repr=False)
 class BetweenHomes:
-    """Looks for such links while nobody can dial this peer, and has no timer else."""
+    """Seeks direct links while the local peer is not publicly reachable. Otherwise it runs no timer."""
 
     turn: Turn
     membership: Membership
@@ -37,23 +39,23 @@ class BetweenHomes:
     punching: Punching
     _timer: Timer | None = None
     _vain: int = 0
-    """How many peers in a row were not reached."""
+    """The number of consecutive failed attempts."""
     _nobody: int = 0
-    """How often in a row there was nobody to ask."""
+    """The number of consecutive searches that found no candidate."""
     _asked: dict[str, None] = attrs.field(factory=dict)
-    """Homes that we have asked for a direct link in vain. All other homes are asked before these."""
+    """The peers with which an attempt has failed. All other peers are tried first."""
 
     @property
     def direct(self) -> int:
-        """How many direct links with other homes there are."""
+        """The number of hole-punched neighbour links."""
         return sum(link.attempt.is_arranged for link in self.overlay.active.values())
 
     def wants(self, peer: str) -> bool:
-        """Whether to accept one more, with this peer."""
+        """Return whether to accept a direct link with `peer`."""
         return peer not in self.overlay.active and self.direct < MOST and not self.overlay.leaving
 
     def look_soon(self) -> None:
-        """Nobody can dial us, or we have lost a neighbour: look whether a direct link is missing."""
+        """Schedule a search if direct links are missing. Call this on becoming unreachable or losing a neighbour."""
         if self._timer is None and self._is_needed:
             self._look_in(_LOOK)
 
@@ -66,7 +68,7 @@ class BetweenHomes:
         self._timer = self.turn.timers.after(self.turn.jitter(seconds), self._look)
 
     def _look(self) -> None:
-        """Ask one peer in another home. It is looked for the next one when something has come of that."""
+        """Try one peer behind another NAT. The next search is scheduled when that attempt ends."""
         self._timer = None
         if not self._is_needed:
             return
@@ -81,12 +83,12 @@ class BetweenHomes:
         self._nobody += 1
 
     def up(self) -> None:
-        """There is a new neighbour."""
+        """Reset the backoff, because there is a new neighbour."""
         self._vain = 0
         self.look_soon()
 
     def failed(self, peer: str) -> None:
-        """There is no new link with the peer that was asked. It is no failure if it has asked us meanwhile."""
+        """Handle an attempt that produced no link. It does not count as a failure if the peer has connected to us."""
         if peer not in self.overlay.active:
             self._vain += 1
             self._asked[peer] = None

@@ -1,4 +1,4 @@
-"""Floods facts about peers: each peer passes on to its neighbours what is new to it."""
+"""Floods membership updates: each peer forwards new records and claims to its neighbours."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from twisted_p2p.core.wire import Disconnect, FailedInNetwork, Frame, JoinedInNe
 
 @attrs.define(eq=False, repr=False)
 class Flood:
-    """Sends each fact that changed the directory to every neighbour but the one it came from."""
+    """Sends each update that changed the directory to every neighbour except its source."""
 
     membership: Membership
     links: Links
@@ -24,7 +24,7 @@ class Flood:
     page: int
 
     def pass_on(self, source: Link | None) -> None:
-        """Flood what has become news. What we say of ourselves goes to `source` too, as an answer."""
+        """Flood the pending updates. The local peer's own record also goes to `source`, as a response."""
         news = self.membership.take_news()
         if not news:
             return
@@ -35,7 +35,7 @@ class Flood:
             self._send(source, own)
 
     def introduce(self, link: Link) -> None:
-        """A neighbour is to know us. Where directories are compared it learns of us in any case."""
+        """Send our record to a new neighbour if directories are sampled. Otherwise anti-entropy delivers it."""
         if self.membership.is_sample and self.membership.signer.peer in self.membership.entries:
             self.links.send(link, _frame(self.membership.own))
 

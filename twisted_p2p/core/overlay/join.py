@@ -1,8 +1,13 @@
-"""Joins a network in five steps, without making the genesis a hub. docs/internals/protocol/core.md has a picture.
+"""The join protocol: enters a network in five steps, without making the genesis a hub.
 
-1. dial a genesis; 2. ask it for a random node; 3. dial that one and ask it for nodes to connect to; 4. become
-neighbours of some of those; 5. take the directory and a baseline of positions from the first neighbour, which is
-anti-entropy's part, and announce ourselves.
+1. Dial a genesis.
+2. Ask it for a random peer, the contact.
+3. Dial the contact, and ask it for peers to connect to.
+4. Become a neighbour of some of those peers.
+5. Fetch the directory and a baseline of positions from the first neighbour (anti-entropy does this), and announce
+   ourselves.
+
+docs/internals/protocol/core.md has a diagram.
 """
 
 from __future__ import annotations
@@ -29,7 +34,7 @@ from twisted_p2p.core.wire import (
 
 @attrs.define(eq=False, repr=False)
 class Join:
-    """One attempt to join after another, until it works."""
+    """Runs the join protocol, retrying until it succeeds."""
 
     turn: Turn
     network: str
@@ -37,23 +42,23 @@ class Join:
     links: Links
     overlay: Overlay
     on_alone: Callable[[bool], None]
-    """There is no network to join: be one, to which others may come. True: and that is what was wanted."""
+    """Called when there is no network to join, so that this peer creates one. The argument is True if that is intended.
+    """
     on_done: Callable[[Link], None]
-    """We have joined, and the genesis at the end of this link is not our neighbour."""
+    """Called after the join with the link to the genesis, if the genesis did not become a neighbour."""
     joining: bool = False
     _addresses: list[Address] = attrs.field(factory=list)
     _untried: list[Address] = attrs.field(factory=list)
     _rounds: int = 0
     _only_us: bool = True
-    """Whether all addresses that were dialled in this round have led to ourselves."""
+    """Whether every address dialled in this round led to the local peer."""
     _newcomers: dict[str, None] = attrs.field(factory=dict)
-    """Peers at our genesis addresses that have not joined a network themselves yet."""
+    """The peers at our genesis addresses that have not joined a network yet."""
     _begins: bool = False
-    """Whether one of `_newcomers` also joins through us, and has a higher id than we have: then we begin the
-    network."""
+    """Whether we create the network, because one of `_newcomers` is joining through us and has a higher id."""
     _genesis: Link | None = None
     _asked: dict[int, None] = attrs.field(factory=dict)
-    """Links on which we have asked a question of the join that is not answered yet. Each link has one question."""
+    """The links with an outstanding join request. Each link has at most one."""
     _timer: Timer | None = None
 
     def start(self, addresses: list[Address]) -> None:
@@ -64,7 +69,7 @@ class Join:
         self._try_next()
 
     def withdraw(self, address: Address) -> None:
-        """Join through this address no more; without any other the join is over."""
+        """Stop joining through `address`. The join ends if no address remains."""
         self._addresses, self._untried = (
             [other for other in addresses if other != address] for addresses in (self._addresses, self._untried)
         )
@@ -72,11 +77,11 @@ class Join:
             self.done()
 
     def stop(self) -> None:
-        """Join no more, since we leave."""
+        """Stop joining, because the peer is leaving."""
         self.joining = False
 
     def done(self) -> None:
-        """We have joined, or are to join no more."""
+        """End the join, whether it succeeded or was cancelled."""
         self.joining = False
         if self._timer is not None:
             self._timer.cancel()
@@ -86,7 +91,7 @@ class Join:
 
     @property
     def is_let_in(self) -> bool:
-        """Whether somebody is about to let us in."""
+        """Whether a member of a network is about to admit us."""
         return self._genesis is not None or any(link.baseline for link in self.overlay.active.values())
 
     # --- step 1
@@ -102,8 +107,7 @@ class Join:
         self.links.dial(Purpose.GENESIS, self._untried.pop())
 
     def _retry(self, address: Address, reason: str) -> None:
-        """This address did not work: try the next one at once, or, after the last one, all of them again after a
-        pause."""
+        """Try the next address immediately or, after the last one, all addresses again after a backoff."""
         if not self.joining:
             return
         if address not in self._addresses:
@@ -129,14 +133,14 @@ class Join:
         self._timer = self.turn.timers.after(delay, self._try_next)
 
     def dial_failed(self, attempt: Attempt, reason: str) -> None:
-        """A genesis, or the node that it named, can't be reached."""
+        """Handle a failed dial to a genesis or to the contact that it named."""
         if attempt.purpose is Purpose.GENESIS:
             self._retry(attempt.address, reason)
         elif attempt.purpose is Purpose.CONTACT and self.joining:
             self._stay_with_genesis()
 
     def lost(self, link: Link, reason: Reason) -> None:
-        """A link of the join has ended."""
+        """Handle a closed link of the join."""
         self._asked.pop(link.id, None)
         if reason is Reason.NOT_READY and self.joining:
             self._not_ready(link)
@@ -149,9 +153,9 @@ class Join:
             self._genesis = None
 
     def _not_ready(self, link: Link) -> None:
-        """Of two newcomers that were told to join through each other the one with the lower id begins a network.
+        """Break the tie between two new peers that join through each other: the lower id creates the network.
 
-        But it tries all its addresses before: there may be a network already.
+        That peer first tries all its addresses, because a network may already exist.
         """
         if link.purpose is Purpose.GENESIS:
             self._newcomers[link.peer] = None
@@ -161,7 +165,7 @@ class Join:
     # --- steps 2 to 4
 
     def opened(self, link: Link) -> None:
-        """A link of the join is open: ask the question that it was made for."""
+        """Send the request for which a join link was opened."""
         if not self.joining:
             self.links.hang_up(link, Reason.DONE)
         elif link.purpose is Purpose.CONTACT:
@@ -178,7 +182,7 @@ class Join:
             self.links.send(link, AskRandomNode())
 
     def on_response_random_node(self, link: Link, frame: ResponseRandomNode) -> None:
-        """Step 2 answered: go to the node that was drawn, or stay if there is none."""
+        """Handle the response to step 2: dial the contact, or stay with the genesis if there is none."""
         if not self.joining or link is not self._genesis or not self._is_answer(link):
             return
         node = frame.node
@@ -189,7 +193,7 @@ class Join:
             self.links.dial(Purpose.CONTACT, (node.ip_addr, node.port), node.peer)
 
     def on_connectable_nodes(self, link: Link, frame: ConnectableNodes) -> None:
-        """Step 3 answered: ask the contact itself and the nodes it named to be neighbours."""
+        """Handle the response to step 3: send neighbour requests to the contact and to the peers that it named."""
         if self.joining and link.purpose is Purpose.CONTACT and self._is_answer(link):
             self.overlay.ask(link)
             self.overlay.offer(node for node in frame.nodes if self._is_signed(node))
@@ -200,10 +204,10 @@ class Join:
         return was_asked
 
     def _stay_with_genesis(self) -> None:
-        """There is nobody else, or the one we were sent to is not there."""
+        """Send the genesis a neighbour request, because there is no contact or it is unreachable."""
         if self._genesis is not None:
             self.overlay.ask(self._genesis)
 
     def _is_signed(self, record: Record) -> bool:
-        """Only addresses that a peer itself has signed are dialled."""
+        """Return whether a record's signature is valid. Only addresses signed by their own peer are dialled."""
         return self.verifier.verify(record.peer, record.signed_bytes(self.network), record.sig)

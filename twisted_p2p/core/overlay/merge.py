@@ -1,6 +1,6 @@
-"""Merges two networks: a member that is told to join another network meets a peer of it.
+"""Merges two networks when a member is told to join through the address of another network.
 
-The address is a hint. Where nobody of use is there it is enough to be in a network.
+The address is only a seed. If no suitable peer is there, being in any network is sufficient.
 """
 
 from __future__ import annotations
@@ -19,21 +19,21 @@ from twisted_p2p.core.turn import Turn
 
 @attrs.define(eq=False, repr=False)
 class Meeting:
-    """Dials addresses until we have met somebody there, or have neighbours anyway."""
+    """Dials seed addresses until one responds, or until the peer has neighbours anyway."""
 
     turn: Turn
     links: Links
     overlay: Overlay
     on_done: Callable[[], None]
     _addresses: list[Address] = attrs.field(factory=list)
-    """The addresses to dial; empty if there is nobody to meet."""
+    """The addresses to dial, or an empty list if no merge is in progress."""
     _pending: dict[Address, None] = attrs.field(factory=dict)
     """The addresses in `_addresses` that are being dialled."""
     _rounds: int = 0
     _timer: Timer | None = None
 
     def start(self, addresses: list[Address]) -> None:
-        """Dial these addresses; ends in `on_done`, at once if there are none."""
+        """Dial `addresses`, and call `on_done` when finished. Without addresses, call it immediately."""
         self._addresses, self._rounds = addresses, 0
         if addresses:
             self._dial()
@@ -41,7 +41,7 @@ class Meeting:
             self.done()
 
     def withdraw(self, address: Address) -> None:
-        """Dial this address no more."""
+        """Stop dialling `address`."""
         self._pending.pop(address, None)
         if address in self._addresses:
             self._addresses = [other for other in self._addresses if other != address]
@@ -49,22 +49,22 @@ class Meeting:
                 self._none_met()
 
     def done(self) -> None:
-        """We have met somebody, or have neighbours."""
+        """End the merge, because a seed responded or the peer has neighbours."""
         self._stop()
         self.on_done()
 
     def joined(self) -> None:
-        """We have a neighbour, whichever way it came."""
+        """End the merge on gaining any neighbour, unless a new network key is still unverified."""
         if self._addresses and not self.links.screening.unverified_keys:
             self.done()
 
     def opened(self, link: Link) -> None:
-        """A link has opened."""
+        """End the merge if this link reached a seed address."""
         if link.purpose is Purpose.PROBE and link.attempt.address in self._pending:
             self.done()
 
     def failed(self, attempt: Attempt, reason: str) -> None:
-        """A dial has failed, or its link has ended before it was open."""
+        """Handle a failed dial, or a link that closed before it opened."""
         if attempt.purpose is not Purpose.PROBE or attempt.address not in self._pending or attempt.leads_on:
             return
         del self._pending[attempt.address]
@@ -85,7 +85,7 @@ class Meeting:
             self.links.dial(Purpose.PROBE, address)
 
     def _none_met(self) -> None:
-        """Nobody was there. With neighbours we are in a network, and that is enough; without any we try again."""
+        """Handle a round in which no seed responded: finish if there are neighbours, and otherwise retry."""
         if not self._addresses:
             self._stop()
         elif self._is_connected:

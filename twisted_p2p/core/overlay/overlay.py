@@ -1,7 +1,8 @@
-"""The overlay: keeps a small number of neighbours, with one link to each.
+"""HyParView's active view: maintains a small set of neighbours, with one link to each.
 
-HyParView (Leitao, Pereira, Rodrigues, DSN 2007), sections 4.1 to 4.3. Differs: the passive view is the directory,
-which every peer has whole, or a sample of it (`shuffle`); newcomers find neighbours by the five steps of `join`.
+Implements HyParView (Leitao, Pereira, Rodrigues, DSN 2007), sections 4.1 to 4.3, with two differences. The passive view
+is the directory, which each peer holds in full or as a sample (see `shuffle`). New peers find neighbours through the
+five steps of `join`.
 """
 
 from __future__ import annotations
@@ -25,29 +26,35 @@ from twisted_p2p.core.turn import Turn
 from twisted_p2p.core.wire import NodeConnAddr, NodeConnAnswer, Record
 
 _FAULTS = (Reason.BAD_FRAME, Reason.BAD_SIGNATURE, Reason.LINE_TOO_LONG, Reason.BROKEN_PROMISE, Reason.ASKS_AGAIN)
-"""If an open link ends for one of these reasons, the two peers do not become neighbours again for a while, whichever of
-them found the fault."""
+"""If an open link closes for one of these reasons, the two peers do not become neighbours again for a while, whichever
+of them detected the fault.
+"""
 
 
 _IDLE = 60
-"""So many refill intervals pass between two looks at a full view, since the network may have grown, and at most between
-two requests."""
+"""The refill intervals between checks of a full view (the network may have grown), and at most between two requests."""
 _ANCHORS = 8
-"""How many former neighbours are remembered for the time after a restart."""
+"""The number of recent neighbours that are remembered across a restart."""
 _ALL = 10
-"""After so many refusals in a row we take it that all peers refuse us, though we know more than these."""
+"""After this many consecutive refusals, assume that all peers refuse us, even if we know more peers."""
 _MATES = 2
-"""Neighbours that a peer at home looks for behind its own router: what they say need not go by way of the Internet."""
+"""The number of neighbours that a peer seeks behind its own NAT, so that their traffic need not cross the Internet."""
 _MATES_PAUSE = 10
-"""Refill intervals between two searches for neighbours behind our own router. Two homes may seem to be one, where many
-homes share a public address."""
+"""The refill intervals between searches for neighbours behind our own NAT. Separate LANs can look like one when they
+share a public address.
+"""
 _LEAST = 3
-"""With fewer neighbours a peer does not put up with being refused by everybody."""
+"""A peer with fewer neighbours sends urgent requests once all peers have refused it."""
 
 
 @attrs.define(eq=False, repr=False)
 class _Request:
-    """We want this peer as a neighbour. `link`: where we have asked, once the dial is through. `drawn`: by range."""
+    """A pending neighbour request.
+
+    Attributes:
+        link: The link on which the request was sent, once the dial has succeeded.
+        drawn: Whether the peer was chosen at random by address range.
+    """
 
     link: Link | None = None
     urgent: bool = False
@@ -56,7 +63,7 @@ class _Request:
 
 @attrs.define(eq=False, repr=False)
 class Overlay:
-    """The active view and how it is kept full."""
+    """Maintains the active view."""
 
     turn: Turn
     own: str
@@ -65,34 +72,32 @@ class Overlay:
     on_up: Callable[[Link], None]
     on_down: Callable[[Link, Reason], None]
     active: dict[str, Link] = attrs.field(factory=dict)
-    """The links with all neighbours, by peer. `guests` has the neighbours that can't be dialled, and `view` the
-    others."""
+    """The links to all neighbours, by peer. `view` lists the dialable neighbours, and `nat_neighbours` the rest."""
     leaving: bool = False
     _insisting: bool = False
-    """Whether the next request is urgent: we have too few neighbours, and all peers that we know, or many of them, have
-    refused."""
+    """Whether the next request is urgent, because we have too few neighbours and all or many known peers have refused.
+    """
     _requests: dict[str, _Request] = attrs.field(factory=dict)
     _refused: dict[str, float] = attrs.field(factory=dict)
     _refusals: int = 0
-    """How many requests in a row were refused: with each we wait twice as long before we ask the next peer."""
+    """The number of consecutive refusals, which drives the exponential backoff between requests."""
     _faulty: dict[str, float] = attrs.field(factory=dict)
-    """Peers whose link ended by a fault, and until when we do not ask them to be neighbours."""
+    """For each peer whose link closed with a fault, the time until which we send it no neighbour request."""
     _offered: list[Record] = attrs.field(factory=list)
     _former: list[Record] = attrs.field(factory=list)
-    """The peers that were neighbours before the restart: they are asked first, until the view is full."""
+    """The neighbours from before the restart. They are tried first, until the view is full."""
     anchors: dict[str, None] = attrs.field(factory=dict)
-    """The last neighbours that we had asked ourselves, the newest at the end. It is never changed, but replaced by a
-    new dict."""
+    """The most recent neighbours that we chose ourselves, newest last. The dict is replaced, never mutated."""
     _moving: dict[str, Timer] = attrs.field(factory=dict)
-    """Peers that replace their link with us by another one, which has not become a neighbour link yet."""
+    """The peers that are switching to another link with us, which is not yet a neighbour link."""
     _displacements: TokenBuckets = attrs.field(init=False)
-    """Limits, for each wide address group, the urgent requests for which a neighbour of that group has to make room."""
+    """The rate limit, per wide address group, on urgent requests that displace a neighbour of the same group."""
     _timer: Timer | None = None
     _mates_due: float = 0.0
-    """When we next look for neighbours at home."""
+    """When the next search for neighbours behind our own NAT is due."""
     _guests: Guests = attrs.field(init=False)
     _bridges: TokenBuckets = attrs.field(init=False)
-    """Limits our own requests to become the neighbour of a peer of another part of a split network."""
+    """The rate limit on our own neighbour requests across a network partition."""
 
     def __attrs_post_init__(self) -> None:
         config = self.turn.config
@@ -103,66 +108,66 @@ class Overlay:
     def start(
         self, at_once: bool = False, former: Iterable[Record] = (), anchors: dict[str, None] | None = None
     ) -> None:
-        """Keep the active view full from now on.
+        """Start keeping the active view full.
 
         Args:
-            anchors: the neighbours that we chose ourselves in the last life.
-            at_once: the others know us.
-            former: the peers to ask before all others.
+            at_once: Refill immediately, because other peers already know us.
+            former: The peers to try first.
+            anchors: The neighbours that we chose ourselves in the previous run.
         """
         self._former, self.anchors = list(former), anchors or {}
         self._refill_in(0.0 if at_once else self.turn.jitter(self.turn.config.refill_interval))
 
     def stand_still(self, is_leaving: bool) -> None:
-        """Neither look for neighbours nor take any while we leave; look again where we have none to hear of it."""
+        """Stop seeking and accepting neighbours while leaving, or resume if there is no neighbour to notify."""
         self.leaving = is_leaving
 
     def forget_anchors(self) -> None:
-        """Forget the neighbours that we would ask first after a restart."""
+        """Forget the neighbours that would be tried first after a restart."""
         self.anchors = {}
 
-    # --- who can be dialled, and who is a guest
+    # --- dialable and NATed neighbours
 
     @property
     def view(self) -> list[Link]:
-        """The neighbours that others can dial: to a peer at home they are its doors."""
+        """The publicly reachable neighbours. For a peer behind NAT, these are its relays."""
         return [link for link in self.active.values() if not self.is_guest(link)]
 
     @property
     def guests(self) -> list[Link]:
-        """The neighbours that nobody outside can dial."""
+        """The neighbours that are not publicly reachable."""
         return [link for link in self.active.values() if self.is_guest(link)]
 
     def is_guest(self, link: Link) -> bool:
-        """Whether nobody outside can dial the peer at the other end."""
+        """Return whether the peer on `link` is not publicly reachable."""
         entry = self.membership.entries.get(link.peer)
         record = link.record if entry is None else entry.record
         return record is not None and self.membership.where.is_hidden(record)
 
     @property
     def _is_hidden(self) -> bool:
-        """Whether nobody can dial us."""
+        """Whether the local peer is not publicly reachable."""
         return self.membership.standing.is_hidden
 
     @property
     def _is_alone(self) -> bool:
-        """Whether we have no way into the network. Our guests are none."""
+        """Whether we have no path into the network. Our own relay clients do not count as one."""
         return not (self.active if self._is_hidden else self.view)
 
-    # --- asking
+    # --- sending neighbour requests
 
     def offer(self, records: Iterable[Record]) -> None:
-        """Peers to ask before any others: what a join was told to connect to."""
+        """Try `records` before any other peers. They are the candidates that the join received."""
         self._offered = list(records)
         self.refill()
 
     def invite(self, record: Record) -> None:
-        """Ask this peer urgently if neighbours are missing, even while others are being asked."""
+        """Send this peer an urgent request if neighbours are missing, even while other requests are pending."""
         if not self.leaving and len(self.view) < self.target and self._may_ask(record):
             self._request(record, urgent=True)
 
     def refill(self) -> None:
-        """Ask as many peers as are missing from the active view."""
+        """Send as many neighbour requests as there are free slots in the active view."""
         undrawn, view = self._undrawn(), self.view
         self._displacements.expire(self.turn.now)
         missing = max(self.target - len(view) - len(self._requests), undrawn)
@@ -173,7 +178,7 @@ class Overlay:
         is_small = len(view) < min(_LEAST, self.target) and not self._is_hidden
         self._insisting = is_small and self._refusals >= max(1, self._others())
         if len(view) > self.room:
-            # The network has shrunk to a tenth, or only seemed to be larger: some neighbours are too many now.
+            # The view is too large, because the network has shrunk tenfold or its size was overestimated.
             self.links.hang_up(self.turn.rng.choice(view), Reason.DISPLACED)
         self._ask_mates()
         if missing <= 0:
@@ -189,7 +194,7 @@ class Overlay:
             self._request(record)
 
     def _ask_mates(self) -> None:
-        """Ask peers behind the same router where there are no others: they stay together if their uplink is cut."""
+        """Seek neighbours behind the same NAT if we have too few, so that they stay connected if their uplink fails."""
         if self._is_alone or self._mates_due <= self.turn.now:
             mates = filter(self._may_ask, self.membership.where.mates())
             for record in islice(mates, max(0, _MATES - len(self.guests))):
@@ -197,31 +202,31 @@ class Overlay:
                 self._request(record)
 
     def look_soon(self) -> None:
-        """Refill soon: a peer in a new address range is known."""
+        """Schedule an early refill, because a peer in a new address range is known."""
         if self._timer is not None:
             self._refill_in(self.turn.jitter(self.turn.config.refill_interval / 5))
 
     @property
     def _is_diverse(self) -> bool:
-        """Whether it matters in which address ranges our neighbours are."""
+        """Whether the address ranges of neighbours are taken into account."""
         return bool(self.turn.config.active_drawn) and self.membership.where.ranges.is_diverse
 
     def _undrawn(self) -> int:
-        """How many neighbours we are still to draw by their address range; 0 where we know of one range only."""
+        """Return how many neighbours remain to be drawn by address range, or 0 if only one range is known."""
         if not self._is_diverse:
             return 0
         wanted = min(self.turn.config.active_drawn + self._tenfolds, self.target - 1)
         return max(0, wanted - len(self._choices()) - sum(request.drawn for request in self._requests.values()))
 
     def _others(self) -> int:
-        """How many peers we could ask to become neighbours, counted up to a limit."""
+        """Return the number of possible neighbours, counted up to a limit."""
         if not self.links.access.is_listed:
             return min(self.membership.where.dialable - len(self.view), _ALL)
         others = (record for record in self.membership.where.drawn() if record.peer not in self.active)
         return sum(1 for _ in islice(filter(self.links.may_connect, others), _ALL))
 
     def search(self) -> bool:
-        """Look for a neighbour at once, unless we do so already; whether there is hope of one."""
+        """Seek a neighbour now unless a request is pending. Return whether any attempt is in progress."""
         if not self._requests:
             self.refill()
         return bool(self._requests) or self.links.dials.is_dialling_any()
@@ -237,14 +242,14 @@ class Overlay:
 
     @property
     def target(self) -> int:
-        """How many neighbours we look for."""
+        """The number of neighbours to seek."""
         if self._is_hidden:
             return self.turn.config.doors_target
         return self.turn.config.active_target + self._tenfolds
 
     @property
     def room(self) -> int:
-        """How many neighbours we accept."""
+        """The maximum number of neighbours to accept."""
         return self.turn.config.active_max + 2 * self._tenfolds
 
     def _refill_in(self, delay: float) -> None:
@@ -253,7 +258,9 @@ class Overlay:
         self._timer = self.turn.timers.after(delay, self.refill)
 
     def _candidates(self) -> Iterator[Record]:
-        """The peers to ask whether they become neighbours: those in `_offered`, then all others in random order."""
+        """Return the candidates for a neighbour request: former neighbours, offered peers, then the rest in random
+        order.
+        """
         offered, self._offered = self._offered, []
         now = self.turn.now
         self._refused = {peer: until for peer, until in self._refused.items() if until > now}
@@ -265,10 +272,10 @@ class Overlay:
         return not (is_out or self._is_faulty(peer)) and self.links.may_dial(record)
 
     def ask(self, link: Link, urgent: bool = False) -> None:
-        """Ask to be neighbours on an open link that we dialled. An isolated peer is always urgent.
+        """Send a neighbour request on an open link that we dialled. An isolated peer's request is always urgent.
 
-        Differs from HyParView in that one with few neighbours is, too, once all that it knows have refused: in a small
-        network the others' views may be full of one another for ever.
+        Unlike in HyParView, so is the request of a peer with few neighbours once all known peers have refused. In a
+        small network, the other peers could otherwise fill each other's views for ever.
         """
         if link.peer in self.active or self.leaving:
             return
@@ -279,10 +286,10 @@ class Overlay:
         self.links.send(link, NodeConnAddr(urgent))
 
     def bridge(self, link: Link) -> None:
-        """The network is split between us and the other end of an open link: be neighbours.
+        """Heal a network partition by becoming a neighbour of the peer on an open link.
 
-        A neighbour of the other end has to give way to us, so it is rationed: a peer that tells each one something else
-        of its stream makes it look as if all were split from each other.
+        This displaces one of that peer's neighbours, so it is rate-limited. An origin that reports different positions
+        to each peer could otherwise make every pair of peers look partitioned.
         """
         if self._is_faulty(link.peer):
             return
@@ -295,7 +302,7 @@ class Overlay:
         return self._faulty.get(peer, 0.0) > self.turn.now or self.links.conduct.is_banned(peer)
 
     def opened(self, link: Link) -> None:
-        """A dial of ours for a neighbour went through."""
+        """Send the neighbour request for which this link was dialled."""
         if link.peer != link.attempt.peer:
             self._give_up(link.attempt.peer)
         wanted = self._requests.get(link.peer)
@@ -305,10 +312,10 @@ class Overlay:
             self.ask(link)
 
     def on_node_conn_answer(self, link: Link, frame: NodeConnAnswer) -> None:
-        """The answer to a request of ours, be it one that we had given up since another crossed it.
+        """Handle the response to our neighbour request, even if we abandoned it because the peer's request crossed it.
 
-        Two links may overtake one another, so the other end can have seen our request last. Then it has moved to
-        this link, and so do we.
+        Frames on different links can overtake each other, so the peer may have seen our request last. It has then
+        switched to this link, and so do we.
         """
         if link.is_neighbour:
             return
@@ -322,7 +329,7 @@ class Overlay:
             link.is_drawn = request is not None and request.link is link and request.drawn
             self._add(link)
             if link.attempt.is_arranged:
-                return  # after a restart it could not be dialled
+                return  # This peer cannot be dialled after a restart.
             before = [peer for peer in self.anchors if peer != link.peer]
             self.anchors = dict.fromkeys([*before[1 - _ANCHORS :], link.peer])
             return
@@ -331,7 +338,7 @@ class Overlay:
         self._refill_in(self.turn.jitter(self._patience()))
 
     def _patience(self) -> float:
-        """Seconds before the next peer is asked. With enough of them we need not hurry where all views are full."""
+        """Return the seconds before the next request. With enough neighbours, back off while all views are full."""
         interval = self.turn.config.refill_interval
         is_in_need = self._is_alone if self._is_hidden else len(self.view) < _LEAST
         most = interval if is_in_need else _IDLE * interval
@@ -343,15 +350,15 @@ class Overlay:
             self._refill_in(self.turn.jitter(self.turn.config.refill_interval / 5))
 
     def dial_failed(self, peer: str) -> None:
-        """A peer that we wanted as a neighbour could not be reached."""
+        """Abandon the neighbour request to an unreachable peer."""
         request = self._requests.get(peer)
         if request is not None and request.link is None:
             self._give_up(peer)
 
-    # --- being asked
+    # --- receiving neighbour requests
 
     def on_node_conn_addr(self, link: Link, frame: NodeConnAddr) -> None:
-        """The other end asks us to become its neighbour, on this link."""
+        """Handle a neighbour request."""
         if link.is_neighbour:
             self.links.send(link, NodeConnAnswer(True))
             return
@@ -360,13 +367,13 @@ class Overlay:
         if accepted:
             self._add(link)
         elif frame.urgent and self.is_guest(link):
-            # The guest has no other door: by this reason its user hears that there is no place left.
+            # The client has no other relay. This reason lets it tell its user that no slot is free.
             self.links.hang_up(link, Reason.TOO_MANY)
 
     def _accepts(self, link: Link, urgent: bool) -> bool:
-        """Whether to become the neighbour of a peer that asks for it.
+        """Return whether to accept a neighbour request.
 
-        If two peers ask each other at the same time, the request of the one with the lower id counts, for both.
+        If two peers send each other requests at the same time, both use the request of the lower id.
         """
         peer = link.peer
         if self.leaving:
@@ -387,9 +394,10 @@ class Overlay:
     # --- address ranges
 
     def _choices(self) -> dict[int, None]:
-        """Neighbours that we have chosen ourselves, by link: drawn by range, or asked, and alone in their range.
+        """Return the link ids of the neighbours that we chose: drawn by range, or requested and alone in their range.
 
-        One in a range that has a good part of all peers counts only if it was drawn: it comes up whatever we do.
+        A neighbour in a range that holds a large share of all peers counts only if it was drawn, because that range is
+        represented anyway.
         """
         view = self.view
         found = {link.id: range_of(link.host)[0] for link in view if link.is_drawn}
@@ -401,13 +409,13 @@ class Overlay:
         return dict.fromkeys(found)
 
     def _counted(self, newcomer: Link) -> Counter[str]:
-        """How many neighbours are in each wide and each near address group, with the peer of this link."""
+        """Count the neighbours in each wide and near address group, including `newcomer`."""
         return Counter(chain.from_iterable(set(range_of(link.host)) for link in (*self.view, newcomer)))
 
     def _crowd(self, newcomer: Link) -> list[Link]:
-        """The neighbours of which one makes room for this one: those in the fullest address range.
+        """Return the neighbours that may be evicted for `newcomer`: those in the fullest address range.
 
-        Those that we have chosen ourselves stay, if there is more than one range.
+        If there is more than one range, the neighbours that we chose ourselves are exempt.
         """
         links = self.view
         if not self._is_diverse:
@@ -419,7 +427,7 @@ class Overlay:
         return [link for link in links if sizes[link.id] == fullest]
 
     def _is_crowded(self, newcomer: Link) -> bool:
-        """Whether a range has more neighbours than the newcomer's would have, so that one of them is to make room."""
+        """Return whether some range has more neighbours than the newcomer's would, so that it should give up a slot."""
         if not self._is_diverse:
             return False
         counts, own = self._counted(newcomer), range_of(newcomer.host)
@@ -428,9 +436,10 @@ class Overlay:
         return counts[fullest[level]] > counts[own[level]]
 
     def _may_displace(self, newcomer: Link) -> bool:
-        """Whether one more may come in for another one; where both are of one foreign range that is rationed.
+        """Return whether `newcomer` may displace a neighbour. Within one foreign address range, this is rate-limited.
 
-        Or many keys of one range would do nothing but take one another's places, and cost us a comparison each.
+        Otherwise, Sybil identities in one range could keep displacing each other, and each would cost us an initial
+        sync.
         """
         own = range_of(newcomer.host)
         is_among_them = any(range_of(link.host)[0] == own[0] for link in self._crowd(newcomer))
@@ -441,12 +450,12 @@ class Overlay:
             self.turn.counts["displacements_over_rate"] += 1
         return may
 
-    # --- the view itself
+    # --- changing the view
 
     def _add(self, link: Link) -> None:
-        """A new link from a peer takes the place of an older one: it would not ask if the old one worked.
+        """Add a neighbour link. It replaces any older link to that peer, which would not ask if the old link worked.
 
-        In a full view it takes the place of one of the address range with the most neighbours, drawn by chance.
+        If the view is full, a random neighbour from the fullest address range is evicted.
         """
         old = self.active.get(link.peer)
         if old is None:
@@ -465,7 +474,7 @@ class Overlay:
         self.on_up(link)
 
     def _make_room(self, newcomer: Link) -> None:
-        """Where all places for neighbours, or for guests, are taken: end the link with one, for the newcomer."""
+        """Evict a neighbour for `newcomer` if all slots of its kind (dialable or NATed) are taken."""
         guests, gone = self.guests, None
         if not self.is_guest(newcomer):
             gone = self.turn.rng.choice(self._crowd(newcomer)) if len(self.view) >= self.room else None
@@ -475,7 +484,7 @@ class Overlay:
             self.links.hang_up(gone, Reason.DISPLACED)
 
     def lost(self, link: Link, reason: Reason) -> None:
-        """A link has ended."""
+        """Remove a closed link from the view and from the pending requests."""
         if link.is_open and reason in _FAULTS:
             now = self.turn.now
             self._faulty = {peer: until for peer, until in self._faulty.items() if until > now}
@@ -498,7 +507,7 @@ class Overlay:
         self._refill_in(self.turn.jitter(self.turn.config.refill_interval / 5))
 
     def _move(self, peer: str) -> None:
-        """The other end has moved to another link of ours: the neighbour is lost only if that one does not come up."""
+        """Wait for a neighbour that is switching links. Report it as lost only if the new link does not come up."""
 
         def judge() -> None:
             del self._moving[peer]

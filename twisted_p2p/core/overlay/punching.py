@@ -1,12 +1,12 @@
-"""Reaches peers that nobody can dial, by way of a door that they name.
+"""Client side of NAT traversal: reaches a peer behind NAT by TCP hole punching, or through a relay circuit.
 
-Both dial the door, which sees from where each of them comes, and tells each where the other one is. Then both dial each
-other at once, from the port that the door has seen, so that each router takes what comes for an answer (RFC 5128,
-section 3.4). The two connections are one (RFC 9293, section 3.5). Where routers do not let that through, the door can
-join the two connections that both still have with it.
+Both peers dial one of the target's relays, which sends each the observed address of the other. They then dial each
+other simultaneously from the observed ports, so that each NAT takes the incoming SYN for a response (RFC 5128, section
+3.4). The two attempts become one connection (simultaneous open, RFC 9293, section 3.5). If the NATs prevent this, the
+relay can join its two existing connections into a circuit.
 
-What comes of it is a link as any other, with a handshake and encryption of its own: a door can neither read nor change
-what goes through it. libp2p's DCUtR does likewise. Differs: the door itself says where the two are.
+The result is an ordinary link with its own handshake and encryption, so the relay can neither read nor modify the
+traffic. libp2p's DCUtR works similarly, but here the relay itself supplies the addresses.
 """
 
 from __future__ import annotations
@@ -26,25 +26,25 @@ from twisted_p2p.core.turn import Turn
 from twisted_p2p.core.wire import Punch, Record
 
 _AGAIN = 0.1
-"""Seconds to wait before a door is dialled while another dial to it is under way."""
+"""The seconds to wait before dialling a relay while another dial to it is in progress."""
 _PAUSE, _PAUSE_MAX = 15.0, 3600.0
-"""Seconds for which no direct link is tried with a peer after it was in vain; each time twice as long."""
+"""The initial and maximum backoff, in seconds, after a failed hole punch to a peer. It doubles with each failure."""
 _HOPELESS = 3
-"""After so many direct links in a row that were tried in vain our own router is taken to let none through."""
+"""After this many consecutive failed hole punches, assume that our own NAT does not allow them."""
 
 
 @attrs.define(eq=False, repr=False)
 class _Try:
-    """An attempt to reach a peer, or of that peer to reach us.
+    """An attempt to connect to a peer through a relay, started by either end.
 
     Attributes:
-        n: by which name the door knows it.
-        purpose: what the link with the peer is for; INBOUND: the peer has asked for it.
-        door: through which it goes.
-        until: when it is given up.
-        relay: the door is to join the connections.
-        link: ours with the door, while there is one.
-        is_dialling: we dial the peer itself.
+        n: The id by which the relay knows the attempt.
+        purpose: The purpose of the resulting link. INBOUND means that the remote peer started the attempt.
+        relay_record: The record of the coordinating relay.
+        until: The deadline.
+        relay: Whether to use a relay circuit instead of hole punching.
+        link: Our link to the relay, while it is open.
+        is_dialling: Whether we are dialling the remote peer itself.
     """
 
     n: str
@@ -59,12 +59,12 @@ class _Try:
 
 @attrs.define(eq=False, repr=False)
 class Punching:
-    """All such attempts in which this peer is one of the two ends.
+    """Runs the NAT traversal attempts in which the local peer is an endpoint.
 
     Attributes:
-        on_vain: called with the peer that could not be reached, and the purpose.
-        wants: whether we want a direct link with a peer that wants one with us.
-        is_able: whether our shell can dial several addresses from one port.
+        on_failed: Called with the peer that could not be reached, and the purpose.
+        wants: Returns whether to accept a direct link that a peer has requested.
+        is_supported: Whether the shell can dial several addresses from one local port.
     """
 
     turn: Turn
@@ -75,23 +75,24 @@ class Punching:
     is_able: bool = False
     _tries: dict[str, _Try] = attrs.field(factory=dict)
     _called: TokenBuckets = attrs.field(factory=lambda: TokenBuckets(ASKED_BURST, ASKED_INTERVAL))
-    """Limits how often each door may have us dial it."""
+    """The rate limit on how often each relay may ask us to dial it."""
     _pauses: dict[str, tuple[float, float]] = attrs.field(factory=dict)
-    """Until when no direct link is tried with a peer, and how long that is in all."""
+    """For each peer, the end and the length of the current backoff."""
     _in_vain: int = _HOPELESS
-    """How many direct links were tried in vain since the last one that we had. Before we have had any, files go through
-    a door at once: a peer at home soon finds out by its neighbours whether direct links work."""
+    """The number of failed hole punches since the last success. Until the first success, file transfers use a relay
+    circuit immediately; a peer behind NAT soon learns from its neighbour links whether hole punching works.
+    """
 
-    # --- the peer that begins
+    # --- initiator
 
     def _doors(self, record: Record) -> list[Record]:
-        """The doors of a peer that we can dial, and that know how to bring us together."""
+        """Return the relays of a peer that we can dial and that support hole punching."""
         where, doors = self.membership.where, self.membership.where.doors(standing_of(record.more))
         able = [door for door in doors if level_of(door.more) >= PUNCHES and not where.is_hidden(door)]
         return [door for door in able if self.links.may_connect(door) and not self.links.dials.was_in_vain(door)]
 
     def may_meet(self, peer: str) -> bool:
-        """Whether there is a door through which this peer can be reached."""
+        """Return whether `peer` has a relay through which we can reach it."""
         entry = self.membership.entries.get(peer)
         if entry is None or not self.membership.is_alive(peer):
             return False
@@ -99,14 +100,14 @@ class Punching:
         return is_able and bool(self._doors(entry.record))
 
     def may_dial(self, record: Record) -> bool:
-        """Whether to try a direct link with a peer: it is in another home, and that was not in vain lately."""
+        """Return whether to try hole punching: the peer is behind another NAT, and no attempt has failed recently."""
         at = standing_of(record.more).at
         is_elsewhere = at not in ("", self.membership.where.home)
         is_due = self._pauses.get(record.peer, (0.0, 0.0))[0] <= self.turn.now
         return self.is_able and is_elsewhere and is_due and self.links.may_connect(record)
 
     def meet(self, peer: str, purpose: Purpose) -> None:
-        """Reach a peer for this purpose. It ends with an open link, or with `on_vain`."""
+        """Connect to `peer` through one of its relays. The result is an open link or a call to `on_failed`."""
         record = self.membership.entries[peer].record if self.may_meet(peer) else None
         if record is None:
             self.on_vain(peer, purpose)
@@ -115,7 +116,7 @@ class Punching:
         relay = purpose in FOR_PIECES and (self._in_vain >= _HOPELESS or not self.may_dial(record))
         self._begin(_Try(n, peer, purpose, door, self.turn.now + PATIENCE, relay))
 
-    # --- both
+    # --- both endpoints
 
     def _begin(self, wanted: _Try) -> None:
         self._tries[wanted.n] = wanted
@@ -123,7 +124,7 @@ class Punching:
         self._dial_door(wanted)
 
     def _dial_door(self, wanted: _Try) -> None:
-        """Dial the door, once no other dial to it is under way."""
+        """Dial the relay as soon as no other dial to it is in progress."""
         address = wanted.door.ip_addr, wanted.door.port
         if wanted.n not in self._tries:
             return
@@ -136,13 +137,13 @@ class Punching:
             self._fail(wanted.n)
 
     def _end(self, wanted: _Try) -> None:
-        """An attempt is over."""
+        """Forget an attempt, and close its link to the relay."""
         self._tries.pop(wanted.n, None)
         if wanted.link is not None:
             self.links.hang_up(wanted.link, Reason.DONE)
 
     def _fail(self, n: str) -> None:
-        """An attempt has come to nothing, unless it is over."""
+        """Report an attempt as failed, unless it has already ended."""
         wanted = self._tries.get(n)
         if wanted is not None:
             self.turn.counts["punched_in_vain"] += 1
@@ -150,7 +151,7 @@ class Punching:
             self.on_vain(wanted.peer, wanted.purpose)
 
     def opened(self, link: Link) -> None:
-        """A link with a door is open: say whom we want to reach there."""
+        """Tell the relay on a newly opened link which peer we want to reach."""
         wanted = self._tries.get(link.attempt.call)
         if wanted is None or link.peer != wanted.door.peer:
             self.links.hang_up(link, Reason.DONE)
@@ -162,7 +163,7 @@ class Punching:
         self.links.send(link, Punch(wanted.n, wanted.peer, wanted.relay, is_neighbour))
 
     def lost(self, n: str) -> None:
-        """The link with the door has ended, or could not be made, for the attempt of this name."""
+        """Handle a closed link or failed dial to the relay of attempt `n`."""
         wanted = self._tries.get(n)
         if wanted is not None:
             wanted.link = None
@@ -170,7 +171,7 @@ class Punching:
                 self._fail(n)
 
     def answered(self, link: Link, frame: Punch) -> None:
-        """The door says what has come of an attempt."""
+        """Handle the relay's response: dial the peer, use the circuit, or fail."""
         wanted = self._tries.get(frame.n)
         if wanted is None or wanted.link is not link or frame.peer != wanted.peer:
             return
@@ -182,19 +183,19 @@ class Punching:
             self._fail(frame.n)
 
     def _go_on_within(self, link: Link, wanted: _Try) -> None:
-        """The door has joined the connections. Who was called tells that to the other one, which begins the link."""
+        """Switch to the relay circuit. The target notifies the initiator, which then starts the handshake."""
         if wanted.purpose is Purpose.INBOUND:
             self.links.send(link, Punch(wanted.n, self.membership.own.peer, relay=True))
         del self._tries[wanted.n]
         self.links.go_on_within(link, wanted.purpose, wanted.peer)
 
-    # --- a direct link
+    # --- hole punching
 
     def _dial(self, link: Link, wanted: _Try, address: tuple[str, int]) -> None:
-        """Dial the other one, which dials us at this moment.
+        """Dial the remote peer, which is dialling us at the same moment.
 
-        We go only where it says itself, in its record, that it is, and that is never at home with us. So a door can't
-        have us dial what it likes. Such a dial counts as all others do that may be in vain.
+        The host must match the peer's signed record and differ from our own public address, so that a relay cannot make
+        us dial arbitrary hosts. The dial counts against the usual limits on failed dials.
         """
         entry = self.membership.entries.get(wanted.peer)
         is_signed = entry is not None and standing_of(entry.record.more).at == address[0]
@@ -206,7 +207,7 @@ class Punching:
             self._not_through(wanted)
 
     def met(self, link: Link) -> None:
-        """A link that a door has arranged is open, and the right peer is at its other end."""
+        """Finish an attempt whose link has opened and reached the expected peer."""
         wanted = self._tries.get(link.attempt.call)
         if link.attempt.address[0]:
             self.turn.counts["punched"] += 1
@@ -216,7 +217,7 @@ class Punching:
             self._end(wanted)
 
     def not_met(self, attempt: Attempt) -> None:
-        """Such a link could not be made, or has led to somebody else."""
+        """Handle a punched or relayed link that failed to open or reached a different peer."""
         wanted = self._tries.get(attempt.call)
         if wanted is not None:
             self._not_through(wanted)
@@ -224,7 +225,7 @@ class Punching:
             self.on_vain(attempt.peer, attempt.purpose)
 
     def _not_through(self, wanted: _Try) -> None:
-        """The two have not got through to each other. That speaks against nobody. Who has asked decides what now."""
+        """Handle a failed hole punch, which raises no suspicion. The initiator decides whether to use a relay circuit."""
         if wanted.purpose is Purpose.INBOUND:
             wanted.is_dialling = False
             if wanted.link is None:
@@ -240,10 +241,10 @@ class Punching:
         else:
             self._fail(wanted.n)
 
-    # --- the peer that is called
+    # --- target
 
     def called(self, link: Link, frame: Punch) -> None:
-        """A neighbour says that somebody wants to reach us through it."""
+        """Handle a relay's notice that a peer wants to connect to us."""
         entry = self.membership.entries.get(link.peer)
         is_welcome = self.links.access.admits_letters(frame.peer) and not self.links.conduct.is_banned(frame.peer)
         is_wanted = (self.is_able and self.wants(frame.peer)) if frame.neighbour else True
@@ -257,6 +258,6 @@ class Punching:
             self.links.send(link, Punch(frame.n, frame.peer))
 
     def expire(self) -> None:
-        """Forget which doors have called us lately, and whom we have not reached long ago."""
+        """Drop expired rate-limit and backoff state."""
         self._called.expire(self.turn.now)
         self._pauses = {peer: pause for peer, pause in self._pauses.items() if pause[0] + pause[1] > self.turn.now}

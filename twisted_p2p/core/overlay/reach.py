@@ -1,7 +1,8 @@
-"""Finds out whether others can connect to this peer, and publishes through whom it takes part if they can't.
+"""Detects whether the local peer is publicly reachable, and publishes its relays if it is not.
 
-The model is libp2p's AutoNAT: a neighbour that we have dialled dials us back. Differs: one neighbour's word is enough
-to hide, since any connection from outside ends that; and nobody relays for anybody in particular.
+Modelled on libp2p's AutoNAT: a neighbour that we dialled dials us back. There are two differences. One failed dial-back
+is enough to count as unreachable, because any inbound connection from outside reverses that. And no peer holds a relay
+reservation for another.
 """
 
 from __future__ import annotations
@@ -24,20 +25,21 @@ from twisted_p2p.core.turn import Turn
 from twisted_p2p.core.wire import NotReached
 
 _RENEW = 1.0
-"""Seconds after which a change of our doors is told: most come several at a time."""
+"""The seconds to wait before publishing a change of relays, because changes tend to come in groups."""
 _RENEW_PAUSE = 3.0
-"""Seconds between two new records about our doors. Each record is sent to everybody."""
+"""The minimum seconds between records that update our relays. Every record is flooded to all peers."""
 _IN_VAIN = 8
-"""How many neighbours that could not dial us are named to our user."""
+"""The maximum number of neighbours with failed dial-backs that are reported to the user."""
 _PATIENCE = 5.0
-"""Seconds for which we are hidden before our user hears of it: a busy door may have dialled in vain."""
+"""The seconds of unreachability before the user is notified, because a dial-back from a busy relay can fail spuriously.
+"""
 _BACK_FIRST = 5.0
-"""Seconds until a guest is dialled back once more; each time twice as long, up to `back_interval`."""
+"""The initial seconds between dial-backs to a relay client. The delay doubles up to `back_interval`."""
 
 
 @attrs.define(eq=False, repr=False)
 class _Back:
-    """When a neighbour is to be dialled back, where that was last, and how long the pause is."""
+    """The dial-back state of a neighbour: the next due time, the current delay and the last address tried."""
 
     due: float
     pause: float = _BACK_FIRST
@@ -46,48 +48,50 @@ class _Back:
 
 @attrs.define(eq=False, repr=False)
 class Reach:
-    """Finds out whether we can be dialled, and tells our neighbours whether they can."""
+    """Determines the local peer's reachability, and tests that of its neighbours by dialling them back."""
 
     turn: Turn
     membership: Membership
     links: Links
     overlay: Overlay
     on_hidden: Callable[[], None]
-    """Called when it turns out that nobody can dial us, and at the start if that is known from the last life."""
+    """Called when the peer turns out to be unreachable, and at start-up if the previous run found that."""
     in_vain: dict[str, None] = attrs.field(factory=dict)
-    """Some of the neighbours that could not dial us, since the last time that somebody could."""
+    """Some of the neighbours that have failed to dial us since the last successful inbound connection."""
     _inner: Address = ("", 0)
-    """The address at which we listen, as our user has given it."""
+    """The listen address, as configured by the user."""
     _outer: Address | None = None
-    """The public address at which our router lets others connect to us, as the router says."""
+    """The public address of the port mapping that the router reports."""
     _seen: str = ""
-    """Our public address, as the peers see it that we have dialled."""
+    """Our public address, as observed by the peers that we dialled."""
     _met_public: bool = False
     _met_others: bool = False
-    """`_met_public`: we have reached a peer in the Internet. `_met_others`: in any other address range than our own."""
+    """Whether we have reached a peer on the Internet (`_reached_public`), or in any other address range
+    (`_reached_other`).
+    """
     _from_outside: float = -inf
-    """When somebody last connected to us from outside of our own network."""
+    """When a peer outside our own network last connected to us."""
     _backs: dict[str, _Back] = attrs.field(factory=dict)
-    """When to dial back each neighbour that has dialled us."""
+    """The dial-back state of each neighbour that dialled us."""
     _renewal: Timer | None = None
     _renewed: float = -inf
     _is_told: bool = False
-    """Whether our user has been told that nobody outside can connect to us."""
+    """Whether the user has been notified that the peer is not publicly reachable."""
 
     def start(self, address: Address) -> None:
-        """Look after our guests from now on."""
+        """Start the periodic dial-backs, and report unreachability that is already known."""
         self._inner = address
         if self.membership.standing.is_hidden:
             self._tell_soon()
             self.on_hidden()
         self._look()
 
-    # --- whether we can be dialled
+    # --- local reachability
 
     def dialled(self, host: str) -> None:
-        """A dial of ours has got through to this host. A peer on a private network that finds the Internet is at home.
+        """Handle a successful dial. A peer with a private address that reaches a public host is behind NAT.
 
-        We know that before we say anything, so nobody takes us for a peer that can be dialled.
+        This is known before we send anything, so no peer mistakes us for dialable.
         """
         own = self.membership.own.ip_addr
         self._met_others |= is_address(host) and is_address(own) and range_of(host)[0] != range_of(own)[0]
@@ -96,7 +100,9 @@ class Reach:
             self._hide()
 
     def opened(self, link: Link) -> None:
-        """A link is open: it may come from outside, or tell from where we are seen."""
+        """Learn from a new link: an outbound link reveals our observed address, and an inbound one may prove
+        reachability.
+        """
         if link.purpose is not Purpose.INBOUND:
             self._seen = link.seen if is_public(link.seen) else self._seen
             if link.purpose is Purpose.BACK:
@@ -107,7 +113,7 @@ class Reach:
                 self._show(link)
 
     def on_not_reached(self, link: Link, frame: NotReached) -> None:
-        """A neighbour that we have dialled could not dial us back. What counts more is that somebody else could."""
+        """Handle a neighbour's failed dial-back, unless another peer has recently reached us from outside."""
         is_asked = link.is_neighbour and link.purpose is not Purpose.INBOUND
         if is_asked and self.turn.now - self._from_outside > self.turn.config.outside_keep:
             if len(self.in_vain) < _IN_VAIN:
@@ -115,7 +121,7 @@ class Reach:
             self._hide()
 
     def mapped(self, address: Address | None) -> None:
-        """Our router says that it lets others in at this address, or no more; whether that is so they will find out."""
+        """Handle a new or removed port mapping. Dial-backs will show whether it works."""
         self._outer = address
         if self.membership.standing.is_hidden:
             self._say_hidden()
@@ -123,7 +129,7 @@ class Reach:
             self._hide()
 
     def moved(self, address: Address) -> None:
-        """This machine has another address, since it is in another network: what we knew of the old one is void."""
+        """Handle a change of the host's address: it is in another network, so discard what we knew about the old one."""
         self._inner = address
         self._seen, self._met_public, self._met_others, self._from_outside = "", False, False, -inf
         self.links.hints.own.clear()
@@ -133,9 +139,10 @@ class Reach:
             self.membership.stand(OPEN, address)
 
     def _is_from_outside(self, link: Link) -> bool:
-        """Whether the peer that has dialled us is where others are, and not at home with us.
+        """Return whether an inbound link comes from outside our private network.
 
-        Where a router puts its own address in the place of theirs, it tells that we have dialled them outside.
+        Some routers replace the source address with their own. An earlier outbound link to the same peer then shows
+        where it is.
         """
         known = self.overlay.active.get(link.peer)
         hosts = [link.host, *([known.host] if known is not None and known.purpose is not Purpose.INBOUND else [])]
@@ -151,7 +158,7 @@ class Reach:
             self.on_hidden()
 
     def _show(self, link: Link) -> None:
-        """Somebody outside has got through to us, at the address that is known for it, or at that of our router."""
+        """Publish that we are reachable, at our known address or that of our router."""
         host, port = self._outer or self._inner
         if is_address(host) and not is_public(host) and self._met_public:
             host = link.seen
@@ -164,7 +171,7 @@ class Reach:
             self.turn.tell(Changed(Kind.REACHABLE, self.membership.own.peer, host, port))
 
     def _tell_soon(self) -> None:
-        """Tell our user once we take part, and are still hidden."""
+        """Notify the user after a delay, once we have a neighbour and are still unreachable."""
 
         def tell() -> None:
             if not self.membership.standing.is_hidden or self._is_told:
@@ -178,19 +185,19 @@ class Reach:
 
         self.turn.timers.after(_PATIENCE, tell)
 
-    # --- through whom we take part
+    # --- publishing our relays
 
     def neighbour_up(self, link: Link) -> None:
-        """A link to a neighbour is up: be its guest, or find out whether it is ours."""
+        """Schedule a dial-back to an inbound neighbour, and update our list of relays."""
         if link.purpose is Purpose.INBOUND:
-            # On a LAN all can be dialled, as a rule, and many neighbours of a newcomer stay for a moment only.
+            # On a LAN, peers are usually dialable, and many neighbours of a new peer stay only briefly.
             is_urgent = is_public(link.host) or self.overlay.is_guest(link)
             back = self._backs[link.peer] = _Back(self.turn.now + (0.0 if is_urgent else _BACK_FIRST))
             self._dial_back(link, back)
         self._renew_soon()
 
     def neighbour_down(self, link: Link) -> None:
-        """A neighbour is gone: we have one door or guest less."""
+        """Cancel a lost neighbour's dial-backs, and update our list of relays."""
         self._forget(link.peer)
         self._renew_soon()
 
@@ -200,7 +207,7 @@ class Reach:
             self.membership.where.forgive(peer)
 
     def renew(self) -> None:
-        """Say through whom we take part now, if our record says something else."""
+        """Publish a new record if the current one lists outdated relays."""
         self._renewal = None
         if self.membership.standing.is_hidden and self._is_outdated():
             self._renewed = self.turn.now
@@ -212,12 +219,12 @@ class Reach:
             self._renewal = self.turn.timers.after(delay, self.renew)
 
     def _doors(self) -> list[str]:
-        """Neighbours that others can dial, or, if there are none, those at home with us; those that we name first."""
+        """Return the dialable neighbours, or else the NATed ones, with those already in our record first."""
         links = self.overlay.view or self.overlay.guests
         return sorted((link.peer for link in links), key=lambda peer: not self.membership.standing.names(peer))
 
     def _is_outdated(self) -> bool:
-        """Whether our record is out of date and others should know. Without any link nobody would hear of it."""
+        """Return whether our record needs an update. Without any link, no peer would receive it."""
         standing, doors = self.membership.standing, [door_name(peer) for peer in self._doors()]
         named = standing.doors or ()
         is_gone = any(name not in doors for name in named)
@@ -226,21 +233,23 @@ class Reach:
     def _say_hidden(self) -> None:
         self.membership.stand(hidden(self._doors(), self._seen), self._outer or self._inner)
 
-    # --- whether others can be dialled
+    # --- dialling neighbours back
 
     def _look(self) -> None:
-        """Dial back neighbours not tried yet, and guests now and then: a port may have been opened for them."""
+        """Dial back untested neighbours, and periodically retry relay clients, whose port may have been opened since."""
         self.turn.timers.after(self.turn.jitter(_BACK_FIRST), self._look)
         for peer, back in list(self._backs.items()):
             link = self.overlay.active.get(peer)
             if link is None:
-                # The neighbour has moved to another link with us, which has not come up.
+                # The neighbour switched to another link, which did not come up.
                 self._forget(peer)
             elif back.address is None or self.overlay.is_guest(link):
                 self._dial_back(link, back)
 
     def _dial_back(self, link: Link, back: _Back) -> None:
-        """Find out whether others can dial a neighbour, unless we know. A dial from its own home would tell nothing."""
+        """Test whether a neighbour is dialable, unless that is known. A dial from behind the same NAT would prove
+        nothing.
+        """
         entry, where = self.membership.entries.get(link.peer), self.membership.where
         record = link.record if entry is None else entry.record
         is_known = link.peer in where.tried or not link.host or is_this_machine(link.host)
@@ -248,7 +257,7 @@ class Reach:
             return
         host = record.ip_addr
         if is_address(host) and not is_public(host) and is_public(link.host):
-            host = link.host  # its router may have a port open for it
+            host = link.host  # Its router may forward the port.
         address = host, record.port
         is_due = back.due <= self.turn.now or back.address not in (None, address)
         if is_due and self.links.dials.may(address):
@@ -257,7 +266,7 @@ class Reach:
             self.links.dial(Purpose.BACK, address, link.peer)
 
     def back_failed(self, attempt: Attempt, reason: Reason) -> None:
-        """A neighbour could not be dialled back: it is our guest, and is told so. That is no fault of its."""
+        """Mark a neighbour whose dial-back failed as a relay client, and notify it. This raises no suspicion."""
         link = self.overlay.active.get(attempt.peer)
         is_ours = reason in NOT_TRIED or self.turn.health.stood_still_since(attempt.began)
         if link is None or is_ours or self.overlay.is_guest(link):

@@ -1,9 +1,9 @@
-"""A door's part where one peer wants to reach another one, and nobody can dial either of them.
+"""Relay side of NAT traversal: coordinates TCP hole punching and falls back to a relay circuit.
 
-The door tells its guest that somebody wants to meet it. If the guest agrees it dials the door, as the other one has
-done. Now the door sees from which port each of them comes outside, and tells both at once, so that they can dial each
-other; or it joins the two connections. libp2p's Circuit Relay v2 does the latter likewise. Differs: the two need no
-reservation, since a guest has a link with its door anyway.
+The relay notifies its client that a peer wants to connect. If the client agrees, it dials the relay, as the initiator
+has done. The relay then knows the external port of both peers. It either sends each the other's address at the same
+time, so that they can dial each other, or joins the two connections into a circuit, like libp2p's Circuit Relay v2.
+Unlike there, no reservation is needed, because a client already has a link to its relay.
 """
 
 from __future__ import annotations
@@ -23,22 +23,23 @@ from twisted_p2p.core.turn import Turn
 from twisted_p2p.core.wire import Punch
 
 PATIENCE = 12.0
-"""Seconds that two peers have to reach each other through a door, from the first word on."""
+"""The seconds that two peers have to connect through a relay, counted from the first request."""
 CALLS = 64
-"""Pairs that a door may be bringing together at a time."""
+"""The maximum number of attempts that a relay coordinates at once."""
 ASKED_BURST, ASKED_INTERVAL = 10, 2.0
-"""How often one host may ask a door to call others, and one door may call us: so often at once, and then once in so
-many seconds. Anybody can make keys without end, so a door counts hosts."""
+"""The rate limit on punch requests from one host to a relay, and from one relay to a client: the burst size, and the
+seconds between further requests. Keys are free to create (Sybil attack), so a relay counts hosts.
+"""
 RELAYS, RELAYS_OF = 64, 4
-"""Pairs whose connections a door joins at a time, and those of them that one peer is in."""
+"""The maximum number of relay circuits, in total and per peer."""
 
 
 @attrs.define(eq=False, repr=False)
 class _Call:
-    """Two peers that are to be brought together: `first` has asked for `peer`, who may have come, too.
+    """An attempt in progress: the peer on `first` has asked for `peer`, whose link is `second` once it has dialled.
 
     Attributes:
-        relay: one of the two wants their connections to be joined.
+        relay: Whether either peer has requested a relay circuit.
     """
 
     first: Link
@@ -49,31 +50,31 @@ class _Call:
 
 @attrs.define(eq=False, repr=False)
 class Doorkeeper:
-    """Brings guests of ours together with others, and carries what they say to each other.
+    """Connects relay clients to other peers, by coordinating a hole punch or by carrying their traffic.
 
     Attributes:
-        is_able: whether our shell can join two connections.
+        is_supported: Whether the shell can join two connections into a circuit.
     """
 
     turn: Turn
     links: Links
     overlay: Overlay
     on_over: Callable[[Link], None]
-    """Called with a link that is for this alone: questions and answers that were using it need another one."""
+    """Called with a link that is now dedicated to an attempt. Requests that were using it need another link."""
     is_able: bool = False
     _calls: dict[str, _Call] = attrs.field(factory=dict)
-    """By the name that the asking peer has given to its attempt."""
+    """The attempts in progress, by the id that the initiator chose."""
     _joined: dict[int, Link] = attrs.field(factory=dict)
-    """By the number of each link that is joined to another one: that other one. The eldest pair comes first."""
+    """For each link in a circuit, by id, the other link of that circuit. The oldest circuit comes first."""
     _asked: TokenBuckets = attrs.field(factory=lambda: TokenBuckets(ASKED_BURST, ASKED_INTERVAL))
 
     @property
     def relays(self) -> int:
-        """How many pairs of connections are joined now."""
+        """The number of open relay circuits."""
         return len(self._joined) // 2
 
     def asked(self, link: Link, frame: Punch) -> None:
-        """A peer that has dialled us names another one that it wants to reach, or that has called it."""
+        """Handle a PUNCH from a peer that dialled us, as either the initiator or the target of an attempt."""
         self.on_over(link)
         self.links.pings.forget(link)
         link.keep(self.turn.now + PATIENCE)
@@ -96,7 +97,7 @@ class Doorkeeper:
         self.links.send(link, Punch(frame.n, frame.peer))
 
     def _begin(self, link: Link, frame: Punch) -> None:
-        """Call the guest that somebody wants to reach."""
+        """Forward a new request to the relay client that it names."""
         guest = self._guest(frame.peer)
         if (
             guest is None
@@ -111,33 +112,34 @@ class Doorkeeper:
         self.links.send(guest, Punch(frame.n, link.peer, frame.relay, frame.neighbour))
 
     def _guest(self, peer: str) -> Link | None:
-        """Our link with a guest that can be called: its version knows how to meet others through a door."""
+        """Return our link to a relay client, or None if there is none or its release lacks hole punching."""
         guest, entry = self.overlay.active.get(peer), self.overlay.membership.entries.get(peer)
         if not self.is_able or guest is None or entry is None or level_of(entry.record.more) < PUNCHES:
             return None
         return guest if self.overlay.is_guest(guest) else None
 
     def _give_up(self, n: str) -> None:
-        """The two have not come in time."""
+        """Forget an attempt that has timed out."""
         self._calls.pop(n, None)
 
     def declined(self, link: Link, frame: Punch) -> None:
-        """A guest does not want to meet the peer that it was called for."""
+        """Tell the initiator that the client has declined its request."""
         call = self._calls.get(frame.n)
         if call is not None and call.second is None and call.peer == link.peer:
             del self._calls[frame.n]
             self._refuse(call.first, Punch(frame.n, link.peer))
 
     def _give_the_word(self, n: str, first: Link, second: Link) -> None:
-        """Tell both at once where the other one is.
+        """Send both peers each other's observed address at the same time.
 
-        No way from one to the other is shorter than the direct one. So each has dialled before the other's dial comes.
+        The path through the relay is never shorter than the direct one, so each peer dials before the other's SYN
+        arrives.
         """
         self.links.send(first, Punch(n, second.peer, host=second.host, port=second.ports[1]))
         self.links.send(second, Punch(n, first.peer, host=first.host, port=first.ports[1]))
 
     def _join(self, n: str, call: _Call, second: Link) -> None:
-        """Both are there: from now on what comes from one goes to the other."""
+        """Join the links of the two peers into a relay circuit."""
         first = call.first
         del self._calls[n]
         are_free = all(link.end is None and link.id not in self._joined for link in (first, second))
@@ -150,12 +152,14 @@ class Doorkeeper:
             link.begin_talk()
             self._joined[link.id] = other
         self.turn.counts["relays"] += 1
-        # Only one of the two hears it from us, and tells the other one: so nothing comes before both know.
+        # Notify only the target, which notifies the initiator, so that no data arrives before both have switched.
         self.links.send(second, Punch(n, first.peer, relay=True))
         self.turn.connect(Relay(first.id, second.id))
 
     def _has_room(self, first: Link, second: Link) -> bool:
-        """Whether one more pair can be joined. If all places are taken, one of the host that has most may make room."""
+        """Return whether another circuit fits. If all slots are taken, a circuit of the host with the most may be
+        closed.
+        """
         joined = [*self._joined.values()]
         if any(sum(link.peer == newcomer.peer for link in joined) >= RELAYS_OF for newcomer in (first, second)):
             return False
@@ -167,12 +171,12 @@ class Doorkeeper:
         return eldest is not None
 
     def lost(self, link: Link) -> None:
-        """A link has ended: whoever is at the other end of the pair has nobody to talk to."""
+        """Close the other half of a circuit whose link has closed."""
         other = self._joined.pop(link.id, None)
         if other is not None:
             self._joined.pop(other.id, None)
             self.links.hang_up(other, Reason.CLOSED)
 
     def expire(self) -> None:
-        """Forget who has asked for nothing lately."""
+        """Drop the rate-limit state of idle hosts."""
         self._asked.expire(self.turn.now)

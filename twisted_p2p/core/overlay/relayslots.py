@@ -1,7 +1,7 @@
-"""Guests: neighbours to whom nobody outside can connect, and who take part through this peer.
+"""Allocates slots to relay clients: neighbours that are not publicly reachable and take part through this peer.
 
-They have places of their own, many more than there are neighbours else, so that they neither push out those that keep
-the network together, nor fight for their places. Bitcoin Core has 114 places for peers that can't be dialled.
+Clients have their own slots, many more than ordinary neighbours, so that they neither displace the neighbours that hold
+the network together nor compete with them. Bitcoin Core has 114 slots for peers that cannot be dialled.
 """
 
 from __future__ import annotations
@@ -18,21 +18,21 @@ from twisted_p2p.core.links.link import Link
 from twisted_p2p.core.turn import Turn
 
 _SPARE = 8
-"""A door takes so many guests more than its share."""
+"""The number of clients that a relay accepts beyond twice the average."""
 
 
 @attrs.define(eq=False, repr=False)
 class Guests:
-    """Decides which guests get a place, and which make room."""
+    """Decides which relay clients get a slot, and which are evicted."""
 
     turn: Turn
     membership: Membership
 
     def takes(self, guests: Sequence[Link], newcomer: Link, urgent: bool) -> bool:
-        """Whether one more guest may come in. One with another door is taken until we have twice our share.
+        """Return whether to accept another client. A client that has another relay is accepted only up to `share`.
 
         Args:
-            urgent: it has no door at all.
+            urgent: The client has no relay at all.
         """
         if len(guests) >= self.turn.config.guests_max:
             return urgent and self.gives_way(guests, newcomer) is not None
@@ -40,14 +40,15 @@ class Guests:
 
     @property
     def share(self) -> int:
-        """Twice the guests that each door has where all are spread evenly, and some."""
+        """The number of non-urgent clients to accept: twice the average per relay, plus `_SPARE_SLOTS`."""
         where, config = self.membership.where, self.turn.config
         return _SPARE + 2 * config.doors_target * len(where.hidden) // (where.dialable + 1)
 
     def gives_way(self, guests: Sequence[Link], newcomer: Link) -> Link | None:
-        """The guest that makes room for one without a door: one with another door, else one of a range that has more.
+        """Return the client to evict for a newcomer without a relay, or None.
 
-        So none loses its last link to one that is no worse off, and nothing goes round in circles.
+        Prefer a client that has another relay, then a client from a fuller address range. No client loses its last link
+        to a peer that is no worse off, so evictions cannot cycle.
         """
         spare = [link for link in guests if self._has_another(link)]
         if spare:

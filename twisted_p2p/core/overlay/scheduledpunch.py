@@ -1,8 +1,8 @@
-"""Homes that have lost all doors find each other again, though nobody can tell them anything.
+"""Scheduled hole punching: reconnects peers behind different NATs after all their relays are gone.
 
-All dial at the same moments, by the clock. Whom each one dials then, and from which port to which, follows from the
-ids of the two and the time, so the other one knows it, too. It needs routers that let a connection out from the port
-that it has at home, as most of them do, and clocks that are not further apart than a dial takes to be given up.
+All peers dial at the same wall-clock times. The partner and the port are derived from the two peer ids and the time, so
+both ends compute them without communicating. This requires NATs that preserve the source port, as most do, and clocks
+that differ by less than the dial timeout.
 """
 
 from __future__ import annotations
@@ -22,24 +22,24 @@ from twisted_p2p.core.turn import Turn
 from twisted_p2p.core.wire import Record
 
 SLOT = 20
-"""Seconds between two such moments."""
+"""The seconds between scheduled attempts."""
 FEW, MOST = 4, 12
-"""Peers that each one dials then on average where there are many, and at most."""
+"""The average number of peers dialled per slot in a large network, and the maximum."""
 _FIRST_PORT, _PORTS = 16_384, 16_384
-"""Below those from which systems dial by themselves."""
+"""The port range, which lies below the ephemeral ports of operating systems."""
 
 _WORD, _FACTOR = 2**64, 0x9E3779B97F4A7C15
-"""Fibonacci hashing: it takes a tenth of the time of a better hash, and there may be 20,000 peers to choose from."""
+"""Fibonacci hashing takes a tenth of the time of a stronger hash, and there may be 20,000 candidates."""
 
 
 def dates(own: str, others: Iterable[str], slot: int, everyone: int) -> list[str]:
-    """Whom of these a peer dials in a slot: each of them that is there chooses this peer, too.
+    """Return the peers to dial in a time slot. The choice is mutual.
 
-    Two peers belong together in a slot if the first bits of a hash of both ids and the slot are 0. Where one of the two
-    knows of more peers than the other it looks at more bits, and whoever it chooses has fewer to agree on.
+    Two peers are paired if the leading bits of a hash of both ids and the slot are 0. A peer that knows more peers
+    checks more bits, so any peer that it chooses and that checks fewer bits chooses it too.
 
     Args:
-        everyone: how many peers there are to choose from, whether they are wanted now or not.
+        population: The total number of peers to choose from, including those that are not wanted now.
     """
     bits = max(0, (everyone // FEW).bit_length() - 1)
     said = int.from_bytes(hashlib.sha256(f"p2p slot {slot}".encode()).digest()[:8], "big") ^ int(own[:16], 16)
@@ -49,14 +49,14 @@ def dates(own: str, others: Iterable[str], slot: int, everyone: int) -> list[str
 
 
 def port_of(network: str, one: str, other: str, slot: int) -> int:
-    """The port from which each of the two dials the other one in a slot, and to which."""
+    """Return the port that both peers use as source and destination in a slot."""
     text = f"p2p date\n{network}\n{min(one, other)}\n{max(one, other)}\n{slot}"
     return _FIRST_PORT + int.from_bytes(hashlib.sha256(text.encode()).digest()[:4], "big") % _PORTS
 
 
 @attrs.define(eq=False, repr=False)
 class Appointments:
-    """Keeps such dates while this peer is at home and has no door, and has no timer else."""
+    """Runs scheduled hole punches while the peer is behind NAT and has no relay. Otherwise it runs no timer."""
 
     turn: Turn
     membership: Membership
@@ -65,7 +65,7 @@ class Appointments:
     _timer: Timer | None = None
 
     def begin(self) -> None:
-        """Nobody can dial us, or we have lost a neighbour: keep dates from now on, if we have no door."""
+        """Schedule the next slot if there is no relay. Call this on becoming unreachable or losing a neighbour."""
         if self._timer is None and self._is_needed:
             self._timer = self.turn.timers.after(SLOT - self.turn.date % SLOT, self._keep)
 
@@ -75,7 +75,7 @@ class Appointments:
         return self.between_homes.punching.is_able and is_hidden and not (overlay.leaving or overlay.view)
 
     def _keep(self) -> None:
-        """Dial those whom we miss, and others as long as we have few direct links."""
+        """Dial this slot's departed partners, and also its live partners while there are too few direct links."""
         self._timer = None
         if not self._is_needed:
             return
@@ -94,7 +94,7 @@ class Appointments:
                 self.links.dial_at_once(purpose, address, peer, port)
 
     def _is_elsewhere(self, record: Record) -> bool:
-        """Whether a peer is in another home, of which we know the address, and keeps dates."""
+        """Return whether a peer is behind another NAT with a known address, and supports scheduled hole punching."""
         at = standing_of(record.more).at
         is_able = level_of(record.more) >= PUNCHES and self.links.may_connect(record)
         return is_able and at not in ("", self.membership.where.home)

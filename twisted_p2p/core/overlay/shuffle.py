@@ -1,8 +1,8 @@
-"""Keeps the sample of the network fresh, if a peer does not know all others.
+"""HyParView's shuffle: refreshes the passive view when the directory is only a sample of the network.
 
-HyParView (Leitao, Pereira, Rodrigues, DSN 2007), section 4.4: now and then a peer sends some of the peers that it knows
-on a random walk along neighbour links, and exchanges them with those of the peer at its end. Differs: the answer goes
-back the way that the walk came, which needs no connection of its own.
+Implements HyParView (Leitao, Pereira, Rodrigues, DSN 2007), section 4.4. A peer periodically sends some of its records
+on a random walk along neighbour links, and exchanges them with the peer at the end. Unlike in the paper, the response
+returns along the path of the walk, so it needs no connection of its own.
 """
 
 from __future__ import annotations
@@ -20,18 +20,18 @@ from twisted_p2p.core.turn import Turn
 from twisted_p2p.core.wire import Record, Shuffle, Shuffled
 
 _WALKS_MAX = 1_000
-"""How many walks may await their answers. If there are more, the oldest one is forgotten, and its answer dropped."""
+"""The maximum number of walks that await a response. Above it, the oldest is forgotten and its response is dropped."""
 
 
 @attrs.frozen
 class _Walk:
-    """A walk that came here.
+    """A random walk that started at or passed through this peer.
 
     Attributes:
-        back: by which link; None: it is our own.
-        to: by which it went on.
-        size: how many peers it has with it.
-        enters: its end is to be our neighbour.
+        back: The link on which it arrived, or None if it is our own.
+        to: The link on which it was sent.
+        size: The number of records that it carries.
+        enters: Whether the peer at its end should become our neighbour.
     """
 
     back: Link | None
@@ -42,7 +42,7 @@ class _Walk:
 
 @attrs.define(eq=False, repr=False)
 class Shuffles:
-    """Starts walks, passes on those of others, and answers where one ends."""
+    """Starts random walks, forwards those of other peers, and responds to the walks that end here."""
 
     turn: Turn
     membership: Membership
@@ -50,14 +50,14 @@ class Shuffles:
     overlay: Overlay
     _walks: dict[str, _Walk] = attrs.field(factory=dict)
     _ration: TokenBuckets = attrs.field(init=False)
-    """Limits how many walks each neighbour may send us."""
+    """The rate limit on walks from each neighbour."""
 
     def __attrs_post_init__(self) -> None:
         config = self.turn.config
         self._ration = TokenBuckets(config.walks_burst, config.walks_interval)
 
     def start(self) -> None:
-        """Shuffle from now on, unless we know everybody."""
+        """Schedule the next shuffle, unless the directory is complete."""
         if self.membership.is_sample:
             self.turn.timers.after(self.turn.jitter(self.turn.config.shuffle_interval), self._shuffle)
 
@@ -74,7 +74,7 @@ class Shuffles:
         self._go(self._new(), None, to, config.shuffle_hops, nodes)
 
     def enter(self) -> None:
-        """We have joined: find neighbours by walks, and be known where they pass."""
+        """After joining, start walks that find neighbours and spread our record along their paths."""
         active = self.overlay.view
         if self.membership.is_sample and active:
             for _ in range(self.overlay.target):
@@ -85,7 +85,7 @@ class Shuffles:
         return f"{self.turn.rng.getrandbits(128):032x}"
 
     def _passive(self, number: int) -> list[Record]:
-        """Peers that we know, and that are no neighbours, drawn by chance."""
+        """Return up to `number` random records of non-neighbours."""
         passive = (record for record in self.membership.where.drawn() if record.peer not in self.overlay.active)
         return list(islice(passive, number))
 
@@ -96,7 +96,7 @@ class Shuffles:
         self.links.send(to, Shuffle(walk, hops, nodes))
 
     def on_shuffle(self, link: Link, frame: Shuffle) -> None:
-        """A walk comes by. It ends here after enough hops, where it can't go on, or when it has been here before."""
+        """Forward a walk, or end it here if its hops are used up, it has no other link, or it has looped."""
         now = self.turn.now
         if not (link.is_neighbour and self.membership.is_sample and self._ration.try_take(link.peer, now)):
             self.turn.counts["walks_refused"] += 1
@@ -112,7 +112,7 @@ class Shuffles:
             self._take_in(link, frame.nodes)
 
     def on_shuffled(self, link: Link, frame: Shuffled) -> None:
-        """The answer to a walk comes back."""
+        """Handle the response to a walk, or forward it towards the initiator."""
         walk = self._walks.get(frame.walk)
         if walk is None or walk.to is not link:
             self.turn.counts["walks_unasked"] += 1
@@ -128,7 +128,7 @@ class Shuffles:
             self.links.send(walk.back, frame)
 
     def _take_in(self, link: Link, nodes: list[Record]) -> None:
-        """Take records in. The peer that brings them has not signed them: bad signatures are not held against it."""
+        """Merge records. The neighbour only forwarded them, so it is not penalised for bad signatures."""
         for record in nodes:
             if not self.membership.merge([record], source=link.peer):
                 self.turn.counts["walks_bad"] += 1
