@@ -1,4 +1,4 @@
-"""Anti-entropy: how two peers that differ come to have the same."""
+"""Tests for anti-entropy: how two peers with different state converge."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from twisted_p2p.core.interfaces import Stream
 
 ALICE, BOB, CAROL = Puppet(0x10), Puppet(0x20), Puppet(0x30)
 OTHER = "f" * 16
-"""A hash that is nobody's."""
+"""A hash that matches no real state."""
 
 
 def digest_of(*positions: wire.Position) -> wire.Digest:
-    """The digest of a peer that has these positions."""
+    """Return the digest of a peer that has `positions`."""
     there = {(origin, epoch): position for origin, epoch, position in positions}
     digest = BucketDigest[Stream](lambda stream: f"{stream[0]} {stream[1]} {there[stream]}")
     for stream in there:
@@ -28,28 +28,27 @@ def digest_of(*positions: wire.Position) -> wire.Digest:
 
 
 def kinds(line: Line, *wanted: type) -> list[wire.Frame]:
-    """The frames of these kinds that came since they were last taken."""
+    """Return the frames of the `wanted` types that have arrived since the last take."""
     return [frame for frame in line.take_all() if isinstance(frame, wanted)]
 
 
-class SyncTests(SynchronousTestCase):
+class InitialSyncTests(SynchronousTestCase):
     """The first comparison on a new neighbour link."""
 
     def setUp(self) -> None:
-        """A member that has two bundles of Carol's and one of its own."""
+        """Create a member that holds two of Carol's bundles and one of its own."""
         self.stage = Stage()
         self.stage.befriend(BOB).send_lines(CAROL.bundle(1), CAROL.bundle(2))
         self.stage.broadcast("a")
         self.own = (*self.stage.core.spread.own, 2)
 
     def new(self) -> Line:
-        """Alice has become a neighbour."""
+        """Make Alice a neighbour, and return her link."""
         line = self.stage.meet(ALICE)
         self.assertTrue(line.become_neighbour())
         return line
 
-    def test_equal(self) -> None:
-        """Where the digests are equal no position is sent, and payload flows."""
+    def test_equal_digests_make_link_live_without_positions(self) -> None:
         line = self.new()
         same = digest_of((*CAROL.stream, 3), self.own)
         self.assertEqual(kinds(line, wire.Digest), [same])
@@ -57,8 +56,7 @@ class SyncTests(SynchronousTestCase):
         self.assertTrue(line.is_live)
         self.assertEqual(kinds(line, wire.Positions), [])
 
-    def test_only_what_differs(self) -> None:
-        """Only positions in buckets that differ are sent."""
+    def test_only_positions_in_differing_buckets_are_sent(self) -> None:
         line = self.new()
         line.take_all()
         line.send(digest_of((*CAROL.stream, 1), self.own))
@@ -66,8 +64,7 @@ class SyncTests(SynchronousTestCase):
         self.assertEqual(kinds(line, wire.Positions), [wire.Positions([(*CAROL.stream, 3)], [bucket])])
         self.assertFalse(line.is_live)
 
-    def test_other_is_behind(self) -> None:
-        """Who told less asks: nothing is sent before its GRAFT, and then in order."""
+    def test_neighbour_that_is_behind_gets_bundles_only_after_its_graft(self) -> None:
         line = self.new()
         line.take_all()
         bucket = bucket_of(CAROL.peer)
@@ -80,8 +77,7 @@ class SyncTests(SynchronousTestCase):
         self.stage.pass_time(0)
         self.assertEqual(line.take_seqs(), [1, 2])
 
-    def test_said_meanwhile(self) -> None:
-        """What is said during the comparison goes out when it is over."""
+    def test_broadcast_during_sync_is_sent_afterwards(self) -> None:
         line = self.new()
         line.take_all()
         self.stage.broadcast("b")
@@ -90,8 +86,7 @@ class SyncTests(SynchronousTestCase):
         self.stage.pass_time(0)
         self.assertEqual(line.take_seqs(), [2])
 
-    def test_pages(self) -> None:
-        """Positions may come in pages; payload flows after the last one."""
+    def test_link_goes_live_after_last_page_of_positions(self) -> None:
         line = self.new()
         bucket = bucket_of(ALICE.peer)
         line.send(wire.Digest("streams", digest_of((*CAROL.stream, 3), self.own).buckets | {str(bucket): OTHER}))
@@ -104,15 +99,13 @@ class SyncTests(SynchronousTestCase):
         assert isinstance(graft, wire.Graft)
         self.assertEqual(sorted(graft.streams), [(ALICE.peer, 1, 1), (ALICE.peer, 2, 1)])
 
-    def test_second_digest(self) -> None:
-        """Another digest before the comparison is over is a fault."""
+    def test_second_digest_during_sync_closes_link(self) -> None:
         line = self.new()
         line.send(wire.Digest("streams", {"1": OTHER}), wire.Digest("streams", {"1": OTHER}))
         assert line.ended is not None
         self.assertEqual(line.ended.reason, Reason.BAD_FRAME)
 
-    def test_no_buckets(self) -> None:
-        """Buckets that do not exist are a fault."""
+    def test_digest_with_invalid_bucket_closes_link(self) -> None:
         for number, key in enumerate(("256", "-1", "x", "", "1.0"), 0x60):
             line = self.stage.meet(Puppet(number))
             line.send(wire.Digest("nodes", {key: OTHER}))
@@ -120,11 +113,11 @@ class SyncTests(SynchronousTestCase):
             self.assertEqual(line.ended.reason, Reason.BAD_FRAME)
 
 
-class LaterTests(SynchronousTestCase):
-    """Comparisons now and then with a neighbour."""
+class PeriodicComparisonTests(SynchronousTestCase):
+    """Periodic comparisons with a neighbour."""
 
     def setUp(self) -> None:
-        """Alice is a neighbour, and level."""
+        """Make Alice a neighbour at the same positions."""
         self.stage = Stage()
         self.line = self.stage.befriend(ALICE)
         self.stage.broadcast("a")
@@ -132,31 +125,28 @@ class LaterTests(SynchronousTestCase):
         self.line.take_all()
 
     def roots(self, answer: bool = False, nodes: str = "", streams: str = "") -> wire.Roots:
-        """The core's own roots, but for what is given."""
+        """Return the core's own roots, with the given fields replaced."""
         core = self.stage.core
         return wire.Roots(nodes or core.membership.digest.root(), streams or core.positions.digest.root(), answer)
 
-    def test_answer(self) -> None:
-        """Who is asked for its roots tells them; who is only told does not answer for ever."""
+    def test_roots_are_answered_only_on_request(self) -> None:
         self.line.send(self.roots(answer=True))
         self.assertEqual(self.line.take(), [self.roots()])
         self.line.send(self.roots())
         self.assertEqual(self.line.take(), [])
 
-    def test_now_and_then(self) -> None:
-        """In each interval one neighbour is compared with."""
+    def test_roots_are_sent_to_a_neighbour_in_each_interval(self) -> None:
         self.stage.pass_time(LAN.sync_interval * 1.21)
         self.assertIn(self.roots(answer=True), self.line.take())
 
     def compare(self) -> None:
-        """The core compares, and finds its positions to differ."""
+        """Let the core start a comparison in which the position roots differ."""
         self.stage.pass_time(LAN.sync_interval * 1.21)
         self.line.take_all()
         self.line.send(self.roots(streams=OTHER))
         self.assertEqual(kinds(self.line, wire.Digest), [digest_of(self.own)])
 
-    def test_behind(self) -> None:
-        """Who finds that it is behind, and stays so, asks."""
+    def test_peer_that_stays_behind_grafts_after_timeout(self) -> None:
         self.compare()
         bucket = bucket_of(CAROL.peer)
         self.line.send(wire.Positions([(*CAROL.stream, 4)], [bucket]))
@@ -164,28 +154,24 @@ class LaterTests(SynchronousTestCase):
         self.stage.pass_time(1.5 * LAN.graft_timeout + 0.01)
         self.assertEqual(kinds(self.line, wire.Graft), [wire.Graft([(*CAROL.stream, 1)], 1)])
 
-    def test_ahead(self) -> None:
-        """Who finds that the other is behind tells it so, of streams that it has never heard of, too."""
+    def test_neighbour_is_sent_positions_of_streams_it_does_not_know(self) -> None:
         self.compare()
         self.line.send(wire.Positions([], [bucket_of(OWN)]))
         self.assertEqual(kinds(self.line, wire.Positions), [wire.Positions([self.own])])
 
-    def test_told_to_be_behind(self) -> None:
-        """Who is told so asks, if it stays so."""
+    def test_unsolicited_higher_position_causes_graft_after_timeout(self) -> None:
         self.line.send(wire.Positions([(*CAROL.stream, 2)]))
         self.stage.pass_time(1.5 * LAN.graft_timeout + 0.01)
         self.assertEqual(kinds(self.line, wire.Graft), [wire.Graft([(*CAROL.stream, 1)], 1)])
 
-    def test_positions_asked_for(self) -> None:
-        """A digest is answered by the positions in the buckets that differ, and no others."""
+    def test_digest_is_answered_with_positions_of_differing_buckets(self) -> None:
         other = str(bucket_of(CAROL.peer))
         self.line.send(wire.Digest("streams", {other: OTHER} | digest_of(self.own).buckets))
         self.assertEqual(kinds(self.line, wire.Positions), [wire.Positions([], [bucket_of(CAROL.peer)])])
         self.line.send(wire.Digest("streams", {}))
         self.assertEqual(kinds(self.line, wire.Positions), [wire.Positions([self.own], [bucket_of(OWN)])])
 
-    def test_directory(self) -> None:
-        """Where directories differ the digest is sent, and is answered by the entries of the buckets that differ."""
+    def test_differing_directories_exchange_digest_and_then_records(self) -> None:
         self.line.send(self.roots(nodes=OTHER))
         [digest] = kinds(self.line, wire.Digest)
         assert isinstance(digest, wire.Digest)
@@ -195,8 +181,7 @@ class LaterTests(SynchronousTestCase):
         assert isinstance(page, wire.NodesInNetwork)
         self.assertEqual([record.peer for record in page.nodes], [OWN])
 
-    def test_directory_in_pages(self) -> None:
-        """A large difference goes in pages, until there is none."""
+    def test_large_directory_difference_is_sent_in_pages(self) -> None:
         stage = Stage(attrs.evolve(LAN, page=4))
         line = stage.befriend(ALICE)
         line.send(*(wire.JoinedInNetwork(Puppet(number).record()) for number in range(1, 12)))
@@ -217,8 +202,7 @@ class LaterTests(SynchronousTestCase):
             hashes = {str(bucket_of(peer)): everything[str(bucket_of(peer))] for peer in seen}
         self.assertEqual(sorted(seen), sorted([OWN, *(peer_id(n) for n in (*range(1, 12), 0x10))]))
 
-    def test_again(self) -> None:
-        """Who is told that there is more asks for it, from what it has by then."""
+    def test_next_directory_page_is_requested_only_after_new_records(self) -> None:
         self.line.send(wire.NodesInNetwork([BOB.record()], [], again=True))
         [digest] = kinds(self.line, wire.Digest)
         assert isinstance(digest, wire.Digest)
@@ -226,27 +210,26 @@ class LaterTests(SynchronousTestCase):
         self.line.send(wire.NodesInNetwork([BOB.record()], [], again=True))
         self.assertEqual(kinds(self.line, wire.Digest), [])
 
-    def test_baseline_unasked(self) -> None:
-        """A baseline that nobody asked for moves no position: nobody can make us skip what we lack."""
+    def test_unsolicited_baseline_does_not_move_positions(self) -> None:
+        """Otherwise a neighbour could make us skip missing bundles."""
         self.line.send(wire.NodesInNetwork([], [], [(*CAROL.stream, 100)]))
         self.line.send_lines(CAROL.bundle(1))
         self.assertEqual(self.stage.seqs(CAROL.stream), [1])
 
-    def test_forged_facts(self) -> None:
-        """Forged facts end the link."""
+    def test_forged_record_closes_link(self) -> None:
         self.line.send(wire.JoinedInNetwork(msgspec.structs.replace(BOB.record(), port=1)))
         assert self.line.ended is not None
         self.assertEqual(self.line.ended.reason, Reason.BAD_SIGNATURE)
         self.assertNotIn(BOB.peer, self.stage.core.membership.entries)
 
 
-class ProbeTests(SynchronousTestCase):
-    """A probe compares with one who is no neighbour."""
+class ProbeComparisonTests(SynchronousTestCase):
+    """Comparisons with a non-neighbour during a probe."""
 
     config: Config = attrs.evolve(LAN, active_target=0, linger=60.0, sync_interval=1000.0)
 
     def setUp(self) -> None:
-        """Carol, whom the core knows of and is no neighbour of, is probed."""
+        """Let the core probe Carol, who is in its directory but is not a neighbour."""
         self.stage = Stage(self.config)
         self.stage.befriend(ALICE).send(wire.JoinedInNetwork(CAROL.record()))
         while not (dials := [dial for dial in self.stage.take_dials() if dial.host == CAROL.address[0]]):
@@ -256,12 +239,11 @@ class ProbeTests(SynchronousTestCase):
         self.roots = [frame for frame in self.line.take_all() if isinstance(frame, wire.Roots)]
 
     def tell(self, *positions: wire.Position) -> None:
-        """Carol answers the digest."""
+        """Answer the core's digest with Carol's positions."""
         self.assertEqual(len(kinds(self.line, wire.Digest)), 1)
         self.line.send(wire.Positions(list(positions), [bucket_of(CAROL.peer)]))
 
-    def test_equal(self) -> None:
-        """If both have the same the link is ended, kindly, soon after."""
+    def test_probe_link_is_closed_gracefully_if_roots_are_equal(self) -> None:
         [roots] = self.roots
         self.line.send(msgspec.structs.replace(roots, answer=False))
         self.stage.pass_time(LAN.graft_timeout + 0.01)
@@ -269,7 +251,7 @@ class ProbeTests(SynchronousTestCase):
         self.assertEqual(self.line.ended.reason, Reason.DONE)
 
     def look_twice(self) -> None:
-        """Carol is ahead at the first look, which says nothing yet; she is asked once more."""
+        """Let Carol be ahead in the first round, which is inconclusive, and wait for the second."""
         [roots] = self.roots
         self.line.send(msgspec.structs.replace(roots, answer=False, streams=OTHER))
         self.tell((*CAROL.stream, 5))
@@ -277,22 +259,21 @@ class ProbeTests(SynchronousTestCase):
         self.stage.pass_time(LAN.graft_timeout + 0.01)
 
     def look_again(self) -> None:
-        """Nothing has changed at two more looks."""
+        """Run two more rounds without any change."""
         for _ in range(2):
             self.tell((*CAROL.stream, 5))
             self.assertEqual(kinds(self.line, wire.NodeConnAddr), [])
             self.stage.pass_time(LAN.graft_timeout + 0.01)
 
-    def test_gets_on(self) -> None:
-        """Who is behind, and gets on, is just catching up: its neighbours are not to make room for us."""
+    def test_local_progress_is_not_treated_as_partition(self) -> None:
+        """A peer that is catching up must not displace other peers' neighbours."""
         self.look_twice()
         self.look_again()
         self.stage.lines[1].send_lines(CAROL.bundle(1))
         self.tell((*CAROL.stream, 5))
         self.assertEqual((kinds(self.line, wire.NodeConnAddr), self.stage.counts["splits"]), ([], 0))
 
-    def test_other_gets_on(self) -> None:
-        """So it is with the other one."""
+    def test_remote_progress_is_not_treated_as_partition(self) -> None:
         self.stage.lines[1].send_lines(CAROL.bundle(1), CAROL.bundle(2))
         [roots] = self.roots
         self.line.send(msgspec.structs.replace(roots, answer=False, streams=OTHER))
@@ -301,16 +282,14 @@ class ProbeTests(SynchronousTestCase):
         self.tell((*CAROL.stream, 2))
         self.assertEqual((kinds(self.line, wire.NodeConnAddr), self.stage.counts["splits"]), ([], 0))
 
-    def test_split(self) -> None:
-        """If both still differ after the time-out, the other is asked to be a neighbour, urgently: two become one."""
+    def test_staying_behind_is_treated_as_partition_and_bridged(self) -> None:
         self.look_twice()
         self.look_again()
         self.tell((*CAROL.stream, 5))
         self.assertEqual(kinds(self.line, wire.NodeConnAddr), [wire.NodeConnAddr(urgent=True)])
         self.assertEqual(self.stage.counts["splits"], 1)
 
-    def test_only_late(self) -> None:
-        """If what lacked has come meanwhile by another way, it was no split."""
+    def test_bundles_that_arrive_late_are_not_treated_as_partition(self) -> None:
         self.look_twice()
         alice = self.stage.lines[1]
         alice.send_lines(*(CAROL.bundle(seq) for seq in (1, 2, 3, 4)))
@@ -319,8 +298,7 @@ class ProbeTests(SynchronousTestCase):
         self.stage.pass_time(LAN.graft_timeout + 0.01)
         self.assertIsNotNone(self.line.ended)
 
-    def test_other_stays_behind(self) -> None:
-        """If the other one stays behind, that is a split, too."""
+    def test_remote_peer_staying_behind_is_treated_as_partition(self) -> None:
         self.stage.lines[1].send_lines(CAROL.bundle(1))
         [roots] = self.roots
         self.line.send(msgspec.structs.replace(roots, answer=False, streams=OTHER))

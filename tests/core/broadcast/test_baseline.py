@@ -1,4 +1,4 @@
-"""The baseline: what a newcomer takes over, and what it is given."""
+"""Tests for fetching and serving the baseline."""
 
 from __future__ import annotations
 
@@ -16,16 +16,16 @@ from twisted_p2p.core.directory.digest import bucket_of
 ALICE, BOB, CAROL = Puppet(0x10), Puppet(0x20), Puppet(0x30)
 
 
-class NewcomerTests(SynchronousTestCase):
-    """A newcomer takes over the directory and a baseline from its first neighbour."""
+class FetchBaselineTests(SynchronousTestCase):
+    """A new peer fetches the directory and a baseline from its first neighbour."""
 
     def setUp(self) -> None:
-        """A peer that is about to join through Alice, who knows nobody else that it could be sent to."""
+        """Start joining through Alice, who knows no other peer to refer the newcomer to."""
         self.stage = Stage(joined=False)
         self.stage.perform(self.stage.core.join([ALICE.address], self.stage.now))
 
     def reach(self, baseline: bool = True) -> Line:
-        """Alice is reached, and asked to be a neighbour."""
+        """Connect to Alice and, if she has a baseline, become her neighbour."""
         [dial] = self.stage.take_dials()
         line = self.stage.connect(ALICE, dial)
         line.shake_hands(baseline)
@@ -37,15 +37,14 @@ class NewcomerTests(SynchronousTestCase):
         return line
 
     def page(self, *positions: wire.Position, following: str | None = None) -> wire.NodesInNetwork:
-        """A page of the baseline, with Alice and Bob in it."""
+        """Return a baseline page that lists Alice and Bob."""
         return wire.NodesInNetwork([ALICE.record(), BOB.record()], [], list(positions), following)
 
     def has_joined(self) -> bool:
-        """Whether the application was told so."""
+        """Return whether the application has received the READY event."""
         return bool(self.stage.told(Kind.READY))
 
-    def test_whole_course(self) -> None:
-        """It asks page after page, announces itself, compares, and has joined once payload flows; not before."""
+    def test_join_completes_only_after_all_pages_and_initial_sync(self) -> None:
         line = self.reach()
         self.assertEqual(kinds(line, wire.GiveNodesInNetwork), [wire.GiveNodesInNetwork()])
         line.send(self.page((*ALICE.stream, 10), following=ALICE.peer))
@@ -62,8 +61,7 @@ class NewcomerTests(SynchronousTestCase):
         self.assertTrue(self.has_joined())
         self.assertEqual(self.stage.told(Kind.JOINED), [(Kind.JOINED, ALICE.peer), (Kind.JOINED, BOB.peer)])
 
-    def test_no_history(self) -> None:
-        """It asks for nothing that was said before it joined, is handed nothing of it, and hears what comes next."""
+    def test_bundles_before_baseline_are_neither_requested_nor_delivered(self) -> None:
         line = self.reach()
         line.send(self.page((*ALICE.stream, 10)))
         line.send(digest_of((*ALICE.stream, 10)))
@@ -73,8 +71,7 @@ class NewcomerTests(SynchronousTestCase):
         self.assertEqual((self.stage.seqs(ALICE.stream), self.stage.seqs(BOB.stream)), ([10], [1]))
         self.assertEqual(kinds(line, wire.Graft), [])
 
-    def test_said_during_the_join(self) -> None:
-        """What was said between the baseline and the comparison is asked for."""
+    def test_bundles_between_baseline_and_sync_are_requested(self) -> None:
         line = self.reach()
         line.send(self.page((*ALICE.stream, 10)))
         line.take_all()
@@ -82,16 +79,14 @@ class NewcomerTests(SynchronousTestCase):
         line.send(digest_of((*ALICE.stream, 12)), wire.Positions([(*ALICE.stream, 12)], [bucket]))
         self.assertEqual(kinds(line, wire.Graft), [wire.Graft([(*ALICE.stream, 10)], 1)])
 
-    def test_neighbour_compares_first(self) -> None:
-        """A neighbour's digest that comes before the baseline is kept until there is one."""
+    def test_digest_received_before_baseline_is_used_afterwards(self) -> None:
         line = self.reach()
         line.send(digest_of((*ALICE.stream, 10)))
         self.assertFalse(line.is_live)
         line.send(self.page((*ALICE.stream, 10)))
         self.assertTrue(line.is_live and self.has_joined())
 
-    def test_lone_genesis(self) -> None:
-        """A genesis that was alone asks for what has come since its start, and keeps its place in what it knows."""
+    def test_lone_genesis_requests_history_since_start_and_keeps_known_positions(self) -> None:
         stage = Stage()
         stage.broadcast("a")
         stage.pass_time(100)
@@ -104,8 +99,7 @@ class NewcomerTests(SynchronousTestCase):
         found = [positions.of(stream) for stream in (stage.core.spread.own, ALICE.stream, BOB.stream)]
         self.assertEqual((found, stage.core.spread.replay), ([2, 10, 15], {}))
 
-    def test_began_together(self) -> None:
-        """A genesis takes a stream as a whole that was begun a minute before its start, or later."""
+    def test_genesis_takes_whole_streams_started_at_most_a_minute_earlier(self) -> None:
         stage = Stage()
         line = stage.meet(ALICE)
         self.assertTrue(line.become_neighbour())
@@ -113,11 +107,8 @@ class NewcomerTests(SynchronousTestCase):
         line.send(self.page((*old, 10), (*young, 10)))
         self.assertEqual([stage.core.positions.of(stream) for stream in (old, young)], [10, 1])
 
-    def test_said_to_nobody(self) -> None:
-        """A genesis that comes later hears what was said to nobody; all other newcomers begin behind that.
-
-        If it has started within a minute of us it hears all that we have said.
-        """
+    def test_undistributed_bundles_are_offered_only_to_a_genesis(self) -> None:
+        """A genesis that started within a minute of us is offered the whole stream."""
         stage = Stage()
         stage.befriend(ALICE)
         stage.broadcast("heard")
@@ -138,8 +129,8 @@ class NewcomerTests(SynchronousTestCase):
         assert isinstance(page, wire.NodesInNetwork)
         self.assertIn((*stage.core.spread.own, 4), page.streams or ())
 
-    def test_payload_before_the_baseline(self) -> None:
-        """Before it has a baseline it takes no payload: it could not tell what is old."""
+    def test_bundles_are_ignored_until_link_is_live(self) -> None:
+        """Without a baseline, the peer cannot tell which bundles are old."""
         line = self.reach()
         line.send_lines(ALICE.bundle(1))
         line.send(self.page((*ALICE.stream, 2)))
@@ -147,8 +138,7 @@ class NewcomerTests(SynchronousTestCase):
         self.assertEqual(self.stage.received, [])
         self.assertIsNone(line.ended)
 
-    def test_gives_no_baseline(self) -> None:
-        """It gives no baseline itself, and says so in its HELLO."""
+    def test_joining_peer_neither_advertises_nor_serves_a_baseline(self) -> None:
         line = self.stage.connect(CAROL)
         line.send(line.hello(baseline=False))
         [hello] = kinds(line, wire.Hello)
@@ -158,8 +148,7 @@ class NewcomerTests(SynchronousTestCase):
         self.assertEqual(kinds(line, wire.NodesInNetwork), [])
         self.assertEqual(self.stage.counts["baseline_not_given"], 1)
 
-    def test_through_another_newcomer(self) -> None:
-        """Two newcomers give each other nothing: who was asked to help and can't is left, and it is tried again."""
+    def test_join_through_another_newcomer_closes_link_and_retries(self) -> None:
         line = self.reach(baseline=False)
         assert line.ended is not None
         self.assertEqual(line.ended.reason, Reason.NOT_READY)
@@ -168,8 +157,7 @@ class NewcomerTests(SynchronousTestCase):
         self.stage.pass_time(retry.after)
         self.assertEqual([(dial.host, dial.port) for dial in self.stage.take_dials()], [ALICE.address])
 
-    def test_newcomers_as_neighbours(self) -> None:
-        """A newcomer that asks to be a neighbour is not asked for a baseline; once there is one, all flows."""
+    def test_newcomer_neighbour_is_not_asked_for_baseline_and_syncs_later(self) -> None:
         with_alice = self.reach()
         other = self.stage.meet(CAROL, baseline=False)
         self.assertTrue(other.become_neighbour())
@@ -178,8 +166,7 @@ class NewcomerTests(SynchronousTestCase):
         self.assertEqual(kinds(other, wire.Digest), [digest_of((*ALICE.stream, 10))])
         self.assertFalse(other.is_live)
 
-    def test_silent_neighbour(self) -> None:
-        """If the neighbour that was asked does not answer, another one is."""
+    def test_another_neighbour_is_asked_if_first_does_not_respond(self) -> None:
         line = self.reach()
         other = self.stage.meet(BOB)
         self.assertTrue(other.become_neighbour())
@@ -189,8 +176,8 @@ class NewcomerTests(SynchronousTestCase):
         line.send(self.page((*CAROL.stream, 99)))
         self.assertEqual(self.stage.core.positions.of(CAROL.stream), 1)
 
-    def test_slow_neighbour(self) -> None:
-        """Where the pages take too long, another neighbour is asked for the rest. No page is gone on from twice."""
+    def test_another_neighbour_continues_a_slow_transfer(self) -> None:
+        """A repeated page does not trigger another request."""
         line = self.reach()
         other = self.stage.meet(BOB)
         self.assertTrue(other.become_neighbour())
@@ -205,8 +192,7 @@ class NewcomerTests(SynchronousTestCase):
         self.assertEqual([positions.of(ALICE.stream), positions.of(BOB.stream)], [10, 5])
         self.assertTrue(self.stage.core.baseline.is_there)
 
-    def test_nobody_left(self) -> None:
-        """When all that could be asked are gone, whoever comes next is asked for everything."""
+    def test_transfer_restarts_if_all_sources_are_lost(self) -> None:
         line = self.reach()
         line.send(self.page((*ALICE.stream, 10), following=ALICE.peer))
         line.close()
@@ -214,8 +200,7 @@ class NewcomerTests(SynchronousTestCase):
         self.assertTrue(other.become_neighbour())
         self.assertEqual(kinds(other, wire.GiveNodesInNetwork), [wire.GiveNodesInNetwork()])
 
-    def test_neighbour_breaks(self) -> None:
-        """If the neighbour that was asked is lost, another one is asked at once."""
+    def test_another_neighbour_is_asked_immediately_if_source_is_lost(self) -> None:
         line = self.reach()
         other = self.stage.meet(BOB)
         self.assertTrue(other.become_neighbour())
@@ -223,8 +208,7 @@ class NewcomerTests(SynchronousTestCase):
         line.close()
         self.assertEqual(kinds(other, wire.GiveNodesInNetwork), [wire.GiveNodesInNetwork()])
 
-    def test_forged_page(self) -> None:
-        """A page with a forged record ends the link, and is no baseline."""
+    def test_page_with_forged_record_closes_link_and_is_not_adopted(self) -> None:
         line = self.reach()
         line.send(wire.NodesInNetwork([msgspec.structs.replace(BOB.record(), port=1)], [], [(*BOB.stream, 5)]))
         assert line.ended is not None
@@ -232,11 +216,11 @@ class NewcomerTests(SynchronousTestCase):
         self.assertFalse(self.stage.core.baseline.is_there)
 
 
-class GivingTests(SynchronousTestCase):
-    """A member gives directory and baseline to newcomers."""
+class ServeBaselineTests(SynchronousTestCase):
+    """A member serves the directory and the baseline to new peers."""
 
     def setUp(self) -> None:
-        """A member that knows thirty peers, and positions of each."""
+        """Create a member that knows thirty peers and a stream of each."""
         self.stage = Stage(attrs.evolve(LAN, page=10))
         self.known = [Puppet(number) for number in range(1, 121, 4)]
         neighbour = self.stage.befriend(self.known[0])
@@ -246,8 +230,7 @@ class GivingTests(SynchronousTestCase):
             neighbour.send_lines(puppet.bundle(1))
         self.line = self.stage.meet(Puppet(0xF0), baseline=False)
 
-    def test_pages(self) -> None:
-        """The pages are bounded, and together they are the whole directory, all claims and the whole baseline."""
+    def test_bounded_pages_cover_all_records_claims_and_positions(self) -> None:
         after: str | None = ""
         nodes: list[str] = []
         claims: list[str] = []

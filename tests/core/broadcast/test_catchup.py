@@ -1,4 +1,4 @@
-"""Catching up: who is behind asks one link after another, and tells of a gap only when nobody has it."""
+"""Tests for catch-up: requesting missing bundles from one link at a time, and reporting gaps."""
 
 from __future__ import annotations
 
@@ -11,38 +11,37 @@ from twisted_p2p.core.actions import Gap
 from twisted_p2p.core.config import LAN
 
 PATIENCE = 1.5 * LAN.graft_timeout + 0.01
-"""Within this time who was asked in vain is passed over."""
+"""The time within which an unresponsive neighbour is skipped."""
 
 CAROL = Puppet(0x30)
 STREAM = CAROL.stream
 
 
 class CatchUpCase(SynchronousTestCase):
-    """What these tests have in common."""
+    """Shared helpers for the catch-up tests."""
 
     def setUp(self) -> None:
-        """A genesis."""
         self.stage = Stage()
 
     def befriend(self, number: int, position: int = 1) -> Line:
-        """A neighbour that is at this position of Carol's stream; what it was asked is forgotten."""
+        """Add a neighbour at `position` in Carol's stream, and discard the frames sent to it so far."""
         return self.stage.befriend(Puppet(number), (*STREAM, position))
 
     def grafts(self, line: Line) -> list[list[wire.Position]]:
-        """What a link was asked for since its frames were last taken."""
+        """Return the positions requested on a link since the last take."""
         return [frame.streams for frame in line.take_all() if isinstance(frame, wire.Graft)]
 
     @property
     def wants(self) -> int:
-        """How many streams it is behind on."""
+        """The number of streams in which the peer is behind."""
         return len(self.stage.core.catchup.wants)
 
 
-class AskingTests(CatchUpCase):
-    """Who is behind asks."""
+class RequestTests(CatchUpCase):
+    """A peer that is behind requests the missing bundles."""
 
     def ahead(self, number: int, position: int) -> tuple[Line, list[list[wire.Position]]]:
-        """A new neighbour that turns out to be ahead, and what it was asked at once."""
+        """Add a neighbour that is ahead. Return its link and the requests sent to it immediately."""
         line = self.stage.meet(Puppet(number), baseline=False)
         assert line.become_neighbour()
         buckets = [int(STREAM[0][:2], 16)]
@@ -51,8 +50,7 @@ class AskingTests(CatchUpCase):
         line.send(wire.Positions([(*STREAM, position)], buckets))
         return line, self.grafts(line)
 
-    def test_new_neighbour_ahead(self) -> None:
-        """A new neighbour that has more is asked at once, from where we stand, and brings us level."""
+    def test_new_neighbour_that_is_ahead_is_asked_immediately(self) -> None:
         line, asked = self.ahead(0x10, 4)
         self.assertEqual(asked, [[(*STREAM, 1)]])
         line.send_lines(*(CAROL.bundle(seq) for seq in (1, 2, 3)))
@@ -60,23 +58,20 @@ class AskingTests(CatchUpCase):
         self.stage.pass_time(PATIENCE)
         self.assertEqual(self.grafts(line), [])
 
-    def test_one_at_a_time(self) -> None:
-        """Where several have it, one is asked, not all."""
+    def test_only_one_of_several_neighbours_is_asked(self) -> None:
         one, asked = self.ahead(0x10, 4)
         _, asked_too = self.ahead(0x11, 4)
         self.assertEqual((len(asked), asked_too), (1, []))
         one.send_lines(*(CAROL.bundle(seq) for seq in (1, 2, 3)))
         self.assertEqual(self.wants, 0)
 
-    def test_levelled_with_the_other(self) -> None:
-        """Who was ahead and was not asked is told where we stand once we have caught up, and pushes from there."""
+    def test_unasked_neighbour_is_notified_after_catching_up(self) -> None:
         one, _ = self.ahead(0x10, 4)
         two, _ = self.ahead(0x11, 4)
         one.send_lines(*(CAROL.bundle(seq) for seq in (1, 2, 3)))
         self.assertEqual(self.grafts(two), [[(*STREAM, 4)]])
 
-    def test_silent_source(self) -> None:
-        """Who does not deliver in time is passed over for another."""
+    def test_silent_source_is_replaced_by_another_neighbour(self) -> None:
         self.ahead(0x10, 4)
         two, _ = self.ahead(0x11, 4)
         self.stage.pass_time(PATIENCE)
@@ -84,8 +79,7 @@ class AskingTests(CatchUpCase):
         two.send_lines(*(CAROL.bundle(seq) for seq in (1, 2, 3)))
         self.assertEqual((self.stage.seqs(STREAM), self.wants), ([1, 2, 3], 0))
 
-    def test_slow_but_steady_source(self) -> None:
-        """Who delivers bit by bit is not passed over."""
+    def test_slow_but_steady_source_is_not_replaced(self) -> None:
         one, _ = self.ahead(0x10, 9)
         two, _ = self.ahead(0x11, 9)
         for seq in range(1, 9):
@@ -94,31 +88,27 @@ class AskingTests(CatchUpCase):
         grafts = self.grafts(two)
         self.assertEqual((self.stage.seqs(STREAM), grafts), (list(range(1, 9)), [[(*STREAM, 9)]]))
 
-    def test_source_breaks(self) -> None:
-        """If the link that was asked breaks, another is asked at once, from where we have got to."""
+    def test_lost_source_is_replaced_immediately_from_current_position(self) -> None:
         one, _ = self.ahead(0x10, 4)
         two, _ = self.ahead(0x11, 4)
         one.send_lines(CAROL.bundle(1))
         one.close()
         self.assertEqual(self.grafts(two), [[(*STREAM, 2)]])
 
-    def test_only_source_breaks(self) -> None:
-        """If nobody is left who is ahead, it is given up, to be raised again by whoever comes."""
+    def test_stream_is_abandoned_until_another_neighbour_is_ahead(self) -> None:
         one, _ = self.ahead(0x10, 4)
         one.close()
         self.assertEqual((self.wants, self.stage.gaps), (0, []))
         _, asked = self.ahead(0x11, 4)
         self.assertEqual(asked, [[(*STREAM, 1)]])
 
-    def test_bounded(self) -> None:
-        """No more streams are asked for than the bound, whatever a neighbour says that there are."""
+    def test_wanted_streams_are_limited_to_max_wants(self) -> None:
         self.stage = Stage(attrs.evolve(LAN, max_wants=3))
         line = self.stage.befriend(Puppet(0x10))
         line.send(wire.Frontier([(CAROL.peer, epoch, 2) for epoch in range(EPOCH, EPOCH + 7)]))
         self.assertEqual((self.wants, self.stage.counts["wants_full"]), (3, 4))
 
-    def test_late_floor(self) -> None:
-        """A floor for a question from before we moved makes us ask again from where we are, and no gap."""
+    def test_outdated_floor_causes_new_request_and_no_gap(self) -> None:
         line, _ = self.ahead(0x10, 6)
         line.send_lines(CAROL.bundle(1), CAROL.bundle(2))
         line.send(wire.Floor(*STREAM, 1, 5, 6))
@@ -126,11 +116,10 @@ class AskingTests(CatchUpCase):
         self.assertEqual(self.stage.gaps, [])
 
 
-class PatientTests(CatchUpCase):
-    """What may be on its way is not asked for at once."""
+class DelayedRequestTests(CatchUpCase):
+    """Bundles that may be in transit are not requested immediately."""
 
-    def test_early_is_not_missing(self) -> None:
-        """The hole before an early bundle is asked for only after the time-out."""
+    def test_predecessor_of_early_bundle_is_requested_only_after_timeout(self) -> None:
         line = self.befriend(0x10)
         line.send_lines(CAROL.bundle(2))
         self.stage.pass_time(LAN.graft_timeout * 0.9)
@@ -140,8 +129,8 @@ class PatientTests(CatchUpCase):
         line.send_lines(CAROL.bundle(1))
         self.assertEqual((self.stage.seqs(STREAM), self.wants), ([1, 2], 0))
 
-    def test_came_in_time(self) -> None:
-        """What comes by another link in time is never asked for; from then on both are to push what is new."""
+    def test_bundle_that_arrives_in_time_on_another_link_is_not_requested(self) -> None:
+        """The neighbour that was ahead is told to resume pushing."""
         one, two = self.befriend(0x10), self.befriend(0x11)
         one.send_lines(CAROL.bundle(2))
         two.send_lines(CAROL.bundle(1))
@@ -149,16 +138,14 @@ class PatientTests(CatchUpCase):
         self.assertEqual(self.stage.seqs(STREAM), [1, 2])
         self.assertEqual((self.grafts(one), self.grafts(two)), ([[(*STREAM, 3)]], []))
 
-    def test_frontier(self) -> None:
-        """A neighbour's word that it is ahead counts the same way."""
+    def test_announced_bundle_is_requested_only_after_timeout(self) -> None:
         line = self.befriend(0x10)
         line.send(wire.Frontier([(*STREAM, 3)]))
         self.assertEqual(self.grafts(line), [])
         self.stage.pass_time(PATIENCE)
         self.assertEqual(self.grafts(line), [[(*STREAM, 1)]])
 
-    def test_frontier_behind(self) -> None:
-        """A neighbour that is not ahead is asked for nothing."""
+    def test_announcement_that_is_not_ahead_causes_no_request(self) -> None:
         line = self.befriend(0x10)
         line.send_lines(CAROL.bundle(1), CAROL.bundle(2))
         line.send(wire.Frontier([(*STREAM, 3)]))
@@ -166,14 +153,12 @@ class PatientTests(CatchUpCase):
         self.stage.pass_time(5)
         self.assertEqual((self.grafts(line), self.wants), ([], 0))
 
-    def test_frontier_of_a_stranger(self) -> None:
-        """Only neighbours are believed to be ahead."""
+    def test_announcement_from_non_neighbour_is_ignored(self) -> None:
         line = self.stage.meet(Puppet(0x10))
         line.send(wire.Frontier([(*STREAM, 3)]))
         self.assertEqual(self.wants, 0)
 
-    def test_broken_promise(self) -> None:
-        """Who says it is ahead and never delivers costs a few questions and no gap."""
+    def test_false_announcement_costs_few_requests_and_no_gap(self) -> None:
         line = self.befriend(0x10)
         line.send(wire.Frontier([(*STREAM, 1000)]))
         self.stage.pass_time(60)
@@ -181,16 +166,16 @@ class PatientTests(CatchUpCase):
         self.assertEqual((self.stage.gaps, self.wants, self.stage.counts["given_up"]), ([], 0, 1))
 
 
-class GapTests(CatchUpCase):
-    """What nobody has any more."""
+class GapReportTests(CatchUpCase):
+    """Bundles that no neighbour holds any more."""
 
     def setUp(self) -> None:
-        """Two neighbours that hold the end of Carol's stream only."""
+        """Add two neighbours, which will hold only the end of Carol's stream."""
         super().setUp()
         self.one, self.two = self.befriend(0x10), self.befriend(0x11)
 
     def answer(self, line: Line, first: int = 3, following: int = 5, serves: bool = True) -> None:
-        """Answer every question: bundles from `first` on are held, and sent if `serves`; the elder ones are not."""
+        """Answer each request as a peer that holds the bundles from `first` onwards, and sends them if `serves`."""
         for streams in self.grafts(line):
             for origin, epoch, position in streams:
                 if position < first:
@@ -199,7 +184,7 @@ class GapTests(CatchUpCase):
                     line.send_lines(*(CAROL.bundle(seq) for seq in range(position, following)))
 
     def answer_for(self, seconds: float, *lines: tuple[Line, int], following: int = 5, serves: bool = True) -> None:
-        """For so long, or until a gap is told, these links answer that they hold no more than from a seq on."""
+        """Answer requests for `seconds` or until a gap is reported. Each link comes with the first seq that it holds."""
         for _ in range(round(seconds / 0.25)):
             if self.stage.gaps:
                 return
@@ -207,8 +192,7 @@ class GapTests(CatchUpCase):
                 self.answer(line, first, following, serves)
             self.stage.pass_time(0.25)
 
-    def test_told_at_last(self) -> None:
-        """If nobody holds the range for the whole of our patience the application is told, and all goes on."""
+    def test_gap_is_reported_after_timeout_and_stream_continues(self) -> None:
         self.one.send_lines(CAROL.bundle(4))
         self.answer_for(LAN.gap_patience - 1, (self.one, 3), (self.two, 3))
         self.assertEqual(self.stage.gaps, [])
@@ -217,14 +201,12 @@ class GapTests(CatchUpCase):
         self.assertEqual(self.stage.seqs(STREAM), [3, 4])
         self.assertEqual((self.wants, self.stage.core.spread.early.count), (0, 0))
 
-    def test_lowest_floor(self) -> None:
-        """The gap is no longer than it must be: the lowest floor of all counts."""
+    def test_gap_ends_at_lowest_floor(self) -> None:
         self.one.send(wire.Frontier([(*STREAM, 5)]))
         self.answer_for(LAN.gap_patience + 10, (self.one, 4), (self.two, 3))
         self.assertEqual((self.stage.gaps, self.stage.seqs(STREAM)), ([Gap(*STREAM, 1, 2)], [3, 4]))
 
-    def test_lowest_that_proves(self) -> None:
-        """Who holds nothing any more is asked for nothing, though it says so of the lowest seq: another one proves."""
+    def test_floor_of_neighbour_without_bundles_yields_to_provable_floor(self) -> None:
         self.one.send(wire.JoinedInNetwork(CAROL.record()))
         self.one.send(wire.Frontier([(*STREAM, 3)]))
         self.two.send(wire.Frontier([(*STREAM, 5)]))
@@ -234,16 +216,14 @@ class GapTests(CatchUpCase):
             self.stage.pass_time(0.25)
         self.assertEqual((self.stage.gaps, self.stage.seqs(STREAM)), ([Gap(*STREAM, 1, 3)], [4]))
 
-    def test_without_proof(self) -> None:
-        """Who claims to hold only later bundles, and never shows one, can make nobody skip anything."""
+    def test_floor_without_proving_bundle_causes_no_gap(self) -> None:
         self.one.send(wire.Frontier([(*STREAM, 5)]))
         self.answer_for(LAN.gap_patience + 20, (self.one, 3), serves=False)
         self.assertEqual(self.stage.gaps, [])
         self.two.send_lines(*(CAROL.bundle(seq) for seq in (1, 2)))
         self.assertEqual(self.stage.seqs(STREAM), [1, 2])
 
-    def test_nothing_left(self) -> None:
-        """That nobody holds any bundle more of a stream that goes on is not believed, whoever says so."""
+    def test_neighbours_alone_cannot_declare_active_stream_empty(self) -> None:
         self.one.send(wire.JoinedInNetwork(CAROL.record()))
         for liars in ([self.one], [self.one, self.two]):
             for liar in liars:
@@ -251,8 +231,7 @@ class GapTests(CatchUpCase):
             self.answer_for(LAN.gap_patience + 20, *((liar, 5) for liar in liars))
             self.assertEqual((self.stage.gaps, self.wants), ([], 0))
 
-    def test_nothing_left_by_its_origin(self) -> None:
-        """But if its origin does."""
+    def test_origin_can_declare_its_stream_empty(self) -> None:
         carol = self.stage.befriend(CAROL)
         carol.send(wire.Frontier([(*STREAM, 5)]))
         self.answer_for(LAN.gap_patience + 20, (carol, 5))
@@ -270,28 +249,24 @@ class GapTests(CatchUpCase):
         self.answer_for(LAN.gap_patience + 10, (self.one, 5))
         self.assertEqual(self.stage.gaps, [Gap(*STREAM, 1, 4)])
 
-    def test_nothing_left_and_ended(self) -> None:
-        """Of a stream whose origin is gone nothing more can come: then one neighbour is enough."""
+    def test_one_neighbour_can_declare_stream_of_departed_origin_empty(self) -> None:
         self.one.send(wire.Frontier([(*STREAM, 5)]))
         self.answer_for(LAN.gap_patience + 20, (self.one, 5))
         self.assertEqual(self.stage.gaps, [Gap(*STREAM, 1, 4)])
 
-    def test_nothing_left_of_a_former_life(self) -> None:
-        """So it is where the origin has begun another stream."""
+    def test_one_neighbour_can_declare_superseded_stream_empty(self) -> None:
         self.one.send(wire.JoinedInNetwork(CAROL.record()))
         self.one.send_lines(CAROL.bundle(1, epoch=CAROL.epoch + 1))
         self.one.send(wire.Frontier([(*STREAM, 5)]))
         self.answer_for(LAN.gap_patience + 20, (self.one, 5))
         self.assertEqual(self.stage.gaps, [Gap(*STREAM, 1, 4)])
 
-    def test_nothing_left_of_our_former_life(self) -> None:
-        """Or is ourselves."""
+    def test_one_neighbour_can_declare_our_own_earlier_stream_empty(self) -> None:
         self.one.send(wire.Frontier([(OWN, 3, 5)]))
         self.answer_for(LAN.gap_patience + 20, (self.one, 5))
         self.assertEqual(self.stage.gaps, [Gap(OWN, 3, 1, 4)])
 
-    def test_patience_outlasts_the_want(self) -> None:
-        """Given up in between since nobody that we are linked with has more, the time still counts."""
+    def test_gap_timeout_keeps_running_across_abandoned_attempts(self) -> None:
         for _ in range(3):
             ahead = self.stage.befriend(Puppet(0x40))
             ahead.send(wire.Frontier([(*STREAM, 5)]))
@@ -308,30 +283,27 @@ class GapTests(CatchUpCase):
             self.answer_for(0.5, (self.one, 5))
         self.assertEqual(self.stage.gaps, [Gap(*STREAM, 1, 4)])
 
-    def test_gap_is_reported_if_asking_all_neighbours_exceeds_patience(self) -> None:
-        """The patience does not start again with each round of requests."""
+    def test_gap_is_reported_if_one_round_of_requests_exceeds_gap_timeout(self) -> None:
+        """The timeout does not restart with each round of requests."""
         self.stage = Stage(attrs.evolve(LAN, gap_patience=3.0))
         ahead, *_ = (self.befriend(number) for number in range(0x10, 0x16))
         ahead.send(wire.Frontier([(*STREAM, 5)]))
         self.answer_for(30, (ahead, 5))
         self.assertEqual(self.stage.gaps, [Gap(*STREAM, 1, 4)])
 
-    def test_held_back_already(self) -> None:
-        """The bundle that is left may be held back already: it proves the gap at once, and is not asked for again."""
+    def test_buffered_bundle_proves_gap_without_being_requested(self) -> None:
         self.one.send_lines(CAROL.bundle(4))
         self.answer_for(LAN.gap_patience + 10, (self.one, 4))
         self.assertEqual((self.stage.gaps, self.stage.seqs(STREAM)), ([Gap(*STREAM, 1, 3)], [4]))
 
-    def test_no_room_for_what_is_left(self) -> None:
-        """The bundle that ends a gap needs no room among those that are held back."""
+    def test_bundle_that_ends_gap_needs_no_reorder_buffer_space(self) -> None:
         self.stage = Stage(attrs.evolve(LAN, early_max=0))
         self.one, self.two = self.befriend(0x10), self.befriend(0x11)
         self.one.send(wire.Frontier([(*STREAM, 5)]))
         self.answer_for(LAN.gap_patience + 10, (self.one, 4))
         self.assertEqual((self.stage.gaps, self.stage.seqs(STREAM)), ([Gap(*STREAM, 1, 3)], [4]))
 
-    def test_another_has_it(self) -> None:
-        """One neighbour's floor is not the network's: another one that has the range is asked, and nothing is lost."""
+    def test_floor_from_one_neighbour_redirects_request_to_another(self) -> None:
         self.one.send(wire.Frontier([(*STREAM, 5)]))
         self.stage.pass_time(PATIENCE)
         self.answer(self.one)
@@ -340,8 +312,7 @@ class GapTests(CatchUpCase):
         self.stage.pass_time(LAN.gap_patience + 5)
         self.assertEqual((self.stage.seqs(STREAM), self.stage.gaps), ([1, 2, 3, 4], []))
 
-    def test_origin_is_sought(self) -> None:
-        """While no neighbour holds the range, the origin is dialled: it may have it still."""
+    def test_origin_is_dialled_while_no_neighbour_has_the_bundles(self) -> None:
         self.stage = Stage(attrs.evolve(LAN, probe_interval=1000.0, active_target=0))
         self.one, self.two = self.befriend(0x10), self.befriend(0x11)
         self.one.send(wire.JoinedInNetwork(CAROL.record()))
@@ -352,8 +323,7 @@ class GapTests(CatchUpCase):
         self.assertIn(CAROL.address, dialled)
         self.assertEqual(self.stage.gaps, [])
 
-    def test_other_streams_go_on(self) -> None:
-        """A hole in one stream holds up no other."""
+    def test_missing_bundle_does_not_block_other_streams(self) -> None:
         self.one.send(wire.Frontier([(*STREAM, 5)]))
         self.stage.pass_time(PATIENCE)
         self.answer(self.one)
@@ -361,16 +331,14 @@ class GapTests(CatchUpCase):
         self.one.send_lines(other.bundle(1), other.bundle(2))
         self.assertEqual(self.stage.seqs(other.stream), [1, 2])
 
-    def test_floor_below(self) -> None:
-        """A floor at or below what we want is no reason for a gap."""
+    def test_floor_at_our_position_causes_no_gap(self) -> None:
         self.one.send(wire.Frontier([(*STREAM, 5)]))
         self.stage.pass_time(PATIENCE)
         self.one.send(wire.Floor(*STREAM, 1, 1, 5))
         self.stage.pass_time(LAN.gap_patience + 10)
         self.assertEqual(self.stage.gaps, [])
 
-    def test_floor_unasked(self) -> None:
-        """A floor that nobody asked for, about what we have, changes nothing."""
+    def test_unsolicited_floor_changes_nothing(self) -> None:
         self.one.send_lines(CAROL.bundle(1))
         self.one.send(wire.Floor(*STREAM, 2, 1, 2))
         self.stage.pass_time(LAN.gap_patience + 10)
@@ -378,18 +346,17 @@ class GapTests(CatchUpCase):
 
 
 class OwnStreamTests(CatchUpCase):
-    """A neighbour is further in our own stream than we are: another process has our key, or the neighbour lies."""
+    """A neighbour is ahead in our own stream: either another process has our key, or the neighbour is lying."""
 
     def setUp(self) -> None:
-        """It says so."""
+        """Let the neighbour announce a higher position in our stream."""
         super().setUp()
         self.stream = self.stage.core.spread.own
         self.line = self.befriend(0x10)
         self.line.send(wire.Frontier([(*self.stream, 3)]))
         self.stage.pass_time(PATIENCE)
 
-    def test_asked(self) -> None:
-        """It is asked; a bundle with our signature is the proof, and we begin a stream of our own."""
+    def test_bundle_with_our_signature_makes_us_start_new_stream(self) -> None:
         self.assertEqual(self.grafts(self.line)[0], [(*self.stream, 1)])
         twin = Puppet(0x10)
         twin.signer, twin.peer = self.stage.core.spread.signer, OWN  # type: ignore[assignment]  # the same key
@@ -397,20 +364,17 @@ class OwnStreamTests(CatchUpCase):
         self.assertEqual((self.wants, self.stage.received), (0, []))
         self.assertGreater(self.stage.core.spread.own, self.stream)
 
-    def test_no_proof(self) -> None:
-        """Its word alone changes nothing."""
+    def test_claim_without_proof_changes_nothing(self) -> None:
         self.line.send(wire.Floor(*self.stream, 1, 3, 3))
         self.befriend(0x11)
         self.stage.pass_time(2 * LAN.gap_patience)
         self.assertEqual((self.wants, self.stage.core.spread.own, self.stage.gaps), (0, self.stream, []))
 
-    def test_most_say_so(self) -> None:
-        """Nor do those of all neighbours, again and again: what this life has begun nobody else has."""
+    def test_repeated_claims_do_not_replace_stream_started_in_this_run(self) -> None:
         self.insist()
         self.assertEqual((self.stage.core.spread.own, self.stage.gaps), (self.stream, []))
 
-    def test_in_a_later_life(self) -> None:
-        """A stream that an earlier life has begun they are believed to have more of: we begin a new one, just once."""
+    def test_repeated_claims_replace_resumed_stream_only_once(self) -> None:
         self.stage.broadcast("a")
         self.stage = Stage(log=self.stage.log, now=self.stage.now + 60)
         self.line = self.befriend(0x10)
@@ -423,7 +387,7 @@ class OwnStreamTests(CatchUpCase):
         self.assertEqual(self.stage.core.spread.own, renewed)
 
     def insist(self) -> None:
-        """The neighbour claims to be ahead in our stream for a minute, and to hold nothing of it."""
+        """For a minute, let the neighbour claim to be ahead in our stream but to hold none of its bundles."""
         asked = self.stage.core.positions.of(self.stream)
         for _ in range(60):
             self.line.send(wire.Frontier([(*self.stream, asked + 2)]))

@@ -1,4 +1,4 @@
-"""The limit on the names of `ask_all` questions in the log."""
+"""Tests for the limit on the names of `ask_all` requests in the log."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from twisted_p2p.core.config import LAN
 from twisted_p2p.store.log.streamlog import MemoryLog
 
 
-class DeliveredQuestionsTests(SynchronousTestCase):
+class DeliveredPollsTests(SynchronousTestCase):
     """Names do not accumulate."""
 
     def test_oldest_is_dropped_at_limit_after_reload(self) -> None:

@@ -1,4 +1,4 @@
-"""Bundles before their elders: what is held back has a bound, of which each neighbour has its share."""
+"""Tests for the reorder buffer: its limits, and each neighbour's share of it."""
 
 import random
 from collections import Counter
@@ -20,24 +20,23 @@ MAX = 8
 SIZE = len(Puppet(0x10).bundle(10))
 
 
-class ShareTests(SpreadCase):
-    """Alice sends what nobody can take; Bob and Carol are honest."""
+class BufferShareTests(SpreadCase):
+    """Alice sends bundles whose predecessors never arrive. Bob and Carol are honest."""
 
     def early(self, puppet: Puppet) -> list[int]:
-        """The seqs that are held back of a neighbour's stream."""
+        """Return the buffered seqs of a neighbour's stream."""
         return sorted(self.stage.core.spread.early.streams.get(puppet.stream, ()))
 
     def fill(self, line: Line, last: int) -> None:
-        """A neighbour sends early bundles 10 to `last` of its own."""
+        """Let a neighbour send its own bundles 10 to `last`, out of order."""
         line.send_lines(*(line.puppet.bundle(seq) for seq in range(10, last + 1)))
 
     @property
     def dropped(self) -> int:
-        """How many were dropped for want of room."""
+        """The number of bundles dropped for lack of space."""
         return self.stage.counts["early_dropped"]
 
-    def test_bound(self) -> None:
-        """One neighbour alone may take all the room, up to the bound and not beyond."""
+    def test_one_neighbour_can_fill_buffer_but_not_exceed_it(self) -> None:
         for bound in ({"early_max": MAX}, {"early_bytes": MAX * SIZE}):
             self.begin(attrs.evolve(LAN, **bound))
             self.fill(self.to_alice, 9 + MAX - 1)
@@ -47,8 +46,7 @@ class ShareTests(SpreadCase):
             self.to_alice.send_lines(self.alice.bundle(91))
             self.assertEqual((self.early(self.alice), self.dropped), ([*range(10, 9 + MAX), 90], 1))
 
-    def test_others_find_room(self) -> None:
-        """Where one neighbour has filled it, its newest give way to the bundles of others, until all have as many."""
+    def test_newest_bundles_of_largest_share_are_evicted_until_shares_are_equal(self) -> None:
         for bound in ({"early_max": MAX}, {"early_bytes": MAX * SIZE}):
             self.begin(attrs.evolve(LAN, **bound))
             self.fill(self.to_alice, 9 + MAX)
@@ -59,8 +57,7 @@ class ShareTests(SpreadCase):
             self.fill(self.to_carol, 15)
             self.assertEqual([len(self.early(each)) for each in (self.alice, self.bob, self.carol)], [3, 3, 2])
 
-    def test_honest_are_not_delayed(self) -> None:
-        """What an honest neighbour sends in the wrong order is handed over at once, however much another one sends."""
+    def test_flooding_neighbour_does_not_delay_reordered_bundles_of_others(self) -> None:
         self.begin(attrs.evolve(LAN, early_max=MAX))
         self.fill(self.to_alice, 100)
         self.to_bob.send_lines(self.bob.bundle(2), self.bob.bundle(3))
@@ -69,8 +66,7 @@ class ShareTests(SpreadCase):
         self.assertEqual(self.stage.seqs(self.bob.stream), [1, 2, 3])
         self.assertEqual(self.stage.core.spread.early.count, MAX - 2)
 
-    def test_many_small_for_a_big_one(self) -> None:
-        """A big bundle makes several of the one who takes most give way, but not more than would be left to it."""
+    def test_large_bundle_evicts_several_small_ones_up_to_a_fair_share(self) -> None:
         self.begin(attrs.evolve(LAN, early_bytes=MAX * SIZE))
         self.fill(self.to_alice, 9 + MAX)
         text = "x" * (2 * SIZE)
@@ -79,16 +75,14 @@ class ShareTests(SpreadCase):
         self.to_bob.send_lines(self.bob.bundle(3, text))
         self.assertEqual(self.early(self.bob), [2])
 
-    def test_gone_link(self) -> None:
-        """What only a neighbour that is gone could have completed leaves its room to others."""
+    def test_closed_link_frees_its_buffered_bundles(self) -> None:
         self.begin(attrs.evolve(LAN, early_max=MAX))
         self.fill(self.to_alice, 9 + MAX)
         self.to_alice.close()
         self.fill(self.to_bob, 12)
         self.assertEqual((len(self.early(self.alice)), len(self.early(self.bob))), (0, 3))
 
-    def test_given_way(self) -> None:
-        """What has given way is asked for like anything else that is missing."""
+    def test_stream_is_still_requested_after_eviction(self) -> None:
         self.begin(attrs.evolve(LAN, early_max=2))
         self.fill(self.to_alice, 11)
         self.fill(self.to_bob, 10)
@@ -110,16 +104,17 @@ FRAMES = {
 }
 
 
-class AnyOrderTests(SynchronousTestCase):
-    """Whatever is held back and let go."""
+class BufferInvariantTests(SynchronousTestCase):
+    """Invariants under any sequence of operations."""
 
     @given(
         st.lists(st.tuples(st.sampled_from(["add"] * 6 + ["take", "drop"]), st.integers(0, 3), st.integers(0, 19))),
         st.integers(0, 9),
         st.integers(0, 3_000),
     )
-    def test_totals(self, operations: list[tuple[str, int, int]], most: int, size: int) -> None:
-        """The totals are those of what is held, never over a bound, and nobody with less gives way to one with more."""
+    def test_totals_stay_exact_and_bounded_and_eviction_is_fair(
+        self, operations: list[tuple[str, int, int]], most: int, size: int
+    ) -> None:
         config = attrs.evolve(LAN, early_max=most, early_bytes=size)
         early = Early(Turn(config, random.Random(1)))
         frames: list[Any] = list(FRAMES.values())
@@ -147,7 +142,7 @@ class AnyOrderTests(SynchronousTestCase):
             self.assertEqual({link: len(b.bundles) for link, b in early._links.items()}, dict(counts))
 
     def shares(self, early: Early) -> dict[int, tuple[int, int]]:
-        """Bundles and bytes of each link."""
+        """Return the number of bundles and bytes of each link."""
         found: dict[int, tuple[int, int]] = {}
         for stream in early.streams.values():
             for held in stream.values():

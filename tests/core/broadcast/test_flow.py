@@ -1,4 +1,4 @@
-"""What a neighbour link carries: a slow reader misses nothing, and no turn writes too much."""
+"""Tests for sending on neighbour links: a slow reader misses nothing, and each turn's output is bounded."""
 
 from __future__ import annotations
 
@@ -11,19 +11,17 @@ from twisted_p2p.core.actions import Write
 from twisted_p2p.core.config import LAN
 
 
-class CongestedTests(SpreadCase):
+class CongestedLinkTests(SpreadCase):
     """A neighbour that reads slowly."""
 
-    def test_no_payload(self) -> None:
-        """To a neighbour that does not read nothing is written; all others get everything."""
+    def test_congested_link_gets_no_bundles_and_others_get_all(self) -> None:
         self.to_bob.congest()
         for text in "abc":
             self.stage.broadcast(text)
         self.assertEqual(self.to_bob.take_seqs(), [])
         self.assertEqual(self.to_carol.take_seqs(), [1, 2, 3])
 
-    def test_goes_on(self) -> None:
-        """Once it reads again it gets what it lacks, in order, and then what is new."""
+    def test_drained_link_gets_missed_bundles_in_order_before_new_ones(self) -> None:
         self.stage.broadcast("a")
         self.to_bob.congest()
         self.stage.broadcast("b")
@@ -33,8 +31,7 @@ class CongestedTests(SpreadCase):
         self.stage.broadcast("d")
         self.assertEqual(self.to_bob.take_seqs(), [1, 2, 3, 4])
 
-    def test_others_streams(self) -> None:
-        """Streams of others wait at their own places, and none is jumped."""
+    def test_drained_link_resumes_every_stream_at_its_own_cursor(self) -> None:
         self.to_bob.congest()
         self.to_alice.send_lines(self.alice.bundle(1), self.carol.bundle(1), self.alice.bundle(2))
         self.stage.broadcast("a")
@@ -44,8 +41,7 @@ class CongestedTests(SpreadCase):
         self.assertEqual(sorted(came), [(self.alice.peer, 1), (self.alice.peer, 2), (self.carol.peer, 1), (OWN, 1)])
         self.assertLess(came.index((self.alice.peer, 1)), came.index((self.alice.peer, 2)))
 
-    def test_brings_what_it_waits_for(self) -> None:
-        """What the slow neighbour sends us itself is not sent back to it later."""
+    def test_bundles_received_from_slow_neighbour_are_not_sent_back(self) -> None:
         self.to_bob.congest()
         self.to_alice.send_lines(self.alice.bundle(1))
         self.to_bob.send_lines(self.alice.bundle(1), self.alice.bundle(2))
@@ -54,8 +50,7 @@ class CongestedTests(SpreadCase):
         self.assertEqual(self.to_bob.take_seqs(), [])
         self.assertEqual(self.to_carol.take_seqs(), [1, 2])
 
-    def test_lost_from_the_log(self) -> None:
-        """Where retention took what a slow neighbour lacks, it is told what there is instead."""
+    def test_slow_neighbour_gets_floor_for_bundles_dropped_by_retention(self) -> None:
         self.begin(attrs.evolve(LAN, retention_count=2))
         self.to_bob.congest()
         for text in "abcd":
@@ -67,8 +62,8 @@ class CongestedTests(SpreadCase):
         [floor] = [frame for frame in frames if isinstance(frame, wire.Floor)]
         self.assertEqual((floor.origin, floor.first, floor.next), (OWN, 3, 5))
 
-    def test_unsent(self) -> None:
-        """How far the fastest neighbour is behind is known, so that a fast speaker can be slowed down."""
+    def test_unsent_counts_backlog_of_fastest_neighbour(self) -> None:
+        """The count is used to apply backpressure to a fast publisher."""
         self.stage.broadcast("a")
         self.assertEqual(self.stage.core.unsent(), 0)
         for line in self.lines:
@@ -82,12 +77,12 @@ class CongestedTests(SpreadCase):
 
 
 class BurstTests(SpreadCase):
-    """How much is written to one link in one turn."""
+    """The limit on the bytes written to one link in one turn."""
 
     config = attrs.evolve(LAN, burst=2_000)
 
-    def test_bounded(self) -> None:
-        """A turn writes no more than the burst to a link, by a line at most; the rest follows in order."""
+    def test_backlog_is_written_in_order_at_most_one_burst_per_turn(self) -> None:
+        """A turn may exceed the burst by one line."""
         self.to_bob.congest()
         for number in range(40):
             self.stage.broadcast(f"{number}")
@@ -104,8 +99,7 @@ class BurstTests(SpreadCase):
         self.assertEqual(self.to_bob.take_seqs(), list(range(1, 41)))
         self.assertGreater(turns, 5)
 
-    def test_one_big_turn(self) -> None:
-        """A turn with more than the burst writes the rest in the turns after it, in order."""
+    def test_large_broadcast_is_spread_over_several_turns_in_order(self) -> None:
         self.begin(attrs.evolve(self.config, bundle_bytes=150))
         self.stage.broadcast(*(f"{number}" for number in range(40)))
         first = self.to_bob.take_seqs()
@@ -116,11 +110,10 @@ class BurstTests(SpreadCase):
         self.assertLess(len(first), 10)
 
 
-class GapTests(SpreadCase):
-    """Bundles that nobody has any more."""
+class SkippedBundleTests(SpreadCase):
+    """Bundles that no peer holds any more."""
 
-    def test_waited_for(self) -> None:
-        """A neighbour that waits for a bundle which we will never have is sent what follows, as it comes."""
+    def test_neighbour_waiting_inside_gap_gets_next_bundle(self) -> None:
         self.to_alice.send_lines(self.alice.bundle(1))
         self.to_bob.send(wire.Graft([(*self.alice.stream, 3)]))
         self.stage.pass_time(0)

@@ -14,7 +14,7 @@ SHORT = attrs.evolve(LAN, departed_keep=60.0, retention_age=10.0, active_target=
 
 
 class ForgottenStreamTests(SynchronousTestCase):
-    """A neighbour has passed on two bundles of an origin that is not in the directory."""
+    """A neighbour has forwarded two bundles of an origin that is not in the directory."""
 
     def begin(self, config: Config = SHORT) -> None:
         """Deliver the two bundles."""
@@ -61,7 +61,7 @@ class ForgottenStreamTests(SynchronousTestCase):
         self.assertEqual(self.stage.seqs(self.stream), [1, 2, 3])
 
     def test_gap_after_origin_returns_excludes_delivered_bundles(self) -> None:
-        """A neighbour that is further in the stream causes a gap only for the bundles that were not delivered."""
+        """A neighbour that is ahead in the stream causes a gap only for the bundles that were not delivered."""
         self.begin()
         self.wait_until_forgotten()
         self.origin_returns(self.line)

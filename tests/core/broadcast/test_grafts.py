@@ -1,4 +1,4 @@
-"""What the GRAFTs of a turn say, and to whom they go."""
+"""Tests for the contents and recipients of a turn's GRAFT frames."""
 
 from __future__ import annotations
 
@@ -10,11 +10,10 @@ from twisted_p2p.core import wire
 from twisted_p2p.core.config import LAN
 
 
-class GraftsTests(TreeCase):
-    """They are as few as can be."""
+class GraftBatchingTests(TreeCase):
+    """As few GRAFTs as possible are sent."""
 
-    def test_came_by_itself(self) -> None:
-        """We are told of a bundle, and it comes: the link stays lazy, and is not told that we are level."""
+    def test_lazy_link_gets_no_graft_if_announced_bundle_arrives(self) -> None:
         self.make_lazy(self.to_bob)
         self.to_bob.send(wire.Frontier([(*self.alice.stream, 2)]))
         self.to_alice.send_lines(self.alice.bundle(1))
@@ -22,8 +21,7 @@ class GraftsTests(TreeCase):
         self.assertEqual(self.grafts(self.to_bob), [])
         self.assertEqual(self.eager(), [True, False, True])
 
-    def test_many_streams(self) -> None:
-        """Streams are asked for together, within the limit of a frame."""
+    def test_requests_for_many_streams_are_batched_into_pages(self) -> None:
         self.begin(attrs.evolve(LAN, page=3))
         self.to_bob.send(wire.Frontier([(self.carol.peer, epoch, 2) for epoch in range(EPOCH, EPOCH + 7)]))
         self.stage.pass_time(1.5 * LAN.graft_timeout + 0.01)

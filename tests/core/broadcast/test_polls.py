@@ -1,4 +1,4 @@
-"""Questions to everybody: whose they are is proven, and so is whose the answers are."""
+"""Tests for scatter-gather polls, including the signatures on requests and responses."""
 
 from __future__ import annotations
 
@@ -16,22 +16,22 @@ VALUE = msgspec.Raw(b'{"a":1}')
 
 
 def inquiry(puppet: Puppet, name: str = NAME, value: msgspec.Raw = VALUE) -> Inquiry:
-    """A question of this peer to everybody."""
+    """Return a poll request signed by `puppet`."""
     signed = wire.inquiry_bytes(NETWORK, puppet.peer, name, "t", value)
     return Inquiry(puppet.peer, value, puppet.signer.sign(signed), "t")
 
 
 def reply(puppet: Puppet, name: str = NAME, value: bytes = b"2") -> wire.Reply:
-    """Its answer."""
+    """Return a poll response signed by `puppet`."""
     signed = wire.reply_bytes(NETWORK, puppet.peer, name, value)
     return puppet.peer, msgspec.Raw(value), puppet.signer.sign(signed)
 
 
 class PollCase(Case):
-    """A peer with three neighbours."""
+    """Helpers for a peer with three neighbours."""
 
     def told(self) -> list[object]:
-        """What the application was told of questions."""
+        """Return and clear the poll notifications that the application has received."""
         kinds = (Asked, Polled, Withdrawn)
         told = [each for each in (*self.stage.talked, *self.stage.changes) if isinstance(each, kinds)]
         self.stage.talked.clear()
@@ -43,7 +43,7 @@ class PollCase(Case):
         self.stage.perform(self.stage.core.answer(self.asker.peer, number, value, error, self.stage.now))
 
     def echoes(self, line: Line) -> list[tuple[list[tuple[str, bytes]], bool]]:
-        """Who has answered what, and whether there may be more."""
+        """Return the responses in each echo on a link, and whether more may follow."""
         return [
             ([(peer, bytes(value)) for peer, value, _ in echo.answers], echo.more)
             for echo in self.taken(line)
@@ -51,11 +51,10 @@ class PollCase(Case):
         ]
 
 
-class OthersTests(PollCase):
-    """What others ask."""
+class IncomingPollTests(PollCase):
+    """Polls started by other peers."""
 
-    def test_way(self) -> None:
-        """A question is passed on, and handed over once; the answers go back together."""
+    def test_request_is_forwarded_delivered_once_and_responses_are_merged(self) -> None:
         self.up.send(Wave(NAME, 2.0, question=inquiry(self.asker)))
         self.left.send(Wave(NAME, 2.0, question=inquiry(self.asker)))
         [passed] = self.taken(self.right)
@@ -66,8 +65,8 @@ class OthersTests(PollCase):
         self.answer()
         self.assertEqual(self.echoes(self.up), [([(self.two.peer, b"2"), (OWN, b"1")], False)])
 
-    def test_no_answer(self) -> None:
-        """Who has none says nothing; who takes too long is told that nobody waits."""
+    def test_error_or_timeout_yields_empty_echo(self) -> None:
+        """After a timeout, the request is also withdrawn from the application."""
         self.left.close()
         self.right.close()
         for n, error in enumerate(("no", "")):
@@ -81,8 +80,7 @@ class OthersTests(PollCase):
                 self.answer(name=f"{n:016x}")
             self.assertEqual(self.echoes(self.up), [([], False)])
 
-    def test_repeated(self) -> None:
-        """A question that comes by a further wave is passed on and answered again, but not handed over again."""
+    def test_repeated_request_is_forwarded_and_answered_but_not_redelivered(self) -> None:
         question = inquiry(self.asker)
         self.up.send(Wave(NAME, 2.0, question=question))
         self.left.send(Wave("1" * 16, 2.0, None, True, question, NAME, 0.5))
@@ -101,8 +99,7 @@ class OthersTests(PollCase):
         self.assertEqual(self.echoes(self.up), [([(OWN, b"1")], False)] * 2)
         self.assertIn(([(OWN, b"1")], False), self.echoes(self.left))
 
-    def test_repeated_without_end(self) -> None:
-        """Nobody can have a question passed on more than a few times, nor asked again once its time is over."""
+    def test_repeats_are_limited_and_rejected_after_expiry(self) -> None:
         question = inquiry(self.asker)
         self.up.send(Wave(NAME, 1.0, question=question))
         for n in range(100):
@@ -115,8 +112,8 @@ class OthersTests(PollCase):
         self.assertEqual((self.told(), self.taken(self.right)), ([], []))
         self.assertEqual(self.echoes(self.up), [([], False)] * 2)
 
-    def test_asked_before_this_life(self) -> None:
-        """What was asked before we started the life before may have answered: it is passed on, and not handed over."""
+    def test_request_older_than_this_run_is_forwarded_but_not_delivered(self) -> None:
+        """The previous run may already have responded."""
         self.stage.pass_time(1)
         up = self.stage.now - BEGINNING
         for name, age, told in (("1" * 16, up + 1, 0), ("2" * 16, up - 1, 1)):
@@ -124,7 +121,7 @@ class OthersTests(PollCase):
             self.assertEqual((len(self.told()), len(self.taken(self.left))), (told, 1))
 
     def test_delayed_wave_after_restart_is_not_delivered_again(self) -> None:
-        """A wave's `age` omits its time in transit. The question is still passed on, and a new one is delivered."""
+        """A wave's `age` omits its time in transit. The request is still forwarded, and a new request is delivered."""
         self.up.send(Wave(NAME, 2.0, question=inquiry(self.asker)))
         self.assertEqual(len(self.told()), 1)
         self.stage = Stage(log=self.stage.log, now=self.stage.now + 0.5)
@@ -134,8 +131,7 @@ class OthersTests(PollCase):
             up.send(Wave("a" + name[1:], 2.0, None, True, inquiry(self.asker, name), name, 0.1))
             self.assertEqual((len(self.told()), len(self.taken(left))), (told, 1))
 
-    def test_link_lost(self) -> None:
-        """If a link ends by which answers were to come, who has asked is told, at the latest with the last answer."""
+    def test_lost_child_link_is_reported_in_echo(self) -> None:
         self.up.send(Wave(NAME, 2.0, question=inquiry(self.asker)))
         self.left.close()
         self.stage.pass_time(0.3)
@@ -144,8 +140,7 @@ class OthersTests(PollCase):
         self.answer(error="no")
         self.assertEqual(self.taken(self.up), [Echo(NAME, cut=True)])
 
-    def test_forged(self) -> None:
-        """Nobody asks in another one's name, nor what that one has asked in another wave, or another text."""
+    def test_request_with_changed_sender_name_or_value_is_rejected(self) -> None:
         good = inquiry(self.asker)
         for name, bad in ((NAME, msgspec.structs.replace(good, peer=self.one.peer)), ("1" * 16, good)):
             self.up.send(Wave(name, 2.0, question=bad))
@@ -153,8 +148,7 @@ class OthersTests(PollCase):
         self.assertEqual((self.told(), self.taken(self.left)), ([], []))
         self.assertEqual(self.echoes(self.up), [([], False)] * 3)
 
-    def test_slow_asker(self) -> None:
-        """Who asks and does not read has answers wait, up to a bound for all together, and gets them later."""
+    def test_responses_for_slow_reader_are_buffered_up_to_limit_and_sent_later(self) -> None:
         self.up.congest()
         names = [f"{n:016x}" for n in range(12)]
         long = msgspec.Raw(b'"%b"' % (b"x" * 4_000))
@@ -172,8 +166,7 @@ class OthersTests(PollCase):
         self.stage.pass_time(60)
         self.assertEqual(waves._held, 0)
 
-    def test_flood(self) -> None:
-        """Of one peer twenty questions are passed on at once, by whatever links they come, and then one a second."""
+    def test_polls_are_rate_limited_per_requester_across_links(self) -> None:
         for n in range(100):
             line = (self.up, self.left, self.right)[n % 3]
             line.send(Wave(f"{n:016x}", 2.0, question=inquiry(self.asker, f"{n:016x}")))
@@ -181,8 +174,8 @@ class OthersTests(PollCase):
         self.up.send(Wave("f" * 16, 2.0, question=inquiry(self.one, "f" * 16)))
         self.assertEqual(len(self.told()), 1)
 
-    def test_names(self) -> None:
-        """Names of peers answer no question: with the answers they could be more than a line may have."""
+    def test_short_ids_in_poll_echo_are_dropped(self) -> None:
+        """Together with the responses, they could exceed the maximum line length."""
         self.up.send(Wave(NAME, 2.0, question=inquiry(self.asker)))
         self.answer()
         for line in (self.left, self.right):
@@ -191,8 +184,8 @@ class OthersTests(PollCase):
         assert isinstance(echo, Echo)
         self.assertEqual((echo.peers, echo.lost, len(echo.answers)), ("", "", 1))
 
-    def test_made_up(self) -> None:
-        """Keys cost nothing, so all whom nobody knows are one: they count as who brings their questions."""
+    def test_polls_of_unknown_requesters_are_charged_to_forwarding_neighbour(self) -> None:
+        """Keys are free to create (Sybil attack)."""
         for n in range(100):
             puppet, name = Puppet(0x81 + n), f"{n:016x}"
             self.up.send(Wave(name, 2.0, question=inquiry(puppet, name)))
@@ -201,11 +194,10 @@ class OthersTests(PollCase):
         self.assertEqual(len(self.told()), 1)
 
 
-class OwnTests(PollCase):
-    """What we ask."""
+class OutgoingPollTests(PollCase):
+    """Polls started by the local peer."""
 
-    def test_answers(self) -> None:
-        """Only what a peer has signed for this very question is its answer."""
+    def test_only_responses_signed_for_this_poll_are_accepted(self) -> None:
         self.stage.perform(self.stage.core.ask_all(5, "t", b"1", 2.0, self.stage.now))
         [wave] = self.taken(self.up)
         assert isinstance(wave, Wave)
@@ -216,8 +208,7 @@ class OwnTests(PollCase):
         self.right.send(Echo(wave.wave))
         self.assertEqual(self.told(), [Polled(5, {self.one.peer: b"2"})])
 
-    def test_link_lost(self) -> None:
-        """If a link was lost, here or elsewhere, it asks everybody once more, by all links; there is one result."""
+    def test_lost_link_repeats_poll_on_all_links_and_yields_one_result(self) -> None:
         self.stage.perform(self.stage.core.ask_all(5, "t", b"1", 9.0, self.stage.now))
         [wave] = self.taken(self.up)
         assert isinstance(wave, Wave)
@@ -239,8 +230,7 @@ class OwnTests(PollCase):
             line.send(Echo(third.wave))
         self.assertEqual(self.told(), [Polled(5, {self.one.peer: b"2", self.two.peer: b"2"})])
 
-    def test_many(self) -> None:
-        """Those whose turn does not come in time end in time, and do not hold up later ones."""
+    def test_queued_polls_time_out_without_delaying_later_ones(self) -> None:
         for n in range(40):
             self.stage.perform(self.stage.core.ask_all(n, "t", b"1", 1.5, self.stage.now))
         self.assertEqual(len(self.taken(self.up)), AT_ONCE)
@@ -252,8 +242,8 @@ class OwnTests(PollCase):
         self.stage.perform(self.stage.core.ask_all(40, "t", b"1", 1.5, self.stage.now))
         self.assertEqual(len(self.taken(self.up)), 1)
 
-    def test_slow_machine(self) -> None:
-        """If its time is up when its turn comes, a question is not sent: nobody takes a wave without time."""
+    def test_poll_that_expired_during_stall_is_not_sent(self) -> None:
+        """No peer accepts a wave without remaining time."""
         for n in range(AT_ONCE + 1):
             self.stage.perform(self.stage.core.ask_all(n, "t", b"1", 1.1, self.stage.now))
         self.taken(self.up)
@@ -264,8 +254,7 @@ class OwnTests(PollCase):
         self.stage.pass_time(0.3)
         self.assertEqual(sorted(each.caller for each in self.told() if isinstance(each, Polled)), [*range(AT_ONCE + 1)])
 
-    def test_crowd(self) -> None:
-        """However many others ask meanwhile, it gets its answers."""
+    def test_own_poll_survives_flood_of_other_waves(self) -> None:
         self.stage.perform(self.stage.core.ask_all(5, "t", b"1", 50.0, self.stage.now))
         [wave] = self.taken(self.up)
         assert isinstance(wave, Wave)
@@ -277,8 +266,7 @@ class OwnTests(PollCase):
         self.stage.pass_time(10)
         self.assertEqual(self.told(), [Polled(5, {self.one.peer: b"2"}, PollState.UNFINISHED)])
 
-    def test_time_up(self) -> None:
-        """Once the time is up there is what has come."""
+    def test_poll_is_reported_as_unfinished_after_timeout(self) -> None:
         self.stage.perform(self.stage.core.ask_all(5, "t", b"1", 1.0, self.stage.now))
         self.stage.pass_time(1.5)
         self.assertEqual(self.told(), [Polled(5, {}, PollState.UNFINISHED)])

@@ -1,4 +1,4 @@
-"""Positions: where each stream stands, for longer than its bundles are kept."""
+"""Tests for stream positions, which outlive the bundles."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -12,44 +12,38 @@ AGE = 100.0
 EPOCHS = 3
 
 
-class PositionsTests(SynchronousTestCase):
-    """What keeps a bundle from being delivered twice."""
+class StreamPositionsTests(SynchronousTestCase):
+    """Positions prevent a bundle from being delivered twice."""
 
     def setUp(self) -> None:
-        """Two streams."""
         self.positions = Positions()
         self.positions.move(A, 5)
         self.positions.move(B, 2)
 
-    def test_unheard_of(self) -> None:
-        """A stream that was never heard of is wanted from its beginning."""
+    def test_unknown_stream_is_at_position_one(self) -> None:
         other = (A[0], 11)
         self.assertEqual(self.positions.of(other), 1)
         self.assertFalse(self.positions.knows(other))
         self.assertEqual(len(self.positions), 2)
 
-    def test_compat(self) -> None:
-        """A stream stands where it was moved."""
+    def test_move_sets_position_of_that_stream_only(self) -> None:
         self.positions.move(A, 6)
         self.assertEqual((self.positions.of(A), self.positions.of(B)), (6, 2))
         self.assertTrue(self.positions.knows(A))
         self.assertEqual(self.positions.streams(), [A, B])
 
-    def test_in_bucket(self) -> None:
-        """The positions of a bucket are those of the origins in it."""
+    def test_in_bucket_lists_streams_of_origins_in_that_bucket(self) -> None:
         self.positions.move((A[0], 11), 7)
         self.assertEqual(self.positions.in_bucket(1), [(*A, 5), (A[0], 11, 7)])
         self.assertEqual(self.positions.in_bucket(3), [])
 
-    def test_epochs(self) -> None:
-        """Of each origin it is known how many streams it has, other origins of its bucket left out."""
+    def test_epochs_counts_streams_per_origin_rather_than_per_bucket(self) -> None:
         self.positions.move((A[0], 11), 7)
         self.positions.move((A[0], 11), 8)
         self.positions.move((A[0][:2] + "f" * 62, 11), 7)
         self.assertEqual([self.positions.epochs(origin) for origin in (A[0], B[0], peer_id(3))], [2, 1, 0])
 
-    def test_epochs_cost(self) -> None:
-        """Many streams in the same bucket do not make it dearer to look whether an origin may have one more."""
+    def test_cost_of_epochs_is_independent_of_bucket_size(self) -> None:
         compared = 0
 
         class Origin(str):
@@ -71,8 +65,7 @@ class PositionsTests(SynchronousTestCase):
         self.assertLess(compared, 10)
 
     @given(st.lists(st.tuples(st.integers(0, 3), st.integers(1, 2), st.integers(1, 9)), max_size=20))
-    def test_digest(self, moves: list[tuple[int, int, int]]) -> None:
-        """Two peers have equal digests if and only if they stand at the same positions."""
+    def test_digests_are_equal_exactly_if_positions_are_equal(self, moves: list[tuple[int, int, int]]) -> None:
         one, two = Positions(), Positions()
         for origin, epoch, position in moves:
             one.move((peer_id(origin), epoch), position)
@@ -85,20 +78,16 @@ class PositionsTests(SynchronousTestCase):
             self.assertNotEqual(one.digest.root(), two.digest.root())
 
     def expire(self, *times: float, known: tuple[str, ...] = ()) -> None:
-        """Keep house at these times."""
+        """Run housekeeping at each of `times`."""
         for now in times:
             self.positions.expire(known, now, AGE, {}, EPOCHS)
 
-    def test_kept_while_the_origin_is_known(self) -> None:
-        """While a peer is in the directory, departed or not, its streams are remembered for ever."""
+    def test_streams_of_origin_in_directory_never_expire(self) -> None:
         self.expire(0, 1000, 1e9, known=(A[0], B[0]))
         self.assertEqual((self.positions.of(A), self.positions.of(B)), (5, 2))
 
-    def test_told_to_nobody_then_forgotten(self) -> None:
-        """A stream of an unknown origin is told to nobody after so long without movement, and forgotten after twice.
-
-        In between nobody who has not come as far yet can teach it anew.
-        """
+    def test_idle_stream_is_unlisted_after_age_and_forgotten_after_twice_that(self) -> None:
+        """In between, a slower peer cannot reintroduce it as a new stream."""
         alone = Positions()
         alone.move(B, 2)
         self.expire(0, 100, known=(B[0],))
@@ -112,8 +101,7 @@ class PositionsTests(SynchronousTestCase):
         self.assertEqual((self.positions.knows(A), self.positions.of(A)), (False, 1))
         self.assertEqual(self.positions.digest.root(), alone.digest.root())
 
-    def test_moving_is_not_forgotten(self) -> None:
-        """A stream of an unknown origin that moves is remembered, and told of again, from its last movement."""
+    def test_new_bundle_relists_stream_and_resets_idle_time(self) -> None:
         self.expire(0, 150)
         self.positions.move(A, 6)
         self.assertEqual(self.positions.in_bucket(1), [(*A, 6)])
@@ -123,8 +111,7 @@ class PositionsTests(SynchronousTestCase):
         self.expire(361)
         self.assertFalse(self.positions.knows(A))
 
-    def test_rest_goes_on(self) -> None:
-        """In the next life the time of rest goes on, and a stream that others have forgotten is forgotten at once."""
+    def test_idle_time_continues_after_restart(self) -> None:
         self.expire(0, 50)
         self.positions.move(B, 3)
         self.assertEqual([self.positions.rests_since(stream) for stream in (A, B)], [0, None])
@@ -137,14 +124,12 @@ class PositionsTests(SynchronousTestCase):
         self.expire(201)
         self.assertEqual((self.positions.knows(A), self.positions.knows(B)), (False, True))
 
-    def test_forgotten_late(self) -> None:
-        """Where an origin was due to be forgotten while we were not there, its streams rest since then."""
+    def test_idle_time_starts_when_origin_was_due_to_be_forgotten(self) -> None:
         self.assertEqual(self.positions.expire((B[0],), 1000, AGE, {A[0]: 950}, EPOCHS), [])
         self.assertEqual(self.positions.rests_since(A), 950)
         self.assertEqual(self.positions.expire((), 1100, AGE, {B[0]: 850}, EPOCHS), [B])
 
-    def test_older_epochs(self) -> None:
-        """Of an origin that is there only the newest streams are remembered for ever: it may begin any number."""
+    def test_only_newest_streams_of_known_origin_are_exempt_from_expiry(self) -> None:
         for epoch in (11, 9, 12):
             self.positions.move((A[0], epoch), 2)
         self.expire(0, 201, known=(A[0], B[0]))
@@ -152,8 +137,7 @@ class PositionsTests(SynchronousTestCase):
         self.expire(1000, known=(A[0], B[0]))
         self.assertEqual(self.positions.epochs(A[0]), 3)
 
-    def test_known_again(self) -> None:
-        """A stream is told of again, and the time begins anew, when its origin is in the directory again."""
+    def test_returning_origin_relists_stream_and_resets_idle_time(self) -> None:
         self.expire(0, 150)
         self.assertEqual(self.positions.in_bucket(1), [])
         self.expire(160, known=(A[0],))

@@ -1,4 +1,4 @@
-"""Promises: who tells of bundles, and sends none when asked, is asked last, and left in the end."""
+"""Tests for broken promises: a neighbour that withholds announced bundles is asked last, and finally dropped."""
 
 from __future__ import annotations
 
@@ -14,41 +14,39 @@ CAROL, DAVE = Puppet(0x30), Puppet(0x48)
 
 
 class PromisesCase(SynchronousTestCase):
-    """A peer with two neighbours."""
+    """Helpers for a peer with two neighbours."""
 
     def setUp(self) -> None:
-        """Both are level with it."""
         self.stage = Stage()
         self.one, self.two = self.stage.befriend(Puppet(0x10)), self.stage.befriend(Puppet(0x11))
         self.seq = 0
 
     def tell(self, *lines: Line) -> None:
-        """These are one further in Carol's stream."""
+        """Let `lines` announce the next bundle of Carol's stream."""
         self.seq += 1
         for line in lines:
             line.take_all()
             line.send(wire.Frontier([(*CAROL.stream, self.seq + 1)]))
 
     def was_asked(self, line: Line) -> bool:
-        """Whether a link was asked for anything since its frames were last taken."""
+        """Return whether a bundle was requested on a link since the last take."""
         return any(frame.streams for frame in line.take_kind(wire.Graft) if isinstance(frame, wire.Graft))
 
     def doubt(self, line: Line) -> float:
-        """What is held against a link."""
+        """Return a link's penalty."""
         return self.stage.core.promises.doubt(line.number)
 
 
-class BrokenTests(PromisesCase):
-    """A neighbour tells of bundles, and sends none."""
+class BrokenPromiseTests(PromisesCase):
+    """A neighbour announces bundles but does not send them."""
 
     def break_one(self) -> None:
-        """It does so once more; the other neighbour has the bundle."""
+        """Let the first neighbour break one more promise."""
         self.tell(self.one)
         self.stage.pass_time(LAN.ping_timeout / 2)
         self.stage.pass_time(LAN.ping_timeout)
 
-    def test_left(self) -> None:
-        """After five times it is hung up on, and not asked to be a neighbour for a while."""
+    def test_link_is_closed_and_peer_avoided_after_too_many_broken_promises(self) -> None:
         for _ in range(20):
             if self.one.ended is not None:
                 break
@@ -59,8 +57,7 @@ class BrokenTests(PromisesCase):
         self.assertTrue(self.stage.core.overlay._is_faulty(self.one.puppet.peer))
         self.assertIsNone(self.two.ended)
 
-    def test_not_forgotten_by_a_new_link(self) -> None:
-        """A new link of the same peer is no new beginning; time is."""
+    def test_penalty_survives_reconnection_and_decays_over_time(self) -> None:
         self.break_one()
         before = self.doubt(self.one)
         self.assertGreater(before, 0)
@@ -70,8 +67,7 @@ class BrokenTests(PromisesCase):
         self.stage.pass_time(2 * LAN.promises_decay)
         self.assertEqual(self.doubt(self.one), 0)
 
-    def test_asked_last(self) -> None:
-        """Of two that tell of the same the one is asked that has kept its word."""
+    def test_neighbour_without_broken_promises_is_asked_first(self) -> None:
         self.break_one()
         self.two.send_lines(CAROL.bundle(1))
         for _ in range(10):
@@ -82,23 +78,21 @@ class BrokenTests(PromisesCase):
             self.one.send(wire.Frontier([(*CAROL.stream, self.seq + 1)]))
 
 
-class KeptTests(PromisesCase):
-    """A neighbour is slow, or has not what it is asked for, and says so."""
+class KeptPromiseTests(PromisesCase):
+    """A neighbour is slow, or reports that it lacks the requested bundle."""
 
     def answer(self, *lines: bytes) -> None:
-        """The one neighbour tells of bundles, and answers just before it is too late."""
+        """Let the first neighbour announce a bundle, and respond just before the deadline."""
         self.tell(self.one)
         self.stage.pass_time(LAN.ping_timeout - 0.5)
         self.one.send_lines(*lines)
         self.stage.pass_time(LAN.ping_timeout)
         self.assertEqual(self.stage.counts["broken_promises"], 0)
 
-    def test_late(self) -> None:
-        """A late bundle keeps it."""
+    def test_late_bundle_keeps_promise(self) -> None:
         self.answer(CAROL.bundle(1))
 
-    def test_came_from_another(self) -> None:
-        """So does one that another neighbour has brought meanwhile."""
+    def test_bundle_already_received_elsewhere_keeps_promise(self) -> None:
         self.tell(self.one)
         self.stage.pass_time(2 * LAN.graft_timeout)
         self.two.send_lines(CAROL.bundle(1))
@@ -106,8 +100,7 @@ class KeptTests(PromisesCase):
         self.stage.pass_time(2 * LAN.ping_timeout)
         self.assertEqual((self.doubt(self.one), self.stage.counts["broken_promises"]), (0, 0))
 
-    def test_serves(self) -> None:
-        """While it brings other bundles those that it is asked for may wait behind them."""
+    def test_promise_is_not_broken_while_link_delivers_other_bundles(self) -> None:
         self.tell(self.one)
         self.one.send(wire.Frontier([(DAVE.peer, EPOCH, 9)]))
         for seq in range(1, 9):
@@ -117,12 +110,10 @@ class KeptTests(PromisesCase):
         self.stage.pass_time(2 * LAN.ping_timeout)
         self.assertEqual(self.stage.counts["broken_promises"], 1)
 
-    def test_floor(self) -> None:
-        """So does the word that it is gone."""
+    def test_floor_keeps_promise(self) -> None:
         self.answer(wire.encode(wire.Floor(*CAROL.stream, 1, 2, 2)))
 
-    def test_makes_up(self) -> None:
-        """Each that is kept makes up for one that was broken."""
+    def test_kept_promise_cancels_a_broken_one(self) -> None:
         self.tell(self.one)
         self.stage.pass_time(2 * LAN.ping_timeout)
         self.assertGreater(self.doubt(self.one), 0)
@@ -131,8 +122,7 @@ class KeptTests(PromisesCase):
         self.one.send_lines(CAROL.bundle(1))
         self.assertEqual(self.doubt(self.one), 0)
 
-    def test_we_stood_still(self) -> None:
-        """While we stand still ourselves nobody breaks any."""
+    def test_local_stall_breaks_no_promise(self) -> None:
         self.tell(self.one)
         self.stage.pass_time(2 * LAN.graft_timeout)
         self.stage.stand_still(60)
@@ -140,11 +130,11 @@ class KeptTests(PromisesCase):
         self.assertEqual(self.stage.counts["broken_promises"], 0)
 
 
-class UntrueTests(PromisesCase):
-    """Neighbours say that what comes next is gone, of a stream whose origin lives."""
+class UnhelpfulFloorTests(PromisesCase):
+    """Neighbours report that the next bundle of a live origin's stream is gone."""
 
-    def test_doubted(self) -> None:
-        """Who says so again and again is asked last, and not left: where logs have forgotten it, everybody says so."""
+    def test_repeated_floors_add_penalty_but_never_close_link(self) -> None:
+        """If all logs have dropped the bundle, every honest neighbour reports the same."""
         self.stage = Stage(attrs.evolve(LAN, gap_patience=5.0))
         self.one = self.stage.befriend(Puppet(0x10))
         self.one.send(wire.JoinedInNetwork(CAROL.record()))

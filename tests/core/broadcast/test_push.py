@@ -1,4 +1,4 @@
-"""Eager push: every bundle is handed over once, in its stream's order, and goes on as it came."""
+"""Tests for eager push: each bundle is delivered once, in stream order, and forwarded unchanged."""
 
 from __future__ import annotations
 
@@ -16,20 +16,19 @@ from twisted_p2p.core.actions import Fork, Reason
 from twisted_p2p.core.config import LAN, Config
 
 BUNDLE = "p2p bundle"
-"""What the verifier counts checks of bundles under."""
+"""The key under which the verifier counts bundle signature checks."""
 
 
 class SpreadCase(SynchronousTestCase):
-    """A peer with three neighbours."""
+    """Helpers for a peer with three neighbours."""
 
     config = LAN
 
     def setUp(self) -> None:
-        """Alice, Bob and Carol are its neighbours, at its own positions."""
         self.begin(self.config)
 
     def begin(self, config: Config) -> None:
-        """Anew, with these settings."""
+        """Create a new peer with `config`, with Alice, Bob and Carol as neighbours at the same positions."""
         self.stage = Stage(config)
         self.alice, self.bob, self.carol = Puppet(0x10), Puppet(0x20), Puppet(0x30)
         self.lines = [self.stage.befriend(puppet) for puppet in (self.alice, self.bob, self.carol)]
@@ -38,61 +37,55 @@ class SpreadCase(SynchronousTestCase):
             line.take()
 
     def origin_seqs(self, line: Line) -> list[tuple[str, int]]:
-        """Origin and seq of the bundles that came on a link."""
+        """Return the origin and seq of each bundle sent on a link."""
         return [(f.origin, f.seq) for f in line.take_all() if isinstance(f, wire.Broadcast)]
 
     @property
     def checks(self) -> int:
-        """How many signatures of bundles were checked."""
+        """The number of bundle signatures checked."""
         return self.stage.verifier.calls[BUNDLE]
 
 
-class PassedOnTests(SpreadCase):
-    """What arrives is handed over and passed on."""
+class ForwardingTests(SpreadCase):
+    """Received bundles are delivered and forwarded."""
 
-    def test_byte_for_byte(self) -> None:
-        """A bundle goes to every neighbour but the one it came from, in the very bytes that were signed."""
+    def test_bundle_is_forwarded_unchanged_to_all_but_its_source(self) -> None:
         line = self.alice.bundle(1, "first")
         self.to_alice.send_lines(line)
         self.assertEqual(self.stage.seqs(self.alice.stream), [1])
         self.assertNotIn(line, self.to_alice.written)
         self.assertEqual((self.to_bob.written, self.to_carol.written), ([line], [line]))
 
-    def test_in_the_log(self) -> None:
-        """Whoever was handed a bundle can serve it, in the very bytes that were signed."""
+    def test_bundle_is_stored_unchanged_in_log(self) -> None:
         line = self.alice.bundle(1)
         self.to_alice.send_lines(line)
         self.assertEqual(list(self.stage.log.read(self.alice.stream, 1, 1 << 20)), [line])
 
-    def test_carriage_return(self) -> None:
-        """A bundle on a line that ends in CRLF goes on without the CR, which was not signed."""
+    def test_trailing_carriage_return_is_not_forwarded(self) -> None:
+        """The CR is not covered by the signature."""
         line = self.alice.bundle(1)
         self.to_alice.send_lines(line + b"\r")
         self.assertEqual(self.stage.seqs(self.alice.stream), [1])
         self.assertEqual(self.to_bob.written, [line])
 
-    def test_several_in_one_read(self) -> None:
-        """Bundles of several streams in one read are handed over together, each stream in its order."""
+    def test_bundles_in_one_read_are_delivered_in_order(self) -> None:
         self.to_alice.send_lines(self.alice.bundle(1), self.bob.bundle(1), self.alice.bundle(2))
         handed = [(bundle.origin, bundle.seq) for bundle in self.stage.received]
         self.assertEqual(handed, [(self.alice.peer, 1), (self.bob.peer, 1), (self.alice.peer, 2)])
 
-    def test_equal_texts(self) -> None:
-        """The same text twice is two messages."""
+    def test_identical_messages_in_two_bundles_are_both_delivered(self) -> None:
         self.to_alice.send_lines(self.alice.bundle(1, "same"), self.alice.bundle(2, "same"))
         self.assertEqual(self.stage.seqs(self.alice.stream), [1, 2])
         self.assertEqual(self.stage.received[0].messages, self.stage.received[1].messages)
 
-    def test_origin_unknown(self) -> None:
-        """A bundle is taken whatever the directory thinks of its origin: dead, or never heard of."""
+    def test_bundle_of_unknown_or_failed_origin_is_accepted(self) -> None:
         stranger = Puppet(0x66)
         self.to_alice.send_lines(stranger.bundle(1))
         self.to_alice.send(wire.FailedInNetwork(self.alice.claim(self.bob.peer)))
         self.to_alice.send_lines(self.bob.bundle(1))
         self.assertEqual((self.stage.seqs(stranger.stream), self.stage.seqs(self.bob.stream)), ([1], [1]))
 
-    def test_unreadable_body(self) -> None:
-        """What an origin signed takes its seq and is passed on, though no application can read it."""
+    def test_signed_bundle_with_malformed_groups_is_accepted_and_forwarded(self) -> None:
         for seq, body in enumerate((b"[]", b"5", b'[{"x":1},null]', b'"text"'), 1):
             sig = self.alice.signer.sign(wire.bundle_bytes("test", *self.alice.stream, seq, body))
             self.to_bob.send_lines(wire.bundle_line(*self.alice.stream, seq, sig, body))
@@ -101,8 +94,9 @@ class PassedOnTests(SpreadCase):
         self.assertEqual(self.to_carol.take_seqs(), [1, 2, 3, 4])
 
     @given(st.permutations(range(1, 7)), st.lists(st.integers(0, 2), min_size=6, max_size=6))
-    def test_any_order_any_link(self, order: list[int], links: list[int]) -> None:
-        """However bundles come, each is handed over once, in order, and sent to whoever is not known to have it."""
+    def test_any_arrival_order_delivers_once_in_order_and_reaches_all_neighbours(
+        self, order: list[int], links: list[int]
+    ) -> None:
         self.begin(LAN)
         origin = Puppet(0x66)
         for seq, link in zip(order, links, strict=True):
@@ -116,33 +110,29 @@ class PassedOnTests(SpreadCase):
         self.assertEqual(self.stage.core.spread.early.count, 0)
 
 
-class RefusedTests(SpreadCase):
-    """What is not handed over."""
+class RejectedBundleTests(SpreadCase):
+    """Bundles that are not delivered."""
 
-    def test_duplicate(self) -> None:
-        """What is known is dropped before its signature is looked at, so that duplicates cost nearly nothing."""
+    def test_duplicate_is_dropped_without_signature_check(self) -> None:
         self.to_alice.send_lines(self.alice.bundle(1))
         self.assertEqual(self.checks, 1)
         self.to_bob.send_lines(self.alice.bundle(1))
         self.assertEqual((self.checks, self.stage.seqs(self.alice.stream)), (1, [1]))
         self.assertEqual(self.stage.counts["duplicate"], 1)
 
-    def test_duplicate_of_an_early_one(self) -> None:
-        """What is held back already is not checked again."""
+    def test_duplicate_of_buffered_bundle_is_not_verified_again(self) -> None:
         self.to_alice.send_lines(self.alice.bundle(3))
         self.to_bob.send_lines(self.alice.bundle(3))
         self.assertEqual((self.checks, self.stage.core.spread.early.count), (1, 1))
 
-    def test_replayed_after_retention(self) -> None:
-        """A bundle that the log no longer holds is not handed over again."""
+    def test_bundle_dropped_by_retention_is_not_delivered_again(self) -> None:
         self.begin(attrs.evolve(LAN, retention_count=1))
         self.to_alice.send_lines(*(self.alice.bundle(seq) for seq in (1, 2, 3)))
         self.assertEqual(self.stage.log.floor(self.alice.stream), 3)
         self.to_bob.send_lines(self.alice.bundle(1))
         self.assertEqual(self.stage.seqs(self.alice.stream), [1, 2, 3])
 
-    def test_forged(self) -> None:
-        """A forger is dropped, and can't suppress the true message by using its place first."""
+    def test_forged_bundle_closes_link_and_does_not_suppress_genuine_one(self) -> None:
         forged = self.alice.bundle(1, "false").replace(b"false", b"wrong")
         self.to_bob.send_lines(forged)
         assert self.to_bob.ended is not None
@@ -153,8 +143,7 @@ class RefusedTests(SpreadCase):
         self.assertEqual(self.stage.seqs(self.alice.stream), [1])
         self.assertEqual(self.to_carol.written, [true])
 
-    def test_id_of_another(self) -> None:
-        """Who uses the id of a message that is still to come does not suppress it."""
+    def test_reused_message_id_does_not_suppress_original_message(self) -> None:
         text = self.bob.bundle(1, "the id is in the message")
         body = text[text.index(b'"messages":') + 11 : -1]
         sig = self.alice.signer.sign(wire.bundle_bytes(self.alice.network, *self.alice.stream, 1, body))
@@ -162,14 +151,12 @@ class RefusedTests(SpreadCase):
         self.to_bob.send_lines(text)
         self.assertEqual([bytes(bundle.messages) for bundle in self.stage.received], [body, body])
 
-    def test_forged_ahead(self) -> None:
-        """A forged bundle that lies ahead is not held back, either."""
+    def test_forged_out_of_order_bundle_is_not_buffered(self) -> None:
         self.to_bob.send_lines(self.alice.bundle(2, "false").replace(b"false", b"wrong"))
         self.assertIsNotNone(self.to_bob.ended)
         self.assertEqual(self.stage.core.spread.early.count, 0)
 
-    def test_signed_for_another_place(self) -> None:
-        """A signature counts for one network, origin, epoch and seq."""
+    def test_signature_is_bound_to_network_origin_epoch_and_seq(self) -> None:
         line = self.alice.bundle(1)
         for change in (
             line.replace(b'"seq":1', b'"seq":2'),
@@ -182,44 +169,39 @@ class RefusedTests(SpreadCase):
             self.assertIsNotNone(self.to_carol.ended)
             self.assertEqual(self.stage.received, [])
 
-    def test_other_spelling(self) -> None:
-        """The same bundle in other words is refused: its bytes are not those that everybody else passes on."""
+    def test_non_canonical_encoding_closes_link(self) -> None:
+        """Its bytes differ from those that all other peers forward."""
         fields = json.loads(self.alice.bundle(1))
         self.to_alice.send_lines(json.dumps(fields).encode())
         assert self.to_alice.ended is not None
         self.assertEqual(self.to_alice.ended.reason, Reason.BAD_FRAME)
         self.assertEqual(self.stage.received, [])
 
-    def test_nothing_after_a_forged_one(self) -> None:
-        """What comes behind a forged bundle in the same read is not read."""
+    def test_lines_after_forged_bundle_are_not_processed(self) -> None:
         self.to_bob.send_lines(self.alice.bundle(1, "false").replace(b"false", b"wrong"), self.bob.bundle(1))
         self.assertEqual(self.stage.received, [])
 
-    def test_stranger(self) -> None:
-        """Payload is taken from neighbours only; anybody else's is counted and ignored."""
+    def test_bundle_from_non_neighbour_is_counted_and_ignored(self) -> None:
         line = self.stage.meet(Puppet(0x40))
         line.send_lines(self.alice.bundle(1))
         self.assertEqual((self.stage.received, self.checks), ([], 0))
         self.assertEqual(self.stage.counts["bundle_from_stranger"], 1)
         self.assertIsNone(line.ended)
 
-    def test_before_the_comparison(self) -> None:
-        """A neighbour's payload is taken only once positions were compared."""
+    def test_bundle_before_initial_sync_is_ignored(self) -> None:
         line = self.stage.meet(Puppet(0x40))
         self.assertTrue(line.become_neighbour())
         line.send_lines(self.alice.bundle(1))
         self.assertEqual((self.stage.received, line.is_live), ([], False))
 
-    def test_too_many_streams(self) -> None:
-        """Over the greatest number of streams unknown ones are dropped and counted; known ones go on."""
+    def test_new_stream_above_max_streams_is_dropped_and_counted(self) -> None:
         self.begin(attrs.evolve(LAN, max_streams=1))
         self.to_alice.send_lines(self.alice.bundle(1), self.bob.bundle(1), self.alice.bundle(2))
         self.assertEqual(self.stage.seqs(self.alice.stream), [1, 2])
         self.assertEqual(self.stage.seqs(self.bob.stream), [])
         self.assertEqual(self.stage.counts["streams_full"], 1)
 
-    def test_room_of_the_departed(self) -> None:
-        """Over the greatest number of streams those of departed peers make room, the oldest first. None comes back."""
+    def test_oldest_streams_of_departed_peers_are_evicted_and_not_redelivered(self) -> None:
         self.begin(attrs.evolve(LAN, max_streams=4))
         jobs = [Puppet(0x50 + n) for n in range(10)]
         for n, job in enumerate(jobs):
@@ -235,16 +217,14 @@ class RefusedTests(SpreadCase):
         again = Stage(attrs.evolve(LAN, max_streams=4), joined=False, log=self.stage.log, now=self.stage.now)
         self.assertEqual(again.core.spread.new_streams.displaced, jobs[6].epoch)
 
-    def test_room_of_the_invented(self) -> None:
-        """An invented stream that makes room, and has the date of a later time, does not keep out other streams."""
+    def test_evicted_stream_with_future_epoch_does_not_block_other_streams(self) -> None:
         self.begin(attrs.evolve(LAN, max_streams=2))
         liar, *jobs = (Puppet(0x50 + n) for n in range(3))
         liar.epoch = 2**52
         self.to_alice.send_lines(liar.bundle(1), self.alice.bundle(1), *(job.bundle(1) for job in jobs))
         self.assertEqual([self.stage.seqs(job.stream) for job in jobs], [[1], [1]])
 
-    def test_too_many_epochs(self) -> None:
-        """No origin can fill the memory with streams of its own; other origins are heard."""
+    def test_streams_per_origin_are_limited_to_max_epochs(self) -> None:
         self.begin(attrs.evolve(LAN, max_epochs=2))
         lines = [self.alice.bundle(1, epoch=epoch) for epoch in (EPOCH, EPOCH + 1, EPOCH + 2)]
         self.to_alice.send_lines(*lines, self.bob.bundle(1))
@@ -252,8 +232,7 @@ class RefusedTests(SpreadCase):
         self.assertEqual(handed, [(self.alice.peer, EPOCH), (self.alice.peer, EPOCH + 1), self.bob.stream])
         self.assertEqual(self.stage.counts["streams_full"], 1)
 
-    def test_too_old(self) -> None:
-        """A stream may have been forgotten that is older than what is remembered, unless its origin is still known."""
+    def test_stream_old_enough_to_be_forgotten_is_accepted_only_from_known_origin(self) -> None:
         stranger, kept = Puppet(0x55), 1000 * int(LAN.departed_keep + 2 * LAN.retention_age)
         epochs = (FIRST - kept - 1, FIRST - kept)
         for puppet in (self.bob, stranger):
@@ -264,10 +243,9 @@ class RefusedTests(SpreadCase):
 
 
 class ForkTests(SpreadCase):
-    """An origin signs two bundles for one seq: its key is in two processes."""
+    """An origin signs two bundles with the same seq, because two processes use its key."""
 
-    def test_seen(self) -> None:
-        """The first one stays, the other one is counted and goes no further; who brought it is not to blame."""
+    def test_first_bundle_of_fork_is_kept_and_forwarder_is_not_blamed(self) -> None:
         self.to_alice.send_lines(self.alice.bundle(1, "this"))
         self.to_bob.send_lines(self.alice.bundle(1, "that"))
         self.assertEqual((self.stage.seqs(self.alice.stream), self.stage.counts["forks"]), ([1], 1))
@@ -275,8 +253,7 @@ class ForkTests(SpreadCase):
         self.assertIsNone(self.to_bob.ended)
         self.assertEqual(self.stage.log.read(self.alice.stream, 1, 1), [self.alice.bundle(1, "this")])
 
-    def test_forgotten(self) -> None:
-        """That a fork was told is noted only for as long as its stream is known."""
+    def test_fork_state_is_dropped_with_its_stream(self) -> None:
         self.begin(attrs.evolve(LAN, max_streams=1))
         for n in range(10):
             job = Puppet(0x50 + n)
@@ -284,8 +261,7 @@ class ForkTests(SpreadCase):
             self.to_alice.send_lines(job.bundle(1, "this"), job.bundle(1, "that"))
         self.assertEqual((self.stage.counts["forks"], len(self.stage.core.spread._forked)), (10, 1))
 
-    def test_seen_among_early_ones(self) -> None:
-        """The same where both come before their elders."""
+    def test_fork_is_detected_among_buffered_bundles(self) -> None:
         self.to_alice.send_lines(self.alice.bundle(2, "this"))
         self.to_bob.send_lines(self.alice.bundle(2, "this"))
         self.assertEqual(self.stage.counts["forks"], 0)
@@ -293,34 +269,33 @@ class ForkTests(SpreadCase):
         self.assertEqual((self.stage.seqs(self.alice.stream), self.stage.counts["forks"]), ([1, 2], 1))
         self.assertIn(b"this", bytes(self.stage.received[1].messages))
 
-    def test_without_end(self) -> None:
-        """A peer can make up any number of streams whose first bundle never comes: forks of those are not told."""
+    def test_fork_in_unknown_stream_is_not_reported(self) -> None:
+        """A peer can invent any number of streams whose first bundle never arrives."""
         for n in range(100):
             self.to_alice.send_lines(*(self.alice.bundle(2, text, epoch=FIRST + n) for text in ("this", "that")))
         self.assertEqual((self.stage.forks, self.stage.core.spread._forked), ([], {}))
         self.to_alice.send_lines(self.alice.bundle(1, epoch=FIRST), self.alice.bundle(2, "that", epoch=FIRST))
         self.assertEqual(len(self.stage.forks), 1)
 
-    def test_not_signed(self) -> None:
-        """What differs and is not signed is its sender's fault."""
+    def test_conflicting_bundle_with_bad_signature_closes_link(self) -> None:
         self.to_alice.send_lines(self.alice.bundle(1, "this"))
         self.to_bob.send_lines(self.alice.bundle(1, "this").replace(b"this", b"that"))
         self.assertEqual((self.to_bob.ended.reason, self.stage.counts["forks"]), (Reason.BAD_SIGNATURE, 0))
 
     def own(self, seq: int, text: str) -> bytes:
-        """A bundle of our first stream that another process has made."""
+        """Return a bundle of our first stream, as another process with our key would sign it."""
         twin = Puppet(1)
         twin.signer, twin.peer = self.stage.core.spread.signer, OWN  # type: ignore[assignment]  # the same key
         return twin.bundle(seq, text, int(BEGINNING * 1000))
 
     def epochs(self, *texts: str) -> list[int]:
-        """How much later than our first stream the streams began in which we now broadcast these."""
+        """Broadcast `texts`, and return the epochs of the bundles sent, relative to our first epoch."""
         self.stage.broadcast(*texts)
         epochs = [frame.epoch for frame in self.to_carol.take_all() if isinstance(frame, wire.Broadcast)]
         return [epoch - int(BEGINNING * 1000) for epoch in epochs]
 
-    def test_own_stream(self) -> None:
-        """A bundle of our stream that we have not made: it goes on, is not handed over, and we begin a new stream."""
+    def test_foreign_bundle_in_own_stream_is_forwarded_and_starts_new_stream(self) -> None:
+        """The bundle is not delivered to the application."""
         self.assertEqual(self.epochs("a"), [0])
         self.stage.pass_time(5)
         self.to_alice.send_lines(self.own(2, "not by us"))
@@ -328,8 +303,7 @@ class ForkTests(SpreadCase):
         self.assertEqual((self.epochs("b"), self.epochs("c")), ([0, 5000], [5000]))
         self.assertEqual(self.stage.received, [])
 
-    def test_own_stream_twice(self) -> None:
-        """So it is where it has the seq of one of ours; in the same millisecond, too."""
+    def test_fork_of_own_bundle_starts_new_stream_within_same_millisecond(self) -> None:
         self.assertEqual(self.epochs("a"), [0])
         self.to_alice.send_lines(self.own(1, "not by us"))
         self.assertEqual(self.epochs("b"), [1])
@@ -337,16 +311,14 @@ class ForkTests(SpreadCase):
         self.assertEqual(self.epochs("c"), [1])
 
     def say_elsewhere(self) -> None:
-        """A record comes that another process has made with our key."""
+        """Deliver a record that another process has signed with our key."""
         own = self.stage.core.membership.own
         data = wire.record_bytes(NETWORK, OWN, own.incarnation + 1, "alive", "10.9.9.9", 1, "")
         sig = self.stage.core.spread.signer.sign(data)
         record = wire.Record(OWN, own.incarnation + 1, "alive", "10.9.9.9", 1, sig)
         self.to_alice.send(wire.JoinedInNetwork(record))
 
-    def test_twin_is_seen(self) -> None:
-        """A record of ours from another process is enough: before two bundles have one number we begin a new stream,
-        once, and the application is told."""
+    def test_record_of_duplicate_identity_starts_new_stream_once_and_is_reported(self) -> None:
         self.assertEqual(self.epochs("a"), [0])
         self.stage.pass_time(5)
         self.say_elsewhere()
@@ -356,8 +328,8 @@ class ForkTests(SpreadCase):
         self.assertEqual(self.epochs("c"), [5000])
         self.assertEqual(self.stage.forks, [Fork(OWN, int(BEGINNING * 1000), 2, b"", b"")])
 
-    def test_twin_is_seen_first(self) -> None:
-        """Where nobody has said yet how far our stream is, that comes first: our log may be an old copy."""
+    def test_duplicate_identity_waits_for_confirmation_of_own_stream(self) -> None:
+        """The log may be a stale copy, which must be detected first."""
         spread = self.stage.core.spread
         self.assertEqual(self.epochs("a"), [0])
         self.stage.pass_time(5)
@@ -367,18 +339,16 @@ class ForkTests(SpreadCase):
         self.assertFalse(spread.prove(2))
         self.assertEqual(self.epochs("c"), [5000])
 
-    def test_own_bundle_comes_back(self) -> None:
-        """One that we have made is no fork."""
+    def test_own_bundle_that_returns_is_not_a_fork(self) -> None:
         self.stage.broadcast("a")
         self.to_alice.send_lines(*(line for line in self.to_bob.written if b"#BROADCAST" in line))
         self.assertEqual((self.stage.counts["duplicate"], self.stage.counts["own_forks"]), (1, 0))
 
 
-class EarlyTests(SpreadCase):
-    """A bundle before its elders."""
+class OutOfOrderTests(SpreadCase):
+    """Bundles that arrive before their predecessors."""
 
-    def test_held_and_released(self) -> None:
-        """An early bundle waits; as soon as its elders come all go on, in order."""
+    def test_early_bundles_are_released_in_order_when_predecessor_arrives(self) -> None:
         self.to_alice.send_lines(self.alice.bundle(3), self.alice.bundle(2))
         self.assertEqual((self.stage.seqs(self.alice.stream), self.stage.core.spread.early.count), ([], 2))
         self.assertEqual(self.to_carol.take_seqs(), [])
@@ -386,19 +356,16 @@ class EarlyTests(SpreadCase):
         self.assertEqual((self.stage.seqs(self.alice.stream), self.stage.core.spread.early.count), ([1, 2, 3], 0))
         self.assertEqual(self.to_carol.take_seqs(), [1, 2, 3])
 
-    def test_a_hole_stays(self) -> None:
-        """Only what is without a hole is handed over."""
+    def test_release_stops_at_next_missing_bundle(self) -> None:
         self.to_alice.send_lines(self.alice.bundle(2), self.alice.bundle(4))
         self.to_bob.send_lines(self.alice.bundle(1))
         self.assertEqual((self.stage.seqs(self.alice.stream), self.stage.core.spread.early.count), ([1, 2], 1))
 
-    def test_other_streams_go_on(self) -> None:
-        """A hole in one stream holds up no other."""
+    def test_buffered_bundle_does_not_block_other_streams(self) -> None:
         self.to_alice.send_lines(self.alice.bundle(5), self.bob.bundle(1))
         self.assertEqual(self.stage.seqs(self.bob.stream), [1])
 
-    def test_bounded_by_number(self) -> None:
-        """Over the bound early bundles are dropped; they are asked for again, and none is lost."""
+    def test_bundle_dropped_at_count_limit_is_requested_later(self) -> None:
         self.begin(attrs.evolve(LAN, early_max=2))
         self.to_alice.send_lines(*(self.alice.bundle(seq) for seq in (4, 3, 2)))
         self.assertEqual((self.stage.core.spread.early.count, self.stage.counts["early_dropped"]), (2, 1))
@@ -409,8 +376,7 @@ class EarlyTests(SpreadCase):
         self.assertIn([(*self.alice.stream, 2)], asked)
         self.assertEqual(len({str(streams) for streams in asked}), 1)
 
-    def test_bounded_by_bytes(self) -> None:
-        """The bound is of bytes, too, of all streams together; what is released makes room."""
+    def test_byte_limit_covers_all_streams_and_release_frees_space(self) -> None:
         size = len(self.alice.bundle(2))
         self.begin(attrs.evolve(LAN, early_bytes=2 * size))
         self.to_alice.send_lines(self.alice.bundle(2), self.bob.bundle(2), self.carol.bundle(2))
@@ -420,22 +386,20 @@ class EarlyTests(SpreadCase):
 
 
 class PublishTests(SpreadCase):
-    """Broadcasts of one's own."""
+    """The local peer's own broadcasts."""
 
     def bodies(self, line: Line) -> list[Any]:
-        """The texts in each bundle that came on a link."""
+        """Return the message values of each bundle sent on a link."""
         frames = [f for f in line.take_all() if isinstance(f, wire.Broadcast)]
         return [[value for group in json.loads(bytes(f.messages)) for value in group["values"]] for f in frames]
 
-    def test_one_turn_is_one_bundle(self) -> None:
-        """What is broadcast in one turn shares a signature; it goes to all, and not to oneself."""
+    def test_messages_of_one_turn_form_one_bundle_sent_to_all_neighbours(self) -> None:
         self.stage.broadcast("a", "b", "c")
         for line in self.lines:
             self.assertEqual(self.bodies(line), [["a", "b", "c"]])
         self.assertEqual(self.stage.received, [])
 
-    def test_seqs(self) -> None:
-        """Bundles are numbered from 1 without holes, and signed by their origin."""
+    def test_bundles_are_signed_and_numbered_consecutively_from_one(self) -> None:
         for text in "abc":
             self.stage.broadcast(text)
         frames = [f for f in self.to_bob.take_all() if isinstance(f, wire.Broadcast)]
@@ -445,27 +409,23 @@ class PublishTests(SpreadCase):
             data = wire.bundle_bytes("test", *frame.stream, frame.seq, bytes(frame.messages))
             self.assertTrue(self.stage.verifier.verify(OWN, data, frame.sig))
 
-    def test_cut_into_bundles(self) -> None:
-        """Many messages become as few bundles as the limit allows, in order; a bigger message is one by itself."""
+    def test_messages_are_packed_in_order_and_oversized_one_goes_alone(self) -> None:
         size = len(message("a")) + 1
         self.begin(attrs.evolve(LAN, bundle_bytes=2 * size))
         self.stage.broadcast("a", "b", "c", "x" * 3 * size, "d", "e")
         self.assertEqual(self.bodies(self.to_bob), [["a", "b"], ["c"], ["x" * 3 * size], ["d", "e"]])
 
-    def test_nothing(self) -> None:
-        """No messages are no bundle."""
+    def test_empty_broadcast_sends_no_bundle(self) -> None:
         self.stage.broadcast()
         self.assertEqual(self.to_bob.take_seqs(), [])
 
-    def test_comes_back(self) -> None:
-        """One's own bundle that comes back by another way is a duplicate."""
+    def test_own_bundle_that_returns_is_counted_as_duplicate(self) -> None:
         self.stage.broadcast("a")
         [line] = [line for line in self.to_bob.written if line.startswith(b'{"title":"#BROADCAST"')]
         self.to_carol.send_lines(line)
         self.assertEqual((self.stage.received, self.stage.counts["duplicate"]), ([], 1))
 
-    def test_alone(self) -> None:
-        """What is said while there are no neighbours is kept for those who come."""
+    def test_broadcast_without_neighbours_is_stored_in_log(self) -> None:
         stage = Stage()
         stage.broadcast("a")
         self.assertEqual(stage.core.unsent(), 0)

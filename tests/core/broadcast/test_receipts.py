@@ -1,4 +1,4 @@
-"""Receipts: who is asked, how often, and what is made of the answers."""
+"""Tests for delivery receipts: which peers are queried, how often, and how responses are counted."""
 
 from __future__ import annotations
 
@@ -14,11 +14,10 @@ from twisted_p2p.core.broadcast.waves import short
 from twisted_p2p.core.wire import Echo, Wave
 
 
-class WordsTests(SynchronousTestCase):
-    """What a user reads."""
+class ReceiptTextTests(SynchronousTestCase):
+    """The text of a receipt."""
 
-    def test_words(self) -> None:
-        """A receipt is a sentence that names whatever there is."""
+    def test_text_lists_every_non_empty_category(self) -> None:
         for receipt, words in (
             (Receipt(), "nobody else was there"),
             (Receipt(("a",)), "1 of 1 has it"),
@@ -31,8 +30,8 @@ class WordsTests(SynchronousTestCase):
             self.assertEqual((str(receipt), receipt.complete), (words, not receipt.waiting))
 
 
-class ReceiptTests(SynchronousTestCase):
-    """A peer with two neighbours that answer as the test says."""
+class ReceiptQueryTests(SynchronousTestCase):
+    """A peer with two scripted neighbours, one of which runs a release without receipts."""
 
     def setUp(self) -> None:
         self.stage = Stage()
@@ -49,13 +48,13 @@ class ReceiptTests(SynchronousTestCase):
         return [frame for frame in line.take_all() if isinstance(frame, Wave)]
 
     def seen(self) -> list[tuple[int, str]]:
-        """What callers were told since this was last called."""
+        """Return the receipts reported to callers since the last call."""
         told = [(each.caller, str(each.receipt)) for each in self.stage.changes if isinstance(each, Seen)]
         self.stage.changes.clear()
         return told
 
-    def test_course(self) -> None:
-        """What is known is told at once, and again when there is more; who can't say is silent."""
+    def test_receipt_is_reported_immediately_and_after_each_change(self) -> None:
+        """A peer whose release lacks receipts counts as silent."""
         self.ask()
         self.assertEqual(self.seen(), [(1, "0 of 2 have it, 1 waiting, 1 silent")])
         [wave] = self.waves(self.line)
@@ -65,8 +64,7 @@ class ReceiptTests(SynchronousTestCase):
         self.stage.pass_time(20)
         self.assertEqual((self.waves(self.line), self.seen()), ([], []))
 
-    def test_newcomer(self) -> None:
-        """A neighbour that has got all that it needs to join is counted, though its record has yet to come."""
+    def test_newcomer_with_baseline_is_counted_before_its_record_arrives(self) -> None:
         new = neighbour(0x30)
         line = self.stage.meet(new, baseline=False)
         self.assertTrue(line.become_neighbour())
@@ -82,8 +80,7 @@ class ReceiptTests(SynchronousTestCase):
         line.send(Echo(waves[-1].wave, short(new.peer)))
         self.assertEqual(self.seen()[-1:], [(1, "1 of 3 has it, 1 waiting, 1 silent")])
 
-    def test_newcomer_gone(self) -> None:
-        """If it goes before its record has come nobody waits for it, and it is not counted at later messages."""
+    def test_newcomer_that_leaves_before_its_record_arrives_is_not_awaited(self) -> None:
         line = self.stage.meet(neighbour(0x30), baseline=False)
         self.assertTrue(line.become_neighbour())
         line.send(wire.GiveNodesInNetwork())
@@ -99,8 +96,7 @@ class ReceiptTests(SynchronousTestCase):
             self.ask()
             self.assertEqual(self.seen()[-1:], [(1, words)])
 
-    def test_again(self) -> None:
-        """As long as somebody is missing all are asked again, after ever longer pauses, and then no more."""
+    def test_waves_repeat_with_exponential_backoff_until_timeout(self) -> None:
         self.ask(timeout=10.0)
         times = []
         for _ in range(80):
@@ -110,24 +106,21 @@ class ReceiptTests(SynchronousTestCase):
         self.assertEqual(pauses, [0.5, 1.0, 2.0, 4.0])
         self.assertEqual(self.stage.core.receipts._questions, {})
 
-    def test_shared(self) -> None:
-        """Who asks for the same while that is under way costs nobody anything, and hears the same."""
+    def test_concurrent_callers_share_one_wave(self) -> None:
         self.ask(1)
         self.ask(2)
         [wave] = self.waves(self.line)
         self.line.send(Echo(wave.wave, short(self.one.peer)))
         self.assertEqual([caller for caller, _ in self.seen()], [1, 2, 1, 2])
 
-    def test_strange_names(self) -> None:
-        """Who was not there when the message was sent is not counted, whatever others say."""
+    def test_peers_that_were_not_members_at_broadcast_are_not_counted(self) -> None:
         self.stage.befriend(neighbour(0x30))
         self.ask()
         [wave] = self.waves(self.line)
         self.line.send(Echo(wave.wave, short("30" * 32) + "nobody--", more=True))
         self.assertEqual(self.seen()[-1], (1, "0 of 2 have it, 1 waiting, 1 silent"))
 
-    def test_lost(self) -> None:
-        """Who will never have it is not waited for, once that was said again and again."""
+    def test_peer_counts_as_lost_only_after_three_echoes(self) -> None:
         self.ask()
         for pause in (0.5, 1.0, 0.0):
             self.assertNotIn("lost", str(self.seen()))
@@ -136,14 +129,12 @@ class ReceiptTests(SynchronousTestCase):
             self.stage.pass_time(pause)
         self.assertEqual(self.seen()[-1], (1, "0 of 2 have it, 1 silent, 1 lost it"))
 
-    def test_unknown(self) -> None:
-        """What we have not broadcast nobody is asked for."""
+    def test_unknown_message_yields_no_receipt_and_no_wave(self) -> None:
         self.said = "f" * 64
         self.ask()
         self.assertEqual((self.seen(), self.waves(self.line)), ([(1, "None")], []))
 
-    def test_left(self) -> None:
-        """Who leaves while it is waited for is gone."""
+    def test_peer_that_leaves_while_awaited_counts_as_gone(self) -> None:
         self.ask()
         self.line.send(wire.Disconnect(self.one.record(2, "left")))
         self.stage.pass_time(0.25)

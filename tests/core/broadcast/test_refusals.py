@@ -1,4 +1,4 @@
-"""Bundles that some peers take and others refuse: only their origin is to blame, and only its stream is harmed."""
+"""Tests for bundles that only some peers accept: only their origin is blamed, and only its stream is affected."""
 
 from __future__ import annotations
 
@@ -13,36 +13,35 @@ from twisted_p2p.core.config import LAN
 from twisted_p2p.sim.signing import CheapVerifier, disputed_signature
 
 HALF_A_CHARACTER = b'[{"id":"%b","time":1.5,"values":["\\ud83d"]}]' % (b"0" * 64)
-"""As JavaScript writes a text that was cut within an emoji."""
+"""A lone surrogate, as JavaScript writes it for a string that was cut inside an emoji."""
 
 
 def disputed(origin: Puppet, seq: int, epoch: int = EPOCH) -> bytes:
-    """A bundle with a signature that some implementations of Ed25519 take, and others do not."""
+    """Return a bundle whose signature only some Ed25519 implementations accept."""
     body = b"[%b]" % message("disputed")
     data = wire.bundle_bytes(origin.network, origin.peer, epoch, seq, body)
     return wire.bundle_line(origin.peer, epoch, seq, disputed_signature(origin.peer, data), body)
 
 
 def unreadable(origin: Puppet, seq: int, body: bytes = HALF_A_CHARACTER) -> bytes:
-    """A bundle that its origin has signed, and whose messages not every reader takes for JSON."""
+    """Return a correctly signed bundle whose messages only some JSON parsers accept."""
     sig = origin.signer.sign(wire.bundle_bytes(origin.network, *origin.stream, seq, body))
     return wire.bundle_line(*origin.stream, seq, sig, body)
 
 
-class RelayTests(SpreadCase):
-    """Carol's bundle comes by Alice, who goes by laxer rules than we do."""
+class ForwardedRefusalTests(SpreadCase):
+    """Alice, whose rules are more lenient than ours, forwards Carol's bundles."""
 
     def tell(self, line: Line, position: int) -> None:
-        """The other end tells how far it is in Carol's stream."""
+        """Announce a position in Carol's stream on `line`."""
         line.send(wire.Frontier([(*self.carol.stream, position)]))
 
     def asked(self, line: Line) -> int:
-        """How often it was asked for Carol's stream since this was last called."""
+        """Return how often Carol's stream was requested on `line` since the last call."""
         grafts = [frame for frame in line.take_all() if isinstance(frame, wire.Graft)]
         return sum((origin, epoch) == self.carol.stream for graft in grafts for origin, epoch, _ in graft.streams)
 
-    def test_relay_is_not_blamed(self) -> None:
-        """Whoever passes such bundles on stays our neighbour; we neither hand them over nor pass them on."""
+    def test_refused_bundle_is_dropped_and_forwarder_stays_neighbour(self) -> None:
         for bad in (disputed, unreadable):
             self.begin(LAN)
             self.to_alice.send_lines(*(bad(self.carol, seq) for seq in range(1, 9)))
@@ -52,22 +51,19 @@ class RelayTests(SpreadCase):
             self.to_alice.send_lines(self.alice.bundle(1))
             self.assertEqual(self.stage.seqs(self.alice.stream), [1])
 
-    def test_origin_is_blamed(self) -> None:
-        """Who has made such a bundle himself is told so."""
+    def test_origin_that_sends_refused_bundle_is_disconnected(self) -> None:
         for bad, reason in ((disputed, Reason.BAD_SIGNATURE), (unreadable, Reason.BAD_FRAME)):
             self.begin(LAN)
             self.to_carol.send_lines(bad(self.carol, 1))
             assert self.to_carol.ended is not None
             self.assertEqual(self.to_carol.ended.reason, reason)
 
-    def test_forger_is_blamed(self) -> None:
-        """Messages that are no JSON excuse nobody whose origin has not signed them."""
+    def test_unreadable_bundle_with_bad_signature_closes_link(self) -> None:
         self.to_alice.send_lines(unreadable(self.carol, 1).replace(b"ud83d", b"ud83e"))
         assert self.to_alice.ended is not None
         self.assertEqual(self.to_alice.ended.reason, Reason.BAD_SIGNATURE)
 
-    def test_not_asked_for_ever(self) -> None:
-        """However often a neighbour tells of such a bundle, it is asked for it once, and has kept its promise."""
+    def test_refused_bundle_is_requested_only_once_despite_announcements(self) -> None:
         for bad in (disputed, unreadable):
             self.begin(LAN)
             self.tell(self.to_alice, 2)
@@ -81,8 +77,7 @@ class RelayTests(SpreadCase):
             self.assertIsNone(self.to_alice.ended)
             self.assertEqual(self.stage.core.catchup.wants, {})
 
-    def test_good_one_of_another(self) -> None:
-        """Where its origin has signed a good bundle for that place, too, the stream goes on as soon as that comes."""
+    def test_stream_continues_when_valid_bundle_with_same_seq_arrives(self) -> None:
         self.to_alice.send_lines(disputed(self.carol, 1))
         self.tell(self.to_bob, 3)
         self.stage.pass_time(3)
@@ -92,8 +87,7 @@ class RelayTests(SpreadCase):
         self.assertEqual(self.stage.seqs(self.carol.stream), [1, 2, 3])
         self.assertEqual(self.stage.forks, [])
 
-    def test_cost(self) -> None:
-        """However many streams an origin begins like that, each costs one check of a signature, and a place of few."""
+    def test_each_refused_stream_costs_one_signature_check_and_bounded_memory(self) -> None:
         self.begin(attrs.evolve(LAN, max_wants=50))
         epochs = range(EPOCH, EPOCH + 500)
         self.to_alice.send_lines(*(disputed(self.carol, seq, epoch) for epoch in epochs for seq in (1, 2)))
@@ -102,8 +96,7 @@ class RelayTests(SpreadCase):
         self.assertLessEqual(max(map(len, (refusals._held, refusals._streams, refusals._origins))), 50)
         self.assertEqual(len(self.stage.core.positions), 0)
 
-    def test_invented_origins(self) -> None:
-        """Nor can a neighbour have us check the bundles of more invented peers than it may introduce."""
+    def test_refused_streams_of_unknown_origins_count_against_rate_limit(self) -> None:
         self.begin(attrs.evolve(LAN, introductions_burst=10))
         before = self.stage.verifier.calls[BUNDLE]
         self.to_alice.send_lines(*(disputed(Puppet(number), 1) for number in range(0x40, 0x80)))
@@ -113,18 +106,18 @@ class RelayTests(SpreadCase):
 
 @attrs.define(eq=False)
 class LaxVerifier(CheapVerifier):
-    """One that takes what others dispute."""
+    """A verifier that accepts disputed signatures."""
 
     def verify(self, peer: str, data: bytes, signature: str) -> bool:
-        """Whether any rule finds it good."""
+        """Return whether any implementation would accept the signature."""
         return CheapVerifier().verify(peer, data, signature) or self.is_disputed(peer, data, signature)
 
 
-class NetworkTests(WorldCase):
-    """A liar makes bundles that one of the others takes, and these do not."""
+class MixedVerifierTests(WorldCase):
+    """A hostile peer signs bundles that only one of the honest peers accepts."""
 
-    def test_only_its_stream_is_harmed(self) -> None:
-        """In ten minutes nobody hangs up on the laxer one, nor takes the network for split; all else arrives."""
+    def test_disputed_bundles_affect_only_their_own_stream(self) -> None:
+        """For ten minutes, no peer drops the lenient peer or assumes a partition, and all other messages arrive."""
         self.genesis.verifier.verifier = LaxVerifier()
         stream = (self.liar.peer, EPOCH)
         for seq in range(1, 21):

@@ -1,4 +1,4 @@
-"""Where our own messages are, by their ids."""
+"""Tests for the index of the local peer's own messages."""
 
 from __future__ import annotations
 
@@ -13,15 +13,15 @@ from twisted_p2p.store.log.streamlog import MemoryLog
 A = ("a" * 64, 7)
 
 
-class OutboxTests(SynchronousTestCase):
-    """What was broadcast is found again."""
+class SentMessagesTests(SynchronousTestCase):
+    """Broadcast messages can be found by id."""
 
     def setUp(self) -> None:
         self.encoder, self.log = Encoder(10_000, 1_000), MemoryLog(LAN)
         self.outbox = SentMessages(self.log)
 
     def publish(self, *texts: str, seq: int = 1, stream: tuple[str, int] = A) -> list[str]:
-        """Put these into a bundle; their ids."""
+        """Put `texts` into one bundle, and return their message ids."""
         prepared = [self.encoder.prepare(text, 1.5) for text in texts]
         self.keep(self.encoder.groups(prepared), seq, stream)
         return [message.id for message in prepared]
@@ -31,39 +31,36 @@ class OutboxTests(SynchronousTestCase):
         self.outbox.add(stream, seq, groups, seq)
 
     def place(self, identity: str) -> tuple[int, int] | None:
-        """Epoch and seq."""
+        """Return the epoch and seq of a message, or None."""
         found = self.outbox.find(identity)
         return None if found is None else (found[0].stream[1], found[0].seq)
 
-    def test_each(self) -> None:
-        """Each message of a bundle is found by its own id, though only that of the first one travels."""
+    def test_every_message_in_group_is_found_by_its_own_id(self) -> None:
+        """Only the first id of a group is sent on the wire."""
         one, several = self.publish("a"), self.publish("b", "c", "d", seq=2)
         self.assertEqual([self.place(each) for each in (*one, *several)], [(7, 1), (7, 2), (7, 2), (7, 2)])
 
-    def test_never_sent(self) -> None:
-        """What was made and not sent, or by somebody else, is not found; nor what the log has dropped."""
+    def test_unsent_foreign_and_dropped_messages_are_not_found(self) -> None:
         [one] = self.publish("a")
         self.assertIsNone(self.place(self.encoder.prepare("b", 1.5).id))
         self.assertIsNone(self.place("0" * 64))
         self.log.forget(A)
         self.assertIsNone(self.place(one))
 
-    def test_out_of_order(self) -> None:
-        """Threads may send in another order than they have made their messages."""
+    def test_messages_sent_out_of_id_order_are_found(self) -> None:
+        """Threads may send messages in a different order from the one in which they prepared them."""
         made = [self.encoder.prepare(text, 1.0 + n) for n, text in enumerate("abc")]
         for seq, message in enumerate(reversed(made), 1):
             self.keep(self.encoder.groups([message]), seq)
         self.assertEqual([self.place(message.id) for message in made], [(7, 3), (7, 2), (7, 1)])
 
-    def test_again(self) -> None:
-        """What was published again, in another stream, is found there."""
+    def test_republished_message_is_found_in_its_new_stream(self) -> None:
         groups = self.encoder.groups([self.encoder.prepare("a", 1.5)])
         self.keep(groups, 1)
         self.keep(groups, 1, (A[0], 8))
         self.assertEqual(self.place(groups[0][wire.GROUP_ID].decode()), (8, 1))
 
-    def test_bound(self) -> None:
-        """Only the last ones are remembered."""
+    def test_oldest_group_is_forgotten_at_limit(self) -> None:
         [first] = self.publish("a")
         for seq in range(2, KEPT + 2):
             last = self.publish("b", seq=seq)

@@ -1,4 +1,4 @@
-"""Serving those who ask."""
+"""Tests for serving GRAFT requests."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from twisted_p2p.core.actions import Reason
 from twisted_p2p.core.config import LAN
 
 
-class ServingTests(SynchronousTestCase):
-    """Who is asked serves from its log."""
+class GraftServerTests(SynchronousTestCase):
+    """Requested bundles are served from the log."""
 
     def setUp(self) -> None:
-        """One's own stream has five bundles, and a neighbour is level."""
+        """Publish five bundles, and add a neighbour at the same position."""
         self.stage = Stage()
         for text in "abcde":
             self.stage.broadcast(text)
@@ -23,23 +23,20 @@ class ServingTests(SynchronousTestCase):
         self.line = self.stage.befriend(Puppet(0x10))
         self.line.take_all()
 
-    def test_in_order(self) -> None:
-        """A GRAFT is served from its position on, in order, and then pushed to."""
+    def test_graft_is_served_in_order_and_followed_by_push(self) -> None:
         self.line.send(wire.Graft([(*self.own, 3)]))
         self.stage.pass_time(0)
         self.stage.broadcast("f")
         self.assertEqual(self.line.take_seqs(), [3, 4, 5, 6])
 
-    def test_pushed_only_when_level(self) -> None:
-        """What is new while a link catches up does not overtake."""
+    def test_new_bundles_do_not_overtake_requested_ones(self) -> None:
         self.line.send(wire.Graft([(*self.own, 1)]))
         self.stage.broadcast("f")
         self.stage.pass_time(0)
         self.stage.broadcast("g")
         self.assertEqual(self.line.take_seqs(), [1, 2, 3, 4, 5, 6, 7])
 
-    def test_sent_already(self) -> None:
-        """What was sent on a link already is sent on it three times more, then once in a while."""
+    def test_resending_on_same_link_is_rate_limited(self) -> None:
         for _ in range(20):
             self.line.send(wire.Graft([(*self.own, 1)]))
             self.stage.pass_time(0)
@@ -52,8 +49,7 @@ class ServingTests(SynchronousTestCase):
         self.stage.pass_time(0)
         self.assertEqual(self.line.take_seqs(), [1, 2, 3, 4, 5, 6])
 
-    def test_sent_already_without_end(self) -> None:
-        """Who asks for it a hundred times more ends its link."""
+    def test_too_many_refused_grafts_close_link(self) -> None:
         self.line.send(*[wire.Graft([(*self.own, 1)])] * 2)
         self.stage.pass_time(0)
         asked = [wire.Graft([(*self.own, 1)])]
@@ -63,30 +59,27 @@ class ServingTests(SynchronousTestCase):
         assert self.line.ended is not None
         self.assertIs(self.line.ended.reason, Reason.ASKS_AGAIN)
 
-    def test_sent_already_now_and_then(self) -> None:
-        """Who does so now and then, for however long, is just refused; so is one request for many streams at once."""
+    def test_occasional_refused_grafts_do_not_close_link(self) -> None:
+        """One request counts once, however many streams it lists."""
         self.line.send(*[wire.Graft([(*self.own, 1)])] * 2)
         for _ in range(2 * LAN.grafts_refused):
             self.line.send(*[wire.Graft([(*self.own, 1)] * LAN.grafts_refused)])
             self.stage.pass_time(LAN.grafts_again_interval)
         self.assertIsNone(self.line.ended)
 
-    def test_level(self) -> None:
-        """Who asks for what comes next gets just that, once it is there."""
+    def test_graft_for_next_bundle_is_served_once_it_exists(self) -> None:
         self.line.send(wire.Graft([(*self.own, 6)]))
         self.stage.pass_time(1)
         self.assertEqual(self.line.take_seqs(), [])
         self.stage.broadcast("f")
         self.assertEqual(self.line.take_seqs(), [6])
 
-    def test_again(self) -> None:
-        """A later GRAFT counts, and an earlier one is forgotten."""
+    def test_later_graft_overrides_earlier_one(self) -> None:
         self.line.send(wire.Graft([(*self.own, 1)]), wire.Graft([(*self.own, 5)]))
         self.stage.pass_time(0)
         self.assertEqual(self.line.take_seqs(), [5])
 
-    def test_again_and_again(self) -> None:
-        """Who asks for the same a thousand times in one turn gets it once; later again what its link takes."""
+    def test_flood_of_identical_grafts_is_served_once_and_respects_congestion(self) -> None:
         self.line.send(*(wire.Graft([(*self.own, 1)], n) for n in range(1, 1001)))
         self.stage.pass_time(0.01)
         self.assertEqual(self.line.take_seqs(), [1, 2, 3, 4, 5])
@@ -96,8 +89,7 @@ class ServingTests(SynchronousTestCase):
             self.stage.pass_time(0.001)
         self.assertEqual(self.line.take_seqs(), [])
 
-    def test_ahead_of_us(self) -> None:
-        """Who asks for what we do not have ourselves is told what we have, and is pushed to once we are there."""
+    def test_graft_beyond_our_position_gets_floor_and_later_push(self) -> None:
         self.line.send(wire.Graft([(*self.own, 8)]))
         self.stage.pass_time(0)
         [floor] = self.line.take_kind(wire.Floor)
@@ -106,15 +98,14 @@ class ServingTests(SynchronousTestCase):
             self.stage.broadcast(text)
         self.assertEqual(self.line.take_seqs(), [8])
 
-    def test_behind_a_gap(self) -> None:
-        """What we hold from before a gap of our own is no reason to ask us for what follows it (fuzz seed 301147)."""
+    def test_floor_for_request_inside_our_gap_points_after_gap(self) -> None:
+        """Bundles held from before the gap must not attract further requests (fuzz seed 301147)."""
         self.stage.core.spread.skip_to(self.own, 20)
         self.line.send(wire.Graft([(*self.own, 6)]))
         self.stage.pass_time(0)
         self.assertEqual(self.line.take_kind(wire.Floor), [wire.Floor(*self.own, 6, 20, 20)])
 
-    def test_unknown_stream(self) -> None:
-        """Who asks for a stream that we have never heard of is told that there is none of it."""
+    def test_graft_for_unknown_stream_gets_empty_floor(self) -> None:
         stream = Puppet(0x30).stream
         self.line.send(wire.Graft([(*stream, 3)]))
         self.stage.pass_time(0)
@@ -122,8 +113,7 @@ class ServingTests(SynchronousTestCase):
         self.assertEqual(floor, wire.Floor(*stream, 3, 1, 1))
         self.assertEqual(self.stage.core.spread.flows[self.line.number].cursor, {})
 
-    def test_lost_from_the_log(self) -> None:
-        """What retention has taken is answered by a FLOOR, and what is there by itself."""
+    def test_dropped_bundles_get_floor_and_retained_ones_are_served(self) -> None:
         self.stage = Stage(attrs.evolve(LAN, retention_count=2))
         for text in "abcde":
             self.stage.broadcast(text)
@@ -137,15 +127,13 @@ class ServingTests(SynchronousTestCase):
         self.stage.pass_time(0)
         self.assertEqual(line.take_seqs(), [4, 5])
 
-    def test_stranger(self) -> None:
-        """Only neighbours are served; anybody else's question is counted."""
+    def test_graft_from_non_neighbour_is_counted_and_ignored(self) -> None:
         line = self.stage.meet(Puppet(0x20))
         line.send(wire.Graft([(OWN, self.own[1], 1)]))
         self.stage.pass_time(0)
         self.assertEqual((line.take_seqs(), self.stage.counts["graft_by_stranger"]), ([], 1))
 
-    def test_congested(self) -> None:
-        """Who asks and does not read is served once it does."""
+    def test_graft_on_congested_link_is_served_after_it_drains(self) -> None:
         self.line.congest()
         self.line.send(wire.Graft([(*self.own, 1)]))
         self.stage.pass_time(0)

@@ -1,4 +1,4 @@
-"""Eager and lazy links: which duplicate makes a link lazy, and what makes it eager again."""
+"""Tests for Plumtree: which duplicates make a link lazy, and what makes it eager again."""
 
 from __future__ import annotations
 
@@ -13,62 +13,58 @@ INTERVAL = LAN.prune_interval + 0.01
 
 
 class TreeCase(SpreadCase):
-    """A peer with three neighbours, all of whose links are eager."""
+    """Helpers for a peer with three neighbours, all on eager links."""
 
     def twice(self, bundle: bytes, first: Line | None = None, again: Line | None = None) -> None:
-        """A bundle comes on one link, and then on another one."""
+        """Deliver a bundle on the link `first`, and then on the link `again`."""
         (first or self.to_alice).send_lines(bundle)
         (again or self.to_bob).send_lines(bundle)
 
     def prunes(self, line: Line) -> list[int]:
-        """The numbers of the PRUNEs that came on a link; all else is forgotten."""
+        """Return the serial numbers of the PRUNEs sent on a link, and discard all other frames."""
         return [frame.n for frame in line.take_all() if isinstance(frame, wire.Prune)]
 
     def grafts(self, line: Line) -> list[wire.Graft]:
-        """The GRAFTs that came on a link; all else is forgotten."""
+        """Return the GRAFTs sent on a link, and discard all other frames."""
         return [frame for frame in line.take_all() if isinstance(frame, wire.Graft)]
 
     def pruned(self) -> list[list[int]]:
-        """Those on each link, after the time that it takes."""
+        """Wait for the prune delay, and return the PRUNEs sent on each link."""
         self.stage.pass_time(DELAY)
         return [self.prunes(line) for line in self.lines]
 
     def make_lazy(self, line: Line) -> None:
-        """The other end prunes a link."""
+        """Let the neighbour prune its link."""
         line.send(wire.Prune(0))
         line.take()
 
     def eager(self) -> list[bool]:
-        """Whether bundles of our own are pushed, by link."""
+        """Return, for each link, whether our own bundles are pushed on it."""
         self.stage.broadcast("are you eager?")
         return [bool(line.take_seqs()) for line in self.lines]
 
 
 class PruningTests(TreeCase):
-    """What makes a link lazy."""
+    """When the local peer prunes a link."""
 
-    def test_duplicate(self) -> None:
-        """The link that brings the witness once more is pruned, and no other; nothing is pushed on it from then on."""
+    def test_link_that_delivers_duplicate_marker_is_pruned(self) -> None:
         self.twice(self.alice.bundle(1))
         self.assertEqual(self.pruned(), [[], [0], []])
         self.assertEqual(self.eager(), [True, False, True])
 
-    def test_all_duplicates(self) -> None:
-        """All links but the first that brought it are."""
+    def test_all_links_except_first_to_deliver_marker_are_pruned(self) -> None:
         self.twice(self.alice.bundle(1))
         self.to_carol.send_lines(self.alice.bundle(1))
         self.assertEqual(self.pruned(), [[], [0], [0]])
 
-    def test_not_before_all_may_know(self) -> None:
-        """A bundle of a lower origin takes the place of the witness as long as nobody has pruned by it."""
+    def test_lower_origin_replaces_marker_before_pruning(self) -> None:
         self.twice(self.bob.bundle(1), self.to_bob, self.to_carol)
         self.stage.pass_time(0.5 * LAN.prune_delay)
         self.assertEqual(self.prunes(self.to_carol), [])
         self.twice(self.alice.bundle(1), self.to_carol, self.to_alice)
         self.assertEqual(self.pruned(), [[0], [], []])
 
-    def test_higher_origin(self) -> None:
-        """A bundle of a higher origin does not, and says nothing about the tree."""
+    def test_higher_origin_does_not_supply_marker(self) -> None:
         self.twice(self.alice.bundle(1))
         self.twice(self.carol.bundle(1), self.to_carol, self.to_alice)
         self.assertEqual(self.pruned(), [[], [0], []])
@@ -76,16 +72,14 @@ class PruningTests(TreeCase):
         self.twice(self.carol.bundle(2), self.to_carol, self.to_alice)
         self.assertEqual(self.pruned(), [[], [], []])
 
-    def test_silent_reference(self) -> None:
-        """It does once the lower ones have been silent for long."""
+    def test_higher_origin_supplies_marker_after_lower_ones_fall_silent(self) -> None:
         self.twice(self.alice.bundle(1))
         self.pruned()
         self.stage.pass_time(LAN.reference_keep)
         self.twice(self.carol.bundle(1), self.to_carol, self.to_alice)
         self.assertEqual(self.pruned(), [[0], [], []])
 
-    def test_next_reference(self) -> None:
-        """When it is silent the next lowest of those that still speak takes its place, for all at the same time."""
+    def test_next_lowest_active_origin_succeeds_silent_reference(self) -> None:
         self.twice(self.alice.bundle(1))
         self.pruned()
         self.stage.pass_time(LAN.reference_keep / 2)
@@ -98,15 +92,13 @@ class PruningTests(TreeCase):
         self.twice(self.bob.bundle(2), self.to_bob, self.to_carol)
         self.assertEqual(self.pruned(), [[], [], [0]])
 
-    def test_few_are_remembered(self) -> None:
-        """However many speak, only of the lowest it is known when they did."""
+    def test_only_lowest_origins_are_tracked(self) -> None:
         for number in range(0xF0, 0x40, -1):
             self.to_alice.send_lines(Puppet(number).bundle(1))
         heard = self.stage.core.tree._heard
         self.assertEqual(sorted(heard), [Puppet(number).peer for number in range(0x41, 0x41 + _LOWEST)])
 
-    def test_one_witness_at_a_time(self) -> None:
-        """Until the interval is over no other bundle is one."""
+    def test_no_new_marker_is_chosen_within_prune_interval(self) -> None:
         self.to_alice.send_lines(self.alice.bundle(1))
         self.twice(self.alice.bundle(2))
         self.assertEqual(self.pruned(), [[], [], []])
@@ -116,8 +108,7 @@ class PruningTests(TreeCase):
         self.twice(self.alice.bundle(4))
         self.assertEqual(self.pruned(), [[], [0], []])
 
-    def test_same_witness_for_all(self) -> None:
-        """The next one is a round number of bundles later, so that peers agree on it."""
+    def test_next_marker_has_round_seq_so_that_peers_agree(self) -> None:
         self.to_alice.send_lines(*(self.alice.bundle(seq) for seq in range(1, 11)))
         self.stage.pass_time(INTERVAL)
         self.twice(self.alice.bundle(11))
@@ -126,31 +117,28 @@ class PruningTests(TreeCase):
         self.twice(self.alice.bundle(16))
         self.assertEqual(self.pruned(), [[], [0], []])
 
-    def test_last_eager_link(self) -> None:
-        """It is never pruned."""
+    def test_last_eager_link_is_never_pruned(self) -> None:
         for line in (self.to_alice, self.to_carol):
             self.make_lazy(line)
         self.twice(self.alice.bundle(1))
         self.assertEqual(self.pruned(), [[], [], []])
         self.assertEqual(self.eager(), [False, True, False])
 
-    def test_lazy_already(self) -> None:
-        """A link that both ends prune at the same time gets no second PRUNE, and no answer."""
+    def test_link_already_pruned_by_neighbour_gets_no_prune(self) -> None:
         self.twice(self.alice.bundle(1))
         self.make_lazy(self.to_bob)
         self.assertEqual(self.pruned(), [[], [], []])
         self.assertEqual(self.eager(), [True, False, True])
 
-    def test_caught_up(self) -> None:
-        """A bundle that was asked for is no witness: it says how it was asked for, not how it travels."""
+    def test_requested_bundle_does_not_become_marker(self) -> None:
         self.to_alice.send(wire.Frontier([(*self.alice.stream, 2)]))
         self.stage.pass_time(1.2 * LAN.graft_timeout)
         self.assertEqual(len(self.grafts(self.to_alice)), 1)
         self.twice(self.alice.bundle(1))
         self.assertEqual(self.pruned(), [[], [], []])
 
-    def test_held_back(self) -> None:
-        """Nor is one that had come too early: the link that brought it is not known any more."""
+    def test_buffered_bundle_does_not_become_marker(self) -> None:
+        """The link that delivered it is no longer known."""
         self.to_carol.send_lines(self.alice.bundle(2))
         self.to_bob.send_lines(self.bob.bundle(1))
         self.stage.pass_time(INTERVAL)
@@ -159,11 +147,10 @@ class PruningTests(TreeCase):
         self.assertEqual(self.pruned(), [[], [], []])
 
 
-class PrunedTests(TreeCase):
-    """The other end prunes."""
+class IncomingPruneTests(TreeCase):
+    """The neighbour prunes a link."""
 
-    def test_accepted(self) -> None:
-        """Nothing is pushed on the link; the position is told instead, once for many bundles."""
+    def test_pruned_link_gets_batched_announcements_instead_of_bundles(self) -> None:
         self.make_lazy(self.to_bob)
         self.to_alice.send_lines(self.alice.bundle(1), self.alice.bundle(2))
         self.to_carol.send_lines(self.carol.bundle(1))
@@ -174,8 +161,7 @@ class PrunedTests(TreeCase):
         self.stage.pass_time(2 * LAN.frontier_interval)
         self.assertEqual(self.to_bob.take(), [])
 
-    def test_not_told_what_it_has(self) -> None:
-        """Streams in which the other end has said that it is as far are not told."""
+    def test_streams_that_neighbour_has_caught_up_in_are_not_announced(self) -> None:
         self.make_lazy(self.to_bob)
         self.to_alice.send_lines(self.alice.bundle(1), self.alice.bundle(2))
         self.to_carol.send_lines(self.carol.bundle(1))
@@ -183,22 +169,20 @@ class PrunedTests(TreeCase):
         self.stage.pass_time(2 * LAN.frontier_interval)
         self.assertEqual(self.to_bob.take_kind(wire.Frontier), [wire.Frontier([(*self.carol.stream, 2)])])
 
-    def test_last_eager_link(self) -> None:
-        """Refused on the last eager link: it stays eager at both ends."""
+    def test_prune_of_last_eager_link_is_refused_with_graft(self) -> None:
         for line in self.lines:
             line.send(wire.Prune(0))
         self.assertEqual([self.grafts(line) for line in self.lines], [[], [], [wire.Graft([], 1)]])
         self.assertEqual(self.eager(), [False, False, True])
 
-    def test_witness(self) -> None:
-        """Refused on the link that brought our witness: without it we might be cut off."""
+    def test_prune_of_link_that_delivered_marker_is_refused(self) -> None:
+        """Without that link, the peer might be cut off from the tree."""
         self.to_alice.send_lines(self.alice.bundle(1))
         self.to_alice.send(wire.Prune(0))
         self.assertEqual(self.grafts(self.to_alice), [wire.Graft([], 1)])
         self.assertEqual(self.eager(), [True, True, True])
 
-    def test_stale(self) -> None:
-        """Void if a GRAFT of ours was under way to its sender."""
+    def test_prune_that_crossed_our_graft_is_ignored(self) -> None:
         self.make_lazy(self.to_alice)
         self.to_alice.send(wire.Frontier([(*self.alice.stream, 2)]))
         self.stage.pass_time(2 * LAN.graft_timeout)
@@ -207,8 +191,7 @@ class PrunedTests(TreeCase):
         self.to_alice.send(wire.Prune(self.stage.core.spread.flows[self.to_alice.number].grafts_sent))
         self.assertEqual(self.eager(), [False, True, True])
 
-    def test_served_all_the_same(self) -> None:
-        """What the other end has asked for before, it gets."""
+    def test_owed_bundles_are_still_sent_after_prune(self) -> None:
         stream = self.stage.core.spread.own
         self.to_bob.congest()
         self.stage.broadcast("a")
@@ -218,22 +201,20 @@ class PrunedTests(TreeCase):
         self.assertEqual(self.to_bob.take_seqs(), [1])
         self.assertEqual(self.stage.core.spread.flows[self.to_bob.number].cursor.get(stream), None)
 
-    def test_stranger(self) -> None:
-        """Ignored on a link that is no neighbour's."""
+    def test_prune_from_non_neighbour_is_ignored(self) -> None:
         line = self.stage.meet(Puppet(0x40))
         line.send(wire.Prune(0))
         self.assertIsNone(line.ended)
 
 
-class CongestedTests(TreeCase):
+class SlowNeighbourTests(TreeCase):
     """A neighbour that reads too slowly."""
 
     def look(self, times: float = 1.0) -> None:
-        """Let so many times pass after which it is slow."""
+        """Advance the clock by `times` congestion timeouts."""
         self.stage.pass_time(times * _SLOW * LAN.graft_timeout + 0.01)
 
-    def test_still_congested(self) -> None:
-        """After a while its link is lazy: others are to pass on what it would have passed on."""
+    def test_link_that_stays_congested_is_pruned(self) -> None:
         self.to_bob.congest()
         self.stage.pass_time(0.9 * _SLOW * LAN.graft_timeout)
         self.assertEqual(self.prunes(self.to_bob), [])
@@ -242,8 +223,7 @@ class CongestedTests(TreeCase):
         self.to_bob.drain()
         self.assertEqual((self.eager(), self.stage.counts["pruned_slow"]), ([True, False, True], 1))
 
-    def test_in_time(self) -> None:
-        """One that reads again before that is pushed to as ever, however often it pauses."""
+    def test_link_that_drains_in_time_stays_eager(self) -> None:
         for _ in range(3):
             self.to_bob.congest()
             self.look(0.6)
@@ -251,8 +231,7 @@ class CongestedTests(TreeCase):
             self.look(0.6)
         self.assertEqual((self.prunes(self.to_bob), self.eager()), ([], [True, True, True]))
 
-    def test_as_measured(self) -> None:
-        """Where bundles are late by more than that, one that takes nothing for as long is not slow."""
+    def test_congestion_timeout_grows_with_measured_graft_timeout(self) -> None:
         lateness = self.stage.core.catchup.lateness
         lateness.measured(0.5 * _SLOW * LAN.graft_timeout)
         timeout = lateness.timeout
@@ -263,15 +242,13 @@ class CongestedTests(TreeCase):
         self.stage.pass_time(0.2 * timeout)
         self.assertEqual(self.prunes(self.to_bob), [0])
 
-    def test_counted(self) -> None:
-        """The PRUNE names the last GRAFT that we have got."""
+    def test_prune_of_congested_link_carries_number_of_last_graft(self) -> None:
         self.to_bob.send(wire.Graft([], 5))
         self.to_bob.congest()
         self.look()
         self.assertEqual(self.prunes(self.to_bob), [5])
 
-    def test_last_eager_link(self) -> None:
-        """The last eager link stays so; it rests as soon as there is another one."""
+    def test_congested_link_is_pruned_only_once_another_link_is_eager(self) -> None:
         for line in (self.to_alice, self.to_carol):
             self.make_lazy(line)
         self.to_bob.congest()
@@ -281,8 +258,7 @@ class CongestedTests(TreeCase):
         self.look()
         self.assertEqual(self.prunes(self.to_bob), [0])
 
-    def test_asks(self) -> None:
-        """What it was owed it is told of, once and not before it reads; what it asks for it gets, and is pushed to."""
+    def test_pruned_slow_link_gets_one_announcement_after_draining_and_can_graft(self) -> None:
         stream = self.stage.core.spread.own
         self.to_bob.congest()
         self.stage.broadcast("a")
@@ -298,8 +274,8 @@ class CongestedTests(TreeCase):
         self.stage.broadcast("c")
         self.assertEqual(self.to_bob.take_seqs(), [1, 2, 3])
 
-    def test_asked_before(self) -> None:
-        """What it had asked for before it got slow it gets, too, however late: it counts on us for that."""
+    def test_bundles_requested_before_pruning_are_still_sent(self) -> None:
+        """The neighbour asks no other peer for them."""
         stream = self.stage.core.spread.own
         self.stage.broadcast("a", "b")
         self.to_bob.take()
@@ -311,19 +287,17 @@ class CongestedTests(TreeCase):
         self.stage.pass_time(0.01)
         self.assertEqual(self.to_bob.take_seqs(), [1])
 
-    def test_gone(self) -> None:
-        """A link that ends meanwhile concerns nobody."""
+    def test_congested_link_that_closes_is_not_pruned(self) -> None:
         self.to_bob.congest()
         self.to_bob.close()
         self.look()
         self.assertEqual((self.prunes(self.to_bob), self.stage.counts["pruned_slow"]), ([], 0))
 
 
-class EagerAgainTests(TreeCase):
-    """What makes a link eager."""
+class GraftingTests(TreeCase):
+    """What makes a link eager again."""
 
-    def test_grafted(self) -> None:
-        """A GRAFT does; what it asks for is sent, and what comes later pushed."""
+    def test_graft_makes_link_eager_and_is_served(self) -> None:
         self.make_lazy(self.to_bob)
         self.assertEqual(self.eager(), [True, False, True])
         self.to_bob.send(wire.Graft([(*self.stage.core.spread.own, 1)], 1))
@@ -331,14 +305,12 @@ class EagerAgainTests(TreeCase):
         self.assertEqual(self.to_bob.take_seqs(), [1])
         self.assertEqual(self.eager(), [True, True, True])
 
-    def test_counted(self) -> None:
-        """Our PRUNE names the last GRAFT that we have got."""
+    def test_prune_carries_number_of_last_received_graft(self) -> None:
         self.to_bob.send(wire.Graft([], 5))
         self.twice(self.alice.bundle(1))
         self.assertEqual(self.pruned(), [[], [5], []])
 
-    def test_behind(self) -> None:
-        """We are told of a bundle and do not get it: we ask for it, and push from then on, too."""
+    def test_requesting_missing_bundle_makes_link_eager(self) -> None:
         self.make_lazy(self.to_bob)
         self.to_bob.send(wire.Frontier([(*self.alice.stream, 2)]))
         self.assertEqual(self.grafts(self.to_bob), [])
@@ -346,8 +318,8 @@ class EagerAgainTests(TreeCase):
         self.assertEqual(self.grafts(self.to_bob)[0], wire.Graft([(*self.alice.stream, 1)], 1))
         self.assertEqual(self.eager(), [True, True, True])
 
-    def test_one_link_for_many(self) -> None:
-        """What is missing of several streams is asked on one link, if it can be: each link that is asked is eager."""
+    def test_several_missing_streams_are_requested_on_one_link(self) -> None:
+        """Every link that gets a request becomes eager."""
         streams = [(*puppet.stream, 2) for puppet in (self.alice, self.bob, self.carol)]
         for line in self.lines:
             line.send(wire.Frontier(streams))
@@ -355,16 +327,14 @@ class EagerAgainTests(TreeCase):
         asked = [sum(len(graft.streams) for graft in self.grafts(line)) for line in self.lines]
         self.assertEqual(sorted(asked), [0, 0, 3])
 
-    def test_lost(self) -> None:
-        """An eager neighbour is lost: a lazy link takes its place at once."""
+    def test_lazy_link_is_grafted_when_eager_link_closes(self) -> None:
         self.make_lazy(self.to_bob)
         self.to_alice.close()
         self.assertEqual(self.grafts(self.to_bob), [wire.Graft([], 1)])
         self.stage.broadcast("a")
         self.assertEqual([line.take_seqs() for line in self.lines[1:]], [[1], [1]])
 
-    def test_lazy_lost(self) -> None:
-        """A lazy neighbour is lost: the tree is whole."""
+    def test_no_link_is_grafted_when_lazy_link_closes(self) -> None:
         self.make_lazy(self.to_bob)
         self.make_lazy(self.to_alice)
         self.to_alice.close()

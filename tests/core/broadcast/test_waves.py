@@ -1,4 +1,4 @@
-"""A wave asks everybody: how a peer passes it on, and what it answers."""
+"""Tests for the echo algorithm: how a peer forwards waves and responds to them."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ NAME = "0123456789abcdef"
 
 
 def neighbour(number: int) -> Puppet:
-    """One that knows waves."""
+    """Return a puppet whose release supports waves."""
     puppet = Puppet(number)
     puppet.more = "p2p=2"
     return puppet
 
 
 class Case(SynchronousTestCase):
-    """A peer with three neighbours: one asks, and there are two others to ask."""
+    """Helpers for a peer with three neighbours: one sends waves, and two are its children."""
 
     def setUp(self) -> None:
         self.stage = Stage()
@@ -37,16 +37,16 @@ class Case(SynchronousTestCase):
         return (*bundle.stream, seq, bundle.sig[: wire.MARK])
 
     def ask(self, seq: int = 1, name: str = NAME, wait: float = 1.0, is_all: bool = False) -> None:
-        """The asker sends a bundle, unless it is not its turn, and a wave behind it."""
+        """Let the requester send a receipt wave for its bundle `seq`."""
         self.up.send(Wave(name, wait, self.place(seq), is_all))
 
     def taken(self, line: Line) -> list[wire.Frame]:
-        """What has come of waves."""
+        """Return the waves and echoes sent on a link, and discard all other frames."""
         return [frame for frame in line.take_all() if isinstance(frame, (Wave, Echo))]
 
 
-class WaveTests(Case):
-    """Down, and up again."""
+class WaveForwardingTests(Case):
+    """Waves travel down the tree, and echoes travel up."""
 
     def test_wait_decreases_at_each_hop_until_wave_is_dropped(self) -> None:
         """Rounding does not keep the `wait` constant, which would let a wave circulate for ever on slow links."""
@@ -56,8 +56,7 @@ class WaveTests(Case):
             waits += [frame.wait for frame in self.taken(self.left) if isinstance(frame, Wave)]
         self.assertEqual(waits, [0.1, 0.09, 0.08, 0.07, 0.06, 0.05, 0.04])
 
-    def test_way(self) -> None:
-        """It goes to all others, and when they have answered one echo goes back, with all names."""
+    def test_wave_is_forwarded_and_echoes_are_merged_into_one(self) -> None:
         self.up.send_lines(self.asker.bundle(1))
         self.ask()
         passed = Wave(NAME, SHARE, self.place())
@@ -69,15 +68,14 @@ class WaveTests(Case):
         assert isinstance(echo, Echo)
         self.assertEqual(echo, Echo(NAME, short(OWN) + short(self.one.peer) + "someone-", short(self.two.peer)))
 
-    def test_lazy(self) -> None:
-        """It goes by the tree, unless it is to go by all links."""
+    def test_wave_skips_lazy_links_unless_flagged_for_all(self) -> None:
         self.left.send(wire.Prune(0))
         self.ask()
         self.ask(name="1" * 16, is_all=True)
         self.assertEqual([len(self.taken(line)) for line in (self.left, self.right)], [1, 2])
 
-    def test_old_neighbour(self) -> None:
-        """An older peer is sent nothing that it does not know; since the tree is cut there, all others are asked."""
+    def test_older_neighbour_is_skipped_and_wave_uses_all_links(self) -> None:
+        """The tree is cut at a neighbour that does not support waves."""
         old = self.stage.befriend(Puppet(0x40))
         self.left.send(wire.Prune(0))
         self.ask()
@@ -86,8 +84,7 @@ class WaveTests(Case):
             [self.taken(line) for line in (self.left, self.right)], [[Wave(NAME, SHARE, self.place(), True)]] * 2
         )
 
-    def test_as_many_names_as_fit(self) -> None:
-        """However many names others have made up, what goes back is a frame that anybody takes."""
+    def test_merged_echo_never_exceeds_frame_limit(self) -> None:
         self.patch(waves, "SPARE", 10**6)
         self.up.send_lines(self.asker.bundle(1))
         self.ask()
@@ -98,8 +95,7 @@ class WaveTests(Case):
         assert isinstance(echo, Echo)
         self.assertEqual((len(echo.peers), len(echo.lost)), (8 * 40_001, 8 * 30_000))
 
-    def test_late(self) -> None:
-        """What is known goes up after a moment; who comes late is told of later; a neighbour that is gone, never."""
+    def test_partial_results_are_sent_up_and_closed_link_is_not_awaited(self) -> None:
         self.up.send_lines(self.asker.bundle(1))
         self.ask(wait=5.0)
         self.stage.pass_time(TICK)
@@ -111,8 +107,7 @@ class WaveTests(Case):
         self.right.close()
         self.assertEqual(self.taken(self.up), [Echo(NAME)])
 
-    def test_time_up(self) -> None:
-        """Once its time is up, that was all; later answers count for nothing."""
+    def test_echo_after_timeout_is_counted_and_ignored(self) -> None:
         self.ask()
         self.stage.pass_time(1 + TICK)
         self.assertEqual(self.taken(self.up), [Echo(NAME)])
@@ -120,8 +115,7 @@ class WaveTests(Case):
         self.assertEqual(self.taken(self.up), [])
         self.assertEqual(self.stage.counts["echo_unasked"], 1)
 
-    def test_circle(self) -> None:
-        """It comes by another link, too: who sent it there, as we did, owes us nothing; else we have nothing to add."""
+    def test_crossed_wave_needs_no_echo_and_later_duplicate_gets_empty_one(self) -> None:
         self.up.send_lines(self.asker.bundle(1))
         self.ask()
         self.left.send(Wave(NAME, 0.8, self.place()))
@@ -131,22 +125,20 @@ class WaveTests(Case):
         self.left.send(Wave(NAME, 0.8, self.place()))
         self.assertEqual(self.taken(self.left), [Echo(NAME)])
 
-    def test_ends(self) -> None:
-        """With no time left it goes no further, so that none goes round for ever."""
+    def test_wave_without_remaining_time_is_not_forwarded(self) -> None:
         self.ask(wait=0.01)
         self.assertEqual([self.taken(line) for line in self.lines], [[Echo(NAME)], [], []])
 
 
-class HoldingTests(Case):
-    """Whoever says that it has a message has it."""
+class LocalResponseTests(Case):
+    """A peer reports having a bundle only if it really has it."""
 
     def setUp(self) -> None:
         super().setUp()
         self.left.close()
         self.right.close()
 
-    def test_comes_later(self) -> None:
-        """Who waits for the message says so once it is there."""
+    def test_peer_responds_once_bundle_arrives(self) -> None:
         self.ask(wait=5.0)
         self.stage.pass_time(1)
         self.assertEqual(self.taken(self.up), [])
@@ -154,24 +146,21 @@ class HoldingTests(Case):
         self.stage.pass_time(TICK)
         self.assertEqual(self.taken(self.up), [Echo(NAME, short(OWN))])
 
-    def test_other_bundle(self) -> None:
-        """Where two processes have one key, the other one's bundle with the same number is not this one."""
+    def test_different_bundle_with_same_seq_is_reported_as_lost(self) -> None:
         self.up.send_lines(self.asker.bundle(1, "another"))
         self.ask()
         self.assertEqual(self.taken(self.up), [Echo(NAME, lost=short(OWN))])
 
-    def test_gap(self) -> None:
-        """Who was told of a gap there will never have it."""
+    def test_bundle_inside_gap_is_reported_as_lost(self) -> None:
         self.stage.core.spread.skip_to(self.asker.stream, 3)
         self.ask()
         self.assertEqual(self.taken(self.up), [Echo(NAME, lost=short(OWN))])
 
 
-class FloodTests(Case):
-    """Nothing of it grows without a bound."""
+class WaveLimitTests(Case):
+    """All wave state is bounded."""
 
-    def test_many(self) -> None:
-        """Of one neighbour so many at once are passed on, and so many are known at a time."""
+    def test_waves_are_rate_limited_per_neighbour_and_bounded_in_total(self) -> None:
         for n in range(KEPT + BURST):
             self.ask(name=f"{n:016x}", wait=60.0)
         self.assertLessEqual(len(self.taken(self.left)), BURST + 1)
@@ -180,22 +169,19 @@ class FloodTests(Case):
             self.ask(name=f"f{n:015x}", wait=60.0)
         self.assertEqual(len(self.stage.core.receipts.waves._waves), KEPT)
 
-    def test_names(self) -> None:
-        """A neighbour that names more peers than there can be is not listened to."""
+    def test_echo_with_too_many_short_ids_is_ignored(self) -> None:
         self.up.send_lines(self.asker.bundle(1))
         self.ask()
         self.right.send(Echo(NAME))
         self.left.send(Echo(NAME, "x" * 8 * 1_000))
         self.assertEqual(self.taken(self.up), [Echo(NAME, short(OWN))])
 
-    def test_stranger(self) -> None:
-        """Who is no member asks nobody."""
+    def test_wave_from_non_member_is_ignored(self) -> None:
         stranger = self.stage.meet(neighbour(0x50), baseline=False)
         stranger.send(Wave(NAME, 1.0, self.place()))
         self.assertEqual([self.taken(line) for line in (*self.lines, stranger)], [[]] * 4)
 
-    def test_forgotten(self) -> None:
-        """Nothing is left of it."""
+    def test_expired_wave_leaves_no_state_or_timer(self) -> None:
         self.ask(wait=LAN.ping_interval)
         self.stage.pass_time(LAN.ping_interval + 2 * TICK)
         self.assertEqual(self.stage.core.receipts.waves._waves, {})

@@ -30,17 +30,17 @@ _IDLE = 64
 _TRIES = 3
 """The maximum number of links on which a request is sent."""
 
-_NOBODY = "Nobody of that id is known here."
-_GONE = "It has left, or failed."
-TOO_OLD = "It runs an older version, which takes no messages of this kind."
-_HIDDEN = "It is behind a router, and none of those through whom it takes part can be reached."
+_NOBODY = "The peer is not in the directory. Check the peer id."
+_GONE = "The peer has left the network or has failed."
+TOO_OLD = "The peer runs an older version that does not support direct messages or requests."
+_HIDDEN = "The peer is behind NAT, and none of its relays is reachable."
 _WATCH = 5.0
 """The seconds between directory checks that a peer reached through a relay is still alive."""
 _AGAIN = 10.0
 """The seconds before a relayed request is first resent."""
-_LEFT_OUT = "The lists of this peer leave it out."
-_IN_VAIN = "It could not be reached a moment ago."
-_ANOTHER = "Somebody else is at its address."
+_LEFT_OUT = "The local allow or deny list excludes the peer."
+_IN_VAIN = "A recent attempt to connect to the peer failed."
+_ANOTHER = "A different peer responded at the peer's address."
 
 
 @attrs.define(eq=False)
@@ -327,7 +327,7 @@ class Asking:
         """Resend or fail the requests on a closed link. If the peer may have restarted, their delivery is unknown."""
         self._idle.pop(link.id, None)
         if not link.is_open:
-            self.failed(link.attempt.peer, f"It could not be reached: {reason.value}.")
+            self.failed(link.attempt.peer, f"Cannot connect to the peer: {reason.value}.")
             return
         met = self._met.get(link.peer, {})
         if met.pop(link.id, None) is not None and not met:
