@@ -184,7 +184,7 @@ class GapReportTests(CatchUpCase):
                     line.send_lines(*(CAROL.bundle(seq) for seq in range(position, following)))
 
     def answer_for(self, seconds: float, *lines: tuple[Line, int], following: int = 5, serves: bool = True) -> None:
-        """Answer requests for `seconds` or until a gap is reported. Each link comes with the first seq that it holds."""
+        """Answer requests for `seconds` or until a gap is reported. Each link is paired with its first held seq."""
         for _ in range(round(seconds / 0.25)):
             if self.stage.gaps:
                 return

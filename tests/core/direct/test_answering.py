@@ -1,4 +1,4 @@
-"""What others say to us alone: what the application is told, and how much of it."""
+"""Tests for incoming requests: delivery to the application, deduplication and limits."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ ONE = msgspec.Raw(b"1")
 
 
 class Case(SynchronousTestCase):
-    """One peer whose application answers as the test says, and Alice, who asks it."""
+    """Helpers for a peer with a scripted application, and its requester Alice."""
 
     def setUp(self) -> None:
         self.stage = Stage()
@@ -27,7 +27,7 @@ class Case(SynchronousTestCase):
         self.line = self.stage.befriend(self.alice)
 
     def asked(self) -> list[int]:
-        """The numbers of what the application was asked since this was last called."""
+        """Return the numbers of the requests delivered to the application since the last call."""
         numbers = [each.number for each in self.stage.talked if isinstance(each, Asked)]
         self.stage.talked.clear()
         return numbers
@@ -41,11 +41,10 @@ class Case(SynchronousTestCase):
         return [(frame.n, bytes(frame.value), frame.error) for frame in frames if isinstance(frame, Answer)]
 
 
-class AnswerTests(Case):
-    """Questions and their answers."""
+class ResponseTests(Case):
+    """Requests and their responses."""
 
-    def test_answer(self) -> None:
-        """The application is told who asks what, and its answer goes back, once."""
+    def test_request_is_delivered_and_only_first_response_is_sent(self) -> None:
         self.line.send(Ask(5, msgspec.Raw(b'{"from":3}'), "block"))
         self.assertEqual(self.stage.talked, [Asked(self.alice.peer, 5, "block", b'{"from":3}', True)])
         self.answer(5, b"[4]")
@@ -53,29 +52,25 @@ class AnswerTests(Case):
         self.answer(6)
         self.assertEqual(self.answers(), [(5, b"[4]", "")])
 
-    def test_any_order(self) -> None:
-        """Answers go out when they are ready, whatever was asked before."""
+    def test_responses_are_sent_in_order_of_completion(self) -> None:
         self.line.send(Ask(1, ONE), Ask(2, ONE))
         self.answer(2)
         self.answer(1, error="no")
         self.assertEqual(self.answers(), [(2, b"2", ""), (1, b"2", "no")])
 
-    def test_cancelled(self) -> None:
-        """The application hears that nobody waits any more, and what it answers then goes nowhere."""
+    def test_cancelled_request_is_withdrawn_and_gets_no_response(self) -> None:
         self.line.send(Ask(1, ONE), Cancel(1), Cancel(1), Cancel(9))
         self.assertEqual(self.stage.talked[1:], [Withdrawn(self.alice.peer, 1)])
         self.answer(1)
         self.assertEqual(self.answers(), [])
 
-    def test_killed(self) -> None:
-        """Whose link has broken waits for nothing any more."""
+    def test_broken_link_withdraws_open_requests(self) -> None:
         self.line.send(Ask(1, ONE))
         self.line.close()
         self.assertEqual(self.stage.talked[1:], [Withdrawn(self.alice.peer, 1)])
         self.assertEqual(self.stage.core.answering.open, {})
 
-    def test_link_is_kept(self) -> None:
-        """A link on which somebody waits for an answer stays, and a while longer."""
+    def test_link_stays_open_during_request_and_lingers_afterwards(self) -> None:
         line = self.stage.meet(Puppet(0x11))
         line.send(Ask(1, ONE))
         self.stage.pass_time(5 * KEPT)
@@ -88,8 +83,8 @@ class AnswerTests(Case):
         self.assertEqual(line.ended.reason, Reason.DONE)
 
 
-class AgainTests(Case):
-    """A question that is said again on another link, since the first one has ended kindly."""
+class ResentRequestTests(Case):
+    """Requests that are resent on another link after a graceful close."""
 
     def setUp(self) -> None:
         super().setUp()
@@ -101,16 +96,14 @@ class AgainTests(Case):
         line.send(*(Ask(number, ONE, again=True) for number in numbers))
         return line
 
-    def test_once(self) -> None:
-        """The application hears of it once, and its answer goes to where it was last asked for."""
+    def test_resent_request_is_delivered_once_and_answered_on_new_link(self) -> None:
         self.line.send(Bye("displaced"))
         line = self.again(1, 2, 3)
         self.assertEqual(self.asked(), [3])
         self.answer(1)
         self.assertEqual(self.answers(line), [(1, b"2", "")])
 
-    def test_answered_meanwhile(self) -> None:
-        """An answer that was written to the old link is sent again, be that gone or not."""
+    def test_response_written_to_old_link_is_resent_from_cache(self) -> None:
         self.answer(1)
         self.answers()
         self.assertEqual(self.answers(self.again(1)), [(1, b"2", "")])
@@ -119,16 +112,14 @@ class AgainTests(Case):
         self.assertEqual(self.answers(self.again(2)), [(2, b"2", "")])
         self.assertEqual(self.asked(), [])
 
-    def test_unwritten(self) -> None:
-        """An answer for which the old link had no room is written to the new one."""
+    def test_response_queued_on_congested_link_moves_to_new_link(self) -> None:
         self.line.congest()
         self.answer(1)
         self.assertEqual(self.answers(self.again(1)), [(1, b"2", "")])
         self.line.close()
         self.assertEqual(self.stage.core.answering.open, {})
 
-    def test_without_end(self) -> None:
-        """Who asks again and again, and reads nothing, has a long answer wait for it once."""
+    def test_repeated_resends_queue_large_response_only_once(self) -> None:
         self.answer(1, b'"%b"' % (b"x" * 250_000))
         lines = [self.stage.meet(self.alice) for _ in range(2)]
         for line in lines:
@@ -141,26 +132,23 @@ class AgainTests(Case):
             line.drain()
         self.assertEqual([len(self.answers(line)) for line in lines], [0, 1])
 
-    def test_forgotten(self) -> None:
-        """What was answered so long ago that the answer is lost is not acted upon a second time."""
+    def test_request_with_evicted_response_gets_error_instead_of_redelivery(self) -> None:
         self.answer(1)
         self.stage.core.answering._said.clear()
         [(number, _, error)] = self.answers(self.again(1))
         self.assertEqual((number, self.asked()), (1, []))
         self.assertIn("lost", error)
 
-    def test_never(self) -> None:
-        """If it is not asked again nobody wants to know."""
+    def test_request_that_is_not_resent_is_withdrawn_after_linger(self) -> None:
         self.line.send(Bye("displaced"))
         self.stage.pass_time(KEPT + 1)
         self.assertEqual(self.stage.talked, [Withdrawn(self.alice.peer, 1), Withdrawn(self.alice.peer, 2)])
 
 
-class BoundTests(Case):
-    """How much others may ask."""
+class RequestLimitTests(Case):
+    """The limits on incoming requests."""
 
-    def test_one(self) -> None:
-        """Of one peer so many questions are open; over that it hears that we are busy, and then loses its link."""
+    def test_requests_over_per_peer_limit_get_busy_and_finally_close_link(self) -> None:
         self.line.send(*(Ask(1 + n, ONE) for n in range(OPEN + 1)))
         self.assertEqual(self.asked(), [*range(1, OPEN + 1)])
         self.assertEqual(self.answers(), [(OPEN + 1, b"null", BUSY)])
@@ -172,8 +160,7 @@ class BoundTests(Case):
         assert self.line.ended is not None
         self.assertEqual(self.line.ended.reason, Reason.FLOODING)
 
-    def test_unread(self) -> None:
-        """Who reads no answers gets no further ones, however small its questions are."""
+    def test_unread_responses_count_against_open_request_limit(self) -> None:
         self.line.congest()
         for n in range(2 * OPEN):
             self.line.send(Ask(1 + n, ONE))
@@ -184,24 +171,21 @@ class BoundTests(Case):
         self.assertEqual(len(self.answers()), 2 * OPEN)
         self.assertEqual(self.stage.core.answering.open, {})
 
-    def test_unread_for_ever(self) -> None:
-        """Who goes on asking, and reads nothing at all, costs a bounded memory: its link ends."""
+    def test_requester_that_never_reads_is_disconnected(self) -> None:
         self.line.congest()
         for n in range(1_500):
             self.line.send(Ask(1 + n, ONE))
         assert self.line.ended is not None
         self.assertEqual(self.line.ended.reason, Reason.STUCK)
 
-    def test_all(self) -> None:
-        """Of all peers together so many are open; nobody who asks the first one too many is to blame."""
+    def test_total_open_requests_are_limited_without_penalising_requesters(self) -> None:
         lines = [self.stage.meet(Puppet(0x20 + n)) for n in range(OPEN_ALL // OPEN + 1)]
         for line in lines:
             line.send(*(Ask(1 + n, ONE) for n in range(OPEN)))
         self.assertEqual(len(self.asked()), OPEN_ALL)
         self.assertEqual([line.ended for line in lines], [None] * len(lines))
 
-    def test_bytes(self) -> None:
-        """An answer for which there is no memory is none."""
+    def test_response_over_byte_limit_is_replaced_by_busy_error(self) -> None:
         self.line.congest()
         self.stage.core.answering._bytes = 2**26 - 5
         self.line.send(Ask(1, ONE), Ask(2, ONE))
@@ -210,13 +194,12 @@ class BoundTests(Case):
         self.assertEqual(self.answers(), [(1, b"null", BUSY)])
 
 
-class PairTests(SynchronousTestCase):
-    """Two real cores, whose links end at any time."""
+class LinkChurnTests(SynchronousTestCase):
+    """Two real cores whose links can close at any time."""
 
     @settings(deadline=None)
     @given(st.lists(st.integers(0, 30), max_size=60))
-    def test_displaced_at_any_time(self, choices: list[int]) -> None:
-        """Whenever a link is ended for another one, each question is heard once, in order, and has its answer."""
+    def test_requests_are_delivered_once_in_order_and_answered_despite_displacements(self, choices: list[int]) -> None:
         pair = Pair(met=True)
         one, two = pair.ends
         pair.dial_each_other()

@@ -1,4 +1,4 @@
-"""Messages and questions to one peer: how they go out, and what comes of them."""
+"""Tests for outgoing requests and direct messages."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ NEW = "p2p=2"
 
 
 def talker(number: int) -> Puppet:
-    """A peer that knows these frames."""
+    """Return a puppet whose release supports requests."""
     puppet = Puppet(number)
     puppet.more = NEW
     return puppet
 
 
 class Case(SynchronousTestCase):
-    """One peer that asks, and Bob, who answers as the test says."""
+    """Helpers for a requesting peer and a scripted responder, Bob."""
 
     def setUp(self) -> None:
         self.stage, self.bob = Stage(), talker(0x10)
@@ -37,7 +37,7 @@ class Case(SynchronousTestCase):
         return self.key
 
     def know(self, puppet: Puppet) -> None:
-        """Its record is in the directory."""
+        """Add the record of `puppet` to the directory."""
         teller = self.stage.meet(Puppet(0x70))
         teller.send(wire.JoinedInNetwork(puppet.record()))
         teller.close()
@@ -51,11 +51,10 @@ class Case(SynchronousTestCase):
         return told
 
 
-class AskTests(Case):
-    """Questions to a neighbour, and to one who has to be dialled."""
+class SendRequestTests(Case):
+    """Requests to a neighbour, and to a peer that has to be dialled."""
 
-    def test_neighbour(self) -> None:
-        """A neighbour is asked on its link, and its answer is the asker's, once."""
+    def test_request_uses_neighbour_link_and_only_first_response_counts(self) -> None:
         line = self.stage.befriend(self.bob)
         key = self.ask(b'{"a":1}')
         [ask] = self.asks(line)
@@ -64,8 +63,7 @@ class AskTests(Case):
         self.assertEqual(self.stage.talked, [Answered(key, b"[2]")])
         self.assertEqual(self.stage.counts["answer_unasked"], 1)
 
-    def test_dialled(self) -> None:
-        """Who is no neighbour is dialled at its own address, and the link serves the next question, too."""
+    def test_non_neighbour_is_dialled_and_link_is_reused(self) -> None:
         self.know(self.bob)
         self.stage.take_dials()
         self.ask(b"1")
@@ -87,8 +85,7 @@ class AskTests(Case):
         assert line.ended is not None
         self.assertEqual(line.ended.reason, Reason.DONE)
 
-    def test_window(self) -> None:
-        """So many questions are open at a time; the next ones go out in order, as answers come."""
+    def test_requests_beyond_window_are_sent_in_order_as_responses_arrive(self) -> None:
         line = self.stage.befriend(self.bob)
         for n in range(UNDER_WAY + 3):
             self.ask(b"%d" % n)
@@ -97,8 +94,7 @@ class AskTests(Case):
         line.send(Answer(asks[5].n), Answer(asks[0].n))
         self.assertEqual([int(bytes(ask.value)) for ask in self.asks(line)], [UNDER_WAY, UNDER_WAY + 1])
 
-    def test_slow_reader(self) -> None:
-        """What a neighbour does not read waits, and is written in order once it reads again."""
+    def test_requests_wait_on_congested_link_and_are_sent_in_order(self) -> None:
         line = self.stage.befriend(self.bob)
         line.congest()
         for n in range(3):
@@ -108,11 +104,10 @@ class AskTests(Case):
         self.assertEqual([bytes(ask.value) for ask in self.asks(line)], [b"0", b"1", b"2"])
 
 
-class OtherDialTests(Case):
-    """Its peer is being dialled already, for something else; no time-out helps a message."""
+class ConcurrentDialTests(Case):
+    """The peer is already being dialled for another purpose, and the message has no timeout to fall back on."""
 
-    def test_for_pieces(self) -> None:
-        """A link for pieces of files carries no questions, so another one is made."""
+    def test_second_link_is_dialled_if_first_is_for_transfer(self) -> None:
         self.stage.core.transfers.is_able = True
         self.know(self.bob)
         self.stage.take_dials()
@@ -128,7 +123,7 @@ class OtherDialTests(Case):
         self.assertEqual((len(self.asks(line)), self.asks(pieces)), (1, []))
 
     def dialled_back(self) -> Dial:
-        """Bob was a neighbour for a moment, and is asked something while he is dialled back."""
+        """Send Bob, a former neighbour, a message while his dial-back is pending. Return that dial."""
         line = befriend(self.stage, self.bob, self.bob.address[0])
         self.stage.pass_time(12)
         [dial] = [dial for dial in self.stage.take_dials() if (dial.host, dial.port) == self.bob.address]
@@ -137,25 +132,22 @@ class OtherDialTests(Case):
         self.assertEqual(self.stage.take_dials(), [])
         return dial
 
-    def test_back(self) -> None:
-        """A link by which a neighbour was dialled back ends at once, so another one is made."""
+    def test_second_link_is_dialled_if_first_is_dial_back(self) -> None:
         self.stage.connect(self.bob, self.dialled_back()).shake_hands()
         [dial] = self.stage.take_dials()
         line = self.stage.connect(self.bob, dial)
         line.shake_hands()
         self.assertEqual(len(self.asks(line)), 1)
 
-    def test_back_in_vain(self) -> None:
-        """Where that dial finds nobody the peer is away."""
+    def test_failed_dial_back_fails_message_as_away(self) -> None:
         self.stage.fail(self.dialled_back())
         self.assertEqual(self.faults(), [Fault.AWAY])
 
 
-class FaultTests(Case):
-    """What else may come of a question."""
+class RequestFailureTests(Case):
+    """The ways in which a request can fail."""
 
-    def test_unknown_gone_old(self) -> None:
-        """Nobody is dialled who is unknown, has left, or runs an older version; each is said at once."""
+    def test_unknown_departed_or_old_peer_fails_immediately_without_dial(self) -> None:
         old, gone = Puppet(0x11), talker(0x12)
         self.know(old)
         self.know(gone)
@@ -167,15 +159,13 @@ class FaultTests(Case):
         self.assertEqual(self.faults(), [Fault.AWAY, Fault.AWAY, Fault.REFUSED])
         self.assertEqual(self.stage.take_dials(), [])
 
-    def test_old_neighbour(self) -> None:
-        """An older neighbour gets no frame that it does not know."""
+    def test_request_to_neighbour_of_older_release_is_refused_locally(self) -> None:
         line = self.stage.befriend(Puppet(0x11))
         self.ask(peer=line.puppet.peer)
         self.assertEqual(self.faults(), [Fault.REFUSED])
         self.assertEqual(self.asks(line), [])
 
-    def test_left_out(self) -> None:
-        """Whom our own lists leave out is not asked, also not through others, and it is said why."""
+    def test_peer_excluded_by_local_lists_is_neither_dialled_nor_relayed_to(self) -> None:
         home = Home(0x12, self.bob.peer)
         line = befriend(self.stage, self.bob, self.bob.address[0])
         line.send(wire.JoinedInNetwork(home.record()))
@@ -189,12 +179,13 @@ class FaultTests(Case):
                 self.ask(peer=peer)
                 [told] = self.stage.talked
                 assert isinstance(told, Answered)
-                self.assertEqual((told.fault, told.why), (Fault.AWAY, "The lists of this peer leave it out."))
+                self.assertEqual(
+                    (told.fault, told.why), (Fault.AWAY, "The local allow or deny list excludes the peer.")
+                )
                 self.faults()
             self.assertEqual((line.take_kind(wire.Letter), self.stage.take_dials()), ([], []))
 
-    def test_in_vain(self) -> None:
-        """Where nobody answers the dial nothing was sent, and the next question is told so without another one."""
+    def test_failed_dial_fails_this_request_and_the_next_as_away(self) -> None:
         self.know(self.bob)
         self.stage.take_dials()
         self.ask()
@@ -203,8 +194,7 @@ class FaultTests(Case):
         self.assertEqual(self.faults(), [Fault.AWAY, Fault.AWAY])
         self.assertNotIn(self.bob.peer, self.stage.core.asking.talks)
 
-    def test_somebody_else(self) -> None:
-        """Where somebody else is at its address the question is not for him."""
+    def test_request_is_not_sent_to_different_peer_at_address(self) -> None:
         self.know(self.bob)
         self.stage.take_dials()
         self.ask()
@@ -213,8 +203,7 @@ class FaultTests(Case):
         self.assertEqual(self.faults(), [Fault.AWAY])
         self.assertEqual(self.asks(line), [])
 
-    def test_late(self) -> None:
-        """Without an answer in time the question is withdrawn there, and an answer that comes later is nobody's."""
+    def test_timeout_cancels_request_and_late_response_is_ignored(self) -> None:
         line = self.stage.befriend(self.bob)
         self.ask(timeout=5.0)
         [ask] = self.asks(line)
@@ -224,8 +213,7 @@ class FaultTests(Case):
         line.send(Answer(ask.n))
         self.assertEqual(self.faults(), [])
 
-    def test_cancelled(self) -> None:
-        """Who cancels hears no more of it; what was not sent yet never is."""
+    def test_cancel_notifies_peer_only_of_requests_already_sent(self) -> None:
         line = self.stage.befriend(self.bob)
         keys = [self.ask() for _ in range(UNDER_WAY + 1)]
         asks = self.asks(line)
@@ -234,8 +222,7 @@ class FaultTests(Case):
         self.assertEqual(line.take_all(), [Cancel(asks[0].n)])
         self.assertEqual(self.faults(), [])
 
-    def test_killed(self) -> None:
-        """A link that breaks leaves it open whether a question has arrived; it is not asked again."""
+    def test_broken_link_fails_request_as_lost_without_retry(self) -> None:
         self.know(self.bob)
         line = self.stage.befriend(self.bob)
         self.ask()
@@ -244,19 +231,17 @@ class FaultTests(Case):
         self.stage.pass_time(0.1)
         self.assertNotIn(self.bob.peer, self.stage.core.asking.talks)
 
-    def test_refused(self) -> None:
-        """Who has no answer says why."""
+    def test_error_response_is_reported_as_refused_with_its_text(self) -> None:
         line = self.stage.befriend(self.bob)
         key = self.ask()
         line.send(Answer(self.asks(line)[0].n, error="no such block"))
         self.assertEqual(self.stage.talked, [Answered(key, b"null", Fault.REFUSED, "no such block")])
 
 
-class AgainTests(Case):
-    """A neighbour that makes room for somebody else is still there."""
+class RetryTests(Case):
+    """Requests are resent after a graceful close, because the peer is still running."""
 
-    def test_displaced(self) -> None:
-        """What was open on the link that it has ended is said again on the next one, and marked so."""
+    def test_open_request_is_resent_on_next_link_and_marked_as_repeat(self) -> None:
         line = self.stage.befriend(self.bob)
         self.ask(b"7")
         [first] = self.asks(line)
@@ -270,8 +255,7 @@ class AgainTests(Case):
         second.send(Answer(first.n))
         self.assertEqual(self.faults(), [None])
 
-    def test_for_ever(self) -> None:
-        """Who ends each link under a question has had it, or not; it is not asked for ever."""
+    def test_request_fails_as_lost_after_too_many_closed_links(self) -> None:
         self.know(self.bob)
         line = self.stage.befriend(self.bob)
         self.ask(timeout=None)

@@ -1,4 +1,4 @@
-"""Letters: a door passes on what is for its guests, and a peer at home reads what is for it."""
+"""Tests for relayed messages: forwarding by the relay, and receiving behind NAT."""
 
 from __future__ import annotations
 
@@ -22,14 +22,14 @@ ONE = msgspec.Raw(b"1")
 
 
 def sealed(writer: Puppet, reader: str, frame: wire.Frame, life: int, network: str = NETWORK) -> Letter:
-    """A letter as a peer writes it."""
+    """Return a relayed message with `frame`, encrypted for `reader`."""
     box = writer.signer.seal(reader, wire.letter_head(network, life, 1) + wire.encode(frame))
     assert box is not None
     return Letter(reader, writer.peer, base64.b64encode(box).decode())
 
 
 class Case(SynchronousTestCase):
-    """One peer; Alice is a neighbour at home, Bob has just dialled."""
+    """Helpers for a peer with a NATed neighbour, Alice, and an inbound link from Bob."""
 
     def setUp(self) -> None:
         self.stage = Stage()
@@ -40,11 +40,10 @@ class Case(SynchronousTestCase):
         self.home.take()
 
 
-class DoorTests(Case):
-    """It is a door of Alice's."""
+class RelayForwardingTests(Case):
+    """The local peer is Alice's relay."""
 
-    def test_passes_on(self) -> None:
-        """What Bob writes to Alice arrives there as it was, and her answer at Bob."""
+    def test_messages_are_forwarded_unchanged_in_both_directions(self) -> None:
         letter = Letter(self.alice.peer, self.bob.peer, "anything")
         self.line.send(letter)
         self.assertEqual(self.home.take(), [letter])
@@ -52,13 +51,11 @@ class DoorTests(Case):
         self.home.send(answer)
         self.assertEqual(self.line.take(), [answer])
 
-    def test_returned(self) -> None:
-        """Whoever writes to a peer that has no link with the door hears so."""
+    def test_message_for_unconnected_peer_is_returned(self) -> None:
         self.line.send(Letter("55" * 32, self.bob.peer, ""))
         self.assertEqual(self.line.take(), [Returned("55" * 32)])
 
-    def test_to_itself(self) -> None:
-        """Whoever writes to itself gets the letter back, also by another link, and can end its links without harm."""
+    def test_message_to_self_is_returned_and_leaves_no_state(self) -> None:
         second = self.stage.meet(self.alice, baseline=False, host="20.1.1.1")
         for line in (self.home, second):
             line.send(Letter(self.alice.peer, self.alice.peer, ""))
@@ -67,31 +64,27 @@ class DoorTests(Case):
             line.close()
         self.assertEqual(self.stage.core.letters._pairs, {})
 
-    def test_strangers(self) -> None:
-        """Two strangers get nothing passed on: a door serves its neighbours."""
+    def test_message_between_two_non_neighbours_is_returned(self) -> None:
         carol = Puppet(0x30)
         carol.more = "p2p=2"
         other = self.stage.meet(carol)
         self.line.send(Letter(carol.peer, self.bob.peer, ""))
         self.assertEqual((other.take(), self.line.take()), ([], [Returned(carol.peer)]))
 
-    def test_old(self) -> None:
-        """A neighbour of an older version gets no frame that it does not know."""
+    def test_message_for_neighbour_of_older_release_is_returned(self) -> None:
         old = self.stage.befriend(Puppet(0x30))
         old.take()
         self.line.send(Letter(old.puppet.peer, self.bob.peer, ""))
         self.assertEqual((old.take(), self.line.take()), ([], [Returned(old.puppet.peer)]))
 
-    def test_forged(self) -> None:
-        """Nobody writes in another one's name; who tries it for long loses its link."""
+    def test_messages_with_forged_origin_are_dropped_and_finally_close_link(self) -> None:
         for _ in range(2_100):
             self.line.send(Letter(self.alice.peer, "55" * 32, ""))
         self.assertEqual(self.home.take(), [])
         assert self.line.ended is not None
         self.assertEqual(self.line.ended.reason, Reason.FLOODING)
 
-    def test_slow_reader(self) -> None:
-        """For a guest that reads nothing a few megabytes are kept; then letters come back."""
+    def test_large_messages_for_slow_reader_are_queued_up_to_limit_then_returned(self) -> None:
         self.home.congest()
         letter = Letter(self.alice.peer, self.bob.peer, "x" * 300_000)
         for _ in range(30):
@@ -100,11 +93,10 @@ class DoorTests(Case):
         self.assertEqual({*returned}, {Returned(self.alice.peer)})
         self.assertGreater(len(returned), 10)
         self.home.drain()
-        self.stage.pass_time(1.5)  # the relay rate applies
+        self.stage.pass_time(1.5)  # The relay rate applies.
         self.assertEqual(len(self.home.take()) + len(returned), 30)
 
-    def test_many_short(self) -> None:
-        """Nor do many short ones cost a guest its door, if it reads slowly."""
+    def test_many_short_messages_do_not_close_link_of_slow_reader(self) -> None:
         self.home.congest()
         letter = Letter(self.alice.peer, self.bob.peer, "")
         for _ in range(30):
@@ -116,8 +108,7 @@ class DoorTests(Case):
         self.stage.pass_time(1)
         self.assertEqual(len(self.home.take()) + len(returned), 1_500)
 
-    def test_link_ends(self) -> None:
-        """When a guest's link ends, those who have written to it hear so, and why: they have no other sign of it."""
+    def test_correspondents_are_notified_with_reason_when_client_link_closes(self) -> None:
         self.line.send(Letter(self.alice.peer, self.bob.peer, ""))
         others = [self.stage.meet(Puppet(number)) for number in (0x30, 0x31)]
         self.home.send(wire.Bye("displaced"))
@@ -126,16 +117,16 @@ class DoorTests(Case):
         self.line.close()
         self.assertEqual({*map(len, self.stage.core.letters._pairs.values())}, set())
 
-    def test_several_links(self) -> None:
-        """An answer goes by the link on which was asked, since the writer asks again if that one ends, and no other."""
+    def test_response_uses_link_that_carried_request(self) -> None:
+        """The sender retries only if that link closes."""
         later = self.stage.meet(self.bob)
         self.line.send(Letter(self.alice.peer, self.bob.peer, "question"))
         answer = Letter(self.bob.peer, self.alice.peer, "answer")
         self.home.send(answer)
         self.assertEqual((self.line.take_kind(Letter), later.take_kind(Letter)), ([answer], []))
 
-    def test_link_for_pieces(self) -> None:
-        """No letter goes by a link that is for pieces of files by now, and those who have written there hear so."""
+    def test_link_that_becomes_transfer_link_carries_no_more_messages(self) -> None:
+        """Its correspondents are notified."""
         self.stage.core.transfers.is_able = True
         later = self.stage.meet(self.bob)
         later.send(Letter(self.alice.peer, self.bob.peer, "question"), Pieces())
@@ -145,15 +136,13 @@ class DoorTests(Case):
         self.home.send(answer)
         self.assertEqual((self.line.take_kind(Letter), later.take()), ([answer], []))
 
-    def test_older_link(self) -> None:
-        """A peer whose last link has ended is written to by one that was there before."""
+    def test_older_link_is_used_after_newest_one_closes(self) -> None:
         self.stage.meet(self.bob).close()
         letter = Letter(self.bob.peer, self.alice.peer, "hello")
         self.home.send(letter)
         self.assertEqual(self.line.take_kind(Letter), [letter])
 
-    def test_many_writers(self) -> None:
-        """Of those who have written to a guest the last hundred are told, and nothing is kept of the others."""
+    def test_only_last_hundred_correspondents_are_tracked_and_notified(self) -> None:
         lines = []
         for number in range(0x81, 0x81 + 110):
             writer = Puppet(number)
@@ -165,8 +154,8 @@ class DoorTests(Case):
         self.assertEqual(sum(map(len, self.stage.core.letters._pairs.values())), 0)
 
 
-class ReaderTests(Case):
-    """Alice is its door, and Carol writes to it."""
+class RelayedReceiveTests(Case):
+    """Carol sends messages to the local peer through Alice."""
 
     def setUp(self) -> None:
         super().setUp()
@@ -179,7 +168,7 @@ class ReaderTests(Case):
         return numbers
 
     def read(self, line: Line) -> list[wire.Frame | None]:
-        """What the letters say that were written on a line."""
+        """Decrypt the relayed messages sent on `line`, and return their frames."""
         frames = []
         for letter in line.take_kind(Letter):
             assert isinstance(letter, Letter)
@@ -187,23 +176,21 @@ class ReaderTests(Case):
             frames.append(wire.decode(wire.read_letter(NETWORK, box or b"")[2]))
         return frames
 
-    def test_answer(self) -> None:
-        """A question in a letter is answered by one, through the same door."""
+    def test_relayed_request_is_answered_through_same_relay(self) -> None:
         self.home.send(sealed(self.carol, OWN, Ask(7, ONE), self.life))
         self.assertEqual(self.asked(), [7])
         self.stage.perform(self.stage.core.answer(self.carol.peer, 7, b"2", "", self.stage.now))
         self.assertEqual(self.read(self.home), [Answer(7, msgspec.Raw(b"2"))])
 
-    def test_writer_goes_on(self) -> None:
-        """A question stays open where a link of its writer with the door has ended: it may have come by another one."""
+    def test_request_stays_open_after_senders_link_to_relay_closes_gracefully(self) -> None:
+        """The request may have arrived on the sender's next link."""
         for number, reason in enumerate(("done", "displaced", "replaced"), 1):
             self.home.send(sealed(self.carol, OWN, Ask(number, ONE), self.life))
             self.home.send(Returned(self.carol.peer, reason))
             self.stage.perform(self.stage.core.answer(self.carol.peer, number, b"2", "", self.stage.now))
             self.assertEqual(self.read(self.home), [Answer(number, msgspec.Raw(b"2"))])
 
-    def test_once(self) -> None:
-        """A door that sends a letter again, now or later, has it heard once."""
+    def test_replayed_request_is_delivered_once(self) -> None:
         letters = [sealed(self.carol, OWN, Ask(n, ONE), self.life) for n in (7, 8)]
         self.home.send(*letters, *letters)
         self.assertEqual(self.asked(), [7, 8])
@@ -214,15 +201,14 @@ class ReaderTests(Case):
         self.assertEqual(self.asked(), [])
 
     def write_as(self, number: int, life: int) -> None:
-        """Somebody whom nobody knows asks: the door can write such letters, too."""
+        """Deliver and answer a request from an invented peer, which the relay itself could forge."""
         writer = Puppet(0x30)
         writer.signer = CheapSigner(f"{number:064x}")
         writer.peer = writer.signer.peer
         self.home.send(sealed(writer, OWN, Ask(7, ONE), life))
         self.stage.perform(self.stage.core.answer(writer.peer, 7, b"2", "", self.stage.now))
 
-    def test_once_after_many_others(self) -> None:
-        """A letter is heard once also where its writer has asked nothing while very many others have."""
+    def test_replay_is_rejected_after_many_other_requesters(self) -> None:
         self.patch(answering, "_ASKERS", 10)
         self.patch(answering, "_PACKED", 20)
         letter = sealed(self.carol, OWN, Ask(7, ONE), self.life)
@@ -241,8 +227,7 @@ class ReaderTests(Case):
         self.home.send(sealed(self.carol, OWN, Ask(8, ONE), self.stage.core.membership.own.incarnation))
         self.assertEqual(self.asked(), [8])
 
-    def test_once_after_restarts(self) -> None:
-        """A letter of an earlier life of its writer is heard once, too, whatever that has asked since."""
+    def test_replay_from_earlier_run_of_sender_is_rejected(self) -> None:
         letter = sealed(self.carol, OWN, Ask(2**50, ONE), self.life)
         self.home.send(letter)
         for first in (2**40, 2**51):
@@ -255,15 +240,14 @@ class ReaderTests(Case):
         self.home.send(letter)
         self.assertEqual(self.asked(), [])
 
-    def test_behind_later_ones(self) -> None:
-        """A door may return a letter and pass on the next one. What it has returned comes by another one."""
+    def test_resent_request_is_delivered_after_later_ones(self) -> None:
+        """A relay may return one message and forward the next. The returned one is resent through another relay."""
         self.home.send(*[sealed(self.carol, OWN, Ask(n, ONE), self.life) for n in (7, 9)])
         self.assertEqual(self.asked(), [7, 9])
         self.line.send(*[sealed(self.carol, OWN, Ask(n, ONE, again=True), self.life) for n in (7, 8, 9)])
         self.assertEqual(self.asked(), [8])
 
-    def test_clock_put_right(self) -> None:
-        """Its records count from an earlier time on once its clock was put right, and so do letters."""
+    def test_request_is_accepted_after_clock_is_corrected_backwards(self) -> None:
         self.stage.core.clock_set(-10 * 86_400)
         self.stage.pass_time(1)
         now = self.stage.core.membership.own.incarnation
@@ -271,8 +255,7 @@ class ReaderTests(Case):
         self.home.send(sealed(self.carol, OWN, Ask(7, ONE), now))
         self.assertEqual(self.asked(), [7])
 
-    def test_busy(self) -> None:
-        """However many have asked, the next one hears that they are too many."""
+    def test_relayed_request_over_total_limit_gets_busy_error(self) -> None:
         for number in range(OPEN_ALL):
             writer = Puppet(0x30)
             writer.signer = CheapSigner(f"{number:064x}")
@@ -283,8 +266,7 @@ class ReaderTests(Case):
         self.home.send(sealed(self.carol, OWN, Ask(7, ONE), self.life))
         self.assertEqual(self.read(self.home), [Answer(7, msgspec.Raw(b"null"), BUSY)])
 
-    def test_denied(self) -> None:
-        """A list holds for letters, too: whom it leaves out is told so, and is not written to."""
+    def test_sender_excluded_by_access_lists_gets_error(self) -> None:
         for access in (
             Access(deny=PeerList.of([self.carol.peer])),
             Access(allow=PeerList.of([self.alice.peer, self.bob.peer])),
@@ -297,8 +279,7 @@ class ReaderTests(Case):
             assert isinstance(answer, Answer)
             self.assertIn("does not admit", answer.error)
 
-    def test_not_for_it(self) -> None:
-        """Letters for another life, of another network, or by somebody else are not read, nor is what is no letter."""
+    def test_stale_foreign_or_corrupt_messages_are_counted_and_dropped(self) -> None:
         good = sealed(self.carol, OWN, Ask(7, ONE), self.life)
         for letter in (
             sealed(self.carol, OWN, wire.Cancel(7), self.life - 1),
@@ -313,8 +294,8 @@ class ReaderTests(Case):
         self.assertEqual(self.stage.counts["letters_unread"], 6)
         self.assertEqual(self.read(self.home), [])
 
-    def test_restarted(self) -> None:
-        """Whoever asks a peer that was restarted meanwhile hears so: without a time limit they would wait for ever."""
+    def test_request_for_earlier_run_gets_restarted_error(self) -> None:
+        """A sender without a timeout would otherwise wait for ever."""
         self.home.send(sealed(self.carol, OWN, Ask(7, ONE), self.life - 1))
         self.assertEqual(self.asked(), [])
         [answer] = self.read(self.home)

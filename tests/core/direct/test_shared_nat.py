@@ -54,7 +54,7 @@ class SharedNatTests(SynchronousTestCase):
         self.assertNotIn(Kind.FAILED, {change.kind for peer in self.world.peers for change in peer.changes})
 
     def test_piece_link_is_direct_within_one_lan(self) -> None:
-        """Two laptops in one home do not send files through the server."""
+        """Two laptops on one LAN do not send files through the server."""
         self.build(Routers())
         [handed] = self.carry(give=False)
         self.assertEqual((bool(handed.link), self.server.core.doorkeeper.relays), (True, 0))

@@ -1,4 +1,4 @@
-"""The relay rate applies to file data in forwarded letters."""
+"""Tests for applying the relay rate to file data in forwarded messages."""
 
 from __future__ import annotations
 
@@ -23,16 +23,16 @@ class ThrottleTests(SynchronousTestCase):
         self.ann, self.bob, self.eve = (befriend(self.stage, home, home.router) for home in homes)
 
     def send(self, sender: Line, recipient: Line, *sizes: int) -> None:
-        """Send letters of these sizes."""
+        """Send relayed messages of the given sizes."""
         for size in sizes:
             sender.send(Letter(recipient.puppet.peer, sender.puppet.peer, "x" * size))
 
     def received(self, line: Line) -> list[int]:
-        """Return the sizes of the letters that have arrived since the last call."""
+        """Return the sizes of the messages that have arrived since the last call."""
         return [len(letter.box) for letter in line.take_kind(Letter)]
 
-    def test_large_letters_share_the_relay_rate(self) -> None:
-        """Two transfers together get the rate, plus one letter each, and lose nothing."""
+    def test_large_messages_share_the_relay_rate(self) -> None:
+        """Two transfers together get the rate, plus one message each, and lose nothing."""
         self.start()
         self.send(self.ann, self.bob, *[LARGE] * 8)
         self.send(self.bob, self.eve, *[LARGE] * 8)
@@ -48,7 +48,7 @@ class ThrottleTests(SynchronousTestCase):
         self.send(self.ann, self.bob, *[LARGE] * 4)
         self.assertEqual(self.received(self.bob), [LARGE] * 4)
 
-    def test_short_letter_waits_only_for_letters_of_its_own_sender(self) -> None:
+    def test_short_message_waits_only_for_messages_of_its_own_sender(self) -> None:
         """Messages of one sender keep their order, and another peer's file does not delay a message."""
         self.start()
         self.send(self.ann, self.bob, LARGE, LARGE, 1)
@@ -67,7 +67,7 @@ class ThrottleTests(SynchronousTestCase):
         self.stage.pass_time(6)
         self.assertEqual((self.ann.take_kind(Returned), self.received(self.bob)), ([], [LARGE] * 40))
 
-    def test_full_queue_returns_letters(self) -> None:
+    def test_full_queue_returns_messages(self) -> None:
         """The relay holds a few megabytes for one recipient, and still forwards another peer's message."""
         self.start()
         self.send(self.ann, self.bob, *[LARGE] * 30)
@@ -79,7 +79,7 @@ class ThrottleTests(SynchronousTestCase):
         self.assertEqual(1 + len(self.received(self.bob)) + returned, 30)
 
     def test_queue_of_a_closed_link_uses_no_rate(self) -> None:
-        """Letters for a peer that has gone do not slow down other transfers."""
+        """Messages for a peer that has gone do not slow down other transfers."""
         self.start()
         self.send(self.ann, self.bob, *[LARGE] * 10)
         self.bob.close()

@@ -1,4 +1,4 @@
-"""Links for pieces of files: who gets one, and what becomes of it."""
+"""Tests for transfer links: set-up, handover and slot limits."""
 
 from __future__ import annotations
 
@@ -13,15 +13,15 @@ from twisted_p2p.core.direct.transfers import TAKEN, TAKEN_OF
 from twisted_p2p.core.files.frames import Pieces
 
 
-class TransferTests(SynchronousTestCase):
-    """One peer, whose shell takes links over, and Bob."""
+class TransferLinkTests(SynchronousTestCase):
+    """Bob and a peer whose shell can take over links."""
 
     def setUp(self) -> None:
         self.stage, self.bob = Stage(), talker(0x10)
         self.stage.core.transfers.is_able = True
 
     def know(self, puppet: Puppet) -> None:
-        """Its record is in the directory."""
+        """Add the record of `puppet` to the directory."""
         teller = self.stage.meet(Puppet(0x70))
         teller.send(wire.JoinedInNetwork(puppet.record()))
         teller.close()
@@ -29,8 +29,7 @@ class TransferTests(SynchronousTestCase):
     def carry(self, peer: str, give: bool = False) -> None:
         self.stage.perform(self.stage.core.carry(peer, give, self.stage.now))
 
-    def test_both_ways(self) -> None:
-        """Two peers may want pieces of each other at the same time: each gets a link of its own for that."""
+    def test_simultaneous_upload_and_download_each_get_their_own_link(self) -> None:
         self.know(self.bob)
         self.stage.take_dials()
         for give in (False, True):
@@ -38,7 +37,7 @@ class TransferTests(SynchronousTestCase):
         self.assertEqual(self.handed(), [])
         got = []
         for _ in range(10):
-            # It is also dialled to be a neighbour.
+            # Bob is also dialled as a neighbour candidate.
             for dial in [dial for dial in self.stage.take_dials() if (dial.host, dial.port) == self.bob.address]:
                 line = self.stage.connect(self.bob, dial)
                 line.shake_hands()
@@ -54,7 +53,7 @@ class TransferTests(SynchronousTestCase):
         return told
 
     def dialled(self, give: bool = False, finds: Puppet | None = None) -> Line:
-        """The core has dialled Bob for this, and the link is open."""
+        """Let the core dial Bob for a transfer, and return the open link."""
         self.know(self.bob)
         self.stage.take_dials()
         self.carry(self.bob.peer, give)
@@ -63,8 +62,7 @@ class TransferTests(SynchronousTestCase):
         line.shake_hands()
         return line
 
-    def test_dialled(self) -> None:
-        """It says what the link is for, and hands it over once the other end agrees."""
+    def test_outbound_link_is_handed_over_after_peer_confirms(self) -> None:
         for give in (False, True):
             self.setUp()
             line = self.dialled(give)
@@ -78,11 +76,10 @@ class TransferTests(SynchronousTestCase):
             line.close()
             self.assertEqual(self.handed(), [])
 
-    def test_failed(self) -> None:
-        """Whoever waits for a link hears that there will be none."""
+    def test_every_kind_of_failure_is_reported_to_shell(self) -> None:
         failed = [HandOver(0, self.bob.peer, give=False, is_ours=True)]
         self.carry(self.bob.peer)
-        self.assertEqual(self.handed(), failed, "nobody knows Bob")
+        self.assertEqual(self.handed(), failed, "Bob is not in the directory")
         self.know(self.bob)
         self.carry(self.bob.peer)
         self.stage.fail(self.stage.take_dials()[-1])
@@ -95,16 +92,14 @@ class TransferTests(SynchronousTestCase):
                 line.send(wire.Bye(Reason.TOO_MANY.value))
             self.assertEqual(self.handed(), failed)
 
-    def test_old(self) -> None:
-        """A peer of an older version is not dialled for this."""
+    def test_peer_of_older_release_is_not_dialled(self) -> None:
         old = Puppet(0x20)
         self.know(old)
         self.stage.take_dials()
         self.carry(old.peer)
         self.assertEqual((self.stage.take_dials(), len(self.handed())), ([], 1))
 
-    def test_asked(self) -> None:
-        """Who asks for such a link gets it, up to some of one peer, and some in all."""
+    def test_inbound_links_are_accepted_up_to_per_peer_limit(self) -> None:
         for give in (False, True):
             line = self.stage.meet(self.bob)
             line.send(Pieces(give))
@@ -114,14 +109,13 @@ class TransferTests(SynchronousTestCase):
             self.assertEqual(self.take(self.bob).ended is None, number < TAKEN_OF)
 
     def take(self, puppet: Puppet, host: str = "") -> Line:
-        """Somebody asks for such a link."""
+        """Let `puppet` request a transfer link."""
         line = self.stage.meet(puppet, host=host)
         line.send(Pieces())
         self.assertEqual(line.ended is None, len(self.handed()) == 1)
         return line
 
-    def test_full(self) -> None:
-        """Where all places are in use, and nobody has more than others, a newcomer has to wait."""
+    def test_inbound_link_is_refused_while_all_slots_are_evenly_used(self) -> None:
         lines = [self.take(talker(number), f"10.0.{number}.1") for number in range(1, TAKEN + 1)]
         self.assertTrue(self.stage.core.transfers.is_full)
         late = self.take(talker(0x81), "10.0.200.1")
@@ -130,8 +124,7 @@ class TransferTests(SynchronousTestCase):
         lines[5].close()
         self.assertIsNone(self.take(talker(0x82), "10.0.200.1").ended)
 
-    def test_unused(self) -> None:
-        """Who takes no pieces makes room, the one first that has taken none for longest, wherever it is."""
+    def test_longest_unused_link_is_evicted_first(self) -> None:
         lines = [self.take(talker(number), "10.0.0.1") for number in range(1, TAKEN + 1)]
         for number, is_unused in ((3, True), (7, True), (9, True), (3, False)):
             self.stage.perform(self.stage.core.set_unused(lines[number].number, is_unused, self.stage.now))
@@ -141,16 +134,14 @@ class TransferTests(SynchronousTestCase):
             self.assertEqual([line for line in lines if line.ended], [lines[each] for each in (7, 9) if each <= number])
         self.assertIsNotNone(self.take(talker(0x90), "10.0.0.1").ended)
 
-    def test_many_keys_of_one_party(self) -> None:
-        """One party takes places of others neither by many keys nor by many addresses: it gives its own."""
+    def test_party_with_many_keys_or_addresses_loses_slot_to_newcomer(self) -> None:
         for host in ("10.0.0.1", "10.0.0.{}"):
             self.setUp()
             lines = [self.take(talker(number), host.format(number)) for number in range(1, TAKEN + 1)]
             self.assertIsNone(self.take(talker(0x81), "10.9.0.1").ended)
             self.assertEqual([line for line in lines if line.ended], lines[:1])
 
-    def test_refused(self) -> None:
-        """A neighbour's link stays what it is, and a shell without files takes none."""
+    def test_transfer_is_refused_on_neighbour_link_or_without_shell_support(self) -> None:
         line = self.stage.befriend(self.bob)
         line.send(Pieces())
         assert line.ended is not None
@@ -161,8 +152,7 @@ class TransferTests(SynchronousTestCase):
         assert line.ended is not None
         self.assertEqual((line.ended.reason, self.handed()), (Reason.DONE, []))
 
-    def test_questions_go_on(self) -> None:
-        """What was being asked on that link is asked on another one."""
+    def test_open_request_moves_to_another_link_after_handover(self) -> None:
         self.know(self.bob)
         line = self.stage.meet(self.bob)
         self.stage.perform(self.stage.core.ask(self.bob.peer, Question(1, b"1"), 30, self.stage.now))

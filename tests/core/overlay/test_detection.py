@@ -1,4 +1,4 @@
-"""Failure detection: suspected by one, confirmed by another, and only then declared; who leaves is never suspected."""
+"""Tests for failure detection: a failure needs a suspicion and a witness, and a leaving peer is never suspected."""
 
 from __future__ import annotations
 
@@ -12,17 +12,17 @@ from twisted_p2p.core.config import LAN, Config
 from twisted_p2p.core.overlay.detection import _HARMLESS_ENDS
 
 CONFIG = attrs.evolve(LAN, active_target=0)
-"""Nobody is dialled to fill the view: every dial is a probe."""
+"""The view is never refilled, so every dial is a probe."""
 PERIOD = LAN.probe_interval * 1.2 + 0.01
 TIMEOUT = LAN.suspicion_timeout + 0.01
 ALICE, BOB, CAROL, DAVE = Puppet(0x10), Puppet(0x20), Puppet(0x30), Puppet(0x40)
 
 
 class DetectionCase(SynchronousTestCase):
-    """What these tests have in common."""
+    """Shared helpers for the failure detection tests."""
 
     def begin(self, *neighbours: Puppet, known: tuple[Puppet, ...] = (), config: Config = CONFIG) -> None:
-        """A peer with these neighbours, that knows of others besides."""
+        """Create a peer with `neighbours`, which also has the records of `known`."""
         self.stage = Stage(config)
         self.lines = [self.stage.befriend(puppet) for puppet in neighbours]
         source = self.lines[0] if self.lines else self.stage.meet(DAVE, baseline=False)
@@ -34,16 +34,16 @@ class DetectionCase(SynchronousTestCase):
 
     @property
     def failed(self) -> list[str]:
-        """Who was declared failed."""
+        """The peers that have been declared failed."""
         return [peer for _, peer in self.stage.told(Kind.FAILED)]
 
     @property
     def suspected(self) -> list[str]:
-        """Whom it suspects."""
+        """The peers that are under suspicion."""
         return list(self.stage.core.detection.suspicions)
 
     def probe(self, puppet: Puppet) -> Dial:
-        """Wait until this peer is dialled."""
+        """Wait until `puppet` is dialled, failing all other dials."""
         for _ in range(3000):
             for dial in self.stage.take_dials():
                 if (dial.host, dial.port) == puppet.address:
@@ -53,7 +53,7 @@ class DetectionCase(SynchronousTestCase):
         self.fail(f"{puppet.peer[:4]} was not dialled")
 
     def fail_dials(self, seconds: float) -> int:
-        """For so long every dial fails at once; how many there were."""
+        """Fail every dial for `seconds`, and return the number of dials."""
         count = 0
         for _ in range(round(seconds * 10)):
             for dial in self.stage.take_dials():
@@ -63,15 +63,14 @@ class DetectionCase(SynchronousTestCase):
         return count
 
     def asked(self, line: Line) -> list[str]:
-        """Whom a witness was asked about."""
+        """Return the suspects that a witness was asked about."""
         return [frame.peer for frame in line.take_all() if isinstance(frame, wire.Suspect)]
 
 
 class ProbeTests(DetectionCase):
-    """Who is dialled to see whether it lives."""
+    """Which peers are probed, and how often."""
 
-    def test_each_interval(self) -> None:
-        """In each interval one peer of the directory that is no neighbour is dialled."""
+    def test_non_neighbour_is_probed_repeatedly(self) -> None:
         self.begin(ALICE, known=(CAROL,))
         for _ in range(5):
             line = self.stage.connect(CAROL, self.probe(CAROL))
@@ -79,7 +78,7 @@ class ProbeTests(DetectionCase):
             line.close()
 
     def probes(self, seconds: float) -> int:
-        """For so long Carol is there when she is dialled; how often she was."""
+        """Let Carol accept every dial for `seconds`, and return the number of dials."""
         count = 0
         for _ in range(round(seconds * 10)):
             for dial in self.stage.take_dials():
@@ -90,8 +89,8 @@ class ProbeTests(DetectionCase):
             self.stage.pass_time(0.1)
         return count
 
-    def test_more_often_in_need(self) -> None:
-        """While nothing goes wrong few are dialled, and many after a suspicion: others may have failed, too."""
+    def test_probe_rate_rises_after_suspicion(self) -> None:
+        """Other peers may have failed at the same time."""
         self.begin(ALICE, known=(CAROL,))
         calm = self.probes(600)
         self.assertTrue(10 < calm < 60, calm)
@@ -102,19 +101,17 @@ class ProbeTests(DetectionCase):
         self.assertGreater(most, 3 * calm)
 
     def test_neighbours_are_not_probed(self) -> None:
-        """Neighbours are watched by their links, and are not dialled."""
+        """Their links already monitor them."""
         self.begin(ALICE)
         self.stage.pass_time(10 * PERIOD)
         self.assertEqual(self.stage.take_dials(), [])
 
-    def test_one_dial_at_a_time(self) -> None:
-        """A peer that is being dialled is not dialled again."""
+    def test_peer_being_dialled_is_not_probed_again(self) -> None:
         self.begin(ALICE, known=(CAROL,))
         self.stage.pass_time(100 * PERIOD)
         self.assertEqual(len(self.stage.take_dials()), 1)
 
-    def test_everybody_in_turn(self) -> None:
-        """No peer is forgotten: all of the directory are dialled within a few rounds."""
+    def test_every_peer_in_directory_is_eventually_probed(self) -> None:
         known = tuple(Puppet(number) for number in range(0x50, 0x58))
         self.begin(ALICE, known=known)
         dialled = set()
@@ -127,8 +124,7 @@ class ProbeTests(DetectionCase):
                 line.close()
         self.assertEqual(dialled, {puppet.address[0] for puppet in known})
 
-    def test_departed(self) -> None:
-        """Who has departed is dialled now and then, and is back in the directory if it is there."""
+    def test_departed_peer_is_probed_and_rejoins_if_it_responds(self) -> None:
         self.begin(ALICE, BOB, known=(CAROL,))
         self.lines[0].send(wire.FailedInNetwork(BOB.claim(CAROL.peer)))
         self.assertEqual(self.failed, [CAROL.peer])
@@ -136,8 +132,8 @@ class ProbeTests(DetectionCase):
         line.shake_hands(life=2)
         self.assertEqual(self.stage.told(Kind.JOINED)[-1], (Kind.JOINED, CAROL.peer))
 
-    def test_empty_genesis(self) -> None:
-        """A genesis address at which nobody is known is dialled from time to time, so that halves meet again."""
+    def test_vacant_genesis_address_is_probed_periodically(self) -> None:
+        """This lets the two sides of a partition find each other."""
         self.begin(ALICE)
         self.stage.perform(self.stage.core.join([("10.7.7.7", 5050), ALICE.address], self.stage.now))
         first = self.stage.take_dials()
@@ -148,28 +144,26 @@ class ProbeTests(DetectionCase):
 
 
 class SuspicionTests(DetectionCase):
-    """What makes a peer be declared failed, and what does not."""
+    """When a suspect is declared failed, and when it is not."""
 
     def setUp(self) -> None:
-        """Alice and Bob are neighbours and can be witnesses; Carol is not, and is dialled in vain."""
+        """Make Alice and Bob neighbours, who can act as witnesses. Carol is only in the directory."""
         self.begin(ALICE, BOB, known=(CAROL,))
 
     def suspect(self) -> None:
-        """A probe of Carol fails."""
+        """Fail a probe of Carol."""
         self.stage.fail(self.probe(CAROL))
 
     def verdict(self, line: Line, reached: bool, puppet: Puppet = CAROL, life: int = 1) -> None:
-        """A witness answers."""
+        """Send a witness's verdict."""
         line.send(wire.Verdict(puppet.peer, puppet.record(life).incarnation, reached))
 
-    def test_witnesses_are_asked(self) -> None:
-        """When a dial fails neighbours are asked to try, and nobody is told of anything."""
+    def test_failed_probe_asks_witnesses_without_declaring_failure(self) -> None:
         self.suspect()
         self.assertEqual([self.asked(line) for line in self.lines], [[CAROL.peer], [CAROL.peer]])
         self.assertEqual((self.suspected, self.failed), ([CAROL.peer], []))
 
-    def test_two_words(self) -> None:
-        """If a witness fails, too, the peer is declared failed after the time-out, and everybody hears of it."""
+    def test_confirmed_suspect_is_declared_failed_after_timeout_and_claim_is_flooded(self) -> None:
         self.suspect()
         self.verdict(self.lines[0], reached=False)
         self.stage.pass_time(LAN.suspicion_timeout - 0.3)
@@ -182,8 +176,7 @@ class SuspicionTests(DetectionCase):
                 [(claim.peer, claim.incarnation) for claim in claims], [(CAROL.peer, CAROL.record().incarnation)]
             )
 
-    def test_copies(self) -> None:
-        """However often witnesses, or one of them, say so: that shortens no time-out."""
+    def test_repeated_confirmations_do_not_shorten_timeout(self) -> None:
         self.suspect()
         for _ in range(100):
             self.verdict(self.lines[0], reached=False)
@@ -192,8 +185,7 @@ class SuspicionTests(DetectionCase):
         self.stage.pass_time(LAN.suspicion_timeout - 0.3)
         self.assertEqual(self.failed, [])
 
-    def test_late_probe(self) -> None:
-        """A probe without a result makes others be asked soon, while it goes on; it is then no failed attempt yet."""
+    def test_overdue_probe_asks_witnesses_but_does_not_count_as_failed(self) -> None:
         dial = self.probe(CAROL)
         self.stage.pass_time(LAN.probe_timeout)
         self.assertEqual([self.asked(line) for line in self.lines], [[CAROL.peer], [CAROL.peer]])
@@ -203,21 +195,18 @@ class SuspicionTests(DetectionCase):
         self.stage.connect(CAROL, dial).shake_hands()
         self.assertEqual(self.suspected, [])
 
-    def test_probe_in_time(self) -> None:
-        """A probe that succeeds in time asks nobody."""
+    def test_timely_probe_raises_no_suspicion(self) -> None:
         line = self.stage.connect(CAROL, self.probe(CAROL))
         line.shake_hands()
         self.stage.pass_time(LAN.probe_timeout)
         self.assertEqual(self.stage.counts["suspicions"], 0)
 
-    def test_own_word_alone(self) -> None:
-        """However often we fail ourselves: while the witnesses say nothing the peer is not declared failed."""
+    def test_own_failed_dials_are_insufficient_while_witnesses_are_silent(self) -> None:
         self.suspect()
         self.assertGreater(self.fail_dials(120), 4)
         self.assertEqual((self.failed, self.suspected), ([], [CAROL.peer]))
 
-    def test_witness_alone(self) -> None:
-        """A neighbour whose link broke is not declared failed by witnesses alone, while our own dial has no result."""
+    def test_witnesses_are_insufficient_while_own_dial_is_pending(self) -> None:
         self.begin(ALICE, BOB)
         self.lines[1].close()
         self.assertEqual(self.suspected, [BOB.peer])
@@ -226,8 +215,7 @@ class SuspicionTests(DetectionCase):
             self.stage.pass_time(TIMEOUT)
         self.assertEqual(self.failed, [])
 
-    def test_reached_by_a_witness(self) -> None:
-        """One witness that reaches it clears it, whatever others say."""
+    def test_one_successful_witness_clears_suspect(self) -> None:
         self.suspect()
         self.verdict(self.lines[0], reached=False)
         self.verdict(self.lines[1], reached=True)
@@ -235,8 +223,7 @@ class SuspicionTests(DetectionCase):
         self.stage.pass_time(TIMEOUT)
         self.assertEqual((self.failed, self.stage.counts["cleared"]), ([], 1))
 
-    def test_shows_up(self) -> None:
-        """A suspect that connects to us is cleared."""
+    def test_suspect_that_connects_is_cleared(self) -> None:
         self.suspect()
         self.verdict(self.lines[0], reached=False)
         self.stage.meet(CAROL)
@@ -244,31 +231,27 @@ class SuspicionTests(DetectionCase):
         self.stage.pass_time(TIMEOUT)
         self.assertEqual(self.failed, [])
 
-    def test_comes_again(self) -> None:
-        """A suspect that has started anew meanwhile is not declared failed for its earlier life."""
+    def test_suspicion_is_dropped_for_newer_incarnation(self) -> None:
         self.suspect()
         self.verdict(self.lines[0], reached=False)
         self.lines[0].send(wire.JoinedInNetwork(CAROL.record(2)))
         self.stage.pass_time(TIMEOUT)
         self.assertEqual((self.failed, self.suspected), ([], []))
 
-    def test_verdict_on_another_life(self) -> None:
-        """A word about another incarnation is no word."""
+    def test_verdict_on_other_incarnation_is_ignored(self) -> None:
         self.suspect()
         self.verdict(self.lines[0], reached=False, life=2)
         self.verdict(self.lines[1], reached=True, life=5)
         self.stage.pass_time(TIMEOUT)
         self.assertEqual((self.failed, self.suspected), ([], [CAROL.peer]))
 
-    def test_unasked_verdict(self) -> None:
-        """A word about one whom nobody suspects is no word."""
+    def test_verdict_on_unsuspected_peer_is_ignored(self) -> None:
         self.verdict(self.lines[0], reached=False)
         self.verdict(self.lines[1], reached=False)
         self.stage.pass_time(1)
         self.assertEqual((self.failed, self.suspected), ([], []))
 
-    def test_verdict_of_one_who_was_not_asked(self) -> None:
-        """Only the word of a witness that was asked counts, whatever it is."""
+    def test_verdict_from_unasked_peer_is_ignored(self) -> None:
         self.suspect()
         line = self.stage.meet(DAVE)
         self.verdict(line, reached=True)
@@ -277,34 +260,30 @@ class SuspicionTests(DetectionCase):
         self.stage.pass_time(TIMEOUT)
         self.assertEqual(self.failed, [])
 
-    def test_another_answers(self) -> None:
-        """Somebody else at the address of a peer is not that peer."""
+    def test_different_peer_at_probed_address_raises_suspicion(self) -> None:
         line = self.stage.connect(DAVE, self.probe(CAROL))
         line.shake_hands()
         self.assertEqual(self.suspected, [CAROL.peer])
 
     def former_lives(self, *numbers: int) -> list[Puppet]:
-        """Peers that were at Carol's address before her, and are still believed in."""
+        """Add peers that ran at Carol's address before her and are still listed as alive."""
         lives = [Puppet(number) for number in numbers]
         self.lines[0].send(*(wire.JoinedInNetwork(life.record(address=CAROL.address)) for life in lives))
         return lives
 
-    def test_all_at_one_address(self) -> None:
-        """Nobody answers there: that speaks against each who is said to be there."""
+    def test_failed_dial_suspects_all_peers_listed_at_address(self) -> None:
         lives = self.former_lives(0x50, 0x51)
         self.stage.fail(self.probe(CAROL))
         self.assertEqual({*self.suspected}, {CAROL.peer, *(life.peer for life in lives)})
 
-    def test_last_life_at_an_address(self) -> None:
-        """Another one answers: that speaks against all of them, and not against itself."""
+    def test_responding_peer_makes_others_at_its_address_suspects(self) -> None:
         self.begin(ALICE)
         lives = self.former_lives(0x50, 0x51)
         line = self.stage.connect(CAROL, self.probe(CAROL))
         line.shake_hands()
         self.assertEqual({*self.suspected}, {life.peer for life in lives})
 
-    def test_nobody_to_ask(self) -> None:
-        """Where there is nobody to ask one failure is not enough, and two are."""
+    def test_two_failed_dials_are_needed_without_witnesses(self) -> None:
         self.begin(known=(CAROL,))
         self.stage.fail(self.probe(CAROL))
         self.stage.pass_time(TIMEOUT)
@@ -313,8 +292,7 @@ class SuspicionTests(DetectionCase):
         self.stage.pass_time(TIMEOUT)
         self.assertEqual(self.failed, [CAROL.peer])
 
-    def test_we_stood_still(self) -> None:
-        """After a stop of our own nobody is declared failed by a deadline that passed meanwhile."""
+    def test_deadline_that_passed_during_local_stall_declares_no_failure(self) -> None:
         self.suspect()
         self.verdict(self.lines[0], reached=False)
         self.stage.stand_still(60)
@@ -323,17 +301,15 @@ class SuspicionTests(DetectionCase):
 
 
 class BrokenLinkTests(DetectionCase):
-    """How a neighbour's link ends says whether it is suspected."""
+    """Whether a neighbour is suspected depends on how its link ends."""
 
-    def test_without_a_word(self) -> None:
-        """A neighbour whose link just ends is suspected, asked about, and dialled at once."""
+    def test_abrupt_close_raises_suspicion_and_immediate_probe(self) -> None:
         self.begin(ALICE, BOB)
         self.lines[1].close()
         self.assertEqual((self.suspected, self.asked(self.lines[0])), ([BOB.peer], [BOB.peer]))
         self.assertEqual([(dial.host, dial.port) for dial in self.stage.take_dials()], [BOB.address])
 
-    def test_silent(self) -> None:
-        """A neighbour that falls silent is dropped, suspected, and declared failed within half a minute."""
+    def test_silent_neighbour_is_declared_failed_within_thirty_seconds(self) -> None:
         self.begin(ALICE, BOB)
         self.lines[1].answers = False
         for _ in range(300):
@@ -345,23 +321,21 @@ class BrokenLinkTests(DetectionCase):
         self.assertEqual(self.failed, [BOB.peer])
 
     def suspected_after(self, line: Line, puppet: Puppet) -> float:
-        """Seconds until this neighbour, which falls silent, is suspected."""
+        """Make a neighbour fall silent, and return the seconds until it is suspected."""
         line.answers, began = False, self.stage.now
         while puppet.peer not in self.suspected:
             self.stage.pass_time(0.1)
             self.assertLess(self.stage.now, began + TIMEOUT * 10)
         return self.stage.now - began
 
-    def test_late(self) -> None:
-        """A neighbour that does not answer in time is asked about, and dialled, before its link is given up."""
+    def test_overdue_ping_asks_witnesses_and_probes_before_link_closes(self) -> None:
         self.begin(ALICE, BOB)
         self.assertLess(self.suspected_after(self.lines[1], BOB), LAN.ping_timeout)
         self.assertIsNone(self.lines[1].ended)
         self.assertEqual(self.asked(self.lines[0]), [BOB.peer])
         self.assertEqual([(dial.host, dial.port) for dial in self.stage.take_dials()], [BOB.address])
 
-    def test_late_and_there(self) -> None:
-        """One that answers after all is cleared by that, even if nobody can dial it, ourselves included."""
+    def test_late_pong_clears_neighbour_that_cannot_be_dialled(self) -> None:
         self.begin(ALICE, BOB)
         self.suspected_after(self.lines[1], BOB)
         for dial in self.stage.take_dials():
@@ -374,13 +348,11 @@ class BrokenLinkTests(DetectionCase):
         self.stage.pass_time(TIMEOUT)
         self.assertEqual((self.failed, self.lines[1].ended), ([], None))
 
-    def test_late_with_nobody_to_ask(self) -> None:
-        """Where nobody else could reach it, it has all the time that a link gives."""
+    def test_neighbour_gets_full_ping_timeout_without_witnesses(self) -> None:
         self.begin(ALICE)
         self.assertGreaterEqual(self.suspected_after(self.lines[0], ALICE), LAN.ping_timeout)
 
-    def test_late_but_talking(self) -> None:
-        """Nor is one suspected whose answer is late, while something else comes from it."""
+    def test_neighbour_that_sends_other_frames_is_not_suspected(self) -> None:
         self.begin(ALICE, BOB)
         self.lines[1].answers = False
         for n in range(round(LAN.ping_timeout * 10)):
@@ -388,8 +360,7 @@ class BrokenLinkTests(DetectionCase):
             self.stage.pass_time(0.1)
         self.assertEqual((self.suspected, self.lines[1].ended), ([], None))
 
-    def test_late_by_our_own_fault(self) -> None:
-        """Nor if we stood still meanwhile."""
+    def test_ping_overdue_because_of_local_stall_raises_no_suspicion(self) -> None:
         self.begin(ALICE, BOB)
         for line in self.lines:
             line.answers = False
@@ -399,21 +370,18 @@ class BrokenLinkTests(DetectionCase):
         self.stage.perform(self.stage.core.wake(self.stage.now))
         self.assertEqual(self.suspected, [])
 
-    def test_kindly(self) -> None:
-        """Who says why it goes, and has a good reason, is not suspected."""
+    def test_only_harmless_bye_reasons_avoid_suspicion(self) -> None:
         for reason in Reason:
             self.begin(ALICE, BOB)
             self.lines[1].send(wire.Bye(reason.value))
             self.assertEqual(self.suspected, [] if reason in _HARMLESS_ENDS else [BOB.peer], reason)
 
-    def test_reasons(self) -> None:
-        """Leaving, being displaced or replaced and having served are good reasons; faults and silence are not."""
+    def test_orderly_closes_are_harmless_and_faults_are_not(self) -> None:
         self.assertLessEqual({Reason.LEAVING, Reason.DISPLACED, Reason.REPLACED, Reason.DONE}, {*_HARMLESS_ENDS})
         for reason in (Reason.CLOSED, Reason.PING_TIMEOUT, Reason.STUCK, Reason.UNREACHABLE, Reason.BAD_FRAME):
             self.assertNotIn(reason, _HARMLESS_ENDS)
 
-    def test_leaving(self) -> None:
-        """A peer that leaves is told of as left; it is not suspected, not asked about, and not declared failed."""
+    def test_leaving_neighbour_is_reported_as_left_and_never_suspected(self) -> None:
         self.begin(ALICE, BOB)
         self.lines[1].send(wire.Disconnect(BOB.record(2, "left")), wire.Bye("leaving"))
         self.lines[1].close()
@@ -421,16 +389,14 @@ class BrokenLinkTests(DetectionCase):
         self.assertEqual((self.failed, self.asked(self.lines[0]), self.stage.counts["suspicions"]), ([], [], 0))
         self.assertEqual(self.stage.told(Kind.LEFT), [(Kind.LEFT, BOB.peer)])
 
-    def test_left_and_closed(self) -> None:
-        """Nor is it if its connection ends without a last word after it has said that it leaves."""
+    def test_abrupt_close_after_leave_record_raises_no_suspicion(self) -> None:
         self.begin(ALICE, BOB)
         self.lines[1].send(wire.Disconnect(BOB.record(2, "left")))
         self.lines[1].close()
         self.fail_dials(60)
         self.assertEqual((self.failed, self.stage.counts["suspicions"]), ([], 0))
 
-    def test_leaving_while_dialled(self) -> None:
-        """Nor is one that says that it leaves before the connection to it is open."""
+    def test_leaving_during_handshake_raises_no_suspicion(self) -> None:
         self.begin(ALICE, known=(CAROL,))
         line = self.stage.connect(CAROL, self.probe(CAROL))
         line.send(wire.Bye("leaving"))
@@ -439,21 +405,20 @@ class BrokenLinkTests(DetectionCase):
 
 
 class WitnessTests(DetectionCase):
-    """A neighbour asks us to try."""
+    """A neighbour asks the local peer for an indirect probe."""
 
     def setUp(self) -> None:
-        """Alice is a neighbour, and Carol is known."""
+        """Make Alice a neighbour, and add Carol to the directory."""
         self.begin(ALICE, known=(CAROL,))
         self.alice = self.lines[0]
         self.stage.take_dials()
 
     def ask(self, puppet: Puppet = CAROL) -> list[Dial]:
-        """Alice asks about a peer; whom that makes us dial."""
+        """Let Alice ask about `puppet`, and return the resulting dials."""
         self.alice.send(wire.Suspect(puppet.peer, puppet.record().incarnation))
         return self.stage.take_dials()
 
-    def test_neighbour_without_end(self) -> None:
-        """However often it asks, a neighbour of ours is not made to look as if we flooded it, nor flooded by it."""
+    def test_flood_of_requests_about_neighbour_does_not_flood_it_with_pings(self) -> None:
         carol = self.stage.befriend(CAROL)
         carol.take_all()
         for _ in range(3 * LAN.requests_burst):
@@ -463,39 +428,35 @@ class WitnessTests(DetectionCase):
         self.assertIsNone(carol.ended)
 
     def verdicts(self, line: Line) -> list[bool]:
-        """What we have told about Carol."""
+        """Return the verdicts on Carol that were sent on `line`."""
         frames = [frame for frame in line.take_all() if isinstance(frame, wire.Verdict)]
         self.assertTrue(all((f.peer, f.incarnation) == (CAROL.peer, CAROL.record().incarnation) for f in frames))
         return [frame.reached for frame in frames]
 
-    def test_in_vain(self) -> None:
-        """We dial at once, and tell that it was in vain."""
+    def test_witness_dials_immediately_and_reports_failure(self) -> None:
         [dial] = self.ask()
         self.assertEqual((dial.host, dial.port), CAROL.address)
         self.assertEqual(self.verdicts(self.alice), [])
         self.stage.fail(dial)
         self.assertEqual(self.verdicts(self.alice), [False])
 
-    def test_reached(self) -> None:
-        """We tell that it is there as soon as it has proven who it is, and not before."""
+    def test_success_is_reported_only_after_handshake(self) -> None:
         line = self.stage.connect(CAROL, self.ask()[0])
         self.assertEqual(self.verdicts(self.alice), [])
         line.shake_hands()
         self.assertEqual(self.verdicts(self.alice), [True])
 
-    def test_another_is_there(self) -> None:
-        """Somebody else at its address is not it."""
+    def test_different_peer_at_address_is_reported_as_failure(self) -> None:
         self.stage.connect(DAVE, self.ask()[0]).shake_hands()
         self.assertEqual(self.verdicts(self.alice), [False])
 
-    def test_connects_but_does_not_speak(self) -> None:
-        """Who accepts the connection and says nothing, like a stopped process, is not reached."""
+    def test_handshake_timeout_is_reported_as_failure(self) -> None:
+        """A stopped process accepts connections but sends nothing."""
         self.stage.connect(CAROL, self.ask()[0])
         self.stage.pass_time(LAN.handshake_timeout + 0.01)
         self.assertEqual(self.verdicts(self.alice), [False])
 
-    def test_asked_by_two(self) -> None:
-        """Two who ask are both told, for one dial."""
+    def test_two_requesters_share_one_dial_and_both_get_verdict(self) -> None:
         bob = self.stage.befriend(BOB)
         [dial] = self.ask()
         bob.send(wire.Suspect(CAROL.peer, CAROL.record().incarnation))
@@ -503,36 +464,36 @@ class WitnessTests(DetectionCase):
         self.stage.fail(dial)
         self.assertEqual((self.verdicts(self.alice), self.verdicts(bob)), ([False], [False]))
 
-    def test_unknown(self) -> None:
-        """Nobody can make us dial an address that we do not know as a peer's."""
+    def test_request_about_unknown_peer_causes_no_dial(self) -> None:
         self.assertEqual(self.ask(DAVE), [])
         self.assertEqual(self.stage.counts["suspect_unknown"], 1)
 
-    def test_about_ourselves(self) -> None:
-        """Who is asked about itself does nothing: whether it is there is for the other end to find out."""
+    def test_request_about_local_peer_is_ignored(self) -> None:
         own = self.stage.core.membership.own
         self.alice.send(wire.Suspect(own.peer, own.incarnation))
         self.assertEqual((self.stage.take_dials(), self.alice.take()), ([], []))
         self.assertEqual(self.stage.counts["suspect_unknown"], 1)
 
-    def test_about_another_life(self) -> None:
-        """Who is asked about an earlier life answers about that: it is no word about the present one."""
+    def test_verdict_carries_requested_incarnation(self) -> None:
         self.alice.send(wire.JoinedInNetwork(CAROL.record(3)), wire.Suspect(CAROL.peer, CAROL.record(1).incarnation))
         [dial] = self.stage.take_dials()
         self.stage.fail(dial)
         [verdict] = self.alice.take_kind(wire.Verdict)
         self.assertEqual(verdict.incarnation, CAROL.record(1).incarnation)
 
-    def test_stranger(self) -> None:
-        """Only neighbours may ask."""
+    def test_request_from_non_neighbour_is_ignored(self) -> None:
         line = self.stage.meet(DAVE)
         line.send(wire.Suspect(CAROL.peer, CAROL.record().incarnation))
         self.assertEqual(self.stage.take_dials(), [])
 
     def spam(self, seconds: float, *puppets: Puppet, answer: Puppet | None = None) -> int:
-        """For so long Alice asks about these ten times a second, and hears that they are not reached.
+        """Let Alice ask about `puppets` ten times per second, and check that no verdict is positive.
 
-        How often that made us dial the first one's address. `answer`: who is there, if anybody.
+        Args:
+            answer: The peer that accepts the dials, if any.
+
+        Returns:
+            The number of dials to the first puppet's address.
         """
         count = 0
         for _ in range(round(seconds * 10)):
@@ -547,27 +508,23 @@ class WitnessTests(DetectionCase):
             self.stage.pass_time(0.1)
         return count
 
-    def test_asked_again_and_again(self) -> None:
-        """A neighbour can't make us dial an address in vain but with growing pauses; it is told what we know."""
+    def test_repeated_requests_respect_dial_backoff_and_get_cached_verdict(self) -> None:
         self.assertEqual(self.spam(LAN.redial_first - 0.1, CAROL), 1)
         self.assertEqual(self.ask(), [])
         self.assertEqual(self.verdicts(self.alice), [False])
         self.assertLessEqual(self.spam(600, CAROL), 6 + 600 / LAN.redial_max)
 
-    def test_by_many_names(self) -> None:
-        """Nor by inventing peers that are all at that address."""
+    def test_invented_peers_at_one_address_share_dial_backoff(self) -> None:
         there = [Puppet(number) for number in range(0x50, 0x60)]
         for puppet in there:
             puppet.address = CAROL.address
             self.alice.send(wire.JoinedInNetwork(puppet.record()))
         self.assertLessEqual(self.spam(600, *there), 6 + 600 / LAN.redial_max)
 
-    def test_somebody_else_there(self) -> None:
-        """Nor if somebody answers there who is not the one that was named."""
+    def test_dial_backoff_applies_if_different_peer_responds(self) -> None:
         self.assertLessEqual(self.spam(600, CAROL, answer=DAVE), 6 + 600 / LAN.redial_max)
 
-    def test_found_again(self) -> None:
-        """Once it is found there the pauses begin anew."""
+    def test_successful_dial_resets_backoff(self) -> None:
         self.spam(100, CAROL)
         line = self.stage.connect(CAROL, self.probe_again())
         line.shake_hands()
@@ -578,7 +535,7 @@ class WitnessTests(DetectionCase):
         self.assertEqual(len(self.ask()), 1)
 
     def probe_again(self) -> Dial:
-        """Wait until Carol is dialled again, however long that takes."""
+        """Wait for the next dial, for up to a minute."""
         for _ in range(600):
             dials = self.stage.take_dials()
             if dials:
@@ -586,15 +543,13 @@ class WitnessTests(DetectionCase):
             self.stage.pass_time(0.1)
         self.fail("Carol was not dialled")
 
-    def test_too_busy(self) -> None:
-        """Who has too many links is there: its address is not left alone, and nobody is told that it is not reached."""
+    def test_peer_with_too_many_links_causes_no_backoff_and_no_verdict(self) -> None:
         for _ in range(3):
             [dial] = self.ask()
             self.stage.connect(CAROL, dial).send(wire.Bye("too-many-links"))
         self.assertEqual(self.verdicts(self.alice), [])
 
-    def test_two_at_one_address(self) -> None:
-        """While an address is dialled for one peer it is not dialled for another, about whom we then say nothing."""
+    def test_second_suspect_at_address_being_dialled_gets_no_dial_and_no_verdict(self) -> None:
         dave = Puppet(0x41)
         dave.address = CAROL.address
         self.alice.send(wire.JoinedInNetwork(dave.record()))
@@ -604,8 +559,7 @@ class WitnessTests(DetectionCase):
         self.stage.fail(dial)
         self.assertEqual(self.verdicts(self.alice), [False])
 
-    def test_could_not_try(self) -> None:
-        """A witness that has no descriptor left says nothing, suspects nobody, and may try again at once."""
+    def test_local_resource_failure_causes_no_verdict_suspicion_or_backoff(self) -> None:
         [dial] = self.ask()
         self.stage.fail(dial, Reason.NO_RESOURCES)
         self.assertEqual(self.verdicts(self.alice), [])
@@ -613,7 +567,7 @@ class WitnessTests(DetectionCase):
         self.assertEqual(len(self.ask()), 1)
 
     def silent_neighbour(self) -> Line:
-        """Carol has become a neighbour, and answers no ping by herself."""
+        """Make Carol a neighbour that does not answer pings automatically."""
         line = self.stage.connect(CAROL, self.ask()[0])
         line.shake_hands()
         self.assertTrue(line.become_neighbour())
@@ -622,8 +576,7 @@ class WitnessTests(DetectionCase):
         line.take_all()
         return line
 
-    def test_own_neighbour(self) -> None:
-        """Who is asked about a neighbour of its own pings it, and vouches for it when that is answered, not before."""
+    def test_suspect_that_is_a_neighbour_is_vouched_for_after_pong(self) -> None:
         line = self.silent_neighbour()
         self.assertEqual(self.ask(), [])
         self.assertEqual(self.verdicts(self.alice), [])
@@ -632,8 +585,7 @@ class WitnessTests(DetectionCase):
         line.send(wire.Pong(ping.n))
         self.assertEqual(self.verdicts(self.alice), [True])
 
-    def test_own_neighbour_asked_often(self) -> None:
-        """However often it is asked, there is one ping, and one verdict."""
+    def test_repeated_requests_about_neighbour_cause_one_ping_and_one_verdict(self) -> None:
         line = self.silent_neighbour()
         for _ in range(50):
             self.ask()
@@ -642,16 +594,14 @@ class WitnessTests(DetectionCase):
         line.send(wire.Pong(ping.n))
         self.assertEqual(self.verdicts(self.alice), [True])
 
-    def test_own_neighbour_is_gone(self) -> None:
-        """If that one does not answer nothing is said for it."""
+    def test_silent_neighbour_is_not_vouched_for(self) -> None:
         line = self.silent_neighbour()
         self.ask()
         self.stage.pass_time(LAN.ping_timeout + 0.1)
         self.assertIsNotNone(line.ended)
         self.assertNotIn(True, self.verdicts(self.alice))
 
-    def test_being_probed(self) -> None:
-        """Who is asked about a peer that it has just reached says so, and does not dial it once more."""
+    def test_open_probe_link_answers_requests_without_new_dial(self) -> None:
         line = self.stage.connect(CAROL, self.ask()[0])
         line.shake_hands()
         for _ in range(20):

@@ -1,4 +1,4 @@
-"""The join in five steps: whom a newcomer asks, and what it does when they do not answer."""
+"""Tests for the five-step join protocol and its handling of failures."""
 
 from __future__ import annotations
 
@@ -18,60 +18,56 @@ JOIN = (Purpose.GENESIS, Purpose.CONTACT, Purpose.NEIGHBOUR)
 
 
 class JoinCase(SynchronousTestCase):
-    """A newcomer that was told to join through the genesis."""
+    """Helpers for a new peer that joins through the genesis."""
 
     addresses = (GENESIS.address,)
 
     def setUp(self) -> None:
-        """It has just started."""
         self.stage = Stage(joined=False)
         self.stage.perform(self.stage.core.join(list(self.addresses), self.stage.now))
 
     def dials(self, *purposes: Purpose) -> list[Dial]:
-        """What was dialled for these purposes, those of a join if none is given, and not yet reached."""
+        """Return the pending dials for `purposes`, or for all purposes of a join by default."""
         attempts, wanted = self.stage.core.links._attempts, purposes or JOIN
         return [dial for dial in self.stage.dials if attempts[dial.dial].purpose in wanted]
 
     def dialled(self, puppet: Puppet) -> Dial:
-        """The one dial to this puppet's address."""
+        """Take the single pending dial to the address of `puppet`."""
         [dial] = [dial for dial in self.dials() if (dial.host, dial.port) == puppet.address]
         self.stage.dials.remove(dial)
         return dial
 
     def reach(self, puppet: Puppet, baseline: bool = True) -> Line:
-        """The newcomer reaches this puppet, which proves its key."""
+        """Complete the dial to `puppet`, including the handshake."""
         line = self.stage.connect(puppet, self.dialled(puppet))
         line.shake_hands(baseline)
         line.written = [w for w in line.written if not w.startswith((b'{"title":"#HELLO"', b'{"title":"#PROOF"'))]
         return line
 
     def accept(self, line: Line, *records: wire.Record, streams: tuple[tuple[str, int, int], ...] = ()) -> None:
-        """Become neighbours, and give the directory and the baseline."""
+        """Accept the neighbour request, and send the directory and the baseline."""
         line.send(wire.NodeConnAnswer(True))
         self.assertIn(wire.GiveNodesInNetwork(), line.take())
         line.send(wire.NodesInNetwork([line.puppet.record(), *records], streams=list(streams)))
         line.go_live()
 
     def retries(self) -> list[Changed]:
-        """What the application was told of attempts that failed."""
+        """Return the RETRY events that the application has received."""
         return [change for change in self.stage.changes if change.kind is Kind.RETRY]
 
     @property
     def ready(self) -> bool:
-        """Whether the application was told that we have joined, once."""
+        """Whether the application has received READY. Also asserts that it did so at most once."""
         told = self.stage.told(Kind.READY)
         self.assertIn(told, ([], [(Kind.READY, OWN)]))
         return bool(told)
 
 
-class StepTests(JoinCase):
-    """Everything goes well."""
+class SuccessfulJoinTests(JoinCase):
+    """Joins in which nothing fails."""
 
-    def test_through_a_contact(self) -> None:
-        """The genesis names a node, that one names more, and those become neighbours: the genesis is let go.
-
-        But the directory, which is one contact's word so far, is compared with the genesis's before.
-        """
+    def test_join_through_contact_compares_directory_with_genesis_and_then_closes_its_link(self) -> None:
+        """Until that comparison, the directory comes from a single contact."""
         genesis = self.reach(GENESIS)
         self.assertEqual(genesis.take(), [wire.AskRandomNode()])
         genesis.send(wire.ResponseRandomNode(CONTACT.record()))
@@ -93,8 +89,7 @@ class StepTests(JoinCase):
         self.stage.pass_time(LAN.graft_timeout)
         self.assertEqual(genesis.ended and genesis.ended.reason, Reason.DONE)
 
-    def test_alone_with_the_genesis(self) -> None:
-        """Where there is nobody else the newcomer stays with the genesis."""
+    def test_genesis_becomes_neighbour_if_it_is_alone(self) -> None:
         genesis = self.reach(GENESIS)
         genesis.take()
         genesis.send(wire.ResponseRandomNode(None))
@@ -104,8 +99,7 @@ class StepTests(JoinCase):
         self.stage.pass_time(60)
         self.assertIsNone(genesis.ended)
 
-    def test_announced(self) -> None:
-        """Once it has joined it tells its neighbours who it is, with its address as in the first version."""
+    def test_own_record_is_announced_with_legacy_address_after_baseline(self) -> None:
         genesis = self.reach(GENESIS)
         genesis.send(wire.ResponseRandomNode(None))
         genesis.send(wire.NodeConnAnswer(True))
@@ -115,8 +109,7 @@ class StepTests(JoinCase):
         [joined] = [frame for frame in genesis.peek() if isinstance(frame, wire.JoinedInNetwork)]
         self.assertEqual((joined.record.peer, joined.sender_ip, joined.sender_port), (OWN, *self.stage.address))
 
-    def test_directory_in_pages(self) -> None:
-        """A long directory comes in pages, and the newcomer has joined after the last."""
+    def test_join_completes_after_last_directory_page(self) -> None:
         genesis = self.reach(GENESIS)
         genesis.send(wire.ResponseRandomNode(None))
         genesis.send(wire.NodeConnAnswer(True))
@@ -131,8 +124,7 @@ class StepTests(JoinCase):
         positions = self.stage.core.positions
         self.assertEqual([positions.of(puppet.stream) for puppet in (CONTACT, FRIEND)], [5, 9])
 
-    def test_any_directory(self) -> None:
-        """However long the directory is, a newcomer takes all of it: it has asked for that."""
+    def test_requested_directory_is_exempt_from_introduction_rate_limit(self) -> None:
         self.stage = Stage(attrs.evolve(LAN, introductions_burst=3), joined=False)
         self.stage.perform(self.stage.core.join(list(self.addresses), self.stage.now))
         genesis = self.reach(GENESIS)
@@ -142,8 +134,7 @@ class StepTests(JoinCase):
         genesis.send(wire.NodesInNetwork([Puppet(number).record() for number in range(0xA1, 0xC1)]))
         self.assertEqual(len(self.stage.core.membership.entries), 37)
 
-    def test_not_ready_before(self) -> None:
-        """A newcomer is no member, and says so, until it has the directory."""
+    def test_hello_advertises_no_baseline_until_directory_arrives(self) -> None:
         genesis = self.reach(GENESIS)
         genesis.send(wire.ResponseRandomNode(None))
         genesis.send(wire.NodeConnAnswer(True))
@@ -155,11 +146,10 @@ class StepTests(JoinCase):
         self.assertFalse(hello.baseline)
 
 
-class TroubleTests(JoinCase):
-    """Something does not work."""
+class FailedJoinTests(JoinCase):
+    """Joins in which a step fails."""
 
-    def test_genesis_unreachable(self) -> None:
-        """It is tried again, with pauses that double up to a limit, and the application is told each time."""
+    def test_unreachable_genesis_is_retried_with_reported_exponential_backoff(self) -> None:
         pauses = []
         for _ in range(9):
             at = self.stage.now
@@ -175,8 +165,8 @@ class TroubleTests(JoinCase):
             self.assertEqual((told.ip_addr, told.port, told.reason), (*GENESIS.address, "unreachable"))
         self.assertFalse(self.ready)
 
-    def test_pauses_differ(self) -> None:
-        """Peers that lost their genesis together do not all come back in the same instant."""
+    def test_retry_delay_is_jittered(self) -> None:
+        """Peers that lose their genesis together must not all return at the same instant."""
         told = set()
         for seed in range(10):
             stage = Stage(joined=False, seed=seed)
@@ -185,30 +175,26 @@ class TroubleTests(JoinCase):
             told.add(stage.changes[-1].after)
         self.assertEqual(len(told), 10)
 
-    def test_wrong_network(self) -> None:
-        """A genesis of another network is told as such."""
+    def test_genesis_of_other_network_is_reported_as_retry_reason(self) -> None:
         line = self.stage.connect(GENESIS, self.dialled(GENESIS))
         line.send(wire.Bye("wrong-network"))
         [told] = self.retries()
         self.assertEqual((told.reason, told.ip_addr), ("wrong-network", GENESIS.address[0]))
 
-    def test_genesis_not_joined(self) -> None:
-        """Another newcomer can't help: it is let go at once, and the genesis is asked again later."""
+    def test_genesis_without_baseline_is_disconnected_and_retried(self) -> None:
         line = self.reach(GENESIS, baseline=False)
         self.assertEqual(line.ended and line.ended.reason, Reason.NOT_READY)
         [told] = self.retries()
         self.assertEqual(told.reason, "not-joined-yet")
 
-    def test_contact_unreachable(self) -> None:
-        """When the node that was named is not there any more the newcomer stays with the genesis."""
+    def test_unreachable_contact_falls_back_to_genesis(self) -> None:
         genesis = self.reach(GENESIS)
         genesis.take()
         genesis.send(wire.ResponseRandomNode(CONTACT.record()))
         self.stage.fail(self.dialled(CONTACT))
         self.assertEqual(genesis.take(), [wire.NodeConnAddr(urgent=True)])
 
-    def test_contact_refuses(self) -> None:
-        """When the node that was named hangs up before it is open, too."""
+    def test_contact_that_closes_during_handshake_falls_back_to_genesis(self) -> None:
         genesis = self.reach(GENESIS)
         genesis.take()
         genesis.send(wire.ResponseRandomNode(CONTACT.record()))
@@ -216,8 +202,7 @@ class TroubleTests(JoinCase):
         line.send(wire.Bye("too-many-links"))
         self.assertEqual(genesis.take(), [wire.NodeConnAddr(urgent=True)])
 
-    def test_contact_silent(self) -> None:
-        """When the node that was named accepts and then says nothing it is tried again from the beginning."""
+    def test_silent_contact_restarts_join(self) -> None:
         genesis = self.reach(GENESIS)
         genesis.send(wire.ResponseRandomNode(CONTACT.record()))
         contact = self.reach(CONTACT)
@@ -225,8 +210,7 @@ class TroubleTests(JoinCase):
         self.assertEqual([dial.host for dial in self.dials(Purpose.GENESIS)], [GENESIS.address[0]])
         self.assertEqual([frame for frame in contact.take() if isinstance(frame, wire.NodeConnAddr)], [])
 
-    def test_genesis_silent(self) -> None:
-        """A genesis that accepts and then says nothing is tried again."""
+    def test_silent_genesis_is_dialled_again_after_timeout(self) -> None:
         self.reach(GENESIS)
         self.stage.pass_time(2 * LAN.handshake_timeout - 0.1)
         self.assertEqual(self.dials(Purpose.GENESIS), [])
@@ -234,8 +218,7 @@ class TroubleTests(JoinCase):
         self.assertEqual([dial.host for dial in self.dials(Purpose.GENESIS)], [GENESIS.address[0]])
         self.assertFalse(self.ready)
 
-    def test_genesis_lost(self) -> None:
-        """When the genesis goes away in the middle of it all it is tried again."""
+    def test_genesis_lost_during_join_is_dialled_again(self) -> None:
         genesis = self.reach(GENESIS)
         genesis.close()
         [told] = self.retries()
@@ -243,8 +226,7 @@ class TroubleTests(JoinCase):
         self.stage.pass_time(LAN.retry_first * 1.5)
         self.dialled(GENESIS)
 
-    def test_genesis_is_itself_named(self) -> None:
-        """A genesis that names itself, or the newcomer, or a record that nobody signed, is taken for the only one."""
+    def test_contact_that_is_genesis_self_or_forged_falls_back_to_genesis(self) -> None:
         forged = wire.Record(CONTACT.peer, 1, "alive", "10.6.6.6", 5050, "0" * 128)
         for node in (GENESIS.record(), Puppet(0x80).record(), forged):
             self.setUp()
@@ -254,8 +236,7 @@ class TroubleTests(JoinCase):
             self.assertEqual(genesis.take(), [wire.NodeConnAddr(urgent=True)])
             self.assertEqual(self.dials(), [])
 
-    def test_unsigned_addresses(self) -> None:
-        """Nobody can make a newcomer dial an address that its peer has not signed."""
+    def test_address_with_bad_signature_is_never_dialled(self) -> None:
         genesis = self.reach(GENESIS)
         genesis.send(wire.ResponseRandomNode(CONTACT.record()))
         contact = self.reach(CONTACT)
@@ -264,8 +245,7 @@ class TroubleTests(JoinCase):
         self.stage.pass_time(1)
         self.assertEqual([dial for dial in self.stage.dials if dial.host == "10.6.6.6"], [])
 
-    def test_answers_by_another(self) -> None:
-        """While a newcomer waits for its genesis nobody else can send it anywhere."""
+    def test_join_responses_from_other_peer_are_ignored(self) -> None:
         genesis = self.reach(GENESIS)
         stranger = self.stage.meet(Puppet(0x60))
         stranger.send(wire.ResponseRandomNode(FRIEND.record()), wire.ConnectableNodes([FRIEND.record()]))
@@ -273,8 +253,7 @@ class TroubleTests(JoinCase):
         genesis.send(wire.ResponseRandomNode(CONTACT.record()))
         self.dialled(CONTACT)
 
-    def test_unasked_answers(self) -> None:
-        """Answers of the join that nobody asked for make nobody dial anything."""
+    def test_unsolicited_join_responses_cause_no_dial(self) -> None:
         stage = Stage()
         line = stage.befriend(Puppet(0x10))
         line.send(wire.ResponseRandomNode(CONTACT.record()), wire.ConnectableNodes([CONTACT.record(), FRIEND.record()]))
@@ -283,57 +262,53 @@ class TroubleTests(JoinCase):
         self.assertIsNone(line.ended)
 
 
-class HostileTests(JoinCase):
-    """The genesis, or the contact that it names, answers with nonsense."""
+class HostileResponseTests(JoinCase):
+    """The genesis or the contact sends invalid or misleading responses."""
 
     def contact(self) -> Line:
-        """The newcomer has asked the contact for nodes to connect to."""
+        """Advance the join until the contact has been asked for peers, and return its link."""
         genesis = self.reach(GENESIS)
         genesis.send(wire.ResponseRandomNode(CONTACT.record()))
         return self.reach(CONTACT)
 
     def invented(self, number: int, host: str, port: int = 5050) -> wire.Record:
-        """A record of a peer that somebody has made up, with a good signature."""
+        """Return a validly signed record of an invented peer."""
         return Puppet(number).record(address=(host, port))
 
     def hosts(self, purpose: Purpose = Purpose.NEIGHBOUR) -> list[str]:
-        """Where the newcomer has dialled, the genesis for a neighbour left out."""
+        """Return the hosts of the pending dials for `purpose`, except neighbour dials to the genesis."""
         dials = self.dials(purpose)
         return [dial.host for dial in dials if purpose is not Purpose.NEIGHBOUR or dial.host != GENESIS.address[0]]
 
     def fail_all(self, purpose: Purpose = Purpose.NEIGHBOUR) -> list[str]:
-        """Nobody is where the newcomer has dialled; where that was."""
+        """Fail all pending dials for `purpose`, and return their hosts."""
         hosts = self.hosts(purpose)
         for dial in self.dials(purpose):
             self.stage.dials.remove(dial)
             self.stage.fail(dial)
         return hosts
 
-    def test_empty_list(self) -> None:
-        """A contact that names nobody becomes a neighbour itself."""
+    def test_contact_that_names_no_peers_becomes_neighbour(self) -> None:
         contact = self.contact()
         contact.send(wire.ConnectableNodes([]))
         self.accept(contact)
         self.assertTrue(self.ready)
 
-    def test_itself(self) -> None:
-        """A newcomer that is told to connect to itself does not."""
+    def test_new_peer_never_dials_its_own_id(self) -> None:
         contact = self.contact()
         contact.send(wire.ConnectableNodes([Puppet(0x80).record(), self.invented(0x80, "10.6.6.6")]))
         self.accept(contact)
         self.stage.pass_time(5)
         self.assertEqual((self.ready, self.hosts()), (True, []))
 
-    def test_too_many(self) -> None:
-        """A contact that names more than a hundred is dropped, and the newcomer tries another way."""
+    def test_contact_that_names_over_a_hundred_peers_is_dropped(self) -> None:
         contact = self.contact()
         contact.send(wire.ConnectableNodes([FRIEND.record()] * 101))
         self.assertEqual(contact.ended and contact.ended.reason, Reason.BAD_FRAME)
         self.stage.pass_time(2 * LAN.handshake_timeout)
         self.assertEqual((self.hosts(Purpose.GENESIS), self.hosts()), ([GENESIS.address[0]], []))
 
-    def test_bad_ports(self) -> None:
-        """So is one that passes on a record which is none: no honest peer holds any."""
+    def test_contact_that_sends_record_with_invalid_port_is_dropped(self) -> None:
         good = wire.encode(wire.ConnectableNodes([FRIEND.record()]))
         for port in (b"0", b"70000", b"-1", b"null", b'"5050"', b"5050.5"):
             self.setUp()
@@ -342,8 +317,7 @@ class HostileTests(JoinCase):
             self.assertEqual(contact.ended and contact.ended.reason, Reason.BAD_FRAME, port)
             self.assertEqual(self.hosts(), [])
 
-    def test_odd_addresses(self) -> None:
-        """An address at which nobody can be is tried once like any other, and the join goes on without it."""
+    def test_unusable_addresses_are_tried_once_and_do_not_block_join(self) -> None:
         odd = ["0.0.0.0", "224.0.0.1", "255.255.255.255", "169.254.169.254", "ff02::1", "::", "nowhere.invalid"]
         contact = self.contact()
         contact.send(wire.ConnectableNodes([self.invented(number, host) for number, host in enumerate(odd, 0x40)]))
@@ -357,15 +331,13 @@ class HostileTests(JoinCase):
         self.assertLessEqual({*tried}, {*odd})
         self.assertEqual([contact.ended, self.ready], [None, True])
 
-    def test_one_answer_by_the_genesis(self) -> None:
-        """A genesis that names one node after another makes a newcomer dial just the first."""
+    def test_only_first_response_of_genesis_is_dialled(self) -> None:
         genesis = self.reach(GENESIS)
         for number in range(0x40, 0x50):
             genesis.send(wire.ResponseRandomNode(self.invented(number, f"10.6.6.{number}")))
         self.assertEqual(self.hosts(Purpose.CONTACT), ["10.6.6.64"])
 
-    def test_one_answer_by_the_contact(self) -> None:
-        """A contact that answers again and again makes a newcomer dial no more than it looks for neighbours."""
+    def test_repeated_contact_responses_cause_at_most_active_target_dials(self) -> None:
         contact, tried = self.contact(), list[str]()
         for begin in range(0x40, 0x70, 8):
             nodes = [self.invented(number, f"10.6.6.{number}") for number in range(begin, begin + 8)]
@@ -373,8 +345,7 @@ class HostileTests(JoinCase):
             tried += self.fail_all()
         self.assertTrue(0 < len(tried) <= LAN.active_target)
 
-    def test_no_answer(self) -> None:
-        """Of a question that was not answered nothing is left."""
+    def test_unanswered_requests_leave_no_state(self) -> None:
         self.contact().close()
         self.stage.pass_time(2 * LAN.handshake_timeout)
         for line in self.stage.lines.values():
@@ -382,8 +353,7 @@ class HostileTests(JoinCase):
                 line.close()
         self.assertEqual(self.stage.core.join_steps._asked, {})
 
-    def test_same_contact_again(self) -> None:
-        """A contact that could not be reached is not dialled again at once, whoever is said to be there this time."""
+    def test_failed_contact_address_is_not_redialled_under_another_id(self) -> None:
         self.stage = Stage(attrs.evolve(LAN, redial_first=30.0), joined=False)
         self.stage.perform(self.stage.core.join([GENESIS.address], self.stage.now))
         tried = list[str]()
@@ -399,8 +369,8 @@ class HostileTests(JoinCase):
                 self.stage.pass_time(0.05)
         self.assertEqual(tried, ["10.6.6.6"])
 
-    def test_first_words(self) -> None:
-        """Whoever is dialled hears our HELLO and nothing else, so nobody can make us say anything to a stranger."""
+    def test_dialled_host_receives_only_hello_before_handshake(self) -> None:
+        """A hostile contact therefore cannot make us send chosen data to a third party."""
         self.contact().send(wire.ConnectableNodes([self.invented(0x40, "10.6.6.6")]))
         [dial] = [dial for dial in self.dials(Purpose.NEIGHBOUR) if dial.host == "10.6.6.6"]
         line = self.stage.connect(Puppet(0x41), dial)
@@ -410,13 +380,12 @@ class HostileTests(JoinCase):
         self.assertEqual(hello.record, self.stage.core.membership.own)
 
 
-class SeveralTests(JoinCase):
-    """There are several genesis peers."""
+class SeveralGenesisTests(JoinCase):
+    """A join with several genesis addresses."""
 
     addresses = (GENESIS.address, CONTACT.address)
 
-    def test_the_other_one(self) -> None:
-        """When one genesis can't be reached the other is tried at once."""
+    def test_next_genesis_is_tried_immediately_after_failure(self) -> None:
         [first] = self.stage.take_dials()
         self.stage.fail(first)
         self.stage.pass_time(0)
@@ -424,8 +393,7 @@ class SeveralTests(JoinCase):
         self.assertEqual({first.host, second.host}, {GENESIS.address[0], CONTACT.address[0]})
         self.assertEqual([told.after for told in self.retries()], [0.0])
 
-    def test_none(self) -> None:
-        """When none can be reached all are tried again after a pause."""
+    def test_all_addresses_are_retried_after_backoff(self) -> None:
         for _ in range(2):
             [dial] = self.stage.take_dials()
             self.stage.fail(dial)
@@ -434,8 +402,7 @@ class SeveralTests(JoinCase):
         self.stage.pass_time(LAN.retry_first * 1.5)
         self.assertEqual(len(self.stage.take_dials()), 1)
 
-    def test_not_always_the_same_first(self) -> None:
-        """Newcomers do not all go to the same genesis."""
+    def test_first_genesis_is_chosen_at_random(self) -> None:
         first = set()
         for seed in range(20):
             stage = Stage(joined=False, seed=seed)
@@ -444,26 +411,25 @@ class SeveralTests(JoinCase):
         self.assertEqual(len(first), 2)
 
 
-class NobodyToJoinTests(JoinCase):
-    """Who is to be joined is a newcomer itself, and was told to join through us."""
+class MutualJoinTests(JoinCase):
+    """Two new peers are each told to join through the other."""
 
     other = Puppet(0x90)
     addresses = (other.address,)
 
     def call_each_other(self) -> None:
-        """We find it not ready, and it finds us so."""
+        """Let each peer dial the other and find that it has not joined yet."""
         self.reach(self.other, baseline=False)
         line = self.stage.meet(self.other, baseline=False)
         line.send(wire.Bye("not-joined-yet"))
 
     def next_round(self) -> None:
-        """It is not there when we try again."""
+        """Fail the next dial to the other peer."""
         while not self.dials():
             self.stage.pass_time(0.1)
         self.stage.fail(self.dialled(self.other))
 
-    def test_begins(self) -> None:
-        """The one with the lower id begins a network, once it has tried all its addresses in vain."""
+    def test_lower_id_creates_network_after_trying_all_addresses(self) -> None:
         self.call_each_other()
         self.assertFalse(self.ready)
         self.next_round()
@@ -471,8 +437,7 @@ class NobodyToJoinTests(JoinCase):
         self.stage.pass_time(60)
         self.assertTrue(self.stage.core.baseline.is_there)
 
-    def test_does_not_begin(self) -> None:
-        """The one with the higher id waits for it, and so does one that nobody has called."""
+    def test_higher_id_or_uncontacted_peer_does_not_create_network(self) -> None:
         self.next_round()
         self.assertFalse(self.ready)
         self.stage = Stage(joined=False)
@@ -482,8 +447,7 @@ class NobodyToJoinTests(JoinCase):
         self.next_round()
         self.assertFalse(self.ready)
 
-    def test_there_is_a_network(self) -> None:
-        """If there is a network after all, it is joined."""
+    def test_existing_network_is_joined_instead_of_creating_one(self) -> None:
         self.call_each_other()
         while not self.dials():
             self.stage.pass_time(0.1)
@@ -493,8 +457,7 @@ class NobodyToJoinTests(JoinCase):
         self.accept(line)
         self.assertTrue(self.ready)
 
-    def test_somebody_answered(self) -> None:
-        """Nor does one begin that has just found a network, though it was not let in yet."""
+    def test_peer_that_has_seen_a_network_does_not_create_one(self) -> None:
         self.call_each_other()
         while not self.dials():
             self.stage.pass_time(0.1)
@@ -502,8 +465,7 @@ class NobodyToJoinTests(JoinCase):
         self.next_round()
         self.assertFalse(self.ready)
 
-    def test_neighbours_before(self) -> None:
-        """A newcomer that was our neighbour before is sent our positions: it can join by us."""
+    def test_waiting_neighbour_gets_digest_once_network_is_created(self) -> None:
         friend = self.stage.meet(Puppet(0x20), baseline=False)
         self.assertTrue(friend.become_neighbour(urgent=True))
         friend.take_all()

@@ -1,4 +1,4 @@
-"""A member that is told to join a network."""
+"""Tests for a member that is told to join another network."""
 
 from __future__ import annotations
 
@@ -11,50 +11,46 @@ FRIEND, OTHER = Puppet(0x10), Puppet(0x20)
 ADDRESSES = [OTHER.address, ("10.0.1.99", 5050)]
 
 
-class MeetingTests(SynchronousTestCase):
-    """It has joined once it has met somebody there, or has neighbours anyway."""
+class NetworkMergeTests(SynchronousTestCase):
+    """The merge ends when a seed responds, or when the peer has neighbours anyway."""
 
     def setUp(self) -> None:
-        """It has one neighbour."""
+        """Create a member with one neighbour."""
         self.stage = Stage()
         self.friend = self.stage.befriend(FRIEND)
         self.stage.changes.clear()
 
     def join(self) -> list[Dial]:
-        """It is told to join through two addresses; the dials."""
+        """Start joining through two addresses, and return the dials."""
         self.stage.take_dials()
         self.stage.perform(self.stage.core.join(ADDRESSES, self.stage.now))
         return self.dials()
 
     def dials(self) -> list[Dial]:
-        """What was dialled there since."""
+        """Take the dials to the seed addresses."""
         return [dial for dial in self.stage.take_dials() if (dial.host, dial.port) in ADDRESSES]
 
     def told(self) -> list[Kind]:
-        """What the application was told of its standing."""
+        """Return the READY and RETRY events that the application has received."""
         return [change.kind for change in self.stage.changes if change.kind in (Kind.READY, Kind.RETRY)]
 
-    def test_known(self) -> None:
-        """Who is at an address that the directory has need not be met."""
+    def test_address_already_in_directory_is_ready_immediately(self) -> None:
         self.stage.perform(self.stage.core.join([FRIEND.address], self.stage.now))
         self.assertEqual(self.told(), [Kind.READY])
 
-    def test_met(self) -> None:
-        """All addresses are tried, and one is enough."""
+    def test_all_seeds_are_dialled_and_one_response_is_enough(self) -> None:
         one, two = self.join()
         self.stage.fail(two)
         self.assertEqual(self.told(), [])
         self.stage.connect(OTHER, one).shake_hands()
         self.assertEqual(self.told(), [Kind.READY])
 
-    def test_nobody(self) -> None:
-        """Where nobody is there it is in a network all the same."""
+    def test_member_with_neighbours_is_ready_although_all_seeds_fail(self) -> None:
         for dial in self.join():
             self.stage.fail(dial)
         self.assertEqual(self.told(), [Kind.READY])
 
-    def test_alone(self) -> None:
-        """Without a neighbour it tries again, and tells why, until there is one, from wherever."""
+    def test_isolated_member_retries_until_it_has_any_neighbour(self) -> None:
         self.friend.close()
         for dial in self.join():
             self.stage.fail(dial, Reason.UNKNOWN_HOST)
@@ -64,8 +60,7 @@ class MeetingTests(SynchronousTestCase):
         self.stage.befriend(FRIEND)
         self.assertEqual(self.told(), [Kind.RETRY, Kind.RETRY, Kind.READY])
 
-    def test_withdrawn(self) -> None:
-        """An address that is given up is tried no more, and the member stays one; without any it waits for nobody."""
+    def test_withdrawn_seeds_are_not_retried_and_membership_is_kept(self) -> None:
         self.friend.close()
         for dial in self.join():
             self.stage.fail(dial)

@@ -1,4 +1,4 @@
-"""The active view: who becomes a neighbour, who is displaced, and that a pair has one link however it came about."""
+"""Tests for the active view: admission, eviction, and keeping exactly one link per pair of neighbours."""
 
 from __future__ import annotations
 
@@ -19,56 +19,53 @@ UP_OR_DOWN = (Kind.LINK_UP, Kind.LINK_DOWN)
 
 
 def ended(line: Line) -> Reason | None:
-    """Why the core has hung up; None if it has not."""
+    """Return why the core closed a link, or None if it is open."""
     return line.ended.reason if line.ended is not None else None
 
 
 class OverlayCase(SynchronousTestCase):
-    """What these tests have in common."""
+    """Shared helpers for the active view tests."""
 
     def setUp(self) -> None:
-        """A genesis."""
         self.stage = Stage()
 
     @property
     def neighbours(self) -> list[str]:
-        """The active view."""
+        """The ids in the active view."""
         return list(self.stage.core.overlay.active)
 
     def know(self, *puppets: Puppet) -> Line:
-        """Have these puppets in the directory, told by a neighbour."""
+        """Add `puppets` to the directory through a new neighbour, and return its link."""
         line = self.stage.befriend(Puppet(0x7F))
         line.send(*(wire.JoinedInNetwork(puppet.record()) for puppet in puppets))
         line.take_all()
         return line
 
     def answer(self, dial: Dial, puppet: Puppet) -> Line:
-        """The puppet is what a dial finds, and proves its key."""
+        """Complete a dial with `puppet` at the other end, including the handshake."""
         line = self.stage.connect(puppet, dial)
         line.shake_hands(baseline=False)
         return line
 
     def dialled(self, puppet: Puppet) -> Line:
-        """The puppet becomes known, and is dialled to be a neighbour."""
+        """Add `puppet` to the directory, and complete the resulting neighbour dial."""
         self.know(puppet)
         self.stage.pass_time(LAN.refill_interval * 1.2)
         [dial] = self.stage.take_dials()
         return self.answer(dial, puppet)
 
 
-class BeingAskedTests(OverlayCase):
-    """A peer is asked to be a neighbour."""
+class IncomingRequestTests(OverlayCase):
+    """The local peer receives neighbour requests."""
 
-    def test_accepted(self) -> None:
-        """Who asks while there is room is accepted, and the application is told once."""
+    def test_request_is_accepted_while_view_has_room(self) -> None:
         puppet = Puppet(0x10)
         line = self.stage.meet(puppet)
         self.assertTrue(line.become_neighbour())
         self.assertEqual(self.neighbours, [puppet.peer])
         self.assertEqual(self.stage.told(*UP_OR_DOWN), [(Kind.LINK_UP, puppet.peer)])
 
-    def test_asked_again(self) -> None:
-        """A neighbour that asks again is told yes again, and nothing changes."""
+    def test_repeated_request_from_neighbour_is_accepted_and_changes_nothing(self) -> None:
         line = self.stage.befriend(Puppet(0x10))
         line.take()
         self.assertTrue(line.become_neighbour())
@@ -76,8 +73,7 @@ class BeingAskedTests(OverlayCase):
         self.assertTrue(line.is_live)
         self.assertEqual(len(self.stage.told(*UP_OR_DOWN)), 1)
 
-    def test_up_to_the_maximum(self) -> None:
-        """A view takes so many, refuses the next one politely, and keeps those that it has."""
+    def test_full_view_refuses_request_and_keeps_its_neighbours(self) -> None:
         lines = [self.stage.befriend(Puppet(number)) for number in range(1, MAX + 1)]
         late = self.stage.meet(Puppet(0x60))
         self.assertFalse(late.become_neighbour())
@@ -86,8 +82,7 @@ class BeingAskedTests(OverlayCase):
         self.assertTrue(all(ended(line) is None for line in lines))
         self.assertNotIn(Puppet(0x60).peer, self.neighbours)
 
-    def test_urgent(self) -> None:
-        """Who has nobody else may not be refused: one neighbour is displaced for it, and told so."""
+    def test_urgent_request_displaces_one_neighbour_and_notifies_it(self) -> None:
         lines = [self.stage.befriend(Puppet(number)) for number in range(1, MAX + 1)]
         late = self.stage.meet(Puppet(0x60))
         self.assertTrue(late.become_neighbour(urgent=True))
@@ -99,8 +94,7 @@ class BeingAskedTests(OverlayCase):
         self.assertEqual(self.stage.told(Kind.LINK_DOWN), [(Kind.LINK_DOWN, displaced[0].puppet.peer)])
         self.assertIn(wire.Bye("displaced"), displaced[0].peek())
 
-    def test_displaced_by_chance(self) -> None:
-        """It is not always the same one who has to go."""
+    def test_displaced_neighbour_is_chosen_at_random(self) -> None:
         gone = set()
         for seed in range(30):
             stage = Stage(attrs.evolve(LAN, active_max=3, active_target=2), seed=seed)
@@ -109,16 +103,14 @@ class BeingAskedTests(OverlayCase):
             gone |= {line.puppet.peer for line in lines if line.ended}
         self.assertEqual(len(gone), 3)
 
-    def test_full_and_asked_by_a_neighbour(self) -> None:
-        """A full view still lets a neighbour move to a new link."""
+    def test_full_view_lets_neighbour_move_to_new_link(self) -> None:
         lines = [self.stage.befriend(Puppet(number)) for number in range(1, MAX + 1)]
         again = self.stage.meet(Puppet(1))
         self.assertTrue(again.become_neighbour())
         self.assertEqual([ended(line) for line in lines], [Reason.REPLACED] + [None] * (MAX - 1))
         self.assertEqual(len(self.neighbours), MAX)
 
-    def test_leaving(self) -> None:
-        """Who leaves accepts nobody, however urgent."""
+    def test_leaving_peer_refuses_even_urgent_request(self) -> None:
         self.stage.befriend(Puppet(0x10)).answers = False
         late = self.stage.meet(Puppet(0x60))
         self.stage.leave()
@@ -126,15 +118,14 @@ class BeingAskedTests(OverlayCase):
         self.assertNotIn(late.puppet.peer, self.neighbours)
 
 
-class AskingTests(OverlayCase):
-    """A peer looks for neighbours."""
+class OutgoingRequestTests(OverlayCase):
+    """The local peer seeks neighbours."""
 
     def asks(self, line: Line) -> list[bool]:
-        """For each question on this link whether it was urgent."""
+        """Return the `urgent` flag of each neighbour request sent on `line`."""
         return [frame.urgent for frame in line.take_all() if isinstance(frame, wire.NodeConnAddr)]
 
-    def test_refill(self) -> None:
-        """A view below its target is filled from the directory, and no further."""
+    def test_view_is_refilled_from_directory_up_to_target(self) -> None:
         puppets = [Puppet(number) for number in range(1, 11)]
         self.know(*puppets)
         found = []
@@ -150,8 +141,7 @@ class AskingTests(OverlayCase):
         self.assertEqual(len(found), TARGET - 1)
         self.assertEqual(len(self.neighbours), TARGET)
 
-    def test_not_urgent(self) -> None:
-        """Who has a neighbour asks politely; who has none, urgently."""
+    def test_request_is_urgent_only_without_neighbours(self) -> None:
         one, two = Puppet(0x10), Puppet(0x20)
         friend = self.know(one, two)
         self.stage.pass_time(LAN.refill_interval * 1.2)
@@ -161,8 +151,7 @@ class AskingTests(OverlayCase):
         self.assertEqual(self.neighbours, [])
         self.assertEqual(self.asks(self.answer(dials[two.address[0]], two)), [True])
 
-    def test_refused(self) -> None:
-        """Who refused is left alone for a while, then asked again."""
+    def test_refusing_peer_is_asked_again_only_after_pause(self) -> None:
         puppet = Puppet(0x10)
         line = self.dialled(puppet)
         line.send(wire.NodeConnAnswer(False))
@@ -173,7 +162,7 @@ class AskingTests(OverlayCase):
         self.assertLess(waited, LAN.refused_pause + 2 * LAN.refill_interval)
 
     def asked_while_refused(self, friends: int, seconds: float) -> int:
-        """How many peers of many are asked while each refuses, by one with so many neighbours."""
+        """Return how many requests a peer with `friends` neighbours sends in `seconds` while all are refused."""
         self.stage = Stage(attrs.evolve(LAN, active_target=5))
         lines = [self.stage.befriend(Puppet(number)) for number in range(1, friends + 1)]
         lines[0].send(*(wire.JoinedInNetwork(Puppet(number).record()) for number in range(0x20, 0xF0)))
@@ -189,14 +178,12 @@ class AskingTests(OverlayCase):
                     line.send(wire.NodeConnAnswer(False))
         return asked
 
-    def test_all_views_are_full(self) -> None:
-        """Who has neighbours enough to get by asks less and less often where one after another refuses."""
+    def test_peer_with_enough_neighbours_backs_off_after_refusals(self) -> None:
         seldom, often = self.asked_while_refused(4, 40), self.asked_while_refused(2, 40)
         self.assertTrue(12 <= seldom <= 20, seldom)
         self.assertTrue(25 <= often <= 120, often)
 
-    def test_refused_by_all(self) -> None:
-        """Who has fewer than three neighbours, and is refused by all that it knows, asks urgently the next time."""
+    def test_peer_with_few_neighbours_asks_urgently_after_all_refuse(self) -> None:
         puppet = Puppet(0x10)
         line = self.dialled(puppet)
         self.assertEqual(self.asks(line), [False])
@@ -207,7 +194,7 @@ class AskingTests(OverlayCase):
         self.assertEqual(len(self.neighbours), 2)
 
     def neighbour_dials(self, puppet: Puppet) -> list[Dial]:
-        """Dials to make a neighbour of this puppet; its probes are answered and forgotten."""
+        """Return the neighbour dials to `puppet`, and accept any probes."""
         found = []
         for dial in self.stage.take_dials():
             if puppet.peer in self.stage.core.overlay._requests:
@@ -217,19 +204,18 @@ class AskingTests(OverlayCase):
         return found
 
     def until_asked(self, puppet: Puppet) -> float:
-        """After how many seconds this puppet is dialled to be a neighbour; its probes are answered."""
+        """Return the seconds until the next neighbour dial to `puppet`."""
         begin = self.stage.now
         self.next_dial(puppet)
         return self.stage.now - begin
 
     def next_dial(self, puppet: Puppet) -> Dial:
-        """The next dial to make a neighbour of this puppet; its probes are answered."""
+        """Wait for the next neighbour dial to `puppet`, accepting any probes meanwhile."""
         while not (dials := self.neighbour_dials(puppet)):
             self.stage.pass_time(0.1)
         return dials[0]
 
-    def test_fault(self) -> None:
-        """A neighbour whose link ended by a fault, whoever found it, is not asked again for a while."""
+    def test_peer_is_not_asked_during_fault_pause_whichever_end_found_fault(self) -> None:
         forged = msgspec.structs.replace(Puppet(0x20).record(), sig="0" * 128)
         faults: list[wire.Frame] = [wire.JoinedInNetwork(forged), wire.Hello(1, "x", forged, "0" * 32)]
         for reason in (Reason.BAD_FRAME, Reason.BAD_SIGNATURE, Reason.LINE_TOO_LONG):
@@ -243,14 +229,12 @@ class AskingTests(OverlayCase):
             waited = self.until_asked(puppet)
             self.assertTrue(LAN.fault_pause <= waited < LAN.fault_pause + 2 * LAN.refill_interval, (fault, waited))
 
-    def test_no_fault(self) -> None:
-        """Where the link just broke it is asked at once."""
+    def test_peer_is_asked_again_promptly_after_plain_disconnect(self) -> None:
         puppet = Puppet(0x10)
         self.stage.befriend(puppet).close()
         self.assertLess(self.until_asked(puppet), 2 * LAN.refill_interval)
 
-    def test_fault_and_split(self) -> None:
-        """Nor is it asked since the network seems to be split between us; but if it asks, it may be one again."""
+    def test_faulty_peer_is_not_bridged_to_but_its_request_is_accepted(self) -> None:
         puppet = Puppet(0x10)
         self.stage.befriend(puppet).send_lines(b"junk")
         line = self.stage.meet(puppet)
@@ -259,8 +243,7 @@ class AskingTests(OverlayCase):
         self.assertEqual(self.asks(line), [])
         self.assertTrue(line.become_neighbour())
 
-    def test_shrunk(self) -> None:
-        """Who has more neighbours than the network, which was larger, calls for gives them up one by one."""
+    def test_excess_neighbours_are_dropped_when_capacity_shrinks(self) -> None:
         self.stage = Stage(attrs.evolve(LAN, active_target=6, active_max=6))
         lines = [self.stage.befriend(Puppet(0x10 + n)) for n in range(6)]
         self.stage.core.config = self.stage.core.turn.config = attrs.evolve(LAN, active_target=3, active_max=4)
@@ -269,8 +252,7 @@ class AskingTests(OverlayCase):
         self.assertEqual((len(left), len(self.stage.core.overlay.active)), (4, 4))
         self.assertEqual({line.ended.reason for line in lines if line.ended is not None}, {Reason.DISPLACED})
 
-    def test_splits_without_end(self) -> None:
-        """However many peers seem to be split from us, we make a few of them give us room at once, then one a while."""
+    def test_partition_bridges_are_rate_limited(self) -> None:
         lines = [self.stage.meet(Puppet(0x10 + n)) for n in range(6)]
         for line in lines:
             self.stage.core.overlay.bridge(self.stage.core.links.by_id[line.number])
@@ -284,8 +266,7 @@ class AskingTests(OverlayCase):
         self.stage.perform(self.stage.core.wake(self.stage.now))
         self.assertTrue(self.asks(line))
 
-    def test_fault_before_the_proof(self) -> None:
-        """Who has not proven its key can't bring another one into disrepute."""
+    def test_fault_before_key_proof_is_not_held_against_claimed_id(self) -> None:
         puppet = Puppet(0x10)
         self.know(puppet)
         line = self.stage.connect(puppet)
@@ -294,8 +275,7 @@ class AskingTests(OverlayCase):
         self.assertEqual(ended(line), Reason.BAD_FRAME)
         self.assertLess(self.until_asked(puppet), 2 * LAN.refill_interval)
 
-    def test_unreachable(self) -> None:
-        """Who can't be reached is left alone for a while, and others are asked at once."""
+    def test_another_peer_is_tried_promptly_after_failed_dial(self) -> None:
         one, two = Puppet(0x10), Puppet(0x20)
         stage = Stage(attrs.evolve(LAN, active_target=2))
         line = stage.befriend(Puppet(0x7F))
@@ -307,8 +287,7 @@ class AskingTests(OverlayCase):
         [other] = [other for other in stage.take_dials() if other.host != dial.host]
         self.assertEqual({dial.host, other.host}, {one.address[0], two.address[0]})
 
-    def test_somebody_else_is_there(self) -> None:
-        """Whoever is found at an address is as good a neighbour as the one that was expected."""
+    def test_unexpected_peer_at_dialled_address_can_become_neighbour(self) -> None:
         expected, found = Puppet(0x10), Puppet(0x20)
         self.know(expected)
         self.stage.pass_time(LAN.refill_interval * 1.2)
@@ -319,8 +298,7 @@ class AskingTests(OverlayCase):
         self.assertIn(found.peer, self.neighbours)
         self.assertNotIn(expected.peer, self.neighbours)
 
-    def test_link_breaks_before_the_answer(self) -> None:
-        """A question whose link broke is asked again later."""
+    def test_request_is_repeated_later_if_its_link_breaks(self) -> None:
         puppet = Puppet(0x10)
         line = self.dialled(puppet)
         self.assertEqual(self.asks(line), [False])
@@ -333,15 +311,13 @@ class AskingTests(OverlayCase):
                     return
         self.fail("it was not asked again")
 
-    def test_no_answer(self) -> None:
-        """Who never answers the question is given up after the linger time."""
+    def test_unanswered_request_link_is_closed_after_linger(self) -> None:
         puppet = Puppet(0x10)
         line = self.dialled(puppet)
         self.stage.pass_time(LAN.linger + 0.1)
         self.assertEqual(ended(line), Reason.DONE)
 
-    def test_departed_are_not_asked(self) -> None:
-        """Nobody asks a peer that has left."""
+    def test_departed_peer_gets_no_neighbour_request(self) -> None:
         puppet = Puppet(0x10)
         friend = self.know(puppet)
         friend.send(wire.Disconnect(puppet.record(2, "left")))
@@ -352,25 +328,25 @@ class AskingTests(OverlayCase):
                 self.assertEqual(self.asks(line), [])
 
 
-class RangeTests(SynchronousTestCase):
-    """Neighbours in several address ranges."""
+class AddressRangeTests(SynchronousTestCase):
+    """Diversity of neighbours across address ranges."""
 
     def setUp(self) -> None:
-        """A peer that knows somebody in each of ten ranges; it dials nobody."""
+        """Create a peer that knows one peer in each of ten ranges, and never refills its view."""
         self.stage = Stage(attrs.evolve(LAN, refill_interval=1e6))
         self.number = 0
         for number in range(10):
             self.stage.core.membership.merge([self.puppet(f"40.{number}.1.1").record()])
 
     def puppet(self, host: str) -> Puppet:
-        """Somebody new at this host."""
+        """Return a new puppet at `host`."""
         self.number += 1
         puppet = Puppet(self.number)
         puppet.address = host, 5050
         return puppet
 
     def befriended(self, *hosts: str, urgent: bool = False) -> list[bool]:
-        """For each of these hosts whether somebody there becomes a neighbour."""
+        """Send a neighbour request from each of `hosts`, and return which were accepted."""
         found = []
         for host in hosts:
             line = self.stage.connect(self.puppet(host), host=host)
@@ -380,11 +356,11 @@ class RangeTests(SynchronousTestCase):
 
     @property
     def hosts(self) -> list[str]:
-        """Where the neighbours are."""
+        """The sorted hosts of the neighbours."""
         return sorted(link.host for link in self.stage.core.overlay.active.values())
 
     def choose(self, host: str, drawn: bool = True) -> None:
-        """Somebody there is dialled, asked, and becomes a neighbour."""
+        """Let the local peer dial a new peer at `host` and make it a neighbour."""
         puppet, core = self.puppet(host), self.stage.core
         core.overlay._request(puppet.record(), drawn=drawn)
         self.stage.perform(core.wake(self.stage.now))
@@ -392,29 +368,26 @@ class RangeTests(SynchronousTestCase):
         line.shake_hands()
         line.send(wire.NodeConnAnswer(True))
 
-    def test_room_for_another_range(self) -> None:
-        """A view full of one range lets others in though they do not insist, until the shares are equal."""
+    def test_view_full_of_one_range_admits_other_range_until_shares_are_equal(self) -> None:
         self.assertEqual(self.befriended(*["66.6.1.1"] * MAX), [True] * MAX)
         self.assertEqual(self.befriended("66.6.1.2"), [False])
         self.assertEqual(self.befriended(*["20.1.1.1"] * 5), [True] * 4 + [False])
         self.assertEqual(self.hosts, ["20.1.1.1"] * 4 + ["66.6.1.1"] * 4)
         self.assertEqual(self.befriended("20.9.1.1"), [True])
 
-    def test_narrow_ranges(self) -> None:
-        """Within a /16 it is the /24 that counts."""
+    def test_slash_24_ranges_are_balanced_within_a_slash_16(self) -> None:
         self.befriended(*["20.1.1.1"] * (MAX - 1), "20.1.2.1")
         self.assertEqual(self.befriended("20.1.1.7", "20.1.2.1"), [False, True])
         self.assertEqual(self.hosts.count("20.1.2.1"), 2)
 
-    def test_urgent(self) -> None:
-        """Many of one range, however urgent, take one place of a view that is full of others; then one another's."""
+    def test_urgent_requests_from_one_range_take_only_one_slot(self) -> None:
         honest = [f"20.{number}.1.1" for number in range(1, MAX + 1)]
         self.befriended(*honest)
         self.befriended(*[f"66.6.{number}.1" for number in range(20)], urgent=True)
         self.assertEqual(sum(host.startswith("66.") for host in self.hosts), 1)
 
-    def test_urgent_rationed(self) -> None:
-        """They do so up to a bound, and then one each interval; somebody of another range is never refused."""
+    def test_displacements_within_one_range_are_rate_limited(self) -> None:
+        """A peer from another range is never refused."""
         burst = LAN.displacements_burst
         self.befriended(*[f"20.{number}.1.1" for number in range(1, MAX)], "66.6.1.1")
         self.assertEqual(self.befriended(*["66.6.2.1"] * (burst + 1), urgent=True), [True] * burst + [False])
@@ -423,13 +396,12 @@ class RangeTests(SynchronousTestCase):
         self.befriended("66.6.3.1", urgent=True)
         self.assertEqual(self.befriended("66.6.4.1", urgent=True), [False])
 
-    def test_own_range(self) -> None:
-        """Our own range is not rationed: a whole LAN may join at once."""
+    def test_own_range_is_exempt_from_displacement_limit(self) -> None:
+        """A whole LAN may join at once."""
         self.befriended("20.1.1.1", *[f"10.0.0.{number}" for number in range(2, MAX + 1)])
         self.assertTrue(all(self.befriended(*["10.0.0.99"] * (LAN.displacements_burst + 9), urgent=True)))
 
-    def test_chosen_stay(self) -> None:
-        """Those that we have drawn ourselves stay, even where their range has the most neighbours."""
+    def test_neighbours_drawn_by_range_are_never_evicted(self) -> None:
         for _ in range(3):
             self.choose("20.1.1.1")
         self.befriended(*["66.6.1.1"] * (MAX - 3))
@@ -438,8 +410,7 @@ class RangeTests(SynchronousTestCase):
         self.assertEqual(self.hosts.count("20.1.1.1"), 3)
         self.assertEqual(len(self.hosts), MAX)
 
-    def test_choices(self) -> None:
-        """One that was asked counts as chosen if it is alone in its range, unless that range has most of all peers."""
+    def test_requested_neighbour_counts_as_chosen_only_if_alone_in_rare_range(self) -> None:
         overlay = self.stage.core.overlay
         self.choose("20.7.1.1", drawn=False)
         self.assertEqual(len(overlay._choices()), 1)
@@ -454,8 +425,7 @@ class RangeTests(SynchronousTestCase):
         self.choose("66.6.1.2")
         self.assertEqual(len(overlay._choices()), 2)
 
-    def test_looks_for_choices(self) -> None:
-        """A view that others have filled does not keep a peer from choosing some itself, as soon as it knows others."""
+    def test_peer_draws_own_neighbours_although_inbound_links_fill_view(self) -> None:
         stage = Stage()
         for number in range(1, MAX + 1):
             line = stage.connect(self.hostile(number), host=f"66.6.1.{number}")
@@ -470,17 +440,16 @@ class RangeTests(SynchronousTestCase):
         self.assertEqual(sum(dial.host in hosts for dial in stage.take_dials()), LAN.active_drawn)
 
     def hostile(self, number: int) -> Puppet:
-        """One of many in one range."""
+        """Return one of many puppets in a single address range."""
         puppet = Puppet(0x60 + number)
         puppet.address = f"66.6.1.{number}", 5050
         return puppet
 
 
-class ReplacedTests(OverlayCase):
-    """A neighbour that comes by a new link has lost the old one."""
+class ReplacedLinkTests(OverlayCase):
+    """A neighbour that asks on a new link has lost the old one."""
 
-    def test_new_link_replaces(self) -> None:
-        """The new link carries on; the old one is closed; the application is told nothing."""
+    def test_new_link_replaces_old_one_without_events(self) -> None:
         puppet = Puppet(0x10)
         old = self.stage.befriend(puppet)
         new = self.stage.meet(puppet)
@@ -491,8 +460,7 @@ class ReplacedTests(OverlayCase):
         self.stage.broadcast("on the new one")
         self.assertEqual((new.take_seqs(), old.take_seqs()), ([1], []))
 
-    def test_old_link_breaks_later(self) -> None:
-        """When the replaced connection breaks at last, nobody notices."""
+    def test_replaced_link_closing_later_has_no_effect(self) -> None:
         puppet = Puppet(0x10)
         old = self.stage.befriend(puppet)
         new = self.stage.meet(puppet)
@@ -503,8 +471,7 @@ class ReplacedTests(OverlayCase):
         self.assertEqual(self.neighbours, [puppet.peer])
         self.assertEqual(self.stage.core.detection.suspicions, {})
 
-    def test_compat(self) -> None:
-        """Who says that another link took this one's place, and comes by that one, was never away."""
+    def test_neighbour_that_completes_link_switch_is_never_reported_down(self) -> None:
         puppet = Puppet(0x10)
         self.stage.befriend(puppet).send(wire.Bye("replaced"))
         new = self.stage.meet(puppet)
@@ -514,8 +481,7 @@ class ReplacedTests(OverlayCase):
         self.assertEqual(self.stage.told(Kind.LINK_DOWN), [])
         self.assertEqual(self.neighbours, [puppet.peer])
 
-    def test_compat_and_gone(self) -> None:
-        """Who says that another link took this one's place, but has none, is told as down after a while."""
+    def test_neighbour_that_abandons_link_switch_is_reported_down_after_timeout(self) -> None:
         puppet = Puppet(0x10)
         line = self.stage.befriend(puppet)
         line.send(wire.Bye("replaced"))
@@ -524,17 +490,17 @@ class ReplacedTests(OverlayCase):
         self.assertEqual(self.stage.told(*UP_OR_DOWN), [(Kind.LINK_UP, puppet.peer), (Kind.LINK_DOWN, puppet.peer)])
 
 
-class CrossingTests(SynchronousTestCase):
-    """Two peers that ask each other at once end as neighbours on one link, the same at both ends."""
+class CrossingRequestTests(SynchronousTestCase):
+    """Two peers that send each other requests at once end up as neighbours on the same single link."""
 
     def crossing(self, one: int, two: int, met: bool = False) -> Pair:
-        """Two cores that have dialled each other; nothing has arrived yet."""
+        """Return two cores that have dialled each other, with nothing delivered yet."""
         pair = Pair(one, two, met=met)
         pair.dial_each_other()
         return pair
 
     def check(self, pair: Pair, order: tuple[int, ...]) -> None:
-        """All has arrived: there is one link, both have it and no other, and payload flows on it."""
+        """Assert that both ends have the same single link, and that it is live."""
         views = [{peer: link.id for peer, link in end.core.overlay.active.items()} for end in pair.ends]
         one, two = pair.ends
         self.assertEqual([list(view) for view in views], [[two.core.peer], [one.core.peer]], order)
@@ -546,14 +512,12 @@ class CrossingTests(SynchronousTestCase):
             self.assertEqual(end.told(Kind.LINK_UP, Kind.LINK_DOWN), [Kind.LINK_UP], order)
             self.assertEqual(end.core.detection.suspicions, {}, order)
 
-    def test_every_order(self) -> None:
-        """In whatever order what they write arrives, and whoever has the lower id."""
+    def test_every_delivery_order_ends_with_one_shared_link(self) -> None:
         for one, two, met in ((0x10, 0x20, False), (0x20, 0x10, False), (0x10, 0x20, True)):
             played = every_order(lambda one=one, two=two, met=met: self.crossing(one, two, met), self.check)
             self.assertGreater(played, 300)
 
-    def test_payload(self) -> None:
-        """After each of them what either says reaches the other, once."""
+    def test_broadcasts_arrive_once_after_every_delivery_order(self) -> None:
 
         def check(pair: Pair, order: tuple[int, ...]) -> None:
             one, two = pair.ends
@@ -565,8 +529,7 @@ class CrossingTests(SynchronousTestCase):
         self.assertGreater(every_order(lambda: self.crossing(0x10, 0x20, True), check), 300)
 
     @given(st.lists(st.integers(0, 3), max_size=40), st.booleans())
-    def test_talking_meanwhile(self, order: list[int], swapped: bool) -> None:
-        """What they say while their links cross arrives, once and in order, and both rest on one link."""
+    def test_broadcasts_during_crossing_arrive_once_and_in_order(self, order: list[int], swapped: bool) -> None:
         pair = self.crossing(0x20, 0x10, True) if swapped else self.crossing(0x10, 0x20, True)
         for number in order:
             end = pair.ends[number % 2]

@@ -1,4 +1,4 @@
-"""A peer at home, and others that it can reach only through a door."""
+"""Tests for the client side of NAT traversal: reaching peers through a relay."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ N = "7" * 32
 
 
 class PunchingCase(ReachCase):
-    """It is at home, and has a door, which is that of Bob, too."""
+    """Helpers for a peer behind NAT that shares a relay with Bob."""
 
     def setUp(self) -> None:
         super().setUp()
@@ -29,23 +29,23 @@ class PunchingCase(ReachCase):
         self.know(self.bob)
 
     def know(self, puppet: Puppet) -> None:
-        """Its record is in the directory."""
+        """Add the record of `puppet` to the directory."""
         self.to_door.send(wire.JoinedInNetwork(puppet.record()))
         self.stage.take_dials()
         self.stage.changes.clear()
 
     def carry(self, puppet: Puppet) -> None:
-        """A file is wanted that this peer has."""
+        """Request a transfer link to `puppet`."""
         self.stage.perform(self.stage.core.carry(puppet.peer, False, self.stage.now))
 
     def told(self, kind: type) -> list[object]:  # type: ignore[override]
-        """What the shell was told of this kind since this was last called."""
+        """Return the actions of type `kind` since the last call."""
         told = [each for each in self.stage.changes if isinstance(each, kind)]
         self.stage.changes = [each for each in self.stage.changes if not isinstance(each, kind)]
         return told
 
     def dial_door(self) -> tuple[Line, Punch]:
-        """It dials the door; that link, and what is said there."""
+        """Complete the dial to the relay, and return the link and the PUNCH sent on it."""
         [dial] = [dial for dial in self.stage.take_dials() if (dial.host, dial.port) == self.door.address]
         line = self.stage.connect(self.door, dial, host=self.door.address[0])
         line.shake_hands()
@@ -53,11 +53,11 @@ class PunchingCase(ReachCase):
         return line, frame
 
 
-class AskingTests(PunchingCase):
-    """It wants a link with Bob."""
+class CircuitInitiatorTests(PunchingCase):
+    """The local peer requests a relay circuit to Bob."""
 
     def joined(self) -> Within:
-        """The door has joined the two, and Bob says so."""
+        """Set up the circuit up to Bob's confirmation, and return the resulting action."""
         self.carry(self.bob)
         line, said = self.dial_door()
         self.assertEqual(said, Punch(said.n, self.bob.peer, relay=True))
@@ -68,15 +68,14 @@ class AskingTests(PunchingCase):
         return within
 
     def within(self, puppet: Puppet, within: Within) -> Line:
-        """The link that goes through the door, with whoever is there."""
+        """Open the link inside the circuit, with `puppet` at the other end."""
         self.stage._numbers += 1
         line = self.stage.lines[self.stage._numbers] = Line(self.stage, puppet, self.stage._numbers)
         self.stage.perform(self.stage.core.link_up(line.number, within.dial, self.stage.now))
         line.shake_hands()
         return line
 
-    def test_reached(self) -> None:
-        """Within the link with the door there is one with Bob, as any other."""
+    def test_link_inside_circuit_is_handed_over_like_any_other(self) -> None:
         line = self.within(self.bob, self.joined())
         self.assertEqual(line.take_kind(Pieces), [Pieces()])
         line.send(Pieces())
@@ -85,8 +84,7 @@ class AskingTests(PunchingCase):
         self.assertEqual((self.told(HandOver), line.ended), ([], None))
         self.assertTrue(self.says.is_hidden)
 
-    def test_somebody_else(self) -> None:
-        """A door that speaks with us itself, or brings us Eve: the link ends, and nothing is held against Bob."""
+    def test_wrong_peer_inside_circuit_closes_link_without_suspecting_target(self) -> None:
         for puppet in (self.door, Home(0x40, self.door.peer)):
             self.setUp()
             line = self.within(puppet, self.joined())
@@ -95,15 +93,13 @@ class AskingTests(PunchingCase):
             self.assertEqual(self.told(HandOver), [HandOver(0, self.bob.peer, False, True)])
             self.assertEqual(self.stage.core.detection.suspicions, {})
 
-    def test_nobody(self) -> None:
-        """The connections are joined, and then end before anybody has said a word."""
+    def test_circuit_closed_before_handshake_fails_without_suspicion(self) -> None:
         within = self.joined()
         self.stage.perform(self.stage.core.dial_failed(within.dial, self.stage.now, Reason.CLOSED))
         self.assertEqual(self.told(HandOver), [HandOver(0, self.bob.peer, False, True)])
         self.assertEqual(self.stage.core.detection.suspicions, {})
 
-    def test_no_way(self) -> None:
-        """Where Bob or his door is too old to know of this, or he names none, nobody is asked for anything."""
+    def test_no_dial_is_made_if_target_or_relay_is_too_old(self) -> None:
         failed = HandOver(0, self.bob.peer, False, True)
         self.bob.level = 2
         self.know_again()
@@ -116,29 +112,28 @@ class AskingTests(PunchingCase):
         self.assertEqual((self.told(HandOver), self.stage.take_dials()), ([failed], []))
 
     def know_again(self) -> None:
-        """Bob and the door have new records."""
+        """Publish new records for Bob and the relay."""
         self.to_door.send(*(wire.JoinedInNetwork(puppet.record(2)) for puppet in (self.bob, self.door)))
         self.stage.take_dials()
         self.stage.changes.clear()
 
-    def test_pong_unasked(self) -> None:
-        """A door that answers what nobody has asked does no harm."""
+    def test_unsolicited_pong_from_relay_is_harmless(self) -> None:
         self.carry(self.bob)
         line, _ = self.dial_door()
         line.send(wire.Pong(1))
         self.assertIsNone(line.ended)
 
 
-class DirectTests(PunchingCase):
-    """Its shell can dial several addresses from one port."""
+class HolePunchTests(PunchingCase):
+    """The shell can dial several addresses from one port."""
 
     def setUp(self) -> None:
         super().setUp()
         self.stage.core.punching.is_able = True
-        self.stage.core.punching._in_vain = 0  # it has had such a link
+        self.stage.core.punching._in_vain = 0  # As after a successful hole punch.
 
     def dial_from(self, port: int) -> tuple[Line, Punch]:
-        """It dials the door from this port."""
+        """Complete the dial to the relay from local port `port`."""
         [dial] = [dial for dial in self.stage.take_dials() if (dial.host, dial.port) == self.door.address]
         self.assertEqual((dial.source, dial.answers), (0, False))
         line = self.stage.connect(self.door, dial, host=self.door.address[0], ports=(port, 5050))
@@ -147,14 +142,13 @@ class DirectTests(PunchingCase):
         return line, frame
 
     def begin(self) -> tuple[Line, str]:
-        """It wants pieces of Bob, and has told the door."""
+        """Request a transfer link to Bob, and return the link to the relay and the attempt id."""
         self.carry(self.bob)
         line, said = self.dial_from(4321)
         self.assertEqual(said, Punch(said.n, self.bob.peer))
         return line, said.n
 
-    def test_reached(self) -> None:
-        """It dials Bob from the port that the door has seen; what comes of it is a link as any other."""
+    def test_target_is_dialled_from_port_that_relay_observed(self) -> None:
         line, n = self.begin()
         line.send(Punch(n, self.bob.peer, host=self.bob.router, port=777))
         [dial] = self.stage.take_dials()
@@ -162,11 +156,10 @@ class DirectTests(PunchingCase):
         direct = self.stage.connect(self.bob, dial, host=self.bob.router, ports=(4321, 777))
         direct.shake_hands()
         self.assertEqual(direct.take_kind(Pieces), [Pieces()])
-        self.assertIsNotNone(line.ended, "the door is not needed any more")
-        self.assertTrue(self.says.is_hidden, "nobody has dialled it from outside")
+        self.assertIsNotNone(line.ended, "the relay is no longer needed")
+        self.assertTrue(self.says.is_hidden, "a punched link does not prove reachability")
 
-    def test_not_through(self) -> None:
-        """The dial is in vain: the door joins the two. Nobody is accused, and next time it does not try that first."""
+    def test_failed_punch_falls_back_to_circuit_and_is_skipped_next_time(self) -> None:
         line, n = self.begin()
         line.send(Punch(n, self.bob.peer, host=self.bob.router, port=777))
         self.stage.fail(self.stage.take_dials()[0])
@@ -178,8 +171,7 @@ class DirectTests(PunchingCase):
         _, said = self.dial_door()
         self.assertTrue(said.relay)
 
-    def test_lying_door(self) -> None:
-        """It dials nobody but where Bob has signed that he is: no stranger, no machine at home, no other member."""
+    def test_address_that_target_has_not_signed_is_never_dialled(self) -> None:
         for host, port in (
             ("30.9.9.9", 80),
             ("192.168.7.1", 80),
@@ -193,15 +185,13 @@ class DirectTests(PunchingCase):
             self.assertEqual(self.stage.take_dials(), [])
             self.assertEqual(line.take_kind(Punch), [Punch(n, self.bob.peer, relay=True)])
 
-    def test_first(self) -> None:
-        """As long as it has had no direct link a file does not wait for one."""
+    def test_transfer_uses_circuit_until_a_punch_has_succeeded(self) -> None:
         self.stage.core.punching._in_vain = 3
         self.carry(self.bob)
         _, said = self.dial_door()
         self.assertTrue(said.relay)
 
-    def test_neighbour(self) -> None:
-        """A link with a neighbour is a direct one or none: a door that would carry it is not taken at its word."""
+    def test_circuit_is_rejected_for_neighbour_link(self) -> None:
         self.stage.perform(self.stage.core._do(self.stage.now, self.meet_bob))
         line, said = self.dial_from(4321)
         self.assertEqual(said, Punch(said.n, self.bob.peer, neighbour=True))
@@ -210,7 +200,7 @@ class DirectTests(PunchingCase):
         self.assertIsNotNone(line.ended)
 
     def test_eager_link_is_announced_to_other_end(self) -> None:
-        """Without a relay the new link starts as eager. The other end may have started it as lazy, and gets a GRAFT."""
+        """Without a relay, the new link starts eager. The other end may have started it lazy, so it gets a GRAFT."""
         self.stage.perform(self.stage.core._do(self.stage.now, self.meet_bob))
         line, said = self.dial_from(4321)
         line.send(Punch(said.n, self.bob.peer, host=self.bob.router, port=777))
@@ -224,17 +214,15 @@ class DirectTests(PunchingCase):
         self.assertEqual(direct.take_kind(wire.Graft), [wire.Graft([], 1)])
 
     def meet_bob(self) -> None:
-        """It wants to be a neighbour of his."""
+        """Request a neighbour link to Bob."""
         self.stage.core.punching.meet(self.bob.peer, Purpose.NEIGHBOUR)
 
-    def test_one_word(self) -> None:
-        """A door that gives the word again and again has it dial once."""
+    def test_repeated_addresses_from_relay_cause_one_dial(self) -> None:
         line, n = self.begin()
         line.send(*(Punch(n, self.bob.peer, host=self.bob.router, port=port) for port in range(1, 50)))
         self.assertEqual(len(self.stage.take_dials()), 1)
 
-    def test_called(self) -> None:
-        """Who is called dials likewise, and plays the other part."""
+    def test_target_dials_in_server_role_and_accepts_circuit_after_failure(self) -> None:
         self.to_door.send(Punch(N, self.bob.peer))
         line, said = self.dial_from(4321)
         self.assertEqual(said, Punch(N, self.bob.peer))
@@ -242,12 +230,11 @@ class DirectTests(PunchingCase):
         [dial] = self.stage.take_dials()
         self.assertEqual((dial.port, dial.source, dial.answers), (777, 4321, True))
         self.stage.fail(dial)
-        self.assertIsNone(line.ended, "the other one may ask the door to join the two")
+        self.assertIsNone(line.ended, "the initiator may still request a circuit")
         line.send(Punch(N, self.bob.peer, relay=True))
         self.assertEqual(len(self.told(Within)), 1)
 
-    def test_enough(self) -> None:
-        """It declines where it has enough direct links, and says so at once."""
+    def test_peer_with_enough_direct_links_declines_immediately(self) -> None:
         self.stage.core.punching.wants = lambda peer: False
         self.to_door.take_all()
         self.to_door.send(Punch(N, self.bob.peer, neighbour=True))
@@ -255,15 +242,14 @@ class DirectTests(PunchingCase):
         self.assertEqual(self.stage.take_dials(), [])
 
 
-class CalledTests(PunchingCase):
-    """Others want a link with it."""
+class CircuitTargetTests(PunchingCase):
+    """Other peers request a relay circuit to the local peer."""
 
     def call(self, n: str = N, peer: str = "") -> None:
-        """The door tells it that somebody wants to reach it."""
+        """Let the relay forward a circuit request."""
         self.to_door.send(Punch(n, peer or self.bob.peer, relay=True))
 
-    def test_called(self) -> None:
-        """It dials the door, hears that the two are joined, tells so itself, and answers what comes."""
+    def test_target_dials_relay_confirms_circuit_and_takes_server_role(self) -> None:
         self.call()
         line, said = self.dial_door()
         self.assertEqual(said, Punch(N, self.bob.peer, relay=True))
@@ -272,15 +258,13 @@ class CalledTests(PunchingCase):
         [within] = self.told(Within)
         self.assertEqual(within, Within(line.number, within.dial, answers=True))  # type: ignore[attr-defined]
 
-    def test_how_often(self) -> None:
-        """One door has it dial some times at once, and no more; never the one door twice at a time."""
+    def test_requests_from_one_relay_are_rate_limited_and_dialled_one_at_a_time(self) -> None:
         for number in range(3 * ASKED_BURST):
             self.call(f"{number:032x}")
         self.assertEqual(len(self.stage.take_dials()), 1)
         self.assertEqual(self.stage.counts["punch_declined"], 2 * ASKED_BURST)
 
-    def test_banned(self) -> None:
-        """Nobody whom it has banned gets to it so."""
+    def test_request_from_banned_peer_causes_no_dial(self) -> None:
         self.stage.perform(self.stage.core.set_bans({self.bob.peer: self.stage.now + 60}, self.stage.now))
         self.call()
         self.assertEqual(self.stage.take_dials(), [])

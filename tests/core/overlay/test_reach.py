@@ -1,4 +1,4 @@
-"""Whether others can dial us, and whether we can dial them."""
+"""Tests for reachability detection and dial-backs."""
 
 from __future__ import annotations
 
@@ -20,14 +20,14 @@ ROUTER = "203.0.113.7"
 
 
 def public(number: int) -> Puppet:
-    """A peer in the Internet."""
+    """Return a puppet with a public address."""
     puppet = Puppet(number)
     puppet.address = (f"30.{number}.1.1", 5050)
     return puppet
 
 
 class ReachCase(SynchronousTestCase):
-    """One peer on a private network, at 10.0.0.1."""
+    """Helpers for a peer on a private network, at 10.0.0.1."""
 
     def setUp(self) -> None:
         self.stage = Stage(attrs.evolve(LAN, active_drawn=0))
@@ -35,16 +35,16 @@ class ReachCase(SynchronousTestCase):
 
     @property
     def says(self) -> Standing:
-        """What its record says of how it is reached."""
+        """The reachability published in the local peer's record."""
         return standing_of(self.stage.core.membership.own.more)
 
     def told(self) -> list[tuple[Kind, str]]:
-        """What its user heard of that, and the address."""
+        """Return the reachability events that the application has received, with their addresses."""
         changes = [change for change in self.stage.changes if change.kind in (Kind.HIDDEN, Kind.REACHABLE)]
         return [(change.kind, change.ip_addr) for change in changes]
 
     def enter(self, puppet: Puppet, seen: str = "") -> Line:
-        """It hears of a peer, dials it, and becomes its neighbour. `seen`: at which address that one sees it."""
+        """Dial `puppet` and become its neighbour. `seen` is the address that it observes for the local peer."""
         self.stage.core.membership.merge([puppet.record()])
         self.stage.core.overlay.refill()
         self.stage.perform(self.stage.core.wake(self.stage.now))
@@ -57,11 +57,11 @@ class ReachCase(SynchronousTestCase):
         return line
 
 
-class HiddenTests(ReachCase):
-    """It can't be dialled, and finds out."""
+class LocalReachabilityTests(ReachCase):
+    """The local peer detects whether it is publicly reachable."""
 
-    def test_at_home(self) -> None:
-        """Who has a private address, and finds a public one, says so from the first word on; soon it names its door."""
+    def test_private_peer_that_dials_public_host_declares_nat_in_first_hello(self) -> None:
+        """Its record lists the relay shortly afterwards."""
         door = public(0x20)
         self.stage.core.membership.merge([door.record()])
         self.stage.core.overlay.refill()
@@ -78,14 +78,12 @@ class HiddenTests(ReachCase):
         self.stage.pass_time(5)
         self.assertEqual(self.told(), [(Kind.HIDDEN, ROUTER)])
 
-    def test_on_a_lan(self) -> None:
-        """Where all have private addresses nobody is taken to be at home."""
+    def test_peer_on_purely_private_network_stays_reachable(self) -> None:
         self.enter(Puppet(0x20), "10.0.0.1")
         self.stage.pass_time(60)
         self.assertEqual((self.says, self.told()), (OPEN, []))
 
-    def test_not_reached(self) -> None:
-        """A neighbour that we have dialled can't dial us: our user hears of it when it is still so after a while."""
+    def test_failed_dial_back_is_reported_to_user_after_delay(self) -> None:
         door = self.enter(Puppet(0x20))
         door.send(NotReached())
         self.assertTrue(self.says.is_hidden)
@@ -94,8 +92,7 @@ class HiddenTests(ReachCase):
         self.assertEqual(self.told(), [(Kind.HIDDEN, "")])
         self.assertEqual([*self.stage.core.reach.in_vain], [Puppet(0x20).peer])
 
-    def test_not_believed(self) -> None:
-        """Who has not been asked is not believed, nor anybody while others get through."""
+    def test_not_reached_is_ignored_from_inbound_peer_or_after_recent_inbound_link(self) -> None:
         guest = befriend(self.stage, Puppet(0x40), "10.0.1.64")
         guest.send(NotReached())
         self.assertEqual(self.says, OPEN)
@@ -106,8 +103,7 @@ class HiddenTests(ReachCase):
         door.send(NotReached())
         self.assertTrue(self.says.is_hidden)
 
-    def test_doors(self) -> None:
-        """Its record follows its doors, and stays as it is while it has none: nobody would hear of it."""
+    def test_record_follows_relays_and_is_unchanged_without_any(self) -> None:
         doors = [public(number) for number in (0x20, 0x21, 0x22)]
         lines = [self.enter(door, ROUTER) for door in doors]
         self.stage.pass_time(5)
@@ -121,8 +117,7 @@ class HiddenTests(ReachCase):
         self.stage.pass_time(5)
         self.assertEqual(self.stage.core.membership.own, last)
 
-    def test_found(self) -> None:
-        """Somebody outside gets through to it: from now on its record has the address at which that was."""
+    def test_inbound_link_from_outside_publishes_observed_address(self) -> None:
         door = public(0x20)
         self.enter(door, ROUTER)
         self.stage.pass_time(6)
@@ -136,8 +131,7 @@ class HiddenTests(ReachCase):
         self.assertEqual((own.ip_addr, own.port), (ROUTER, 5050))
         self.assertEqual(self.told(), [(Kind.HIDDEN, ROUTER), (Kind.REACHABLE, ROUTER)])
 
-    def test_mapped(self) -> None:
-        """Its router opens a port: it names it at once, but counts as reachable once somebody has come in there."""
+    def test_port_mapping_is_published_at_once_but_counts_only_after_inbound_link(self) -> None:
         self.enter(public(0x20), ROUTER)
         self.stage.perform(self.stage.core.mapped((ROUTER, 6060), self.stage.now))
         own = self.stage.core.membership.own
@@ -148,8 +142,7 @@ class HiddenTests(ReachCase):
         own = self.stage.core.membership.own
         self.assertEqual((own.ip_addr, own.port, self.says.is_hidden), ("10.0.0.1", 5050, True))
 
-    def test_compat(self) -> None:
-        """A laptop comes into another network: it names its new address at once, hidden or not."""
+    def test_new_local_address_is_published_immediately(self) -> None:
         for is_hidden in (False, True):
             if is_hidden:
                 self.enter(public(0x20), ROUTER)
@@ -157,8 +150,7 @@ class HiddenTests(ReachCase):
             own = self.stage.core.membership.own
             self.assertEqual((own.ip_addr, own.port, self.says.is_hidden), (f"10.7.0.{is_hidden:d}", 5050, is_hidden))
 
-    def test_next_life(self) -> None:
-        """Who was hidden comes back hidden, with the doors that it had."""
+    def test_unreachability_and_relays_survive_restart(self) -> None:
         door = public(0x20)
         self.enter(door, ROUTER)
         self.stage.pass_time(5)
@@ -167,18 +159,17 @@ class HiddenTests(ReachCase):
 
 
 class DialBackTests(ReachCase):
-    """Others may be hidden: it dials them back."""
+    """The local peer tests its neighbours' reachability by dialling them back."""
 
     def guest(self) -> tuple[Line, Dial]:
-        """Somebody on its LAN who has dialled it and stays, and how it dials back."""
+        """Add an inbound neighbour on the LAN, and return its link and the dial-back."""
         line = befriend(self.stage, Puppet(0x40), "10.0.1.64")
         self.assertEqual(self.stage.take_dials(), [])
         self.stage.pass_time(12)
         [dial] = [dial for dial in self.stage.take_dials() if dial.host == "10.0.1.64"]
         return line, dial
 
-    def test_gets_through(self) -> None:
-        """A short connection, and not a word about it."""
+    def test_successful_dial_back_is_closed_without_notice(self) -> None:
         line, dial = self.guest()
         back = self.stage.connect(line.puppet, dial, host="10.0.1.64")
         back.shake_hands()
@@ -186,8 +177,7 @@ class DialBackTests(ReachCase):
         self.stage.pass_time(60)
         self.assertEqual(line.take_kind(NotReached), [])
 
-    def test_in_vain(self) -> None:
-        """It says so once, suspects nobody, and tries again: within a minute it notices that a port was opened."""
+    def test_failed_dial_back_is_reported_once_and_retried_within_a_minute(self) -> None:
         line, dial = self.guest()
         times = list[float]()
         for _ in range(1500):
@@ -202,26 +192,22 @@ class DialBackTests(ReachCase):
         self.assertGreater(len(pauses), 4)
         self.assertLess(max(pauses), 60)
 
-    def test_moves_and_is_gone(self) -> None:
-        """Of a neighbour that says that it has another link with us, and has none, nothing is left."""
+    def test_abandoned_link_switch_leaves_no_dial_back_state(self) -> None:
         line, dial = self.guest()
         self.stage.fail(dial)
         line.send(wire.Bye("replaced"))
         self.stage.pass_time(60)
         self.assertEqual(self.stage.core.reach._backs, {})
 
-    def test_own_fault(self) -> None:
-        """Without a descriptor left it can't say anything about others."""
+    def test_dial_back_that_fails_locally_is_not_reported(self) -> None:
         line, dial = self.guest()
         self.stage.fail(dial, Reason.NO_RESOURCES)
         self.assertEqual(line.take_kind(NotReached), [])
 
-    def test_router(self) -> None:
-        """Who says that it is at home is dialled at the address of its router, where a port may be open."""
+    def test_nat_peer_is_dialled_back_at_its_router_address(self) -> None:
         befriend(self.stage, Home(0x41), "20.65.1.1")
         self.assertEqual([(dial.host, dial.port) for dial in self.stage.take_dials()], [("20.65.1.1", 5050)])
 
-    def test_same_machine(self) -> None:
-        """On one machine there is nothing to find out."""
+    def test_neighbour_on_same_machine_is_not_dialled_back(self) -> None:
         befriend(self.stage, Puppet(0x40), "127.0.0.1")
         self.assertEqual(self.stage.take_dials(), [])

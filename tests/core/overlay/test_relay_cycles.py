@@ -8,7 +8,7 @@ from tests.core.puppet import peer_id
 
 
 class RelayCycleTests(DetectionCase):
-    """Nothing can be dialled. The local peer has one neighbour, and only knows the records of the other peers."""
+    """No peer is dialable. The local peer has one neighbour, and only knows the records of the other peers."""
 
     def test_peers_that_name_only_each_other_are_declared_failed(self) -> None:
         """Two peers that have failed together do not stay in the directory as alive."""

@@ -1,4 +1,4 @@
-"""A door that brings together peers that nobody can dial."""
+"""Tests for the relay side of NAT traversal."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ from twisted_p2p.core.overlay.relayserver import ASKED_BURST, ASKED_INTERVAL, CA
 from twisted_p2p.core.wire import Ask, Ping, Punch
 
 
-class DoorkeeperTests(SynchronousTestCase):
-    """One peer that can be dialled, and its guests."""
+class RelayServerTests(SynchronousTestCase):
+    """A publicly reachable peer and its relay clients."""
 
     def setUp(self) -> None:
         self.stage = Stage()
@@ -23,30 +23,29 @@ class DoorkeeperTests(SynchronousTestCase):
         self.number = 0
 
     def say(self, home: Puppet, other: Puppet, n: str, host: str) -> Line:
-        """A peer dials the door, and names another one."""
+        """Let a peer dial the relay and request a circuit to `other`."""
         line = self.stage.meet(home, baseline=False, host=host)
         line.send(Punch(n, other.peer, relay=True))
         return line
 
     def ask(self, home: Home, other: Puppet | None = None, host: str = "") -> tuple[str, Line]:
-        """A home wants to reach Bob, or another one."""
+        """Start a new attempt to reach `other`, or Bob by default. Return its id and link."""
         self.number += 1
         n = f"{self.number:032x}"
         return n, self.say(home, other or self.bob, n, host or home.router)
 
     def relays(self) -> list[Relay]:
-        """Which connections the shell was told to join since this was last called."""
+        """Return the circuits that the shell was told to open since the last call."""
         told = [each for each in self.stage.changes if isinstance(each, Relay)]
         self.stage.changes.clear()
         return told
 
     def join(self, ann: Home, bob: Home, host: str = "") -> tuple[Line, Line]:
-        """Both have dialled the door."""
+        """Let both peers dial the relay, and return their links."""
         n, first = self.ask(ann, bob, host)
         return first, self.say(bob, ann, n, bob.router)
 
-    def test_joined(self) -> None:
-        """It calls the guest, joins the two connections, and says so to the guest alone; then nothing, and for long."""
+    def test_circuit_is_confirmed_to_target_only_and_lasts_until_one_end_closes(self) -> None:
         n, first = self.ask(self.ann)
         self.assertEqual(self.to_bob.take_kind(Punch), [Punch(n, self.ann.peer, relay=True)])
         self.assertEqual((first.take_kind(Punch), self.relays()), ([], []))
@@ -60,8 +59,8 @@ class DoorkeeperTests(SynchronousTestCase):
         self.assertIsNotNone(second.ended)
         self.assertEqual(self.door.relays, 0)
 
-    def test_word(self) -> None:
-        """It tells both at once from where the other one comes, and joins them if whoever has asked wants that, too."""
+    def test_relay_sends_each_peer_the_observed_address(self) -> None:
+        """Afterwards, only the initiator can request a circuit instead."""
         n = "1" * 32
         first = self.stage.meet(self.ann, baseline=False, host=self.ann.router, ports=(5050, 1111))
         first.send(Punch(n, self.bob.peer, neighbour=True))
@@ -72,12 +71,13 @@ class DoorkeeperTests(SynchronousTestCase):
         self.assertEqual(second.take_kind(Punch), [Punch(n, self.ann.peer, host=self.ann.router, port=1111)])
         self.assertEqual(self.relays(), [])
         second.send(Punch(n, self.ann.peer, relay=True))
-        self.assertEqual((self.relays(), second.take_kind(Punch)), ([], [Punch(n, self.ann.peer)]), "who asks decides")
+        self.assertEqual(
+            (self.relays(), second.take_kind(Punch)), ([], [Punch(n, self.ann.peer)]), "only the initiator decides"
+        )
         first.send(Punch(n, self.bob.peer, relay=True))
         self.assertEqual(self.relays(), [Relay(first.number, second.number)])
 
-    def test_declined(self) -> None:
-        """The guest does not want to: whoever has asked hears that at once, and nobody else can say so."""
+    def test_only_target_can_decline_and_initiator_is_notified(self) -> None:
         n, first = self.ask(self.ann)
         eve = Home(0x50, OWN)
         befriend(self.stage, eve, eve.router).send(Punch(n, self.ann.peer))
@@ -85,8 +85,8 @@ class DoorkeeperTests(SynchronousTestCase):
         self.to_bob.send(Punch(n, self.ann.peer))
         self.assertEqual(first.take_kind(Punch), [Punch(n, self.bob.peer)])
 
-    def test_nothing_else(self) -> None:
-        """No ping and no question goes out on such a link: the other peer would get it, or its answer."""
+    def test_relay_sends_no_pings_or_requests_on_pending_link(self) -> None:
+        """In a circuit, they or their responses would reach the other peer."""
         _, first = self.ask(self.ann)
         first.take_all()
         self.stage.pass_time(PATIENCE - 1)
@@ -94,8 +94,7 @@ class DoorkeeperTests(SynchronousTestCase):
         self.stage.pass_time(60)
         self.assertIsNotNone(first.ended)
 
-    def test_refused(self) -> None:
-        """It says no where nobody is to be called, or where somebody else comes than the one who was called."""
+    def test_unknown_target_or_wrong_second_party_is_refused(self) -> None:
         public = Puppet(0x30)
         self.stage.befriend(public)
         for other in (public, Home(0x40)):
@@ -112,8 +111,7 @@ class DoorkeeperTests(SynchronousTestCase):
         third = self.say(self.bob, self.ann, n, self.bob.router)
         self.assertEqual((third.take_kind(Punch), self.relays()), ([Punch(n, self.ann.peer)], []))
 
-    def test_old_guest(self) -> None:
-        """A guest of an older version is never sent a frame that it does not know, whoever asks for it."""
+    def test_request_for_client_of_older_release_is_refused(self) -> None:
         old = Home(0x40, OWN)
         old.level = 2
         to_old = befriend(self.stage, old, old.router)
@@ -121,15 +119,13 @@ class DoorkeeperTests(SynchronousTestCase):
         n, line = self.ask(self.ann, old)
         self.assertEqual((line.take_kind(Punch), to_old.take_kind(Punch)), ([Punch(n, old.peer)], []))
 
-    def test_oneself(self) -> None:
-        """Nobody is joined to itself."""
+    def test_relay_refuses_circuit_to_self(self) -> None:
         befriend(self.stage, self.ann, self.ann.router)
         n, line = self.ask(self.ann, self.ann)
         line.send(Punch(n, self.ann.peer, relay=True))
         self.assertEqual((line.take_kind(Punch), self.relays()), ([Punch(n, self.ann.peer)] * 2, []))
 
-    def test_joined_twice(self) -> None:
-        """One connection is joined to one other one, though its peer has asked for two."""
+    def test_link_takes_part_in_at_most_one_circuit(self) -> None:
         carol = Home(0x40, OWN)
         befriend(self.stage, carol, carol.router)
         n, first = self.ask(self.ann)
@@ -141,15 +137,13 @@ class DoorkeeperTests(SynchronousTestCase):
         self.assertEqual((late.take_kind(Punch), first.take_all()), ([Punch("9" * 32, self.ann.peer)], []))
         self.assertEqual((self.relays(), self.door.relays), ([], 1))
 
-    def test_first_has_gone(self) -> None:
-        """Who was called hears that the other one is not there any more."""
+    def test_target_is_refused_if_initiator_has_disconnected(self) -> None:
         n, first = self.ask(self.ann)
         first.close()
         second = self.say(self.bob, self.ann, n, self.bob.router)
         self.assertEqual((second.take_kind(Punch), self.relays()), ([Punch(n, self.ann.peer)], []))
 
-    def test_second_has_gone(self) -> None:
-        """Who wants a relay after a dial in vain hears that the other one has given up."""
+    def test_fallback_circuit_is_refused_if_target_has_disconnected(self) -> None:
         n = "1" * 32
         lines = [self.stage.meet(home, baseline=False, host=home.router) for home in (self.ann, self.bob)]
         for line, other in zip(lines, (self.bob, self.ann), strict=True):
@@ -160,8 +154,7 @@ class DoorkeeperTests(SynchronousTestCase):
         self.assertEqual((lines[0].take_kind(Punch), self.relays()), ([Punch(n, self.bob.peer)], []))
         self.assertEqual(self.door.relays, 0)
 
-    def test_how_often(self) -> None:
-        """One host has it call others some times at once, whatever the number of its keys, and then now and then."""
+    def test_punch_requests_are_rate_limited_per_host(self) -> None:
         called = 0
         for number in range(0x90, 0x90 + 2 * ASKED_BURST):
             self.ask(Home(number), host="20.1.1.1")
@@ -171,8 +164,7 @@ class DoorkeeperTests(SynchronousTestCase):
         self.ask(self.ann, host="20.1.1.1")
         self.assertEqual(len(self.to_bob.take_kind(Punch)), 1)
 
-    def test_how_many_calls(self) -> None:
-        """It has some attempts under way, and forgets those that come to nothing."""
+    def test_pending_attempts_are_limited_and_expire(self) -> None:
         for number in range(CALLS + 5):
             self.ask(self.ann, host=f"20.2.{number}.1")
         self.assertEqual(len(self.to_bob.take_kind(Punch)), CALLS)
@@ -180,8 +172,7 @@ class DoorkeeperTests(SynchronousTestCase):
         self.ask(self.ann)
         self.assertEqual(len(self.to_bob.take_kind(Punch)), 1)
 
-    def test_how_many_relays(self) -> None:
-        """One peer is in some of them, and all others in a number that is fixed: the host with most makes room."""
+    def test_circuits_are_limited_per_peer_and_largest_host_is_evicted_when_full(self) -> None:
         pairs = [self.join(self.ann, self.bob, f"20.3.{number}.1") for number in range(RELAYS_OF + 1)]
         self.assertEqual((len(self.relays()), self.door.relays), (RELAYS_OF, RELAYS_OF))
         self.assertEqual(pairs[-1][1].take_kind(Punch)[-1].relay, False)
@@ -200,8 +191,7 @@ class DoorkeeperTests(SynchronousTestCase):
         self.assertEqual(ended.count(Reason.TOO_MANY), 1)
         self.assertEqual([line.ended for pair in pairs[:-1] for line in pair], [None] * 2 * RELAYS_OF)
 
-    def test_not_able(self) -> None:
-        """A shell that can't join connections is not asked to."""
+    def test_request_is_refused_if_shell_lacks_circuit_support(self) -> None:
         self.door.is_able = False
         n, line = self.ask(self.ann)
         self.assertEqual(line.take_kind(Punch), [Punch(n, self.bob.peer)])

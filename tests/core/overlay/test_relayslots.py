@@ -1,4 +1,4 @@
-"""Neighbours that nobody else can dial: their places, and who is missed."""
+"""Tests for relay clients: slot allocation and failure detection."""
 
 from __future__ import annotations
 
@@ -15,41 +15,39 @@ FIRST = 0x10
 
 
 class GuestsCase(SynchronousTestCase):
-    """A peer that can be dialled, as a door."""
+    """Helpers for a publicly reachable peer that acts as a relay."""
 
     def begin(self, guests: int, places: int = LAN.guests_max) -> list[Line]:
-        """It has so many guests already, each behind a router of its own."""
+        """Create a relay with the given number of clients, each behind its own NAT."""
         self.stage = Stage(attrs.evolve(LAN, guests_max=places))
         return [self.guest(FIRST + number) for number in range(guests)]
 
     def guest(self, number: int, *doors: str, urgent: bool = True) -> Line:
-        """One more, who names these doors."""
+        """Add a client whose record lists the given relays."""
         home = Home(number, *(doors or (OWN,)))
         return befriend(self.stage, home, home.router, urgent)
 
     def ask(self, number: int, urgent: bool) -> bool:
-        """Whether one more would be taken."""
+        """Return whether another client's request is accepted."""
         home = Home(number)
         return self.stage.meet(home, baseline=False, host=home.router).become_neighbour(urgent)
 
     def ended(self, lines: list[Line]) -> list[int]:
-        """Which of these had to go."""
+        """Return the indexes of the closed links."""
         return [number for number, line in enumerate(lines) if line.ended is not None]
 
 
-class PlaceTests(GuestsCase):
-    """Who gets a place."""
+class SlotAllocationTests(GuestsCase):
+    """Which clients get a slot."""
 
-    def test_many(self) -> None:
-        """Far more guests than neighbours have room, and nobody has to go for them; others find room beside them."""
+    def test_clients_do_not_use_slots_of_ordinary_neighbours(self) -> None:
         lines = self.begin(3 * LAN.active_max)
         friends = [self.stage.meet(Puppet(0x80 + number), baseline=False) for number in range(1, LAN.active_max + 1)]
         self.assertTrue(all(line.become_neighbour() for line in friends))
         self.assertFalse(self.stage.meet(Puppet(0x90), baseline=False).become_neighbour())
         self.assertEqual(self.ended([*lines, *friends]), [])
 
-    def test_share(self) -> None:
-        """Who has a door already is sent to others where this one has more than its share, who has none is not."""
+    def test_only_urgent_client_is_accepted_beyond_share(self) -> None:
         self.begin(0)
         for number in range(0x81, 0xA1):
             self.stage.core.membership.merge([Puppet(number).record()])
@@ -58,8 +56,7 @@ class PlaceTests(GuestsCase):
         self.assertFalse(self.ask(0x40, urgent=False))
         self.assertTrue(self.ask(0x41, urgent=True))
 
-    def test_full(self) -> None:
-        """Where all places are taken one with another door makes room for one that has none."""
+    def test_client_with_another_relay_is_evicted_for_urgent_one(self) -> None:
         other = Puppet(0xA0)
         lines = self.begin(3, places=4)
         self.stage.core.membership.merge([other.record()])
@@ -69,8 +66,7 @@ class PlaceTests(GuestsCase):
         self.assertTrue(self.ask(0x41, urgent=True))
         self.assertEqual(self.ended(lines), [3])
 
-    def test_last_link(self) -> None:
-        """Nobody loses its last link to one who is like it, but an address range with more than others gives way."""
+    def test_client_loses_last_link_only_to_less_represented_range(self) -> None:
         lines = self.begin(2, places=2)
         self.assertFalse(self.ask(0x40, urgent=True))
         self.assertEqual(self.ended(lines), [])
@@ -85,15 +81,14 @@ class PlaceTests(GuestsCase):
         self.assertEqual(len(self.ended(lines)), 1)
 
 
-class MissedTests(GuestsCase):
-    """Who is alive of those that nobody can dial."""
+class ClientFailureTests(GuestsCase):
+    """Failure detection for peers that cannot be dialled."""
 
     def failed(self) -> list[str]:
-        """Whom it has said to have failed."""
+        """Return the peers that have been declared failed."""
         return [peer for _, peer in self.stage.told(Kind.FAILED)]
 
-    def test_gone(self) -> None:
-        """A guest whose link breaks, and who does not come back, has failed after some seconds; nobody dials it."""
+    def test_disconnected_client_is_declared_failed_after_some_seconds(self) -> None:
         lines = self.begin(3)
         self.stage.take_dials()
         lines[0].close()
@@ -102,8 +97,7 @@ class MissedTests(GuestsCase):
         self.stage.pass_time(5)
         self.assertEqual(self.failed(), [lines[0].puppet.peer])
 
-    def test_back(self) -> None:
-        """One that comes back has not."""
+    def test_client_that_reconnects_is_not_declared_failed(self) -> None:
         lines = self.begin(3)
         lines[0].close()
         self.stage.pass_time(4)
@@ -111,16 +105,15 @@ class MissedTests(GuestsCase):
         self.stage.pass_time(20)
         self.assertEqual(self.failed(), [])
 
-    def test_cut_off(self) -> None:
-        """A door that hears nobody may itself be cut off, and accuses nobody."""
+    def test_relay_that_loses_all_links_declares_no_failure(self) -> None:
+        """It may be cut off itself."""
         lines = self.begin(3)
         for line in lines:
             line.close()
         self.stage.pass_time(60)
         self.assertEqual(self.failed(), [])
 
-    def test_other_door(self) -> None:
-        """Another door is asked, and nobody else; where it still has a link the guest is well."""
+    def test_only_other_relay_of_client_is_asked_and_can_clear_it(self) -> None:
         lines = self.begin(3)
         door, stranger = Puppet(0xA0), Puppet(0xA1)
         self.guest(0x30, OWN, door.peer)
@@ -133,15 +126,14 @@ class MissedTests(GuestsCase):
         self.stage.pass_time(5)
         self.assertEqual((self.failed(), self.ended(lines)), ([], []))
 
-    def test_door_came_back(self) -> None:
-        """Who names it as a door, and has no link with it, is missed: it may have died while the door was away."""
+    def test_peer_that_lists_us_as_relay_without_link_is_declared_failed(self) -> None:
+        """It may have failed while the relay was down."""
         self.begin(1)
         self.stage.core.membership.merge([Home(0x30, OWN).record()])
         self.stage.pass_time(25)
         self.assertEqual(self.failed(), [Puppet(0x30).peer])
 
-    def test_vouched(self) -> None:
-        """Who is hidden is nobody's business as long as one of its doors is alive."""
+    def test_nat_peer_is_not_suspected_while_one_of_its_relays_is_alive(self) -> None:
         self.begin(1)
         door = Puppet(0xA0)
         line = self.stage.befriend(door)
@@ -150,8 +142,7 @@ class MissedTests(GuestsCase):
         self.assertEqual(self.failed(), [Puppet(0x31).peer])
         self.assertIsNone(line.ended)
 
-    def test_asked(self) -> None:
-        """Asked about a guest that is gone a door says so, about somebody else's it says nothing."""
+    def test_relay_gives_verdict_only_on_its_own_clients(self) -> None:
         self.begin(1)
         asker = self.stage.befriend(Puppet(0xA0))
         for number, doors, answers in ((0x30, (OWN,), 1), (0x31, (Puppet(0x99).peer,), 0)):

@@ -1,4 +1,4 @@
-"""Homes without a door, which dial each other by the clock."""
+"""Tests for scheduled hole punching between peers that have no relay."""
 
 from __future__ import annotations
 
@@ -14,21 +14,19 @@ from twisted_p2p.core.overlay.directlinks import TARGET
 from twisted_p2p.core.overlay.scheduledpunch import FEW, MOST, SLOT, dates, port_of
 
 
-class DatesTests(SynchronousTestCase):
-    """Who dials whom."""
+class PartnerChoiceTests(SynchronousTestCase):
+    """Which peers dial each other, and on which port."""
 
     def setUp(self) -> None:
         rng = random.Random(1)
         self.peers = [f"{rng.getrandbits(256):064x}" for _ in range(600)]
 
-    def test_few(self) -> None:
-        """Each dials all others, each time."""
+    def test_in_small_network_every_peer_is_chosen_in_every_slot(self) -> None:
         one, *others = self.peers[: 2 * FEW]
         for slot in range(20):
             self.assertEqual(sorted(dates(one, others, slot, len(others))), sorted(others))
 
-    def test_many(self) -> None:
-        """Hundreds that all miss one another hang together within minutes, and each dials a few at a time."""
+    def test_hundreds_of_peers_reconnect_within_six_slots_with_few_dials(self) -> None:
         links: dict[str, set[str]] = {peer: set() for peer in self.peers}
         dialled = vain = 0
         for slot in range(6):
@@ -53,15 +51,13 @@ class DatesTests(SynchronousTestCase):
             known.update(found)
         self.assertGreater(len(known), 0.99 * len(self.peers))
 
-    def test_different_directories(self) -> None:
-        """Whoever knows of more peers chooses some of those that choose it."""
+    def test_choice_is_mutual_although_directory_sizes_differ(self) -> None:
         one = self.peers[0]
         for slot in range(50):
             for other in dates(one, self.peers[1:], slot, 599):
                 self.assertIn(one, dates(other, [one], slot, 100))
 
-    def test_ports(self) -> None:
-        """The two agree on a port, which changes, and is none from which systems dial by themselves."""
+    def test_port_is_symmetric_varies_by_slot_and_is_not_ephemeral(self) -> None:
         one, other = self.peers[:2]
         ports = [port_of("p2p", one, other, slot) for slot in range(100)]
         self.assertEqual(ports, [port_of("p2p", other, one, slot) for slot in range(100)])
@@ -69,25 +65,23 @@ class DatesTests(SynchronousTestCase):
         self.assertTrue(all(16_384 <= port < 32_768 for port in ports))
 
 
-class AppointmentsTests(PunchingCase):
-    """One peer at home."""
+class PunchSchedulerTests(PunchingCase):
+    """One peer behind NAT."""
 
     def setUp(self) -> None:
         super().setUp()
         self.stage.core.punching.is_able = True
 
     def dated(self, seconds: float) -> list[Dial]:
-        """Whom it dials from a port that is agreed, within this time."""
+        """Advance the clock by `seconds`, and return the dials made from a scheduled port."""
         self.stage.take_dials()
         self.stage.pass_time(seconds)
         return [dial for dial in self.stage.take_dials() if dial.source]
 
-    def test_with_a_door(self) -> None:
-        """It keeps no dates."""
+    def test_peer_with_relay_makes_no_scheduled_dials(self) -> None:
         self.assertEqual(self.dated(5 * SLOT), [])
 
-    def test_without(self) -> None:
-        """It dials Bob where he has signed that he is, at each moment at which he does, in the part that is its own."""
+    def test_peer_without_relay_dials_signed_address_on_scheduled_port(self) -> None:
         self.to_door.close()
         dials = self.dated(3 * SLOT)
         slot = round(self.stage.now / SLOT)
@@ -99,8 +93,7 @@ class AppointmentsTests(PunchingCase):
             self.stage.fail(dial)
         self.assertNotIn(self.bob.peer, self.stage.core.detection.suspicions)
 
-    def test_many_of_one_range(self) -> None:
-        """Whoever has many keys, and names a stranger as their home, has few packets sent there."""
+    def test_sybil_records_that_name_one_host_cause_few_dials_to_it(self) -> None:
         for number in range(0x81, 0xF0):
             liar = Home(number, self.door.peer)
             liar.router = "20.99.1.1"

@@ -1,4 +1,4 @@
-"""A sample of a network that is larger than a peer wants to know."""
+"""Tests for sampled directories and HyParView's shuffle."""
 
 import attrs
 import msgspec
@@ -17,51 +17,50 @@ SAMPLE = attrs.evolve(
 
 
 class SampleLine(Line):
-    """A connection of a puppet that knows a sample, too."""
+    """A link to a puppet that also uses a sampled directory."""
 
     def hello(self, baseline: bool = True, life: int = 1) -> wire.Hello:
-        """Its HELLO says so."""
+        """Return a HELLO with the `sample` flag."""
         return msgspec.structs.replace(super().hello(baseline, life), sample=True)
 
 
 class SampleStage(Stage):
-    """A peer that knows a sample of its network."""
+    """A stage whose links use sampled directories."""
 
     line = SampleLine
 
 
 class SampleCase(SynchronousTestCase):
-    """What these tests have in common."""
+    """Shared helpers for the sampling tests."""
 
     def setUp(self) -> None:
-        """A peer with two neighbours."""
+        """Create a peer with two neighbours."""
         self.stage = SampleStage(SAMPLE)
         self.one, self.two = self.stage.befriend(Puppet(0x11)), self.stage.befriend(Puppet(0x22))
         self.quieten()
 
     def quieten(self) -> None:
-        """Forget what was written so far."""
+        """Discard the frames sent so far."""
         for line in (self.one, self.two):
             line.take_all()
 
     def known(self) -> list[str]:
-        """Who is in the directory, ourselves left out."""
+        """Return the ids in the directory, except the local peer's."""
         return [record.peer for record in self.stage.core.membership.others()]
 
     def tell(self, *numbers: int) -> None:
-        """Have these peers in the directory."""
+        """Add the peers with these numbers to the directory."""
         self.one.send(*(wire.JoinedInNetwork(Puppet(number).record()) for number in numbers))
 
     def shuffle(self, line: Line, *numbers: int, hops: int = 1, walk: int = 1) -> None:
-        """A walk comes by a link."""
+        """Deliver a random walk on `line`."""
         line.send(wire.Shuffle(f"{walk:032x}", hops, [Puppet(number).record() for number in numbers]))
 
 
-class SampleTests(SampleCase):
-    """What is known, and what is not told."""
+class SampledDirectoryTests(SampleCase):
+    """What a sampled directory holds, and what is not propagated."""
 
-    def test_bounded(self) -> None:
-        """No more are known than may be; neighbours stay, others make room by chance, and the application hears it."""
+    def test_sample_is_bounded_keeps_neighbours_and_reports_random_evictions(self) -> None:
         self.tell(*range(0x30, 0x60))
         self.assertEqual(len(self.known()), KNOWN)
         self.assertLess({Puppet(0x11).peer, Puppet(0x22).peer}, set(self.known()))
@@ -70,34 +69,30 @@ class SampleTests(SampleCase):
         self.assertEqual(joined - forgotten, set(self.known()))
         self.assertNotEqual(set(self.known()) - {Puppet(0x11).peer, Puppet(0x22).peer}, set(list(joined)[-10:]))
 
-    def test_departed_first(self) -> None:
-        """Room is made by those who have left, before anybody else."""
+    def test_departed_peers_are_evicted_first(self) -> None:
         self.tell(*range(0x30, 0x30 + KNOWN - 2))
         self.one.send(wire.Disconnect(Puppet(0x33).record(2, "left")))
         self.tell(0x60)
         self.assertEqual(self.stage.told(Kind.FORGOTTEN), [])
         self.assertIn(Puppet(0x60).peer, self.known())
 
-    def test_no_room(self) -> None:
-        """Where all that are known are neighbours, nobody else is."""
+    def test_sample_full_of_neighbours_rejects_other_records(self) -> None:
         stage = SampleStage(attrs.evolve(SAMPLE, max_known=2))
         lines = [stage.befriend(Puppet(number)) for number in (0x11, 0x22)]
         lines[0].send(wire.JoinedInNetwork(Puppet(0x33).record()))
         self.assertEqual(len(list(stage.core.membership.others())), 2)
         self.assertEqual(stage.counts["directory_full"], 1)
 
-    def test_not_flooded(self) -> None:
-        """Who hears of a peer keeps it to itself."""
+    def test_records_are_not_flooded(self) -> None:
         self.tell(0x30)
         self.assertEqual([self.two.take(), self.one.take()], [[], []])
 
-    def test_directories_not_compared(self) -> None:
-        """Nobody's sample is like another's."""
+    def test_directories_are_not_compared(self) -> None:
         self.one.send(wire.Roots("0" * 16, self.stage.core.positions.digest.root()), wire.Digest("nodes", {}))
         self.assertEqual(self.one.take(), [])
 
-    def test_none_named_to_newcomers(self) -> None:
-        """A newcomer finds neighbours by walks, or all near it would have the same; but it learns whom we know."""
+    def test_newcomer_gets_sample_but_no_neighbour_candidates(self) -> None:
+        """It finds neighbours by random walks; otherwise nearby peers would all have the same ones."""
         self.tell(0x30)
         line = self.stage.meet(Puppet(0x40))
         line.send(wire.AskNodesToConnect(), wire.GiveNodesInNetwork())
@@ -106,8 +101,7 @@ class SampleTests(SampleCase):
         self.assertEqual([record.peer for record in named.nodes], [OWN])
         self.assertEqual({record.peer for record in page.nodes}, {OWN, *self.known()})
 
-    def test_bounded_before_it_has_joined(self) -> None:
-        """A newcomer that is told of more than it may know keeps as many."""
+    def test_baseline_larger_than_sample_is_truncated(self) -> None:
         self.stage = SampleStage(SAMPLE, joined=False)
         self.stage.perform(self.stage.core.join([Puppet(0x11).address], self.stage.now))
         [dial] = self.stage.take_dials()
@@ -118,16 +112,15 @@ class SampleTests(SampleCase):
         self.assertEqual(len(self.known()), KNOWN)
         self.assertIn(OWN, self.stage.core.membership.entries)
 
-    def test_other_kind_refused(self) -> None:
-        """Who knows everybody would wait for floods that never come."""
+    def test_peer_with_full_directory_is_refused(self) -> None:
+        """It would wait for floods that never arrive."""
         line = Line(self.stage, Puppet(0x50), self.stage.connect(Puppet(0x50)).number)
         line.send(line.hello())
         hangup = self.stage.lines[line.number].ended
         assert hangup is not None
         self.assertIs(hangup.reason, Reason.OTHER_DIRECTORY)
 
-    def test_not_reached(self) -> None:
-        """Who can't be reached twice is taken to have failed, without asking or telling anybody."""
+    def test_two_failed_dials_mark_peer_failed_without_witnesses_or_claim(self) -> None:
         self.tell(0x30)
         for _ in range(2):
             self.stage.core.detection.seek(Puppet(0x30).peer)
@@ -139,30 +132,27 @@ class SampleTests(SampleCase):
         sent = [type(frame) for line in (self.one, self.two) for frame in line.take()]
         self.assertFalse({wire.Suspect, wire.FailedInNetwork} & {*sent})
 
-    def test_back(self) -> None:
-        """Who was taken to have failed, and is there after all, is alive again, and the application hears it."""
-        self.test_not_reached()
+    def test_failed_peer_that_connects_is_reported_as_joined(self) -> None:
+        self.test_two_failed_dials_mark_peer_failed_without_witnesses_or_claim()
         self.assertTrue(self.stage.core.catchup.has_ended((Puppet(0x30).peer, 7), False))
         self.stage.meet(Puppet(0x30))
         self.assertTrue(self.stage.core.membership.is_alive(Puppet(0x30).peer))
         self.assertEqual(self.stage.told(Kind.JOINED)[-1], (Kind.JOINED, Puppet(0x30).peer))
 
-    def test_claims_of_others(self) -> None:
-        """What others say of third ones, who can't hear and refute it, counts for nothing, and is not passed on."""
+    def test_failure_claims_of_other_peers_are_ignored(self) -> None:
+        """The accused peer would never receive the claim, so it could not refute it."""
         self.tell(0x30)
         self.one.send(wire.FailedInNetwork(self.one.puppet.claim(Puppet(0x30).peer)))
         self.assertTrue(self.stage.core.membership.is_alive(Puppet(0x30).peer))
         self.assertEqual(self.two.take(), [])
 
-    def test_half_at_once(self) -> None:
-        """One neighbour can't make a whole sample its own."""
+    def test_one_neighbour_can_fill_only_half_of_sample_at_once(self) -> None:
         self.stage = SampleStage(attrs.evolve(SAMPLE, introductions_interval=1.0))
         line = self.stage.befriend(Puppet(0x11))
         line.send(*(wire.JoinedInNetwork(Puppet(number).record()) for number in range(0x30, 0x60)))
         self.assertEqual(len(self.known()), 1 + KNOWN // 2)
 
-    def test_unknown_origin(self) -> None:
-        """That an origin is not in the sample does not mean that it is gone; most neighbours are believed, then."""
+    def test_stream_of_unsampled_origin_ends_only_if_most_neighbours_agree(self) -> None:
         stream = Puppet(0x70).stream
         self.assertFalse(self.stage.core.catchup.has_ended(stream, False))
         self.assertTrue(self.stage.core.catchup.has_ended(stream, True))
@@ -170,8 +160,8 @@ class SampleTests(SampleCase):
         self.one.send(wire.Disconnect(Puppet(0x30).record(2, "left")))
         self.assertTrue(self.stage.core.catchup.has_ended((Puppet(0x30).peer, 7), False))
 
-    def test_positions_kept(self) -> None:
-        """The position of an origin that nobody here knows is never forgotten: it may speak again."""
+    def test_position_of_unsampled_origin_never_expires(self) -> None:
+        """The origin may broadcast again."""
         config = attrs.evolve(SAMPLE, retention_age=100.0)
         self.stage = SampleStage(config)
         self.stage.befriend(Puppet(0x11)).send_lines(Puppet(0x70).bundle(1))
@@ -180,10 +170,9 @@ class SampleTests(SampleCase):
 
 
 class ShuffleTests(SampleCase):
-    """Walks, and their answers."""
+    """Random walks and their responses."""
 
-    def test_begins(self) -> None:
-        """A peer sends its own record, its other neighbour's, and some of those that it knows."""
+    def test_walk_carries_own_record_other_neighbour_and_passive_sample(self) -> None:
         self.tell(*range(0x30, 0x3A))
         self.stage.pass_time(SAMPLE.shuffle_interval * 1.2)
         [frame] = self.one.take_kind(wire.Shuffle) + self.two.take_kind(wire.Shuffle)
@@ -193,8 +182,7 @@ class ShuffleTests(SampleCase):
         self.assertIn(peers[1], (Puppet(0x11).peer, Puppet(0x22).peer))
         self.assertEqual(len(set(peers)), len(peers))
 
-    def test_answer_taken_in(self) -> None:
-        """The answer to our own walk is taken in, once, and only from where the walk went."""
+    def test_response_is_merged_once_and_only_from_link_of_walk(self) -> None:
         self.stage.pass_time(SAMPLE.shuffle_interval * 1.2)
         asked, other = (self.one, self.two) if self.one.take_kind(wire.Shuffle) else (self.two, self.one)
         [walk] = self.stage.core.shuffles._walks
@@ -206,8 +194,7 @@ class ShuffleTests(SampleCase):
         self.assertEqual(new, {Puppet(0x32).peer})
         self.assertEqual(self.stage.counts["walks_unasked"], 3)
 
-    def test_passed_on(self) -> None:
-        """A walk goes on with one hop less, and its answer goes back."""
+    def test_walk_is_forwarded_with_one_hop_less_and_response_returns(self) -> None:
         self.shuffle(self.one, 0x30, 0x31, hops=6)
         [frame] = self.two.take()
         assert isinstance(frame, wire.Shuffle)
@@ -217,14 +204,12 @@ class ShuffleTests(SampleCase):
         self.assertEqual(self.one.take(), [answer])
         self.assertEqual(set(self.known()), {Puppet(0x11).peer, Puppet(0x22).peer})
 
-    def test_known_where_it_passes(self) -> None:
-        """Half-way the peer that began it becomes known, and none of the others."""
+    def test_only_initiator_is_merged_at_midpoint_of_walk(self) -> None:
         self.shuffle(self.one, 0x30, 0x31, hops=3)
         self.assertIn(Puppet(0x30).peer, self.known())
         self.assertNotIn(Puppet(0x31).peer, self.known())
 
-    def test_ends(self) -> None:
-        """At its last hop its peers become known, and as many go back, the end itself the first."""
+    def test_last_hop_merges_records_and_responds_with_as_many_plus_itself(self) -> None:
         self.tell(0x40, 0x41, 0x42)
         self.shuffle(self.one, 0x30, 0x31)
         [frame] = self.one.take()
@@ -234,8 +219,7 @@ class ShuffleTests(SampleCase):
         self.assertLess(set(peers[1:]), {Puppet(number).peer for number in (0x40, 0x41, 0x42)})
         self.assertLess({Puppet(0x30).peer, Puppet(0x31).peer}, set(self.known()))
 
-    def test_longer_than_ours(self) -> None:
-        """A walk goes no further than ours do, and an answer brings no more than was sent."""
+    def test_hops_and_response_size_are_capped(self) -> None:
         self.shuffle(self.one, 0x30, hops=20)
         [frame] = self.two.take()
         assert isinstance(frame, wire.Shuffle)
@@ -246,8 +230,7 @@ class ShuffleTests(SampleCase):
         asked.send(wire.Shuffled(own, [Puppet(number).record() for number in range(0x40, 0x60)]))
         self.assertEqual(len(set(self.known()) - {Puppet(0x11).peer, Puppet(0x22).peer}), walk.size + 1)
 
-    def test_comes_back(self) -> None:
-        """A walk that has been here before ends here, and the first way back stays open."""
+    def test_looping_walk_ends_and_keeps_first_return_path(self) -> None:
         self.shuffle(self.one, 0x30, hops=6)
         self.two.take()
         self.shuffle(self.two, 0x30, hops=4)
@@ -256,22 +239,19 @@ class ShuffleTests(SampleCase):
         self.two.send(wire.Shuffled(f"{1:032x}", []))
         self.assertEqual(self.one.take(), [wire.Shuffled(f"{1:032x}", [])])
 
-    def test_dead_end(self) -> None:
-        """Where there is no other neighbour a walk ends."""
+    def test_walk_ends_if_there_is_no_other_neighbour(self) -> None:
         self.two.close()
         self.one.take()
         self.shuffle(self.one, 0x30, hops=6)
         self.assertEqual([type(frame) for frame in self.one.take()], [wire.Shuffled])
 
-    def test_way_back_gone(self) -> None:
-        """An answer whose way back is closed is dropped."""
+    def test_response_is_dropped_if_return_link_has_closed(self) -> None:
         self.shuffle(self.one, 0x30, hops=6)
         self.one.close()
         self.two.send(wire.Shuffled(f"{1:032x}", [Puppet(0x40).record()]))
         self.assertIsNone(self.two.ended)
 
-    def test_bad_signature(self) -> None:
-        """A record that its peer has not signed is left out; who brought it is not to blame."""
+    def test_forged_record_is_skipped_without_blaming_forwarder(self) -> None:
         bad = msgspec.structs.replace(Puppet(0x30).record(), port=1)
         self.one.send(wire.Shuffle("1" * 32, 1, [bad, Puppet(0x31).record()]))
         self.assertNotIn(Puppet(0x30).peer, self.known())
@@ -279,8 +259,7 @@ class ShuffleTests(SampleCase):
         self.assertIsNone(self.one.ended)
         self.assertEqual(self.stage.counts["walks_bad"], 1)
 
-    def test_rationed(self) -> None:
-        """A neighbour that sends walk after walk is answered so often, and then once an interval; others as before."""
+    def test_walks_are_rate_limited_per_neighbour(self) -> None:
         for walk in range(SAMPLE.walks_burst + 5):
             self.shuffle(self.one, 0x30, walk=walk)
         self.assertEqual(len(self.one.take()), SAMPLE.walks_burst)
@@ -291,8 +270,7 @@ class ShuffleTests(SampleCase):
         self.shuffle(self.one, 0x30, walk=1001)
         self.assertEqual(len(self.one.take_kind(wire.Shuffled)), 1)
 
-    def test_walks_bounded(self) -> None:
-        """Walks whose answers never come are forgotten, the eldest first."""
+    def test_oldest_unanswered_walks_are_forgotten_at_limit(self) -> None:
         for walk in range(_WALKS_MAX + 3):
             self.stage.core.shuffles._go(
                 f"{walk:032x}", self.stage.core.links.by_id[1], self.stage.core.links.by_id[2], 5, []
@@ -300,8 +278,7 @@ class ShuffleTests(SampleCase):
         walks = list(self.stage.core.shuffles._walks)
         self.assertEqual((len(walks), walks[0]), (_WALKS_MAX, f"{3:032x}"))
 
-    def test_not_for_strangers(self) -> None:
-        """A walk takes place among neighbours, and only where directories are samples."""
+    def test_walks_need_a_neighbour_link_and_a_sampled_directory(self) -> None:
         stranger = self.stage.meet(Puppet(0x50))
         self.shuffle(stranger, 0x30)
         whole = Stage(attrs.evolve(SAMPLE, max_known=0))
@@ -313,11 +290,11 @@ class ShuffleTests(SampleCase):
         self.assertEqual(friend.take_kind(wire.Shuffle), [])
 
 
-class EnteringTests(SynchronousTestCase):
-    """A newcomer finds neighbours at the ends of walks."""
+class JoinWalkTests(SynchronousTestCase):
+    """A new peer finds neighbours at the ends of random walks."""
 
     def setUp(self) -> None:
-        """One that has joined through its only neighbour."""
+        """Create a peer that has joined through its only neighbour."""
         stage = self.stage = SampleStage(attrs.evolve(SAMPLE, active_target=3, refill_interval=1000.0), joined=False)
         stage.perform(stage.core.join([("10.0.1.17", 5050)], stage.now))
         [dial] = stage.take_dials()
@@ -331,20 +308,17 @@ class EnteringTests(SynchronousTestCase):
         self.walks = [frame for frame in line.take_kind(wire.Shuffle) if isinstance(frame, wire.Shuffle)]
         stage.take_dials()
 
-    def test_walks(self) -> None:
-        """Once it has joined it begins as many walks as it looks for neighbours, with its own record alone."""
+    def test_join_starts_one_walk_per_wanted_neighbour_with_own_record(self) -> None:
         self.assertEqual([[record.peer for record in walk.nodes] for walk in self.walks], [[OWN]] * 3)
 
-    def test_end_is_asked(self) -> None:
-        """The peer at the end of a walk is asked to be a neighbour, and may not refuse; others named are not asked."""
+    def test_end_of_join_walk_gets_urgent_neighbour_request(self) -> None:
         self.line.send(wire.Shuffled(self.walks[0].walk, [Puppet(0x40).record(), Puppet(0x41).record()]))
         dial = next(dial for dial in self.stage.take_dials() if dial.host == Puppet(0x40).address[0])
         end = self.stage.connect(Puppet(0x40), dial)
         end.shake_hands()
         self.assertEqual(end.take_kind(wire.NodeConnAddr), [wire.NodeConnAddr(urgent=True)])
 
-    def test_later_walks(self) -> None:
-        """The end of any later walk is only known."""
+    def test_end_of_later_walk_is_merged_but_not_dialled(self) -> None:
         self.stage.pass_time(SAMPLE.shuffle_interval * 1.2)
         later = [frame.walk for frame in self.line.take_kind(wire.Shuffle) if isinstance(frame, wire.Shuffle)]
         self.stage.take_dials()
@@ -352,8 +326,7 @@ class EnteringTests(SynchronousTestCase):
         self.assertEqual(self.stage.take_dials(), [])
         self.assertTrue(self.stage.core.membership.is_alive(Puppet(0x40).peer))
 
-    def test_bad_end_is_not_dialled(self) -> None:
-        """Nobody can have us dial an address that its peer has not signed."""
+    def test_end_of_walk_with_forged_record_is_not_dialled(self) -> None:
         bad = msgspec.structs.replace(Puppet(0x40).record(), port=1)
         self.line.send(wire.Shuffled(self.walks[0].walk, [bad]))
         self.assertEqual(self.stage.take_dials(), [])

@@ -153,7 +153,7 @@ class Baseline:
     # --- links
 
     def lost(self, link: Link) -> None:
-        """Forget a link that closed or is no longer a neighbour link. If it was sending pages, ask another neighbour."""
+        """Forget a former neighbour link. If it was sending pages, ask another neighbour."""
         self._histories.pop(link.id, None)
         if not self.membership.is_alive(link.peer):
             self.membership.where.presence.went(link.peer)

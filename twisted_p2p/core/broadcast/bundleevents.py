@@ -44,7 +44,7 @@ class BundleEvents:
         self.receipts.published(stream, seq, groups)
 
     def accepted(self, link: Link | None, stream: Stream, seq: int) -> None:
-        """Handle the next bundle of a stream. `link` is None if the bundle is our own or came from the reorder buffer."""
+        """Handle the next bundle of a stream. `link` is None if the bundle is our own or was buffered."""
         self.tree.accepted(link, stream, seq)
         self.catchup.progressed(link, stream, seq + 1)
 

@@ -137,7 +137,7 @@ class CatchUp:
         return True
 
     def progressed(self, link: Link | None, stream: Stream, position: int) -> None:
-        """Handle an advance of our position, and notify the neighbours that we have caught up with so that they push."""
+        """Handle an advance of our position. Notify the neighbours that are now level, so that they resume pushing."""
         if link is not None:
             self.bringers.brought(link.id, stream)
             if self.promises.are_open:

@@ -17,7 +17,7 @@ from twisted_p2p.core.wire import Graft, Position
 
 @attrs.define(eq=False, repr=False)
 class Grafts:
-    """Collects the requests for each link, and sends them in as few frames as possible. A GRAFT makes its link eager."""
+    """Batches the requests for each link into as few frames as possible. A GRAFT makes its link eager."""
 
     turn: Turn
     links: Links

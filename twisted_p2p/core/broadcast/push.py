@@ -399,7 +399,7 @@ class EagerPush:
     # --- reporting gaps
 
     def skip_to(self, stream: Stream, position: int) -> None:
-        """Report a gap up to `position` to the application and continue after it, because no peer holds those bundles."""
+        """Report a gap and continue at `position`, because no peer holds the bundles before it."""
         if stream == self.own:
             self._renew()
         first, last = self.positions.of(stream), position - 1

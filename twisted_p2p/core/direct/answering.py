@@ -31,6 +31,7 @@ _LIVES = 16
 
 BUSY = "It has too many questions at the moment."
 _LOST = "It has answered, but the answer is lost."
+"""Wire format, like `BUSY`: peers compare these error texts, so they must never be reworded."""
 
 
 @attrs.define(eq=False, repr=False)

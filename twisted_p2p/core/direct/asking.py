@@ -327,7 +327,7 @@ class Asking:
         """Resend or fail the requests on a closed link. If the peer may have restarted, their delivery is unknown."""
         self._idle.pop(link.id, None)
         if not link.is_open:
-            self.failed(link.attempt.peer, f"Cannot connect to the peer: {reason.value}.")
+            self.failed(link.attempt.peer, f"The peer could not be reached: {reason.value}.")
             return
         met = self._met.get(link.peer, {})
         if met.pop(link.id, None) is not None and not met:

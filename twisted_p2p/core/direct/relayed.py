@@ -33,11 +33,12 @@ _PAIRS = 100
 
 _LEFT_OUT = "It does not admit this peer."
 _RESTARTED = "It was restarted before this arrived. Try again in a moment."
+"""Wire format: peers compare these two error texts (see `nodes.summaries`), so they must never be reworded."""
 
 
 @attrs.define(eq=False)
 class _Way:
-    """A route to a peer through a relay, used like a link. Messages are valid only in the run that has `incarnation`."""
+    """A route to a peer through a relay, used like a link. Messages are valid only for the run with `incarnation`."""
 
     link: Link
     door: Link
@@ -227,7 +228,7 @@ class Letters:
         return link.record is not None and level_of(link.record.more) > 1
 
     def on_returned(self, link: Link, frame: Returned) -> None:
-        """Handle a relay's notice that it cannot forward a message or has lost its link to the peer, like a lost link."""
+        """Handle a relay's notice that it cannot forward a message, or has lost its link to the peer."""
         way = self._ways.get(self._by_end.get((frame.to, link.id), 0))
         if way is None:
             return

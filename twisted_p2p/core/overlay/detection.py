@@ -198,7 +198,7 @@ class Detection:
             self._suspect(peer)
 
     def _is_missed(self, peer: str, suspicion: Suspicion) -> bool:
-        """Return whether a peer behind NAT has certainly failed: it has not returned, and we are not cut off ourselves."""
+        """Return whether a peer behind NAT has certainly failed: it has not returned, and we are not cut off."""
         has_answer = any(link.timing.answered_at > suspicion.began for link in self.overlay.active.values())
         is_alone_in_it = bool(suspicion.theirs) or not self._witnesses(peer)
         return has_answer and is_alone_in_it and suspicion.waited >= self.turn.health.factor

@@ -1,6 +1,6 @@
 """Maintains hole-punched links between peers behind different NATs, so that they stay connected without any relay.
 
-`punching` dials these links. The overlay counts each end as a NATed neighbour of the other.
+`HolePuncher` dials these links. The overlay counts each end as a NATed neighbour of the other.
 """
 
 from __future__ import annotations

@@ -151,7 +151,7 @@ class Punching:
             self.on_vain(wanted.peer, wanted.purpose)
 
     def opened(self, link: Link) -> None:
-        """Tell the relay on a newly opened link which peer we want to reach."""
+        """Send the PUNCH request on a newly opened link to the relay."""
         wanted = self._tries.get(link.attempt.call)
         if wanted is None or link.peer != wanted.door.peer:
             self.links.hang_up(link, Reason.DONE)
@@ -225,7 +225,7 @@ class Punching:
             self.on_vain(attempt.peer, attempt.purpose)
 
     def _not_through(self, wanted: _Try) -> None:
-        """Handle a failed hole punch, which raises no suspicion. The initiator decides whether to use a relay circuit."""
+        """Handle a failed hole punch, which raises no suspicion. The initiator may fall back to a relay circuit."""
         if wanted.purpose is Purpose.INBOUND:
             wanted.is_dialling = False
             if wanted.link is None:

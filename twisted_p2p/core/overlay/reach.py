@@ -129,7 +129,7 @@ class Reach:
             self._hide()
 
     def moved(self, address: Address) -> None:
-        """Handle a change of the host's address: it is in another network, so discard what we knew about the old one."""
+        """Handle a new local address. The host has moved to another network, so discard earlier observations."""
         self._inner = address
         self._seen, self._met_public, self._met_others, self._from_outside = "", False, False, -inf
         self.links.hints.own.clear()
@@ -236,7 +236,7 @@ class Reach:
     # --- dialling neighbours back
 
     def _look(self) -> None:
-        """Dial back untested neighbours, and periodically retry relay clients, whose port may have been opened since."""
+        """Dial back untested neighbours, and periodically retry relay clients, whose port may be open by now."""
         self.turn.timers.after(self.turn.jitter(_BACK_FIRST), self._look)
         for peer, back in list(self._backs.items()):
             link = self.overlay.active.get(peer)

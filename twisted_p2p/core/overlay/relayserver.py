@@ -123,7 +123,7 @@ class Doorkeeper:
         self._calls.pop(n, None)
 
     def declined(self, link: Link, frame: Punch) -> None:
-        """Tell the initiator that the client has declined its request."""
+        """Notify the initiator that the client has declined its request."""
         call = self._calls.get(frame.n)
         if call is not None and call.second is None and call.peer == link.peer:
             del self._calls[frame.n]
