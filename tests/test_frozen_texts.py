@@ -12,6 +12,11 @@ PACKAGE = Path(twisted_p2p.__file__).parent
 WIRE_ERRORS = {
     wireerrors.NO_HANDLER: "Nobody there answers this.",
     wireerrors.TOO_MANY_REQUESTS: "It has too many questions at the moment.",
+    wireerrors.RESPONSE_LOST: "It has answered, but the answer is lost.",
+    wireerrors.NOT_ADMITTED: "It does not admit this peer.",
+    wireerrors.RESTARTED: "It was restarted before this arrived. Try again in a moment.",
+    wireerrors.STOPPING: "This peer is stopping.",
+    wireerrors.HANDLER_FAILED: "The callback there has failed: the log of that peer says why.",
     wireerrors.ARCHIVE_FILLING: "This archive is still being filled from another one.",
     wireerrors.ARCHIVE_BAD_REQUEST: "That is no question for a page of an archive.",
     wireerrors.DICTIONARY_BUSY: "This dictionary is busy: ask again in a moment.",
@@ -24,6 +29,12 @@ LITERALS = {
     "core/restart.py": ['"rests "', '"anchor "', '"had a key"', '"begun"', '"network "'],
     "core/downtime.py": ['"seen"', '"dated"', '"met"', '"boot"', '"uptime"'],
     "store/log/cleanshutdown.py": ['"clean"', '"whole"', '"last"'],
+    # Errors that the core sends itself.
+    "core/direct/answering.py": ['"It has answered, but the answer is lost."'],
+    "core/direct/relayed.py": [
+        '"It does not admit this peer."',
+        '"It was restarted before this arrived. Try again in a moment."',
+    ],
     # Keys in a peer's signed record.
     "core/directory/reachability.py": ['"p2p-doors"', '"p2p-at"'],
     # Inputs of hashes, signatures and derived secrets.

@@ -9,15 +9,15 @@ from twisted_p2p.errors import AskError, PeerAway
 from twisted_p2p.nodes.pull.failures import Busy, Unavailable, Unsupported
 from twisted_p2p.nodes.pull.puller import redial_soon
 from twisted_p2p.nodes.pull.source import Source
-from twisted_p2p.nodes.wireerrors import HANDLER_FAILED
+from twisted_p2p.nodes.wireerrors import HANDLER_FAILED, NOT_ADMITTED, RESPONSE_LOST, RESTARTED, STOPPING
 
 TEMPORARY = frozenset(
     {
-        "It has answered, but the answer is lost.",
-        "It does not admit this peer.",
-        "It was restarted before this arrived. Try again in a moment.",
+        RESPONSE_LOST,
+        NOT_ADMITTED,
+        RESTARTED,
         HANDLER_FAILED,
-        "This peer is stopping.",
+        STOPPING,
     }
 )
 """The error texts, apart from "busy", by which twisted_p2p refuses a topic that it may support.

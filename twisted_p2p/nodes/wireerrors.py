@@ -11,6 +11,10 @@ from twisted_p2p.core.direct.answering import BUSY
 NO_HANDLER = "The peer has no handler for this message or request."
 HANDLER_FAILED = "The peer's handler failed. See that peer's log for the cause."
 TOO_MANY_REQUESTS = "The peer has too many open requests. Try again later."
+RESPONSE_LOST = "The peer handled the request, but the response was lost."
+NOT_ADMITTED = "The peer's allow or deny list, or a ban, excludes this peer."
+RESTARTED = "The peer restarted before the request arrived. Try again in a moment."
+STOPPING = "The peer is shutting down."
 ARCHIVE_FILLING = "The archive is still copying the history from another archive. Try again later."
 ARCHIVE_BAD_REQUEST = "The archive does not support this request."
 DICTIONARY_BUSY = "The dictionary is busy. Try again in a moment."
@@ -22,6 +26,10 @@ _TO_WIRE = {
     NO_HANDLER: "Nobody there answers this.",
     HANDLER_FAILED: "The callback there has failed: the log of that peer says why.",
     TOO_MANY_REQUESTS: BUSY,
+    RESPONSE_LOST: "It has answered, but the answer is lost.",
+    NOT_ADMITTED: "It does not admit this peer.",
+    RESTARTED: "It was restarted before this arrived. Try again in a moment.",
+    STOPPING: "This peer is stopping.",
     ARCHIVE_FILLING: "This archive is still being filled from another one.",
     ARCHIVE_BAD_REQUEST: "That is no question for a page of an archive.",
     DICTIONARY_BUSY: "This dictionary is busy: ask again in a moment.",
