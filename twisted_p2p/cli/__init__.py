@@ -1,1 +1,1 @@
-"""The command `p2p`, which talks to a peer that runs. It starts fast: it imports no Twisted."""
+"""The `p2p` command-line client for a running peer. It avoids importing Twisted, so that it starts quickly."""

@@ -1,6 +1,6 @@
-"""Shows the bans in the data directory of a peer that does not run, and lifts them.
+"""Lists and lifts the bans stored in the data directory of a stopped peer.
 
-`p2p bans --data-dir DIR` uses this, and so does `python -m twisted_p2p.cli.bans DIR`.
+Used by `p2p bans --data-dir DIR` and by `python -m twisted_p2p.cli.bans DIR`.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ from twisted_p2p.store.datadir import DataDir
 from twisted_p2p.store.holder import holder_of
 from twisted_p2p.store.paths import BadPath, find_data_dir
 
-_WHAT = "Shows the bans in a peer's data directory, and lifts them. p2p bans --data-dir DIR does the same."
+_WHAT = "List or lift the bans in a peer's data directory. Equivalent to p2p bans --data-dir DIR."
 
 
 def stored_bans(folder: Path) -> list[dict[str, Any]]:
-    """The present bans, in the form of `GET /api/bans`. Raises DataDirError."""
+    """Return the unexpired bans in the format of `GET /api/bans`. Raises DataDirError."""
     now = time.time()
     return [
         {"whom": ban.subject, "until": ban.until, "reason": ban.reason}
@@ -33,7 +33,7 @@ def stored_bans(folder: Path) -> list[dict[str, Any]]:
 
 
 def lift_stored(folder: Path, whom: str) -> bool:
-    """End a ban, and return whether there was one. Raises DataDirError."""
+    """Lift a ban and return whether it existed. Raises DataDirError."""
     return _file(folder).lift(whom)
 
 
@@ -41,7 +41,9 @@ def main(argv: Sequence[str] | None = None) -> int:
     """Run `python -m twisted_p2p.cli.bans`, and return its exit code."""
     parser = argparse.ArgumentParser(prog="python -m twisted_p2p.cli.bans", description=_WHAT)
     parser.add_argument("data_dir", help="the peer's data directory")
-    parser.add_argument("--lift", metavar="SUBJECT", action="append", default=[], help="a peer's id or an address")
+    parser.add_argument(
+        "--lift", metavar="SUBJECT", action="append", default=[], help="lift the ban on this peer id or address"
+    )
     words = [*(sys.argv[1:] if argv is None else argv)]
     options, unknown = parser.parse_known_args(words)
     if unknown:
@@ -56,7 +58,7 @@ def main(argv: Sequence[str] | None = None) -> int:
 
 def _file(folder: Path) -> BansFile:
     if not (folder / "version").exists():
-        raise DataDirError(f"{folder} is no data directory: give that of a peer.")
+        raise DataDirError(f"{folder} is not a peer's data directory. Check the path.")
     return BansFile(DataDir.bans_in(folder))
 
 
@@ -76,7 +78,7 @@ def _lift(folder: Path, subjects: Sequence[str]) -> int:
             missing = True
     holder = holder_of(folder)
     if holder:
-        print(f"The peer is running: it takes this in at once by: kill -HUP {holder}")
+        print(f"The peer is running. To apply the change now, run: kill -HUP {holder}")
     return int(missing)
 
 

@@ -1,4 +1,4 @@
-"""Sends requests to a running peer on this machine, through its control socket."""
+"""HTTP client for the control socket of a peer on this machine."""
 
 from __future__ import annotations
 
@@ -34,35 +34,35 @@ from twisted_p2p.web.running import (
 )
 
 PATIENCE = 5.0
-"""Seconds to wait for an answer, in addition to the time that the peer itself may wait for other peers."""
+"""Seconds to wait for a response, in addition to the time that the peer may spend waiting for other peers."""
 SILENCE = 60.0
-"""Seconds without a sign of life after which a stream of events counts as ended. The peer sends one every 15 s."""
+"""Seconds of inactivity after which an event stream is considered dead. The peer sends a keepalive every 15 s."""
 AGAIN = 0.5
-"""Seconds to wait before a peer that has ended is asked again. It may be restarting."""
+"""Seconds to wait before reconnecting to a stopped peer, which may be restarting."""
 _SHOWN = 10
-_ENDED = "The peer has ended before it had answered."
+_ENDED = "The peer stopped before it responded."
 _ENTRY = re.compile(r"(?P<network>.*)-(?P<port>\d+)(\.\d+)?\Z")
-"""How the link to a running peer is named; see `twisted_p2p.web.running`."""
+"""The name of a running peer's registry entry; see `twisted_p2p.web.running`."""
 
 
 class NoPeer(Exception):
-    """No peer answers. The text says why, and what to do."""
+    """No peer is responding. The message gives the cause and what to do."""
 
 
 class Ended(NoPeer):
-    """The peer has ended, or was never started."""
+    """The peer has stopped or was never started."""
 
 
 class Refused(Exception):
-    """The peer has refused the request. The text is its reason."""
+    """The peer rejected the request. The message is the peer's reason."""
 
 
 class TooBig(Refused):
-    """A message is too big."""
+    """A message exceeds the size limit."""
 
 
 class StandsStill(Refused):
-    """The peer can't write to its disk for now, and has sent nothing."""
+    """The peer is temporarily unable to write to disk, and has sent nothing."""
 
 
 class _Connection(http.client.HTTPConnection):
@@ -72,10 +72,10 @@ class _Connection(http.client.HTTPConnection):
         super().__init__("p2p")
         self._folder, self._written_to = folder, output
         self.headers: dict[str, str] = {}
-        """Headers that are sent with each request."""
+        """Headers to send with every request."""
 
     def connect(self) -> None:
-        """Connect to the socket or, if the folder has a port and a token in its place, to that port. Raises OSError."""
+        """Connect to the Unix socket, or to the fallback TCP port if the folder has a port file. Raises OSError."""
         if said := port_in(self._folder):
             port, token = said
             self.headers["Authorization"] = f"Bearer {token}"
@@ -94,37 +94,41 @@ class _Connection(http.client.HTTPConnection):
 
 
 class Peer:
-    """A peer on this machine, which should be running.
+    """A client for the control API of a peer on this machine.
 
     Attributes:
-        output: where the caller writes events. If nobody reads it any more, `events` raises Unread.
-        place: the id of the last event that had one. Whoever asks for events `after` it misses none.
+        output: The stream to which the caller writes events. `events` raises OutputClosed when its reader closes it.
+        last_event_id: The most recent event id. Pass it as `after` to resume without missing an event.
     """
 
     output: TextIO | None = None
     place: str | None = None
 
     def __init__(self, folder: Path, patience: float = PATIENCE, hint: str = "") -> None:
-        """`hint` is added to the error if no peer runs in the folder."""
+        """`hint` is appended to the error message if no peer is running in `folder`."""
         self.folder, self._patience, self._hint = folder, patience, hint
 
     def ask(self, method: str, path: str, value: Any = None, takes: float = 0.0) -> Any:
-        """Send a request to the API, and return the answer.
+        """Send an API request and return the decoded response.
 
         Args:
-            value: the body, which is sent as JSON; None for no body, unless the method is PUT.
-            takes: for how many seconds the peer itself may wait for other peers.
+            value: The body, sent as JSON. None means no body, unless the method is PUT.
+            server_timeout: Seconds that the peer may spend waiting for other peers.
+
         Raises:
-            NoPeer, Refused
+            PeerUnavailable, RequestRejected
         """
         with contextlib.closing(_Connection(self.folder)) as connection:
             return _answer_of(self._send(connection, method, path, value, takes))
 
     def events(self, path: str, value: Any = None) -> Iterator[str]:
-        """Request server-sent events, and yield the data of each until the connection ends. Raises NoPeer, Refused.
+        """Yield the data of each server-sent event until the connection closes.
 
         Args:
-            value: the body of a POST request, which is sent as JSON; None for a GET request.
+            value: The JSON body of a POST request, or None for a GET request.
+
+        Raises:
+            PeerUnavailable, RequestRejected
         """
         with contextlib.closing(_Connection(self.folder, self.output)) as connection:
             response = self._send(connection, "GET" if value is None else "POST", path, value, 0.0)
@@ -145,15 +149,15 @@ class Peer:
         headers = {} if body is None else {"Content-Type": "application/json"}
         if body is not None and len(body) > BODY_MAX:
             raise TooBig(
-                f"That is too much for one message: {len(body):,} bytes. Offer it as a file by p2p share FILE, or send "
-                "it in smaller parts."
+                f"The message is too large ({len(body):,} bytes). Send it in smaller parts, or share it as a file: "
+                "p2p share FILE"
             )
         try:
             connection.connect()
         except PermissionError:
             raise NoPeer(_not_ours(self.folder)) from None
         except TimeoutError:
-            raise NoPeer(f"The peer in {self.folder} takes no connection: it is stopped, or very busy.") from None
+            raise NoPeer(f"Timed out connecting to the peer in {self.folder}. It is suspended or overloaded.") from None
         except OSError:
             raise Ended(_nobody_in(self.folder) + self._hint) from None
         try:
@@ -162,19 +166,19 @@ class Peer:
             return connection.getresponse()
         except TimeoutError:
             raise NoPeer(
-                f"The peer{_process_of(connection.sock)} has not answered for {self._patience + takes:g} s: "
-                "it is stopped, or very busy."
+                f"The peer{_process_of(connection.sock)} did not respond within {self._patience + takes:g} s. It is "
+                "suspended or overloaded."
             ) from None
         except (OSError, http.client.HTTPException):
             raise Ended(_ENDED) from None
 
     def pause(self) -> None:
-        """Wait a moment, before a peer that has ended is asked again."""
+        """Sleep briefly before reconnecting to a stopped peer."""
         time.sleep(AGAIN)
 
 
 def _answer_of(response: http.client.HTTPResponse) -> Any:
-    """The answer in a response. Raises Refused, NoPeer."""
+    """Return the decoded JSON body of a response. Raises RequestRejected, PeerUnavailable."""
     try:
         text = response.read()
         answer = json.loads(text) if text else None
@@ -190,7 +194,7 @@ def _answer_of(response: http.client.HTTPResponse) -> Any:
 
 
 def _process_of(sock: socket.socket | None) -> str:
-    """Which process listens at the other end, as " (process 123)"; "" if the system does not tell."""
+    """Return the remote process as " (process 123)", or "" if the platform lacks SO_PEERCRED."""
     if sock is None or not hasattr(socket, "SO_PEERCRED"):
         return ""
     found = sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, struct.calcsize("3i"))
@@ -198,36 +202,43 @@ def _process_of(sock: socket.socket | None) -> str:
 
 
 def _nobody_in(folder: Path) -> str:
-    """The error for a folder in which no peer answers."""
+    """Return the error message for a folder in which no peer responds."""
     if not folder.exists():
-        return f"There is no folder {folder}: check how it is written, or start a peer in it."
+        return f"The folder {folder} does not exist. Check the spelling, or start a peer there."
     holder = holder_of(folder)
     if holder:
         return (
-            f"A program (process {holder}) uses {folder}, and takes no commands: only peers that p2p run, p2p archive "
-            "or twistd have started do, and those of a Network in Python, once they are up."
+            f"Process {holder} is using {folder} but is not accepting commands. It may still be starting. Commands "
+            "need a peer started by p2p run, p2p archive, twistd or the Python class Network."
         )
     option = f"--data-dir {machine.quoted(str(folder))}"
-    return f"No peer runs in {folder}. Start it with the options that it had, as: p2p run {option}"
+    return f"No peer is running in {folder}. Start it with its previous options, for example: p2p run {option}"
 
 
 def _not_ours(folder: Path) -> str:
-    """The error for a peer that another user has started."""
+    """Return the error message for a peer that belongs to another user."""
     owner = ""
     if sys.platform != "win32":
         with contextlib.suppress(KeyError, OSError):
             owner = folder.owner()
     if not owner:
-        return f"The peer in {folder} belongs to another user. Ask as that user, or as {machine.SUPERUSER}."
+        return f"The peer in {folder} belongs to another user. Run the command as that user or as {machine.SUPERUSER}."
     option = f"--data-dir {machine.quoted(str(folder))}"
-    return f"The peer in {folder} belongs to the user {owner}: sudo -u {owner} p2p status {option}"
+    return (
+        f"The peer in {folder} belongs to the user {owner}. Run the command as that user: sudo -u {owner} p2p status "
+        f"{option}"
+    )
 
 
-# --- which peer
+# --- peer selection
 
 
 def find_peer(data_dir: str | None, port: int | None) -> Peer:
-    """The peer with this data directory or port. Without both, the only one that is running. Raises NoPeer."""
+    """Return a client for the peer with this data directory or port, or else for the only running peer.
+
+    Raises:
+        PeerUnavailable
+    """
     if data_dir is not None:
         folder = _resolve("--data-dir", data_dir)
         if port is not None:
@@ -236,11 +247,11 @@ def find_peer(data_dir: str | None, port: int | None) -> Peer:
     data_dir = None if port else os.environ.get("P2P_DATA_DIR")
     if data_dir:
         folder = _resolve("P2P_DATA_DIR", data_dir)
-        return Peer(folder, hint=" (The variable P2P_DATA_DIR names this folder.)")
-    # A program beside it does not change which peer `p2p` means.
+        return Peer(folder, hint=" (P2P_DATA_DIR selected this folder.)")
+    # Peers embedded in Python programs are only a fallback, so starting a program does not change the selected peer.
     running = _running(running_folder, port) or _running(programs_folder, port)
     if len(running) == 1:
-        # If the peer is restarted on another port, it gets another link, but its folder stays the same.
+        # Use the folder, which stays the same if the peer restarts on another port. The registry entry does not.
         return Peer(folder_of(running[0]))
     if running:
         named = [f"--port {_port_of(entry)} ({_described(entry)})" for entry in running[:_SHOWN]]
@@ -248,28 +259,33 @@ def find_peer(data_dir: str | None, port: int | None) -> Peer:
             named = [f"--data-dir {machine.quoted(str(folder_of(entry)))}" for entry in running[:_SHOWN]]
         rest = len(running) - _SHOWN
         if rest > 0:
-            named.append("another one" if rest == 1 else f"one of {rest} others")
-        raise NoPeer(f"{len(running)} peers run here. Say which: {', '.join(named[:-1])} or {named[-1]}.")
+            named.append("1 more" if rest == 1 else f"one of {rest} more")
+        raise NoPeer(
+            f"{len(running)} peers are running on this machine. Select one: {', '.join(named[:-1])} or {named[-1]}."
+        )
     if port and _is_taken(port):
         raise NoPeer(
-            f"A program uses port {port}, and takes no commands from you: only peers of yours that p2p run, p2p "
-            "archive or twistd have started do, and those of a Network with a data_dir, once they are up."
+            f"The program on port {port} is not accepting your commands. It may still be starting. Commands need a "
+            "peer that you started with p2p run, p2p archive, twistd or the Python class Network with a data_dir."
         )
     if port:
-        raise NoPeer(f"No peer of yours runs on port {port}. Start one: p2p run --port {port}")
-    raise NoPeer("No peer runs here. Start one: p2p run (A peer in a Python program is found if it has a data_dir.)")
+        raise NoPeer(f"None of your peers is running on port {port}. Start one: p2p run --port {port}")
+    raise NoPeer(
+        "No peer is running on this machine. Start one: p2p run (A peer in a Python program is found only if it has "
+        "a data_dir.)"
+    )
 
 
 def _check_port(folder: Path, port: int) -> None:
-    """Raise NoPeer if the peer in this data directory is known to listen on another port."""
+    """Raise PeerUnavailable if the peer in this data directory is known to listen on another port."""
     entries = [*_running(running_folder, None), *_running(programs_folder, None)]
     ports = [_port_of(entry) for entry in entries if folder_of(entry) == folder.resolve()]
     if ports and port not in ports:
-        raise NoPeer(f"The peer in {folder} listens on port {ports[0]}, not {port}: give either --data-dir or --port.")
+        raise NoPeer(f"The peer in {folder} listens on port {ports[0]}, not {port}. Give either --data-dir or --port.")
 
 
 def _resolve(source: str, data_dir: str) -> Path:
-    """Resolve a data directory as a peer does. Raises NoPeer."""
+    """Resolve a data directory in the same way as a peer. Raises PeerUnavailable."""
     try:
         return Path(find_data_dir(data_dir))
     except BadPath as error:
@@ -277,7 +293,7 @@ def _resolve(source: str, data_dir: str) -> Path:
 
 
 def _is_taken(port: int) -> bool:
-    """Whether a program listens on a port of this machine, at any address."""
+    """Return whether a program is listening on this port at any local address."""
     for family in (socket.AF_INET, socket.AF_INET6):
         # Not every system has IPv6.
         with contextlib.suppress(OSError):
@@ -287,9 +303,9 @@ def _is_taken(port: int) -> bool:
 
 
 def _running(find_folder: Callable[[], Path], port: int | None) -> list[Path]:
-    """One link to each running peer, or to each with this port. Links that killed peers have left are removed.
+    """Return one registry entry per running peer, optionally filtered by port. Remove stale entries.
 
-    A peer that was killed and restarted on another port has two links, of which the newer one counts.
+    A peer that was killed and restarted on another port has two entries; the newer entry is used.
     """
     try:
         found = [entry for entry in find_folder().iterdir() if _ENTRY.match(entry.name)]
@@ -314,11 +330,11 @@ def _port_of(entry: Path) -> int:
 
 
 def _described(entry: Path) -> str:
-    """The name and the network of a peer, if it answers within a second."""
+    """Return a peer's name and network, if it responds within a second."""
     from twisted_p2p.nodes.names import short_name
 
     try:
         status = Peer(entry, patience=1.0).ask("GET", "/api/status")
     except (NoPeer, Refused):
-        return "which does not answer"
+        return "not responding"
     return f"{short_name(status['peer'], status['nick'])}, in {status['network']}"

@@ -1,6 +1,6 @@
-"""The command `p2p`: reads the command line, and calls the function for the sub-command.
+"""Entry point of the `p2p` command: parses the command line and dispatches to a subcommand.
 
-Importing Twisted and the core takes half a second. So only `p2p run`, `p2p archive` and `p2p doctor --join` do it.
+Importing Twisted and the core takes half a second, so only `p2p run`, `p2p archive` and `p2p doctor --join` do so.
 """
 
 # PYTHON_ARGCOMPLETE_OK
@@ -36,7 +36,7 @@ from twisted_p2p.run.redaction import redact
 from twisted_p2p.system import machine
 
 _VALUED = ("--port", "-p", "--data-dir")
-"""The options that all sub-commands have, and that need a value."""
+"""The options that take a value and are common to all subcommands."""
 Task = Callable[[Any, Screen, argparse.Namespace], int]
 
 COMMANDS = (
@@ -55,15 +55,16 @@ _CALLED_ELSEWHERE = {
     "leave": ("stop", "quit", "exit", "kill", "down", "disconnect"),
     "status": ("info", "health", "whoami"),
 }
-"""Names that other programs use for these commands. Whoever types one is told ours."""
-_SAY_WHAT = f"Say what to do: {', '.join(COMMANDS[:-1])} or {COMMANDS[-1]}."
-_EPILOG = """\
-Where several peers run, say which by --port or --data-dir. Ends with 0: done, or yes; 1: no; 2: wrong use; 3: there is
-no peer to talk to."""
+"""Names that other tools use for these commands. They are used only for suggestions."""
+_SAY_WHAT = f"Specify a command: {', '.join(COMMANDS[:-1])} or {COMMANDS[-1]}."
+_EPILOG = (
+    "If several peers are running, select one with --port or --data-dir. Exit codes: 0 success; 1 failure or "
+    "negative result; 2 usage error; 3 no peer available."
+)
 
 
 class _Parser(argparse.ArgumentParser):
-    """A parser whose errors are one line, and that accepts options before and after the sub-command."""
+    """A parser that prints one-line errors and accepts options before or after the subcommand."""
 
     def __init__(self, **settings: Any) -> None:
         super().__init__(**settings)
@@ -72,9 +73,9 @@ class _Parser(argparse.ArgumentParser):
         self.register("action", None, StoreOnce)
 
     def parse_known_args(self, args: Any = None, namespace: Any = None) -> tuple[Any, list[str]]:
-        """Parse the words that are known.
+        """Parse the known arguments.
 
-        The method of argparse does not find an optional word behind an option, as TEXT in `p2p send --topic a TEXT`.
+        argparse misses an optional positional argument after an option, such as TEXT in `p2p send --topic a TEXT`.
         """
         self._words = sys.argv[1:] if args is None else args
         found, rest = super().parse_known_args(args, namespace)
@@ -88,20 +89,20 @@ class _Parser(argparse.ArgumentParser):
         return found, rest
 
     def parse_args(self, args: Any = None, namespace: Any = None) -> Any:
-        """Parse all words. If one is not known, the error says what could be meant."""
+        """Parse all arguments. For an unknown argument, exit with an error that suggests a correction."""
         typed = [*sys.argv[1:]] if args is None else [*args]
         self._words = typed
         words, option = _command_first(typed), typed[0].partition("=")[0] if typed else ""
         if option.startswith("--") and option not in (*_VALUED, "--json", *self._option_string_actions):
             starts = make_parser(with_run=True)._parser_of("run")
             if option in starts._option_string_actions:
-                self.error(f"{option} is an option of p2p run, and stands behind it: p2p run {option}")
+                self.error(f"{option} is an option of p2p run and must follow it: p2p run {option}")
         if words and words[0].partition("=")[0] in (*_VALUED, "--json"):
             self.error(_SAY_WHAT)
         if words and not words[0].startswith("-") and words[0] not in COMMANDS:
             close = [command for command, others in _CALLED_ELSEWHERE.items() if words[0] in others]
             close = close or get_close_matches(words[0], COMMANDS, 1)
-            self.error(f'There is no command "{words[0]}". {f"Do you mean {close[0]}?" if close else _SAY_WHAT}')
+            self.error(f'Unknown command "{words[0]}". {f"Did you mean {close[0]}?" if close else _SAY_WHAT}')
         options, rest = self.parse_known_args(words, namespace)
         if rest:
             parser = self._parser_of(options.command)
@@ -110,7 +111,7 @@ class _Parser(argparse.ArgumentParser):
         return options
 
     def _parser_of(self, command: str | None) -> argparse.ArgumentParser:
-        """The parser of a sub-command; this parser if there is no such command."""
+        """Return the parser of a subcommand, or this parser if `command` is None."""
         for action in self._actions:
             if command is not None and isinstance(action, argparse._SubParsersAction):
                 found: argparse.ArgumentParser = action.choices[command]
@@ -118,12 +119,12 @@ class _Parser(argparse.ArgumentParser):
         return self
 
     def error(self, message: str) -> NoReturn:
-        """Print the error, and end the process with exit code 2."""
+        """Print the error and exit with code 2."""
         self.exit(WRONG_USE, f"p2p: {readable(redact(message, self._words))} ({self.prog} --help)\n")
 
 
 def _command_first(words: Sequence[str]) -> list[str]:
-    """Put the sub-command first: on the command line, options that all sub-commands have may stand before it."""
+    """Move the subcommand to the front, because the common options may precede it on the command line."""
     place = 0
     while place < len(words) and words[place].startswith("-"):
         place += 2 if words[place] in _VALUED else 1
@@ -131,45 +132,45 @@ def _command_first(words: Sequence[str]) -> list[str]:
 
 
 def _why_unknown(rest: Sequence[str], options: argparse.Namespace, known: Sequence[str]) -> str:
-    """The error for words that the parser does not know.
+    """Return the error message for unrecognised arguments.
 
     Args:
-        rest: these words.
-        known: the options of the sub-command.
+        rest: The unrecognised arguments.
+        known: The options of the subcommand.
     """
     word, command = rest[0], options.command
     takes_text = command in ("send", "ask", "set")
     before = f"{machine.quoted(options.name)} {machine.quoted(options.key)} " if command == "set" else ""
     if word.startswith("-"):
         if os.path.lexists(word) and not takes_text:
-            return f"{word} is taken for an option: write ./{word}"
+            return f"{word} looks like an option. To name the file, write ./{word}"
         name = word.partition("=")[0]
         close = get_close_matches(name, known, 1) if name.startswith("--") else []
-        hint = f" Do you mean {close[0]}?" if close else ""
+        hint = f" Did you mean {close[0]}?" if close else ""
         if takes_text and not close:
-            hint = (
-                f" A text that begins with a hyphen stands behind --: p2p {command} {before}-- {machine.quoted(word)}"
-            )
-        return f"There is no option {name}.{hint}"
+            hint = f" Put -- before text that starts with a hyphen: p2p {command} {before}-- {machine.quoted(word)}"
+        return f"Unknown option {name}.{hint}"
     if takes_text and options.text is not None and options.value is None:
         said = machine.quoted(" ".join([options.text, *rest]))
-        return f"A text of several words needs quotes: p2p {command} {before}{said}"
-    return f'"{word}" is one word too many.'
+        return f"Put quotes around text with several words: p2p {command} {before}{said}"
+    return f'Unexpected argument "{word}".'
 
 
 def make_parser(with_run: bool = False) -> _Parser:
-    """The parser for all sub-commands.
+    """Build the parser for all subcommands.
 
     Args:
-        with_run: include the options of `run` and `archive`. Only tab completion needs them here: these two commands
-            parse their options themselves.
+        with_run: Include the options of `run` and `archive`. These two commands parse their own options, so only tab
+            completion and error hints need them here.
     """
-    parser = _Parser(prog="p2p", description="Starts a peer, and talks to one that runs.", epilog=_EPILOG)
-    parser.add_argument("--version", action="store_true", help="show the version")
+    parser = _Parser(
+        prog="p2p", description="Start a peer, or control a peer that is running on this machine.", epilog=_EPILOG
+    )
+    parser.add_argument("--version", action="store_true", help="show the version and exit")
     commands = parser.add_subparsers(dest="command", metavar="COMMAND", parser_class=_Parser)
-    run = commands.add_parser("run", help="start a peer (p2p run --help has its options)", add_help=False)
+    run = commands.add_parser("run", help="start a peer (see p2p run --help)", add_help=False)
     archive = commands.add_parser(
-        "archive", help="start a peer that keeps all messages in a database, for ever", add_help=False
+        "archive", help="start a peer that stores all messages permanently in a database", add_help=False
     )
 
     if with_run:
@@ -186,99 +187,138 @@ def make_parser(with_run: bool = False) -> _Parser:
     def add(name: str, task: Task, text: str) -> argparse.ArgumentParser:
         command = commands.add_parser(name, help=text, description=text[0].upper() + text[1:] + ".")
         command.set_defaults(task=task)
-        command.add_argument("--json", action="store_true", help="print JSON, an object a line")
-        command.add_argument("--port", "-p", type=parse_port, help="the port of the peer that is meant")
+        command.add_argument("--json", action="store_true", help="print JSON, one object per line")
+        command.add_argument("--port", "-p", type=parse_port, help="select the running peer by its port")
         command.add_argument(
-            "--data-dir", type=require_value, metavar="DIR", help="its data directory [default: $P2P_DATA_DIR]"
+            "--data-dir",
+            type=require_value,
+            metavar="DIR",
+            help="select the peer by its data directory [default: $P2P_DATA_DIR]",
         )
         return command
 
-    add("status", subcommands.status, "how this peer is; ends with 0 once it is ready")
-    peers = add("peers", subcommands.peers, "who is in the network")
-    peers.add_argument("word", nargs="?", type=parse_text, metavar="WORD", help="only those in whose line this word is")
-    send = add("send", sending.send, "say something to all, or to one peer")
-    send.add_argument("text", nargs="?", type=parse_text, metavar="TEXT", help="[default: all of standard input]")
-    send.add_argument("--lines", action="store_true", help="each line of standard input is a message, as it comes")
-    send.add_argument("--wait-all", action="store_true", help="end with 0 only once everybody has it")
-    ask = add("ask", sending.ask, "ask all peers, or one; ends with 0 if somebody has answered")
-    ask.add_argument("text", nargs="?", type=parse_text, metavar="VALUE", help="the question [default: null]")
+    add("status", subcommands.status, "show the peer's status; exit 0 if it is ready")
+    peers = add("peers", subcommands.peers, "list the peers in the network")
+    peers.add_argument(
+        "word",
+        nargs="?",
+        type=parse_text,
+        metavar="WORD",
+        help="list only peers whose id, address, state or metadata contains WORD",
+    )
+    send = add("send", sending.send, "broadcast a message, or send it to one peer")
+    send.add_argument(
+        "text", nargs="?", type=parse_text, metavar="TEXT", help="the message [default: all of standard input]"
+    )
+    send.add_argument(
+        "--lines", action="store_true", help="send each line of standard input as a message, as it arrives"
+    )
+    send.add_argument("--wait-all", action="store_true", help="exit 0 only after every peer has received the message")
+    ask = add("ask", sending.ask, "send a request to all peers or one peer; exit 0 if any responds")
+    ask.add_argument("text", nargs="?", type=parse_text, metavar="VALUE", help="the request, as text [default: null]")
     for command, seconds in ((send, 10.0), (ask, 5.0)):
         command.add_argument(
-            "--value", type=parse_text, metavar="JSON", help="any JSON value, in place of a text; -: standard input"
+            "--value",
+            type=parse_text,
+            metavar="JSON",
+            help="send a JSON value instead of text; - reads it from standard input",
         )
-        command.add_argument("--topic", type=parse_text, default="", help="what it is about")
+        command.add_argument("--topic", type=parse_text, default="", help="the topic to send on [default: none]")
         to = command.add_argument(
-            "--to", type=parse_recipient, metavar="PEER", help="a nick, first digits of an id, or an address"
+            "--to",
+            type=parse_recipient,
+            metavar="PEER",
+            help="the recipient's nickname, id prefix or address [default: all peers]",
         )
-        to.completer = _peer_names  # type: ignore[attr-defined]  # where argcomplete looks for it
+        to.completer = _peer_names  # type: ignore[attr-defined]  # read by argcomplete
         command.add_argument(
-            "--timeout", type=parse_seconds, default=seconds, metavar="S", help="wait S seconds [%(default)g]"
+            "--timeout",
+            type=parse_seconds,
+            default=seconds,
+            metavar="S",
+            help="seconds to wait for other peers [default: %(default)g]",
         )
-    follow = add("follow", subcommands.follow, "show messages and changes as they come")
-    follow.add_argument("--topic", type=parse_text, help="messages about this topic only")
-    follow.add_argument("--after", type=parse_cursor, metavar="CURSOR", help="from there on; 0: all that is kept")
+    follow = add("follow", subcommands.follow, "print messages and membership changes as they arrive")
+    follow.add_argument("--topic", type=parse_text, help="print only messages on this topic")
     follow.add_argument(
-        "--history", choices=["all"], help="from the first message of the network on, which takes an archive"
+        "--after", type=parse_cursor, metavar="CURSOR", help="start after this cursor; 0 replays all retained messages"
     )
-    follow.add_argument("--own", action="store_true", help="with the messages of this peer itself")
-    share = add("share", files.share, "offer files to all peers; without one, show what is offered")
+    follow.add_argument(
+        "--history", choices=["all"], help="replay the network's entire history (requires an archive peer)"
+    )
+    follow.add_argument("--own", action="store_true", help="include this peer's own messages")
+    share = add("share", files.share, "share files with all peers, or list the shared files")
     share.add_argument("file", nargs="*", metavar="FILE")
-    share.add_argument("--topic", type=parse_text, help="tell everybody by a message about this topic")
-    share.add_argument("--wait-all", action="store_true", help="say who has all of it, and end once everybody has")
-    unshare = add("unshare", files.unshare, "offer a file no more")
-    unshare.add_argument(
-        "file", type=require_value, metavar="FILE", help="its path, its name, or the first digits of its id"
+    share.add_argument("--topic", type=parse_text, help="announce the files in a broadcast on this topic")
+    share.add_argument(
+        "--wait-all", action="store_true", help="report each finished download; exit when every peer has the files"
     )
-    fetch = add("fetch", files.fetch, "fetch a file from all who have parts of it")
+    unshare = add("unshare", files.unshare, "stop sharing a file")
+    unshare.add_argument("file", type=require_value, metavar="FILE", help="the file's path, name or id prefix")
+    fetch = add("fetch", files.fetch, "download a file from the peers that have pieces of it")
     fetch.add_argument(
         "file",
         nargs="?",
         type=require_value,
         metavar="FILE",
-        help="its id, its name, or the JSON that somebody has broadcast",
+        help="the file's id, its name, or its JSON announcement",
     )
-    fetch.add_argument("path", nargs="?", metavar="PATH", help="a new file, or a folder [default: here]")
+    fetch.add_argument(
+        "path", nargs="?", metavar="PATH", help="the destination file or folder [default: the current folder]"
+    )
     fetch.add_argument(
         "--topic",
         type=parse_text,
-        help="the newest version of each file shared on this topic; give only PATH, a folder",
+        help="download the newest version of each file shared on this topic; give only PATH, a folder",
     )
-    fetch.add_argument("--overwrite", action="store_true", help="replace a file that is there")
+    fetch.add_argument("--overwrite", action="store_true", help="replace an existing file")
     fetch.add_argument(
-        "--timeout", type=parse_seconds, default=60.0, metavar="S", help="give up when nothing comes for S seconds"
+        "--timeout",
+        type=parse_seconds,
+        default=60.0,
+        metavar="S",
+        help="give up after S seconds without progress [default: %(default)g]",
     )
     for command in (follow, share, fetch):
         command.add_argument("--to", action=NoRecipient, nargs="?", help=argparse.SUPPRESS)
-    get = add("get", dictionaries.get, "what a dictionary has that all peers share, or one key of it")
-    put = add("set", dictionaries.put, "set a key of a dictionary that all peers share")
-    unset = add("unset", dictionaries.unset, "delete a key of such a dictionary")
-    watch = add("watch", dictionaries.watch, "show such a dictionary, and its changes as they come")
+    get = add("get", dictionaries.get, "print a shared dictionary or one key")
+    put = add("set", dictionaries.put, "set a key in a shared dictionary")
+    unset = add("unset", dictionaries.unset, "delete a key from a shared dictionary")
+    watch = add("watch", dictionaries.watch, "print a shared dictionary, then its changes as they arrive")
     forget = add("forget", dictionaries.forget, "delete this peer's copy of a dictionary; other peers keep theirs")
-    get.add_argument("--partial", action="store_true", help="show the local copy at once, even if it lacks keys")
+    get.add_argument(
+        "--partial", action="store_true", help="print the local copy immediately, even if it is incomplete"
+    )
     for command in (get, put, unset, watch, forget):
         command.add_argument("name", type=parse_text, metavar="NAME", help="the name of the dictionary")
-    get.add_argument("key", nargs="?", type=parse_text, metavar="KEY", help="only the value of this key")
+    get.add_argument("key", nargs="?", type=parse_text, metavar="KEY", help="print only the value of this key")
     for command in (put, unset):
         command.add_argument("key", type=parse_text, metavar="KEY")
-    put.add_argument("text", nargs="?", type=parse_text, metavar="TEXT", help="[default: all of standard input]")
-    put.add_argument("--value", type=parse_text, metavar="JSON", help="any JSON value, in place of a text, such as 3")
-    bans = add("bans", subcommands.bans, "who is banned")
-    lift = bans.add_argument("--lift", type=parse_name, metavar="WHOM", help="end the ban of this peer or address")
-    lift.completer = lambda **_: []  # type: ignore[attr-defined]  # no names of files
-    add("reload", subcommands.reload, "read the network's keys and the lists of peers again")
-    invite = add("invite", subcommands.invite, "print one line, and a QR code, with which somebody else can join")
-    invite.add_argument("--days", type=int, default=7, metavar="N", help="it should be used for N days [%(default)d]")
-    add("leave", subcommands.leave, "take leave of the network, and end the peer")
-    doctor = add("doctor", subcommands.doctor, "what is wrong, and what to do")
+    put.add_argument(
+        "text", nargs="?", type=parse_text, metavar="TEXT", help="the value [default: all of standard input]"
+    )
+    put.add_argument("--value", type=parse_text, metavar="JSON", help="set a JSON value, such as 3, instead of text")
+    bans = add("bans", subcommands.bans, "list or lift bans")
+    lift = bans.add_argument("--lift", type=parse_name, metavar="WHOM", help="lift the ban on this peer or address")
+    lift.completer = lambda **_: []  # type: ignore[attr-defined]  # disables file name completion
+    add("reload", subcommands.reload, "reload the network keys and the allow and deny lists")
+    invite = add("invite", subcommands.invite, "print an invitation to join the network, as text and a QR code")
+    invite.add_argument(
+        "--days", type=int, default=7, metavar="N", help="days until the invitation expires [default: %(default)d]"
+    )
+    add("leave", subcommands.leave, "leave the network and stop the peer")
+    doctor = add("doctor", subcommands.doctor, "diagnose problems and suggest fixes")
     doctor.add_argument(
         "--join",
         type=require_value,
         metavar="HOST:PORT",
-        help="try to join there; or -, and paste an invitation; no peer has to run",
+        help="test joining through this address, without a running peer; - reads an invitation from standard input",
     )
-    doctor.add_argument("--network", type=require_value, help="with --join: the network's name [p2p]")
-    doctor.add_argument("--network-key-file", type=require_value, metavar="FILE", help="with --join: its key")
-    doctor.add_argument("--plaintext", action="store_true", help="with --join: it does not encrypt")
+    doctor.add_argument("--network", type=require_value, help="with --join: the network name [default: p2p]")
+    doctor.add_argument(
+        "--network-key-file", type=require_value, metavar="FILE", help="with --join: the file with the network key"
+    )
+    doctor.add_argument("--plaintext", action="store_true", help="with --join: do not encrypt")
     return parser
 
 
@@ -292,7 +332,7 @@ def _without_payload(words: Sequence[str], options: argparse.Namespace) -> list[
 
 
 def _peer_names(parsed_args: argparse.Namespace, **_: Any) -> list[str]:
-    """The names of peers, for tab completion."""
+    """Return the names of the live peers, for tab completion."""
     try:
         peers = find_peer(parsed_args.data_dir, parsed_args.port).ask("GET", "/api/peers")
     except (NoPeer, Refused):
@@ -312,7 +352,7 @@ def main(argv: Sequence[str] | None = None) -> int:
             # The text of --help may still be in the buffer.
             streams.write(sys.stdout)
     except (streams.Unread, BrokenPipeError):
-        # The program that reads the output has ended, as `head` does after some lines.
+        # The reader of the output has exited, as `head` does after a few lines.
         streams.abandon(sys.stdout)
         return DONE
     except KeyboardInterrupt:
@@ -323,7 +363,7 @@ def main(argv: Sequence[str] | None = None) -> int:
 
 
 def _obey(words: list[str]) -> int:
-    """Run the sub-command that these words name, and return the exit code. Raises Unread, Unwritable."""
+    """Run the subcommand named in `words` and return its exit code. Raises OutputClosed, OutputError."""
     if words[:1] == ["help"]:
         words = [*words[1:2], "--help"]
     starting = _command_first(words)

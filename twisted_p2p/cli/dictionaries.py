@@ -1,4 +1,4 @@
-"""`p2p get`, `p2p set`, `p2p unset`, `p2p watch` and `p2p forget`: the dictionaries that all peers share."""
+"""The shared dictionary subcommands: `p2p get`, `set`, `unset`, `watch` and `forget`."""
 
 from __future__ import annotations
 
@@ -15,23 +15,23 @@ from twisted_p2p.nodes.wording import is_same, readable, shortened
 from twisted_p2p.run.exitcodes import DONE, NO
 
 _COMPLETE = 10.0
-"""Seconds that the peer may wait for others before it answers a request for a dictionary."""
+"""Seconds that the peer may wait for its copy of a dictionary to synchronise before it responds."""
 
 
 def _path_of(options: Namespace, key: str | None = None, route: str = "dictionaries") -> str:
-    """The address of a dictionary, or of a key in it. Raises WrongUse."""
+    """Return the URL path of a dictionary or of one key. Raises CommandLineError."""
     if not options.name or key == "":
-        raise WrongUse("A dictionary and a key have names of at least one character.")
+        raise WrongUse("The dictionary name and the key must not be empty.")
     return f"/api/{route}/" + "/".join(quote(word, safe="") for word in (options.name, key) if word is not None)
 
 
 def _text_of(value: Any, screen: Screen) -> str:
-    """A value on one line: a text as it is, anything else as JSON."""
+    """Format a value on one line: a string unchanged, anything else as JSON."""
     return shortened(readable(text_of(value)), screen.longest)
 
 
 def get(peer: Peer, screen: Screen, options: Namespace) -> int:
-    """Run `p2p get`. It returns 0 if there is such a key, or any key."""
+    """Run `p2p get`. Return 0 if the key exists or, without a key, if the dictionary is not empty."""
     path = _path_of(options, options.key) + ("?partial=1" if options.partial else "")
     try:
         found = peer.ask("GET", path, takes=_COMPLETE)
@@ -53,7 +53,7 @@ def get(peer: Peer, screen: Screen, options: Namespace) -> int:
     elif found:
         screen.print(f"{readable(key)}: {_text_of(value, screen)}" for key, value in found.items())
     else:
-        screen.complain(f"The dictionary {options.name} has no keys. (p2p fetch gets files.)")
+        screen.complain(f"The dictionary {options.name} is empty. (To download a file, use p2p fetch.)")
     return DONE if found else NO
 
 
@@ -62,16 +62,16 @@ def _describe_skipped(peer: Peer, name: str) -> str:
     for each in peer.ask("GET", "/api/dictionaries"):
         if is_same(each["name"], name) and "skipped" in each:
             members = ", ".join(f"{member[:8]} ({readable(why)})" for member, why in [*each["skipped"].items()][:5])
-            return f"Keys may be missing that only these skipped members have: {members}."
+            return f"Keys held only by these skipped members may be missing: {members}."
     return ""
 
 
 def put(peer: Peer, screen: Screen, options: Namespace) -> int:
-    """Run `p2p set`. It returns 0 once the peer has set the key."""
+    """Run `p2p set`. Return 0 once the peer has set the key."""
     path = _path_of(options, options.key)
     values = [value for each, _ in sending.whole(options, screen) for value in each.values()]
     if not values:
-        raise WrongUse("Say which value: a text, --value JSON, or something on standard input.")
+        raise WrongUse("No value given. Pass TEXT or --value JSON, or write the value to standard input.")
     answer = peer.ask("PUT", path, values[0], takes=_COMPLETE)
     if options.json:
         screen.print_json([answer])
@@ -79,7 +79,7 @@ def put(peer: Peer, screen: Screen, options: Namespace) -> int:
 
 
 def unset(peer: Peer, screen: Screen, options: Namespace) -> int:
-    """Run `p2p unset`. It returns 0 if there was such a key."""
+    """Run `p2p unset`. Return 0 if the key existed."""
     answer = peer.ask("DELETE", _path_of(options, options.key), takes=_COMPLETE)
     if options.json:
         screen.print_json([answer])
@@ -87,7 +87,7 @@ def unset(peer: Peer, screen: Screen, options: Namespace) -> int:
 
 
 def forget(peer: Peer, screen: Screen, options: Namespace) -> int:
-    """Run `p2p forget`. It returns 0 if the peer had a copy of the dictionary."""
+    """Run `p2p forget`. Return 0 if the peer had a copy of the dictionary."""
     answer = peer.ask("DELETE", _path_of(options, route="replicas"))
     if options.json:
         screen.print_json([answer])
@@ -98,7 +98,7 @@ def watch(peer: Peer, screen: Screen, options: Namespace) -> NoReturn:
     """Run `p2p watch`: print all keys, and then each change, until interrupted. Resume if the peer restarts."""
     peer.output = screen.out
     path = f"{_path_of(options)}?watch=1"
-    printed: dict[str, int] = {}  # by key, the hash of the event that set it
+    printed: dict[str, int] = {}  # maps each key to the hash of the event that set it
     is_resumed = is_reported = False
     while True:
         # A resumed stream repeats every key, including keys that were deleted long ago.
@@ -120,7 +120,7 @@ def watch(peer: Peer, screen: Screen, options: Namespace) -> NoReturn:
             if not is_resumed:
                 raise
         if not is_reported:
-            screen.complain("The peer has ended. Waiting until it is back.")
+            screen.complain("The peer has stopped. Waiting for it to restart.")
         is_resumed = is_reported = True
         streams.wait(AGAIN, screen.out)
 
@@ -131,4 +131,4 @@ def _print_change(event: dict[str, Any], screen: Screen, options: Namespace) -> 
     elif "value" in event:
         screen.print([f"{readable(event['key'])}: {_text_of(event['value'], screen)}"])
     else:
-        screen.print([screen.paint(f"{readable(event['key'])} is deleted", 2)])
+        screen.print([screen.paint(f"{readable(event['key'])} was deleted", 2)])

@@ -1,4 +1,4 @@
-"""`p2p share` and `p2p fetch`: files, with a progress bar."""
+"""The file sharing subcommands: `p2p share`, `unshare` and `fetch`."""
 
 from __future__ import annotations
 
@@ -16,29 +16,26 @@ from twisted_p2p.run.exitcodes import DONE, NO
 from twisted_p2p.system import machine
 
 READING = 86_400.0
-"""Seconds that the peer may take to read a file: some TB."""
+"""Seconds that the peer may take to hash a file. This is enough for several TB."""
 LOOKING = 60.0
 """Seconds that the peer may take to check whether its shared files are unchanged."""
 DIGITS_LEAST = 4
-"""First digits of an id that are enough to name a file."""
+"""The minimum length of an id prefix that identifies a file."""
 _DIGITS = 64
-"""Digits of a whole id."""
 _SHOWN = 5
-_NESTED = "the JSON of a file has no nested values: give it as `p2p share --json` prints it"
+_NESTED = "the file's JSON must not contain nested values; pass it as `p2p share --json` prints it"
 _ALL = "/api/files?absent=1"
-"""The files that the peer offers, also those whose disk is not there at the moment."""
+"""Lists the shared files, including those on a disk that is currently unavailable."""
 
 
 def share(peer: Peer, screen: Screen, options: Namespace) -> int:
-    """`p2p share`: offer files, or without one list what is offered.
+    """Run `p2p share`: share files, or list the shared files if none is given.
 
-    It returns 0 if all are offered, and with --wait-all once all peers have them.
+    Return 0 if every file was shared and, with --wait-all, all peers have downloaded them.
     """
     if not options.file:
         if options.topic is not None or options.wait_all:
-            raise WrongUse(
-                "say which file to share: --topic tells everybody about it, --wait-all waits until all have it"
-            )
+            raise WrongUse("--topic and --wait-all require a file to share")
         return _show_shared(peer, screen, options)
     offered, names, result = list[dict[str, Any]](), dict[str, str](), DONE
     for path in [_path(word) for word in options.file]:
@@ -58,7 +55,7 @@ def share(peer: Peer, screen: Screen, options: Namespace) -> int:
         else:
             screen.print(
                 [
-                    f"{readable(said['name'])} ({size_text(said['size'])}) is offered. Others get it by:",
+                    f"Sharing {readable(said['name'])} ({size_text(said['size'])}). To download it on another peer:",
                     f"p2p fetch {said['file']} {_quoted(said['name'])}",
                 ]
             )
@@ -69,7 +66,7 @@ def share(peer: Peer, screen: Screen, options: Namespace) -> int:
 
 
 def _wait_all(peer: Peer, screen: Screen, options: Namespace, said: dict[str, Any]) -> int:
-    """Wait until all peers have a file, and report each that has it. Returns the exit code."""
+    """Wait until all peers have a file, printing each peer that finishes. Return the exit code."""
     name, last = readable(said["name"]), dict[str, Any]()
     for line in peer.events(f"/api/receipts?{urlencode({'id': said['file']})}"):
         last = json.loads(line)
@@ -82,15 +79,19 @@ def _wait_all(peer: Peer, screen: Screen, options: Namespace, said: dict[str, An
             new = [next((names[id] for id in names if id.startswith(digits)), digits[:8]) for digits in last["new"]]
             screen.print([f"{names_text(new)} {'has' if len(new) == 1 else 'have'} {name}."])
     if last.get("waiting", 1):
-        raise NoPeer(f"The peer has ended, and not all others have {name}.")
+        raise NoPeer(f"The peer stopped before all other peers had {name}.")
     if last["has"] == last["of"] > 0:
         return DONE
-    screen.complain(f"{last['has']} of {last['of']} have {name}." if last["of"] else "Nobody else is in the network.")
+    screen.complain(
+        f"{last['has']} of {last['of']} peers have {name}."
+        if last["of"]
+        else "There are no other peers in the network."
+    )
     return NO
 
 
 def _show_shared(peer: Peer, screen: Screen, options: Namespace) -> int:
-    """Print the files that are offered: id, size and path."""
+    """Print the id, size and path of each shared file."""
     found = peer.ask("GET", _ALL, takes=LOOKING)
     if options.json:
         screen.print_json(found)
@@ -103,12 +104,12 @@ def _show_shared(peer: Peer, screen: Screen, options: Namespace) -> int:
             for each, size in zip(found, sizes, strict=True)
         )
     else:
-        screen.complain("This peer shares nothing. To share a file: p2p share FILE")
+        screen.complain("This peer is not sharing any files. To share one: p2p share FILE")
     return DONE
 
 
 def unshare(peer: Peer, screen: Screen, options: Namespace) -> int:
-    """`p2p unshare`: stop offering a file. Returns the exit code."""
+    """Run `p2p unshare` and return the exit code."""
     found = peer.ask("GET", _ALL, takes=LOOKING)
     file = _find(options.file, found)
     answer = peer.ask("DELETE", f"/api/files/{file}")
@@ -118,7 +119,7 @@ def unshare(peer: Peer, screen: Screen, options: Namespace) -> int:
 
 
 def _find(word: str, shared: list[dict[str, Any]]) -> str:
-    """The id of the shared file that is meant by an id, its first digits, a path or a name. Raises Refused."""
+    """Return the id of the shared file that matches an id, id prefix, path or name. Raises RequestRejected."""
     is_digits = len(word) >= DIGITS_LEAST and not word.strip("0123456789abcdef")
     path = _absolute(word).encode(errors="replace").decode()
     for meant in (
@@ -129,16 +130,16 @@ def _find(word: str, shared: list[dict[str, Any]]) -> str:
         if len(meant) == 1:
             return str(meant[0])
         if meant:
-            raise Refused(f"{len(meant)} files are meant by {word!r}. Say which by its id, which p2p share shows.")
-    raise Refused(f"{word} is not shared. p2p share shows what is.")
+            raise Refused(f"{len(meant)} files match {word!r}. Give the id instead; p2p share lists the ids.")
+    raise Refused(f"{word} is not shared. Run p2p share to list the shared files.")
 
 
 def fetch(peer: Peer, screen: Screen, options: Namespace) -> int:
-    """`p2p fetch`: fetch a file, or all that were shared about a topic, and show the progress."""
+    """Run `p2p fetch`: download one file, or all files announced on a topic, and show the progress."""
     if options.topic is not None:
         return _fetch_all(peer, screen, options)
     if options.file is None:
-        raise WrongUse("say which file to fetch, or --topic TOPIC for all that were shared about it")
+        raise WrongUse("specify a file to fetch, or --topic TOPIC for all files shared on a topic")
     place = "." if options.path is None else options.path
     path = _path(place) + "/" * place.endswith("/")
     file = _meant(_read_file(options.file), peer, needs_name=path.endswith("/") or os.path.isdir(path))
@@ -148,22 +149,22 @@ def fetch(peer: Peer, screen: Screen, options: Namespace) -> int:
 
 def _fetch_all(peer: Peer, screen: Screen, options: Namespace) -> int:
     """Fetch the newest version of each file name on a topic, unless the folder already has that version."""
-    from twisted_p2p.cli.foldersync import file_id, is_own_later_edit, target_path  # other commands start faster
+    from twisted_p2p.cli.foldersync import file_id, is_own_later_edit, target_path  # lazy, for start-up time
 
     if options.path is not None:
-        raise WrongUse("with --topic, give only the folder for the files")
+        raise WrongUse("with --topic, give only the destination folder")
     folder, result = _path("." if options.file is None else options.file), DONE
     told = peer.ask("GET", f"/api/files?{urlencode({'topic': options.topic})}", takes=LOOKING)
-    # A peer of an older version ignores `topic`, and returns what it offers, with paths.
+    # An older peer ignores `topic` and returns its own shared files, which have paths.
     told = [each for each in told if "path" not in each]
     if not told:
         raise Refused(
-            f"This peer has heard of no file about {options.topic}. What was shared before it joined for the first "
-            "time, it hears only if it was started with --history all."
+            f"This peer has received no file announcements on the topic {options.topic}. It receives announcements "
+            "from before its first join only if it was started with --history all."
         )
-    # The peer knows the ids of the files that it offers, so these need not be read again.
+    # The peer knows the ids of its shared files, so they need not be hashed again.
     offered = {each.get("path"): each["file"] for each in peer.ask("GET", "/api/files", takes=LOOKING)}
-    # A peer of an older version returns all versions of a name, the newest last.
+    # An older peer returns all versions of a name, the newest last.
     for path, each in {target_path(folder, each): each for each in told}.items():
         local = offered.get(path) or file_id(path)
         if local == each["file"]:
@@ -182,9 +183,9 @@ def _fetch_all(peer: Peer, screen: Screen, options: Namespace) -> int:
 
 
 def _fetch(peer: Peer, screen: Screen, options: Namespace, file: Any, path: str) -> None:
-    """Fetch one file. Raises Refused, NoPeer."""
+    """Download one file. Raises RequestRejected, PeerUnavailable."""
     wanted = {"file": file, "path": path, "timeout": options.timeout, "overwrite": options.overwrite}
-    screen.bar.say("Looking for peers that have it.")
+    screen.bar.say("Looking for peers that have the file.")
     try:
         for line in peer.events("/api/fetches", wanted):
             event = json.loads(line)
@@ -200,34 +201,34 @@ def _fetch(peer: Peer, screen: Screen, options: Namespace, file: Any, path: str)
             screen.bar.show(event["done"], event["size"], of, size_text)
     finally:
         screen.bar.end()
-    raise NoPeer("The peer has ended before the file was there. Fetch it again, and it goes on from what has come.")
+    raise NoPeer("The peer stopped before the download finished. Fetch the file again to resume.")
 
 
 def _absolute(word: str) -> str:
-    """Return the absolute path. A leading `~` is expanded, unless a file has that name, as one matched by `*` may."""
+    """Return the absolute path. Expand a leading `~` unless a file has that name, as a glob match might."""
     return os.path.abspath(word if os.path.lexists(word) else os.path.expanduser(word))
 
 
 def _path(word: str) -> str:
-    """The absolute path, because the peer runs in another folder. Raises WrongUse."""
+    """Return an absolute path for the peer, which has a different working directory. Raises CommandLineError."""
     if not word:
-        raise WrongUse("the name of a file or folder is needed, and there is an empty word")
+        raise WrongUse("the file or folder name is empty")
     path = _absolute(word)
     try:
         path.encode()
     except UnicodeEncodeError:
-        raise WrongUse(f"the name {word} is not written in UTF-8, so it can't be said to the peer: rename it") from None
+        raise WrongUse(f"the name {word} is not valid UTF-8, so it cannot be passed to the peer; rename it") from None
     return path
 
 
 def _read_file(text: str) -> Any:
-    """Read what names a file: an id, a name, or the JSON that `share` prints. Raises WrongUse."""
+    """Parse a file argument: an id, a name, or the JSON that `share` prints. Raises CommandLineError."""
     if not text.lstrip().startswith("{"):
         return text.strip()
     try:
         description = json.loads(text)
     except ValueError as error:
-        raise WrongUse(f"that is no JSON: {error}") from None
+        raise WrongUse(f"invalid JSON: {error}") from None
     except RecursionError:
         raise WrongUse(_NESTED) from None
     fields = {name: description[name] for name in ("file", "size", "name") if name in description}
@@ -237,7 +238,7 @@ def _read_file(text: str) -> Any:
 
 
 def _meant(said: Any, peer: Peer, needs_name: bool) -> Any:
-    """Find the file that is meant by an id, its first digits or a name, with the help of the peer. Raises Refused."""
+    """Resolve an id, id prefix or name against the files that the peer knows. Raises RequestRejected."""
     if not isinstance(said, str):
         return said
     digits = said.lower()
@@ -247,20 +248,20 @@ def _meant(said: Any, peer: Peer, needs_name: bool) -> Any:
         return digits
     word = digits if is_id else said
     known = peer.ask("GET", f"/api/files?{urlencode({'known': word})}", takes=LOOKING)
-    # A peer of an older version ignores `known`, and returns all files that it offers.
+    # An older peer ignores `known` and returns all its shared files.
     known = [
         each for each in known if (is_id and each["file"].startswith(digits)) or is_same(each.get("name", ""), said)
     ]
     if len(known) > 1:
         ids = ", ".join(f"{each['file'][:16]} ({readable(each.get('name') or 'no name')})" for each in known[:_SHOWN])
-        raise Refused(f"{len(known)} files are meant by {said}. Say which by its id: {ids}.")
+        raise Refused(f"{len(known)} files match {said}. Give one of these ids: {ids}.")
     if known:
         return {name: value for name, value in known[0].items() if name in ("file", "name")}
     if not is_whole:
-        raise Refused(f"This peer has heard of no file {said}: give its id, all {_DIGITS} digits of it.")
+        raise Refused(f"This peer does not know the file {said}. Give its full id ({_DIGITS} digits).")
     return digits
 
 
 def _quoted(name: str) -> str:
-    """A name in quotes for a shell, in a form that is not taken for an option."""
+    """Quote a file name for the shell, so that it cannot be mistaken for an option."""
     return machine.quoted("./" * name.startswith("-") + readable(name))

@@ -21,7 +21,7 @@ def target_path(folder: str, announcement: Announcement) -> str:
 
 
 def file_id(path: str) -> str | None:
-    """Compute the id of the file at a path. Returns None if there is no readable file."""
+    """Compute the id of the file at a path. Return None if there is no readable file."""
     steps = hash_file(path)
     with contextlib.suppress(FileError):
         try:
@@ -33,7 +33,7 @@ def file_id(path: str) -> str | None:
 
 
 def is_own_later_edit(local: str, announcement: Announcement) -> bool:
-    """Whether the local file, given by its id, is an edit by this peer's user that the announced version predates.
+    """Return whether the local file with id `local` is the user's own edit and is newer than the announced version.
 
     An older version becomes the newest announcement if another peer shares its outdated folder, or has a fast clock.
     """

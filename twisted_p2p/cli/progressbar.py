@@ -12,11 +12,11 @@ from twisted_p2p.nodes.wording import span_text
 
 WIDTH = 24
 SETTLED = 3.0
-"""Seconds after which the speed is known well enough to be shown."""
+"""Seconds of measurement before the speed and the remaining time are shown."""
 
 
 class Bar:
-    """Shows in one line of a terminal how much is done. It writes nothing if the output is no terminal."""
+    """A one-line progress bar. It writes nothing unless the output is a terminal."""
 
     def __init__(self, out: TextIO, clock: Callable[[], float] = time.monotonic) -> None:
         self._out, self._clock = out, clock
@@ -24,17 +24,17 @@ class Bar:
         self._began: tuple[float, int] | None = None
 
     def show(self, done: int, size: int, of: str, speed_text: Callable[[float], str] | None = None) -> None:
-        """Show how much is done.
+        """Update the bar.
 
         Args:
-            of: the words behind "25% of".
-            speed_text: makes the text for the speed; None means that no speed is shown.
+            of: The text after "25% of".
+            speed_text: Formats the speed. If None, the speed is not shown.
         """
         if not self.is_shown:
             return
         now = self._clock()
         if self._began is None or done < self._began[1]:
-            # The speed counts from here: what was done before this call may have been done at another time.
+            # Measure the speed from here, because the initial progress may come from an earlier run.
             self._began = now, done
         part = done / size if size else 1.0
         text = f"[{('#' * round(WIDTH * part)).ljust(WIDTH, '.')}] {part:.0%} of {of}"
@@ -47,7 +47,7 @@ class Bar:
         self._draw()
 
     def say(self, text: str) -> None:
-        """Show a text in place of the bar, until `show` is called."""
+        """Show `text` instead of the bar until `show` is called."""
         if self.is_shown:
             self._text = text[: self._room()]
             self._draw()
@@ -58,16 +58,16 @@ class Bar:
         self._width = len(self._text)
 
     def _room(self) -> int | None:
-        """How many characters fit into a line of the terminal. A longer line could not be erased."""
+        """Return the usable width of the terminal. A line that wraps could not be erased."""
         try:
-            # Some terminals return 0 if they do not know their width.
+            # Some terminals report 0 when their width is unknown.
             return (os.get_terminal_size(self._out.fileno()).columns or 80) - 1
         except (OSError, ValueError):
             return None
 
     @contextlib.contextmanager
     def aside(self) -> Iterator[None]:
-        """Take the bar away while the context lasts, so that other lines can be written above it."""
+        """Hide the bar for the duration of the context, so that other lines can be written above it."""
         is_there = bool(self._width)
         self._clear()
         yield
@@ -75,13 +75,13 @@ class Bar:
             self._draw()
 
     def end(self) -> None:
-        """Take the bar away."""
+        """Erase the bar."""
         self._clear()
         self._text = ""
 
     def _clear(self) -> None:
         if self._width:
-            # After Ctrl-C there are two more characters in this line: the terminal writes ^C.
+            # After Ctrl-C the line is two characters longer, because the terminal echoes ^C.
             width = min(self._width + 2, self._room() or self._width + 2)
             self._out.write(f"\r{' ' * width}\r")
             self._out.flush()

@@ -1,4 +1,4 @@
-"""The standard input, output and error of the command `p2p`."""
+"""Standard input, output and error for the `p2p` command."""
 
 from __future__ import annotations
 
@@ -18,29 +18,29 @@ from twisted_p2p.web.running import BODY_MAX
 
 
 class WrongUse(Exception):
-    """The options, or the data on standard input, are not valid. The text says why."""
+    """The arguments or the data on standard input are invalid. The message gives the cause."""
 
 
 class Screen:
-    """Writes results to standard output, and everything else to standard error. Reads standard input."""
+    """Reads standard input, writes results to standard output, and writes diagnostics to standard error."""
 
     def __init__(
         self, out: TextIO, err: TextIO, source: BinaryIO | None, paint: Paint, encoding: str = "utf-8"
     ) -> None:
-        """`encoding` is that of the locale. It is tried if standard input is not in UTF-8."""
+        """`encoding` is the locale's encoding, used as a fallback if standard input is not UTF-8."""
         self._out, self._err, self._source, self.paint = out, err, source, paint
         self.encoding = encoding
         self.bar = Bar(err)
         self.arguments: Sequence[str] = ()
-        """The command line. `complain` does not show the secrets in it."""
+        """The command line. `print_error` redacts the secrets in it."""
         self._is_terminal = out.isatty()
 
     @classmethod
     def of(cls, out: TextIO, err: TextIO, source: TextIO | None, environ: Mapping[str, str]) -> Screen:
-        """Make it for these streams. On a terminal it uses colours, unless the variable NO_COLOR is set."""
+        """Create a `Screen` for these streams. A terminal gets colours unless NO_COLOR is set."""
         for stream in (out, err):
             if hasattr(stream, "reconfigure"):
-                # A character that the terminal does not have is replaced. Python would raise an error.
+                # Replace characters that the terminal cannot encode, instead of raising an error.
                 stream.reconfigure(errors="replace")
         is_plain = environ.get("NO_COLOR") or environ.get("TERM") == "dumb"
         paint = Paint(out.isatty() and not is_plain and machine.can_colour(out.fileno()))
@@ -48,18 +48,18 @@ class Screen:
 
     @property
     def source(self) -> BinaryIO:
-        """Standard input. Raises WrongUse if it is closed."""
+        """Standard input. Raises CommandLineError if it is closed."""
         if self._source is None:
-            raise WrongUse("Standard input is closed, so the text has to stand in the command.")
+            raise WrongUse("Standard input is closed. Give the text as an argument.")
         return self._source
 
     def read(self) -> bytes:
-        """Read all of standard input. Raises WrongUse, and Refused if it is too much for a message."""
+        """Read all of standard input. Raises CommandLineError, or RequestRejected if it is too large for a message."""
         data = self.source.read(BODY_MAX + 1)
         if len(data) > BODY_MAX:
             raise Refused(
-                f"Standard input is too much for one message: it has over {BODY_MAX:,} bytes. Offer it as a file by p2p"
-                " share FILE, or send it in smaller parts."
+                f"Standard input is too large for one message (over {BODY_MAX:,} bytes). Send it in smaller parts, or "
+                "share it as a file: p2p share FILE"
             )
         return data
 
@@ -70,25 +70,25 @@ class Screen:
 
     @property
     def is_terminal(self) -> bool:
-        """Whether a person reads standard output."""
+        """Whether standard output is a terminal."""
         return self._is_terminal
 
     @property
     def longest(self) -> int | None:
-        """How many characters of a message are shown; None means all."""
+        """The maximum number of characters to show of a message, or None for no limit."""
         return LONGEST if self._is_terminal else None
 
     def print(self, lines: Iterable[str]) -> None:
-        """Write lines to standard output, without a delay. Raises Unread, Unwritable."""
+        """Write lines to standard output and flush it. Raises OutputClosed, OutputError."""
         with self.bar.aside() if self._is_terminal else contextlib.nullcontext():
             streams.write(self._out, "".join(f"{line}\n" for line in lines))
 
     def print_json(self, values: Iterable[Any]) -> None:
-        """Write each value to standard output, as JSON in a line of its own. Raises Unread, Unwritable."""
-        # The json module escapes all characters that control a terminal, except DEL.
+        """Write each value to standard output as one line of JSON. Raises OutputClosed, OutputError."""
+        # The json module escapes every terminal control character except DEL.
         self.print(json.dumps(value, separators=(",", ":")).replace("\x7f", "\\u007f") for value in values)
 
     def complain(self, text: str) -> None:
-        """Write a line to standard error. If that is not possible, only the exit code tells that something is wrong."""
+        """Write a line to standard error. Write errors are ignored; the exit code still reports the failure."""
         with self.bar.aside(), contextlib.suppress(streams.Unread, streams.Unwritable):
             streams.write(self._err, f"p2p: {readable(redact(text, self.arguments))}\n")

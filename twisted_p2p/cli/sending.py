@@ -1,4 +1,4 @@
-"""The commands `p2p send` and `p2p ask`. They take messages from the command line or from standard input."""
+"""The subcommands `p2p send` and `p2p ask`, which take messages from the command line or standard input."""
 
 from __future__ import annotations
 
@@ -17,20 +17,20 @@ from twisted_p2p.store.textinput import Line, Lines, faults_text, whole_text
 from twisted_p2p.web.running import BODY_MAX
 
 _TOGETHER = 500
-"""The most lines in one request to the peer."""
+"""The maximum number of lines in one request to the peer."""
 _TOGETHER_SIZE = 500_000
-"""The most bytes that are read at once. As JSON they may be three times as long, and a request has a limit."""
+"""The maximum number of bytes per read. JSON encoding may triple the size, and request bodies are limited."""
 _INPUT = "-"
-"""With this --value the value is read from standard input."""
-_NO_JSON = "{}. A text needs double quotes; if all lines together are one value, leave out --lines."
-"""The error for lines that are no JSON, with what is wrong with the first of them."""
-_TOO_BIG = "more than a message may have. Send it in smaller parts, or as a file by: p2p share FILE"
+"""The `--value` argument that selects standard input."""
+_NO_JSON = "{}. Strings need double quotes. If all lines form one value, omit --lines."
+"""The error for lines that are not JSON. The placeholder is the parse error of the first such line."""
+_TOO_BIG = "too large for a message. Send it in smaller parts, or share it as a file: p2p share FILE"
 
 
 def send(peer: Peer, screen: Screen, options: Namespace) -> int:
-    """Run `p2p send`. It returns 0 once another peer has the message, with --wait-all once all peers have it."""
+    """Run `p2p send`. Return 0 once another peer has the message or, with --wait-all, once all peers have it."""
     if options.lines and (options.text is not None or options.value not in (None, _INPUT)):
-        raise WrongUse("--lines sends what comes by standard input: give no other text.")
+        raise WrongUse("--lines reads standard input and cannot be combined with TEXT or --value JSON.")
     said = _request_fields(options)
     said["wait"] = "all" if options.wait_all else "one"
     answer, refused, began = None, 0, time.monotonic()
@@ -49,20 +49,20 @@ def send(peer: Peer, screen: Screen, options: Namespace) -> int:
     missing = [*answer["waiting"], *answer["silent"], *answer["lost"]]
     if answer["has"] and not (options.wait_all and missing):
         if options.wait_all and not options.json:
-            whose = f"All {answer['of']} have it" if answer["of"] > 1 else "The other one has it"
-            screen.print([f"{whose}, after {time.monotonic() - began:.1f} s."])
+            whose = f"Delivered to all {answer['of']} peers" if answer["of"] > 1 else "Delivered to 1 peer"
+            screen.print([f"{whose} in {time.monotonic() - began:.1f} s."])
         return NO if refused else DONE
     if answer["of"]:
         screen.complain(_why_not(answer, peer.ask("GET", "/api/peers"), options.timeout))
     elif peer.ask("GET", "/api/status")["ready"]:
-        screen.complain("Nobody else is in the network.")
+        screen.complain("The message is in this peer's log, but there are no other peers in the network to receive it.")
     else:
-        screen.complain("This peer has not joined its network yet. It sends this once it has.")
+        screen.complain("This peer has not joined its network yet. The message will be sent after it joins.")
     return NO
 
 
 def _request_fields(options: Namespace) -> dict[str, Any]:
-    """The fields that messages and requests have in common. `to` is omitted to reach all peers."""
+    """Return the fields common to messages and requests. `to` is omitted to reach all peers."""
     recipient = {} if options.to is None else {"to": options.to}
     return {"topic": options.topic, "timeout": options.timeout, **recipient}
 
@@ -70,14 +70,14 @@ def _request_fields(options: Namespace) -> dict[str, Any]:
 def _post_lines(
     peer: Peer, screen: Screen, said: Mapping[str, Any], values: Mapping[int, Any], faults: list[Line], before: Any
 ) -> Any:
-    """Have the peer send some lines, and return its last answer.
+    """Send a batch of lines through the peer and return its last response.
 
     Args:
-        said: the other fields of the request.
-        values: the messages, by the numbers of their lines.
-        faults: gets the lines that are too big for a message.
-        before: the answer for earlier lines, or None. If there is one, and the peer ends or its disk is full, wait
-            until the peer can go on: this command may run for weeks.
+        fields: The other fields of the request.
+        values: The messages, by line number.
+        faults: Receives the lines that are too large for a message.
+        before: The response for earlier lines, or None. After a first success, a stopped peer or a full disk causes
+            retries instead of an error, because this command may run for weeks.
     """
     complaint = ""
     while True:
@@ -87,7 +87,7 @@ def _post_lines(
             if len(values) == 1:
                 faults += [Line(number, "", _TOO_BIG) for number in values]
                 return before
-            # The peer has sent none of them. Find out which are too big.
+            # The peer rejected the whole batch. Bisect it to find the oversized lines.
             numbers = [*values]
             for half in (numbers[: len(numbers) // 2], numbers[len(numbers) // 2 :]):
                 before = _post_lines(peer, screen, said, {number: values[number] for number in half}, faults, before)
@@ -95,7 +95,9 @@ def _post_lines(
         except (Ended, StandsStill) as error:
             if before is None:
                 raise
-            why = "The peer has ended. Waiting until it is back." if isinstance(error, Ended) else f"{error} Waiting."
+            why = (
+                "The peer has stopped. Waiting for it to restart." if isinstance(error, Ended) else f"{error} Waiting."
+            )
         if why != complaint:
             screen.complain(why)
             complaint = why
@@ -103,13 +105,13 @@ def _post_lines(
 
 
 def _why_not(answer: Mapping[str, Any], known: Iterable[Mapping[str, Any]], timeout: float) -> str:
-    """The error for a message that some peers do not have: which peers these are, and whether they may still get it."""
+    """Return an error message that lists the peers without a receipt and whether they may still get the message."""
     names = {each["peer"]: show.name_of(each) for each in known}
-    text = f"{answer['has']} of {answer['of']} have it after {timeout:g} s."
+    text = f"Delivered to {answer['has']} of {answer['of']} peers after {timeout:g} s."
     for field, what in (
-        ("waiting", "These may still get it"),
-        ("silent", "The version of these is too old to say so"),
-        ("lost", "These were away for too long, and never get it"),
+        ("waiting", "May still receive it"),
+        ("silent", "Version too old to send receipts"),
+        ("lost", "Offline for too long to ever receive it"),
     ):
         if answer[field]:
             text += f" {what}: {wording.names_text(names.get(each, each[:8]) for each in answer[field])}."
@@ -117,14 +119,14 @@ def _why_not(answer: Mapping[str, Any], known: Iterable[Mapping[str, Any]], time
 
 
 Batch = tuple[dict[int, Any], list[Line]]
-"""Messages that are sent in one request, by the numbers of their lines, and the lines that can't be sent."""
+"""The messages for one request, by line number, and the lines that cannot be sent."""
 
 
 def whole(options: Namespace, screen: Screen) -> Iterator[Batch]:
-    """The one message of the command line or, if there is none, of standard input. Nothing if that is empty.
+    """Yield the single message from the command line or, failing that, from standard input. Empty input yields nothing.
 
     Raises:
-        WrongUse
+        CommandLineError
     """
     if options.text is not None or options.value not in (None, _INPUT):
         yield {0: _value_of(options, screen)}, []
@@ -134,61 +136,61 @@ def whole(options: Namespace, screen: Screen) -> Iterator[Batch]:
 
 
 def _text_of(data: bytes, screen: Screen) -> str:
-    """The text on standard input, without the end of its last line. Raises WrongUse."""
+    """Decode standard input and strip the final line ending. Raises CommandLineError."""
     try:
         text = whole_text(data, screen.encoding)
     except ValueError as error:
-        raise WrongUse(f"Standard input is no text (for other files there is p2p share): {error}") from None
+        raise WrongUse(f"Standard input is not text (use p2p share for binary files): {error}") from None
     return text.removesuffix("\n").removesuffix("\r")
 
 
 def _value_of(options: Namespace, screen: Screen) -> Any:
-    """The message of the command line; None if there is none. Raises WrongUse."""
+    """Return the value given on the command line, or None. Raises CommandLineError."""
     if options.text is not None and options.value is not None:
-        raise WrongUse("There is a text, and also a --value: give one of them.")
+        raise WrongUse("Give either a text argument or --value, not both.")
     if options.value is None:
         return options.text
     return _json_of(_text_of(screen.read(), screen) if options.value == _INPUT else options.value)
 
 
 def _json_of(text: str) -> Any:
-    """Decode the JSON of --value. Raises WrongUse."""
+    """Decode the JSON of --value. Raises CommandLineError."""
     try:
         return _parsed(text)
     except ValueError as error:
-        raise WrongUse(f"--value is {error}. A text needs double quotes: --value '\"hello\"'.") from None
+        raise WrongUse(f"--value is {error}. Strings need double quotes: --value '\"hello\"'.") from None
 
 
 def _parsed(text: str) -> Any:
-    """Decode a JSON value. Raises ValueError, whose text completes the sentence "this is …"."""
+    """Decode a JSON value. Raises ValueError with a message that completes the sentence "The value is …"."""
     try:
         value = json.loads(text, parse_constant=_refuse_constant)
         json.dumps(value, ensure_ascii=False).encode()
     except UnicodeEncodeError:
-        raise ValueError("no JSON: it has half a character; \\ud800 to \\udfff stand for one in pairs only") from None
+        raise ValueError("not valid JSON: unpaired surrogate (\\ud800 to \\udfff)") from None
     except json.JSONDecodeError as error:
         where = f"line {error.lineno}, character {error.colno}" if "\n" in text else f"character {error.colno}"
-        raise ValueError(f"no JSON: {error.msg} at {where}") from None
+        raise ValueError(f"not valid JSON: {error.msg} at {where}") from None
     except (ValueError, RecursionError) as error:
-        raise ValueError(f"no JSON: {error}") from None
+        raise ValueError(f"not valid JSON: {error}") from None
     return value
 
 
 def _refuse_constant(name: str) -> NoReturn:
-    raise ValueError(f"it has no {name}")
+    raise ValueError(f"{name} is not allowed")
 
 
 def _lines(options: Namespace, screen: Screen) -> Iterator[Batch]:
-    """The lines of standard input as they arrive. Lines that have arrived together are sent together."""
+    """Yield the lines of standard input as they arrive, batching lines that arrive together."""
     source, cut, is_end = screen.source, Lines(BODY_MAX, screen.encoding), False
     is_json, is_first = options.value == _INPUT, True
     while not is_end:
-        # `read1` returns what has arrived, where `read` would wait for more. So no line waits for the next one.
-        data = source.read1(_TOGETHER_SIZE)  # type: ignore[attr-defined]  # a BufferedReader has it
+        # Unlike `read`, `read1` returns the available data immediately, so a line never waits for the next line.
+        data = source.read1(_TOGETHER_SIZE)  # type: ignore[attr-defined]  # a BufferedReader method
         is_end = not data
         lines = cut.feed(data)
         if lines and is_first and is_json:
-            # In a JSON value of several lines, or in a table, some lines may be JSON by chance.
+            # Stop if the first line is invalid: in multi-line JSON or a table, later lines may be valid by accident.
             for fault in faults_text(_batch(lines[:1], is_json)[1]):
                 raise WrongUse(f"Nothing was sent: {fault}")
         is_first = is_first and not lines
@@ -213,7 +215,7 @@ def _batch(lines: Iterable[Line], is_json: bool) -> Batch:
 
 
 def ask(peer: Peer, screen: Screen, options: Namespace) -> int:
-    """Run `p2p ask`. It returns 0 if a peer has answered."""
+    """Run `p2p ask`. Return 0 if any peer responded."""
     question = {"value": _value_of(options, screen), **_request_fields(options)}
     answers = peer.ask("POST", "/api/questions", question, options.timeout)
     if options.json:
@@ -225,7 +227,7 @@ def ask(peer: Peer, screen: Screen, options: Namespace) -> int:
     if not status["ready"]:
         screen.complain("This peer has not joined its network yet.")
     elif len(answers) < others:
-        screen.complain(f"{len(answers)} of {others} answered within {options.timeout:g} s.")
+        screen.complain(f"{len(answers)} of {others} peers responded within {options.timeout:g} s.")
     elif not others:
-        screen.complain("Nobody else is in the network.")
+        screen.complain("There are no other peers in the network.")
     return DONE if answers else NO

@@ -1,4 +1,4 @@
-"""Formats the answers of the API as text, for the command `p2p`."""
+"""Formats API responses as text for the `p2p` command."""
 
 from __future__ import annotations
 
@@ -19,22 +19,22 @@ from twisted_p2p.nodes.wording import (
 
 
 def trip_text(seconds: float | None) -> str:
-    """A round-trip time, such as "84 ms"."""
+    """Format a round-trip time, such as "84 ms"."""
     return "" if seconds is None else f"{seconds * 1000:.0f} ms" if seconds >= 0.001 else "<1 ms"
 
 
 def name_of(peer: Mapping[str, Any]) -> str:
-    """The name of a peer: its nickname, or the first digits of its id."""
+    """Return a peer's nickname, or else a prefix of its id."""
     return short_name(peer["peer"], peer.get("nick") or "")
 
 
 def width_of(text: str) -> int:
-    """How many columns a text fills on a terminal. East Asian characters need two columns, combining accents none."""
+    """Return the width of `text` in terminal columns. East Asian wide characters take two, combining accents none."""
     return sum(0 if combining(letter) else 1 + (east_asian_width(letter) in "WF") for letter in text)
 
 
 def padded(text: str, width: int) -> str:
-    """The text with spaces behind it, so that it fills this many columns."""
+    """Pad `text` with trailing spaces to `width` terminal columns."""
     return text + " " * (width - width_of(text))
 
 
@@ -42,14 +42,14 @@ def padded(text: str, width: int) -> str:
 
 
 def status_lines(status: Mapping[str, Any], paint: Paint) -> list[str]:
-    """The output of `p2p status`: a headline, facts, and warnings."""
+    """Return the output of `p2p status`: a headline, details and warnings."""
     others, address = status["peers"] - 1, status["address"]
-    reach = "others can reach it" if status["reachable"] else "nobody outside can connect to it"
+    reach = "reachable by other peers" if status["reachable"] else "not publicly reachable"
     if is_local(address):
-        reach = "only this machine can reach it"
+        reach = "reachable only from this machine"
     neighbours = str(status["neighbours"])
     if status.get("trip") is not None:
-        neighbours += f", the farthest {trip_text(status['trip'])} away"
+        neighbours += f", highest RTT {trip_text(status['trip'])}"
     lines = [
         paint(headline(status, others), 1),
         f"id          {status['peer']}",
@@ -65,41 +65,44 @@ def status_lines(status: Mapping[str, Any], paint: Paint) -> list[str]:
 
 
 def relay_text(status: Mapping[str, Any]) -> str:
-    """What a peer carries between others that can't connect to each other."""
-    rate = f"at most {size_text(status['relay_rate'])} a second" if status["relay_rate"] else "without a limit"
-    return f"{size_text(status['relayed'])} between peers at home so far, {count(status['relays'], 'link')} now, {rate}"
+    """Describe the traffic that this peer relays between peers behind NAT."""
+    rate = f"limit {size_text(status['relay_rate'])}/s" if status["relay_rate"] else "no rate limit"
+    return (
+        f"{size_text(status['relayed'])} relayed for peers behind NAT, {count(status['relays'], 'circuit')} open, "
+        f"{rate}"
+    )
 
 
 def headline(status: Mapping[str, Any], others: int) -> str:
-    """The first line of `p2p status`: whether the peer is in its network, with all messages."""
+    """Return the first line of `p2p status`: whether the peer has joined and is up to date."""
     name, network = name_of(status), status["network"]
     if not status["ready"]:
         return f"{name} has not joined the network {network} yet."
     if any(warning["code"] == "alone" for warning in status["warnings"]):
-        return f"{name} is in the network {network}, but has a connection to nobody."
+        return f"{name} is in the network {network}, but is not connected to any peer."
     if not others:
         return f"{name} is alone in the network {network}."
-    behind = f"is {status['behind']} messages behind" if status["behind"] else "has all messages"
-    return f"{name} is in the network {network} with {count(others, 'other')}, and {behind}."
+    behind = f"is {status['behind']} messages behind" if status["behind"] else "is up to date"
+    return f"{name} is in the network {network} with {count(others, 'other peer')}, and {behind}."
 
 
 def messages_text(status: Mapping[str, Any]) -> str:
-    """How many messages arrive, are sent, and are kept. Older versions of the peer do not tell all of this."""
+    """Describe the message rates and the retained log. Older peers omit some of these fields."""
     parts = []
     if "in" in status:
-        parts.append(f"{rate_text(status['in'])} a second in, {rate_text(status['out'])} out")
+        parts.append(f"{rate_text(status['in'])}/s received, {rate_text(status['out'])}/s sent")
     if status.get("span"):
-        parts.append(f"{size_text(status['kept'])} kept, the oldest from {span_text(status['span'])} ago")
-    return "; ".join(parts) or "none are kept"
+        parts.append(f"{size_text(status['kept'])} retained, the oldest from {span_text(status['span'])} ago")
+    return "; ".join(parts) or "none retained"
 
 
 def rate_text(rate: float) -> str:
-    """A number per second, with one digit behind the point if it is small."""
+    """Format a rate, with one decimal place if it is small."""
     return f"{rate:.1f}" if 0.05 <= rate < 100 else f"{rate:.0f}"
 
 
 def warning_line(warning: Mapping[str, Any], paint: Paint) -> str:
-    """One warning, with what to do."""
+    """Format a warning and its advice."""
     return (
         f"{paint('!', 31)} {paint(warning['code'], 31)}  {readable(warning['text'])} {readable(warning['do'])}".rstrip()
     )
@@ -109,9 +112,9 @@ def warning_line(warning: Mapping[str, Any], paint: Paint) -> str:
 
 
 def peer_lines(peers: Sequence[Mapping[str, Any]], now: float, paint: Paint) -> list[str]:
-    """The output of `p2p peers`: a table of the peers, and a line with their number."""
+    """Return the output of `p2p peers`: a table and a summary line."""
     here = [peer for peer in peers if peer["state"] == "here"]
-    rows = [("NAME", "ID", "ADDRESS", "TRIP", "STATE")]
+    rows = [("NAME", "ID", "ADDRESS", "RTT", "STATE")]
     rows += [
         (name_of(peer), peer["peer"][:8], readable(peer["address"]), trip_text(peer.get("trip")), state_text(peer))
         for peer in here
@@ -128,27 +131,27 @@ def peer_lines(peers: Sequence[Mapping[str, Any]], now: float, paint: Paint) -> 
         f"{name_of(peer)} ({peer['state']} {span_text(now - peer['gone'])} ago)" for peer in peers if "gone" in peer
     ]
     last = f"{count(len(here), 'peer')}."
-    return [*lines, f"{last} Gone in the last hour: {names_text(gone)}." if gone else last]
+    return [*lines, f"{last} Departed in the last hour: {names_text(gone)}." if gone else last]
 
 
 def state_text(peer: Mapping[str, Any]) -> str:
-    """The column STATE of `p2p peers`."""
+    """Return the STATE column of `p2p peers`."""
     if peer["self"]:
         return "this peer"
     words = ["neighbour"] if peer["neighbour"] else []
     words += ["archive"] if "archive" in peer["about"].get("roles", "").split(",") else []
-    words += [] if peer["reachable"] else ["behind a router"]
+    words += [] if peer["reachable"] else ["behind NAT"]
     if peer.get("behind"):
         words.append(f"{peer['behind']} messages behind")
     words += [readable(code) for code in peer.get("warnings", ()) if code not in ("behind", "unreachable")]
     return ", ".join(words)
 
 
-# --- answers and findings
+# --- responses and checks
 
 
 def answer_lines(answers: Sequence[Mapping[str, Any]], paint: Paint) -> list[str]:
-    """The output of `p2p ask`: a line for each answer."""
+    """Return the output of `p2p ask`: one line per response."""
     width = max((width_of(name_of(answer)) for answer in answers), default=0)
     return [
         f"{paint.name(answer['peer'], padded(name_of(answer), width))}  {readable(text_of(answer['answer']))}"
@@ -157,7 +160,7 @@ def answer_lines(answers: Sequence[Mapping[str, Any]], paint: Paint) -> list[str
 
 
 def check_lines(check: Mapping[str, Any], paint: Paint) -> list[str]:
-    """One check of `p2p doctor`, with what to do in a second line."""
+    """Format one check of `p2p doctor`, with any advice on a second line."""
     mark = paint("ok ", 32) if check["ok"] else paint("BAD", 31)
     lines = [f"{mark}  {check['check']:<9}  {readable(check['text'])}"]
     return [*lines, *([f"{'':16}{readable(check['do'])}"] if check["do"] else [])]

@@ -1,4 +1,4 @@
-"""Writes to standard output, which may be closed, or a full disk, or a pipe that nobody reads any more."""
+"""Writes to standard streams and handles closed descriptors, full disks and broken pipes."""
 
 from __future__ import annotations
 
@@ -12,30 +12,30 @@ from twisted_p2p.system import machine
 
 
 class Unread(Exception):
-    """The output is a pipe, and the program at its other end has closed it."""
+    """The output is a pipe whose reader has closed it."""
 
 
 class Unwritable(Exception):
-    """The output can't be written. The text says why."""
+    """Writing the output failed. The message gives the cause."""
 
 
 def fill_streams() -> None:
-    """Open /dev/null in place of standard streams that are closed. `sys.stdin` stays None if it was closed.
+    """Open /dev/null in place of any closed standard stream. `sys.stdin` stays None if it was closed.
 
-    Otherwise the next file or connection would get the descriptor of a standard stream, and all that is printed.
+    Otherwise the next file or socket would reuse a standard descriptor and receive everything that is printed.
     """
     descriptor = os.open(os.devnull, os.O_RDWR)
     while descriptor <= 2:
         descriptor = os.open(os.devnull, os.O_RDWR)
     os.close(descriptor)
     if sys.stdout is None:
-        sys.stdout = open(os.devnull, "w", encoding="utf-8")  # noqa: SIM115  # for as long as the process lasts
+        sys.stdout = open(os.devnull, "w", encoding="utf-8")  # noqa: SIM115  # open until exit
     if sys.stderr is None:
         sys.stderr = open(os.devnull, "w", encoding="utf-8")  # noqa: SIM115
 
 
 def abandon(stream: TextIO) -> None:
-    """Send the rest of the output to /dev/null. Otherwise Python prints an error at the end of the process."""
+    """Redirect a stream to /dev/null, so that Python does not print an error when it flushes the stream at exit."""
     try:
         number = stream.fileno()
     except (OSError, ValueError):
@@ -46,7 +46,7 @@ def abandon(stream: TextIO) -> None:
 
 
 def write(stream: TextIO, text: str = "") -> None:
-    """Write a text without a delay. Raises Unread, Unwritable."""
+    """Write `text` and flush. Raises OutputClosed, OutputError."""
     try:
         stream.write(text)
         stream.flush()
@@ -54,15 +54,15 @@ def write(stream: TextIO, text: str = "") -> None:
         abandon(stream)
         if machine.is_unread(error):
             raise Unread() from None
-        raise Unwritable(f"The output can't be written: {error.strerror}.") from None
+        raise Unwritable(f"Cannot write the output: {error.strerror}.") from None
 
 
 def wait(seconds: float | None, output: TextIO, source: socket.socket | None = None) -> None:
-    """Wait until data arrives on the socket `source`, but at most this long.
+    """Wait up to `seconds` for data on the socket `source`.
 
     Raises:
-        Unread: at once when the output is closed. So `p2p follow | grep -m1 done` ends with the message that is found,
-            and not with the next one.
+        OutputClosed: As soon as the reader closes `output`. This makes `p2p follow | grep -m1 done` exit at the
+            matching message instead of the next one.
     """
     try:
         number = output.fileno()
@@ -73,12 +73,12 @@ def wait(seconds: float | None, output: TextIO, source: socket.socket | None = N
 
 
 class WatchedSocket(socket.socket):
-    """A socket whose `recv_into` raises Unread if the output of the program is closed while it waits."""
+    """A socket whose `recv_into` raises OutputClosed if the program's output is closed while it waits."""
 
     output: TextIO | None = None
 
     def recv_into(self, *arguments: Any, **named: Any) -> int:
-        """Wait for data, and read it. Raises Unread."""
+        """Wait for data and read it. Raises OutputClosed."""
         if self.output is not None:
             wait(self.gettimeout(), self.output, self)
         elif sys.platform == "win32":

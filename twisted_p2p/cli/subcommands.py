@@ -1,4 +1,4 @@
-"""What each sub-command of `p2p` does: asks a running peer, prints the answer, and returns an exit code."""
+"""The status and administration subcommands of `p2p`. Each queries a peer, prints the result and returns an exit code."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from twisted_p2p.run.exitcodes import DONE, NO
 from twisted_p2p.store.holder import holder_of
 
 _MAP = 5.0
-"""Seconds that the peer may wait for the answers of others, for the round-trip times in `p2p peers`."""
+"""Seconds that the peer may spend polling other peers for the round-trip times in `p2p peers`."""
 _OF_MAP = ("hops", "trip", "behind", "warnings")
 
 
@@ -37,7 +37,7 @@ def version(screen: Screen) -> int:
 
 
 def status(peer: Peer, screen: Screen, options: Namespace) -> int:
-    """Run `p2p status`. It returns 0 if the peer is in its network."""
+    """Run `p2p status`. Return 0 if the peer has joined its network."""
     answer = peer.ask("GET", "/api/status")
     if options.json:
         screen.print_json([answer])
@@ -47,7 +47,7 @@ def status(peer: Peer, screen: Screen, options: Namespace) -> int:
 
 
 def peers(peer: Peer, screen: Screen, options: Namespace) -> int:
-    """Run `p2p peers`. It returns 0 if it lists any peer."""
+    """Run `p2p peers`. Return 0 if any peer is listed."""
     found = peer.ask("GET", "/api/peers")
     _add_map(found, peer)
     if options.word:
@@ -57,16 +57,16 @@ def peers(peer: Peer, screen: Screen, options: Namespace) -> int:
     elif found or not options.word:
         screen.print(show.peer_lines(found, time.time(), screen.paint))
     else:
-        screen.complain(f'Nobody has "{options.word}" in their line.')
+        screen.complain(f'No peer matches "{options.word}".')
     return DONE if found else NO
 
 
 def _add_map(found: list[dict[str, Any]], peer: Peer) -> None:
-    """Add to each peer what only the other peers know: its round-trip time, and its warnings."""
+    """Add the fields that require polling the network, such as round-trip times and warnings, to each peer."""
     try:
         told = {each["peer"]: each for each in peer.ask("GET", "/api/map", takes=_MAP)["peers"]}
     except Refused:
-        # The peer has an older version, or is just leaving.
+        # The peer runs an older version or is shutting down.
         return
     for each in found:
         if each["self"]:
@@ -80,9 +80,9 @@ def _searched(peer: Mapping[str, Any]) -> str:
 
 
 def follow(peer: Peer, screen: Screen, options: Namespace) -> NoReturn:
-    """Run `p2p follow`, until it is interrupted. If the peer restarts, continue behind the last message."""
+    """Run `p2p follow` until interrupted. If the peer restarts, resume after the last message."""
     if options.history and options.after is not None:
-        raise WrongUse("--history all begins with the first message: leave out --after.")
+        raise WrongUse("--history all starts at the first message and cannot be combined with --after.")
     peer.output = screen.out
     try:
         _follow(peer, screen, options)
@@ -93,7 +93,7 @@ def follow(peer: Peer, screen: Screen, options: Namespace) -> NoReturn:
 def _follow(peer: Peer, screen: Screen, options: Namespace) -> NoReturn:
     after, is_away = options.after, False
     while True:
-        # Messages from an archive have no cursor. If the peer restarts before all of them were read, begin again.
+        # Archived messages have no cursor, so the replay starts over if the peer restarts before it finishes.
         where = {"history": "all"} if options.history and not after else {"after": after}
         wanted = {**where, "topic": options.topic, "own": 1 if options.own else None}
         wanted["progress"] = 1 if "history" in where and screen.bar.is_shown else None
@@ -121,31 +121,31 @@ def _follow(peer: Peer, screen: Screen, options: Namespace) -> NoReturn:
             if after is None:
                 raise
         if not is_away:
-            screen.complain("The peer has ended. Waiting until it is back.")
+            screen.complain("The peer has stopped. Waiting for it to restart.")
             is_away = True
         streams.wait(AGAIN, screen.out)
 
 
 def _show_progress(screen: Screen, event: Mapping[str, Any]) -> None:
-    """Show in a progress bar how much of the archive has been read."""
+    """Show the progress of the archive replay."""
     if event["done"] < event["total"]:
         screen.bar.show(event["done"], event["total"], "the archive")
     else:
         screen.bar.end()
 
 
-# --- its owner's
+# --- administration
 
 
 def bans(peer: Peer, screen: Screen, options: Namespace) -> int:
-    """Run `p2p bans`. It returns 0 if that has worked."""
+    """Run `p2p bans`. Return 0 on success."""
     try:
         if options.lift is not None:
             peer.ask("DELETE", f"/api/bans/{quote(options.lift, safe='')}")
             return DONE
         found = peer.ask("GET", "/api/bans")
     except Ended:
-        # The bans are in the data directory. But if a Python program runs this peer, it would not read a change.
+        # Fall back to the bans file, unless a Python program holds the data directory: it would miss the change.
         if not (peer.folder / "version").exists() or holder_of(peer.folder):
             raise
         found = _stored_bans(peer.folder, options.lift)
@@ -155,31 +155,31 @@ def bans(peer: Peer, screen: Screen, options: Namespace) -> int:
         screen.print_json(found)
         return DONE
     if not found:
-        screen.complain("Nobody is banned.")
+        screen.complain("There are no bans.")
     width = max((len(ban["whom"]) for ban in found), default=0)
     now = time.time()
     screen.print(
-        f"{ban['whom'].ljust(width)}  for {wording.span_text(ban['until'] - now)} more  {ban['reason']}"
+        f"{ban['whom'].ljust(width)}  expires in {wording.span_text(ban['until'] - now)}  {ban['reason']}"
         for ban in found
     )
     return DONE
 
 
 def _stored_bans(folder: Path, lift: str | None) -> list[dict[str, Any]]:
-    """End a ban of a peer that is not running, unless `lift` is None, and return the others. Raises Refused."""
+    """Return the bans of a stopped peer, after lifting the ban on `lift` if given. Raises RequestRejected."""
     from twisted_p2p.cli.bans import lift_stored, stored_bans
     from twisted_p2p.errors import DataDirError
 
     try:
         if lift is not None and not lift_stored(folder, lift):
-            raise Refused(f"{lift} is not banned. p2p bans shows who is.")
+            raise Refused(f"{lift} is not banned. Run p2p bans to list the bans.")
         return stored_bans(folder)
     except DataDirError as error:
         raise Refused(str(error)) from None
 
 
 def reload(peer: Peer, screen: Screen, options: Namespace) -> int:
-    """Run `p2p reload`. It returns 0 if the peer could read all files."""
+    """Run `p2p reload`. Return 0 if the peer could read all the files."""
     answer = peer.ask("POST", "/api/reload", {})
     if options.json:
         screen.print_json([answer])
@@ -188,15 +188,15 @@ def reload(peer: Peer, screen: Screen, options: Namespace) -> int:
     if answer["allowed"] is not None:
         parts.append(f"{answer['allowed']} allowed")
     ended = [show.name_of(each) for each in answer["ended"]]
-    links = "One link was" if len(ended) == 1 else f"{len(ended)} links were"
-    rest = f" {links} ended by it: {wording.names_text(ended)}." if ended else ""
-    same = "" if answer.get("changed", True) else ", unchanged"  # an older peer does not tell
-    screen.print([f"Read again{same}: {', '.join(parts)}.{rest}"])
+    links = "1 link" if len(ended) == 1 else f"{len(ended)} links"
+    rest = f" Closed {links}: {wording.names_text(ended)}." if ended else ""
+    same = "" if answer.get("changed", True) else ", unchanged"  # older peers omit this field
+    screen.print([f"Reloaded{same}: {', '.join(parts)}.{rest}"])
     return DONE
 
 
 def invite(peer: Peer, screen: Screen, options: Namespace) -> int:
-    """Run `p2p invite`. The line is on standard output; what there is to know about it is on standard error."""
+    """Run `p2p invite`. Print the invitation to standard output, and notes about it to standard error."""
     answer = peer.ask("POST", "/api/invitations", {"days": options.days})
     if options.json:
         screen.print_json([answer])
@@ -207,7 +207,7 @@ def invite(peer: Peer, screen: Screen, options: Namespace) -> int:
             [
                 "",
                 *qr_lines(answer["line"]),
-                "To join: p2p run --join -, and paste the line; or in Python join_network(LINE)",
+                "To join, run p2p run --join - and paste the invitation. In Python, call join_network(INVITATION).",
             ]
         )
     screen.complain(wording.who_can_use(answer["addresses"]))
@@ -215,34 +215,34 @@ def invite(peer: Peer, screen: Screen, options: Namespace) -> int:
 
 
 def qr_lines(text: str) -> list[str]:
-    """A QR code as lines for a terminal; in capitals, which take less room there."""
+    """Render a QR code for a terminal. The text is upper-cased, because alphanumeric mode gives a smaller code."""
     shown = io.StringIO()
     importlib.import_module("segno").make(text.upper(), error="l", micro=False).terminal(shown, compact=True, border=2)
     return shown.getvalue().splitlines()
 
 
 def leave(peer: Peer, screen: Screen, options: Namespace) -> int:
-    """Run `p2p leave`. It returns 0 if other peers have all messages of this one."""
+    """Run `p2p leave`. Return 0 if other peers have received all of this peer's messages."""
     answer = peer.ask("POST", "/api/leave", {}, takes=30.0)
     if options.json:
         screen.print_json([answer])
     elif answer["heard"] or not answer["others"]:
-        rest = "Others have all that it said." if answer["heard"] else "Nobody else was there."
+        rest = "Other peers have received all its messages." if answer["heard"] else "There were no other peers."
         screen.print([f"{show.name_of(answer)} has left. {rest}"])
     else:
-        screen.complain(f"{show.name_of(answer)} has left, and perhaps nobody has the last of what it said.")
+        screen.complain(f"{show.name_of(answer)} has left, but its last messages may not have reached any other peer.")
     return DONE if answer["heard"] or not answer["others"] else NO
 
 
 def doctor(peer: Peer, screen: Screen, options: Namespace) -> int:
-    """Run `p2p doctor`. It returns 0 if nothing is wrong."""
+    """Run `p2p doctor`. Return 0 if all checks pass."""
     if options.network is not None or options.network_key_file is not None or options.plaintext:
-        raise WrongUse("--network, --network-key-file and --plaintext are for --join HOST:PORT.")
+        raise WrongUse("--network, --network-key-file and --plaintext require --join HOST:PORT.")
     return _judge(peer.ask("GET", "/api/doctor", takes=30.0), screen, options)
 
 
 def try_join(screen: Screen, options: Namespace) -> int:
-    """Run `p2p doctor --join`. It returns 0 if this machine can join the network."""
+    """Run `p2p doctor --join`. Return 0 if this machine can join the network."""
     from twisted_p2p.cli import tryjoin
     from twisted_p2p.core.invitation import is_invitation, read_invitation
     from twisted_p2p.errors import P2PError

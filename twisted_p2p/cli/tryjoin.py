@@ -1,4 +1,4 @@
-"""Tries to join a network, for `p2p doctor --join`, and says which step fails."""
+"""Implements `p2p doctor --join`: attempts to join a network and reports the step that fails."""
 
 from __future__ import annotations
 
@@ -22,37 +22,41 @@ from twisted_p2p.nodes import wording
 from twisted_p2p.nodes.wording import why_not_joined
 
 PATIENCE = 15.0
-"""Seconds to wait for the result of one address."""
+"""Seconds to wait for the result, per address."""
 DISCOVERY_WAIT = 3.0
 """Seconds to wait after all addresses of an invitation have failed: LAN discovery may still find the inviter."""
 STEPS = {
-    "name": ("somebody has the name in {address}", (Reason.UNKNOWN_HOST, Reason.NO_NAME_SERVER)),
-    "port": ("{address} answers", (Reason.UNREACHABLE, Reason.NO_RESOURCES, Reason.OWN_ADDRESS)),
+    "name": ("the host in {address} resolves", (Reason.UNKNOWN_HOST, Reason.NO_NAME_SERVER)),
+    "port": ("{address} accepts connections", (Reason.UNREACHABLE, Reason.NO_RESOURCES, Reason.OWN_ADDRESS)),
     "protocol": (
-        "it is a peer, of a version that fits",
+        "the server is a peer with a compatible version",
         (Reason.BAD_FRAME, Reason.HANDSHAKE_TIMEOUT, Reason.NO_TLS, Reason.WRONG_VERSION, Reason.CLOSED),
     ),
-    "network": ("it is in the network {network}", (Reason.WRONG_NETWORK, Reason.OTHER_DIRECTORY, Reason.NOT_INVITER)),
-    "key": ("the two admit each other", (Reason.NOT_ADMITTED, Reason.FOREIGN_LAN, Reason.UNVERIFIED_KEY)),
+    "network": (
+        "the peer is in the network {network}",
+        (Reason.WRONG_NETWORK, Reason.OTHER_DIRECTORY, Reason.NOT_INVITER),
+    ),
+    "key": ("both peers accept each other", (Reason.NOT_ADMITTED, Reason.FOREIGN_LAN, Reason.UNVERIFIED_KEY)),
     "clock": ("the clocks agree", (Reason.WRONG_CLOCK,)),
-    "joined": ("it lets this machine in; the network has {peers}", ()),
+    "joined": ("this machine can join; the network has {peers}", ()),
 }
-"""The steps of a join: the text for a step that works, and the reasons for which it can fail.
+"""For each step of a join: the success message and the reasons that make the step fail.
 
-The last step has no reasons, and fails for all that are not named before.
+The last step lists no reasons, and fails for any reason that no earlier step lists.
 """
 
 
 def try_join(address: str, network: str, **settings: Any) -> list[dict[str, Any]]:
-    """Try to join, and return the result of each step up to the first that fails, in the form of `GET /api/doctor`.
+    """Try to join, and return the result of each step up to the first failure, in the format of `GET /api/doctor`.
 
-    An invitation fails only if all its addresses fail. The result is then that of the address that came furthest.
+    An invitation fails only if all its addresses fail. The result then describes the address that got furthest.
 
     Args:
-        address: HOST:PORT, or an invitation, which has the name of the network and its key.
-        settings: arguments for the `Network` that tries to join, such as `network_key_file`.
+        address: HOST:PORT, or an invitation, which includes the network name and key.
+        settings: Arguments for the temporary `Network`, such as `network_key_file`.
+
     Raises:
-        P2PError, ValueError: the settings can't be used.
+        P2PError, ValueError: The settings are invalid.
     """
     reasons, to, is_invited, grace = queue.Queue[Changed | None](), address, is_invitation(address), 0.0
     if is_invited:
@@ -68,9 +72,9 @@ def try_join(address: str, network: str, **settings: Any) -> list[dict[str, Any]
         if change.kind is Kind.RETRY:
             reasons.put(change)
 
-    # This peer stays for a moment only, so that nobody has to reach it.
+    # The peer is short-lived, so warnings about its reachability are irrelevant.
     logging.getLogger("twisted_p2p").setLevel(logging.ERROR)
-    # The other peers see it join and leave, and their logs have its address.
+    # Other peers see this peer join and leave, and log its address.
     own = address_towards(min((host for host, _ in contacts), key=is_this_machine))
     peer = Network(network=network, about={"nick": "p2p doctor"}, advertise=(own, None), **settings)
     peer.on_change(changed)
@@ -111,7 +115,7 @@ def _wait(
 
 
 def _join(peer: Network, to: str, reasons: queue.Queue[Changed | None]) -> None:
-    """Join, and then put None into `reasons`. If it fails, the peer itself puts the reasons there."""
+    """Join, then put None into `reasons`. Failures reach the queue through the peer's `on_change` callback."""
     with contextlib.suppress(JoinError, NotRunning):
         peer.join_network(to, timeout=None)
         reasons.put(None)
@@ -120,11 +124,11 @@ def _join(peer: Network, to: str, reasons: queue.Queue[Changed | None]) -> None:
 def findings_of(
     address: str, network: str, why: Changed | None, count: int, is_invited: bool = False
 ) -> Iterator[dict[str, Any]]:
-    """The result of each step.
+    """Yield the result of each step.
 
     Args:
-        why: what the peer has told of its join; None: it has joined.
-        is_invited: whether the address comes from an invitation.
+        why: The change that reported the failed join, or None if the join succeeded.
+        is_invited: Whether the address comes from an invitation.
     """
     for step, (text, fails) in STEPS.items():
         if why is not None and (why.reason in fails or not fails):

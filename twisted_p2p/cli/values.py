@@ -1,4 +1,4 @@
-"""Parses and stores the values of the arguments of `p2p`: argparse types and actions."""
+"""argparse types and actions for the arguments of `p2p`."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ class StoreOnce(argparse.Action):
     def __call__(
         self, parser: argparse.ArgumentParser, namespace: argparse.Namespace, values: Any, option: str | None = None
     ) -> None:
-        """Called by argparse for each occurrence of the argument."""
+        """Handle one occurrence of the argument."""
         given = vars(namespace).setdefault("_given", {})
         if given.setdefault(self.dest, values) != values:
             raise argparse.ArgumentError(self, "is repeated with different values: give it once.")
@@ -27,7 +27,7 @@ class NoRecipient(argparse.Action):
     def __call__(
         self, parser: argparse.ArgumentParser, namespace: argparse.Namespace, values: Any, option: str | None = None
     ) -> None:
-        """Called by argparse for each occurrence of the argument."""
+        """Handle one occurrence of the argument."""
         raise argparse.ArgumentError(self, "only p2p send and p2p ask take a recipient. For a topic, use --topic.")
 
 
@@ -39,7 +39,7 @@ def require_value(word: str) -> str:
 
 
 def parse_name(word: str) -> str:
-    """Parse a text that must not be empty."""
+    """Parse a non-empty string."""
     return parse_text(require_value(word))
 
 
@@ -51,17 +51,17 @@ def parse_recipient(word: str) -> str:
 
 
 def parse_text(word: str) -> str:
-    """A word as it was typed. In the locale of cron Python would not decode letters such as é."""
+    """Decode an argument as UTF-8 even in a minimal locale, such as cron's, where Python would garble "é"."""
     try:
         return as_typed(word)
     except UnicodeDecodeError:
-        raise argparse.ArgumentTypeError("this is no text in UTF-8: convert it first, by iconv") from None
+        raise argparse.ArgumentTypeError("not valid UTF-8; convert the text with iconv") from None
 
 
 def parse_port(text: str) -> int:
     """Parse a port number."""
     if not (text.isascii() and text.isdigit() and len(text) <= 9 and 0 < int(text) < 65_536):
-        raise argparse.ArgumentTypeError(f"{text!r} is no port, a number from 1 to 65535")
+        raise argparse.ArgumentTypeError(f"{text!r} is not a port number from 1 to 65535")
     return int(text)
 
 
@@ -72,12 +72,14 @@ def parse_seconds(text: str) -> float:
     except ValueError:
         seconds = -1.0
     if not 0 <= seconds <= 86_400:
-        raise argparse.ArgumentTypeError(f"{text!r} is no number of seconds up to a day")
+        raise argparse.ArgumentTypeError(f"{text!r} is not a number of seconds from 0 to 86400")
     return seconds
 
 
 def parse_cursor(text: str) -> int:
     """Parse a log cursor."""
     if not (text.isascii() and text.isdigit() and len(text) <= 16):
-        raise argparse.ArgumentTypeError(f"{text!r} is no cursor: give the one of the last message that you have")
+        raise argparse.ArgumentTypeError(
+            f"{text!r} is not a cursor; give the cursor of the last message that you received"
+        )
     return int(text)

@@ -1,1 +1,1 @@
-"""A peer as a program of its own: what `p2p run`, `p2p archive` and twistd start."""
+"""Runs a peer as a standalone process, for `p2p run`, `p2p archive` and twistd."""

@@ -1,4 +1,4 @@
-"""`p2p archive`: a peer that keeps all messages in a database."""
+"""Implements `p2p archive`: a peer that stores every message in a database."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from twisted_p2p.store.paths import BadPath
 from twisted_p2p.web.monitor.findings import Found
 
 FILE = "archive.sqlite"
-"""The database where none is given, in the data directory."""
+"""The name of the default database in the data directory."""
 _USAGE = "archive [sqlite:///FILE | postgresql://USER@HOST/NAME] [options]"
 _ADDRESS = re.compile("[a-z][a-z0-9+.-]*://", re.IGNORECASE).match
 _HIDDEN_ARGUMENT = (
@@ -40,10 +40,12 @@ _log = Logger(namespace="p2p")
 
 
 def archive(words: Sequence[str]) -> int:
-    """Run an archive until it has left; its exit code."""
+    """Run an archive peer until it leaves the network, and return the exit code."""
     hold_signals()
     options = ArchiveOptions()
-    options.longdesc = "Runs a peer that writes each message of its network once into a database, and keeps it there."
+    options.longdesc = (
+        "Run a peer that stores every message of its network in a database, exactly once and permanently."
+    )
     addresses, others = _split_database(words)
     options.has_database = bool(addresses)
     if not read_options(options, others, _USAGE):
@@ -68,7 +70,7 @@ def archive(words: Sequence[str]) -> int:
         writer = Writer(process.node, database, reactor, worker.call, give_up)
         writer.start()
         process.findings.others.append(lambda: _warnings(writer))
-        # Pages have a connection and a thread of their own, so that readers never hold up the writer.
+        # History queries use their own connection and thread, so that readers never delay the writer.
         pages = PageServer(_database_of(addresses, options), reading.call, lambda: writer.is_filling)
         process.node.directs.answer_own(TOPIC, pages.answer)
         for end in (writer.stop, worker.stop, reading.stop):
@@ -88,21 +90,21 @@ def _split_database(words: Sequence[str]) -> tuple[list[str], list[str]]:
 
 
 def _warnings(writer: Writer) -> list[Found]:
-    """What `p2p status` and `p2p doctor` say of an archive that can't use its database."""
+    """Return the warning for `p2p status` and `p2p doctor` if the archive's database is unavailable."""
     if not writer.away:
         return []
-    text = f"The archive's database {writer.database.name} can't be used: {writer.away.rstrip('.?')}."
+    text = f"The archive database {writer.database.name} is unavailable: {writer.away.rstrip('.?')}."
     return [
         (
             "archive-stuck",
             text,
-            f"Bring it back before the log is full: {count(writer.waiting, 'bundle')} in it so far.",
+            f"Restore access before the log fills up; {count(writer.waiting, 'bundle')} queued so far.",
         )
     ]
 
 
 class ArchiveOptions(Options):
-    """The options of any peer. But the usual data directory of an archive does not depend on its port."""
+    """The options of `p2p run`, except that the default data directory does not depend on the port."""
 
     role = ARCHIVE
     has_database = False
@@ -118,7 +120,7 @@ class ArchiveOptions(Options):
             raise
 
     def parseArgs(self, *arguments: str) -> None:
-        """Explain a word that is no option: most likely it was meant as the database."""
+        """Reject a positional argument, which was most likely meant as the database."""
         if arguments and (self.has_database or any("@" in word or "=" in word for word in arguments)):
             raise usage.UsageError(_HIDDEN_ARGUMENT)
         if arguments and self._known.meant_by(arguments[0]):
@@ -126,13 +128,13 @@ class ArchiveOptions(Options):
         elif arguments:
             word = readable(arguments[0])
             file = re.sub("^sqlite:/*", "", word)
-            raise usage.UsageError(f"{word!r} is no address of a database. A file is written sqlite:///{file}")
+            raise usage.UsageError(f"{word!r} is not a database URL. For an SQLite file, write sqlite:///{file}")
 
 
 def _adapt(options: Options) -> None:
-    """Change the options of a peer into those of an archive: it needs a log, and gets all that others still have."""
+    """Adjust the options for an archive, which needs a durable log and requests all available history."""
     if options["ephemeral"]:
-        raise ValueError("--ephemeral: an archive needs a log, from which it goes on after a crash.")
+        raise ValueError("--ephemeral: an archive needs a durable log to resume after a crash. Omit this option.")
     if options["history"] is None:
         options["history"] = History()
     options["no-console"] = 1

@@ -1,4 +1,4 @@
-"""Recognizes database connection strings on the command line, so that usage errors do not echo their passwords."""
+"""Recognises database connection strings on the command line, so that usage errors do not echo their passwords."""
 
 from __future__ import annotations
 
@@ -8,5 +8,5 @@ _CONNECTION_STRING = re.compile(r"password\s*=|postgres(ql)?:/", re.IGNORECASE)
 
 
 def is_connection_string(argument: str) -> bool:
-    """Whether `argument` contains a PostgreSQL URL, or a password in keyword form."""
+    """Return whether `argument` contains a PostgreSQL URL, or a password in keyword form."""
     return _CONNECTION_STRING.search(argument) is not None

@@ -35,27 +35,29 @@ if TYPE_CHECKING:
     from twisted_p2p.nodes.node import Node
 
 _AGAIN = 1.0
-"""Seconds until messages are tried again that the peer could not write to its disk."""
+"""Seconds before retrying messages that the peer could not write to disk."""
 _EACH_MAX = 10
-"""If more peers than this join, leave or fail at the same time, they are counted, and not named."""
+"""If more peers than this join, leave or fail at once, only their number is reported."""
 
 
 Name = Callable[[str], str]
 
 
 def short(peer: str) -> str:
-    """The first digits of a peer's id."""
+    """Return the first eight digits of a peer id."""
     return peer[:8]
 
 
 class News:
-    """Tells which peers join, leave or fail: a line for each or, if there are many at the same time, their number."""
+    """Reports peers that join, leave or fail: one line each, or a count if many change at once."""
 
     def __init__(self, clock: IReactorTime, own: str, tell: Callable[[str], object], name: Name = short) -> None:
-        """Args:
-        own: the id of this peer itself, which is left out.
-        tell: called with each line.
-        name: returns the name of a peer by its id.
+        """Create a reporter.
+
+        Args:
+            own: The id of the local peer, which is never reported.
+            report: Called with each line.
+            name: Maps a peer id to its display name.
         """
         self._clock, self._name = clock, name
         self._own = own
@@ -64,7 +66,7 @@ class News:
         self._addresses: dict[str, str] = {}
 
     def change(self, changed: Changed) -> None:
-        """The `on_change` callback of the node. The lines are written at the end of the reactor's turn."""
+        """Handle the node's `on_change` callback. The lines are reported at the end of the reactor turn."""
         if changed.kind not in (Kind.JOINED, Kind.LEFT, Kind.FAILED) or changed.peer == self._own:
             return
         if not self._changes:
@@ -72,7 +74,7 @@ class News:
         self._changes.append(changed)
 
     def flush(self) -> None:
-        """Write the lines for all changes so far."""
+        """Report all pending changes."""
         changes, self._changes = self._changes, []
         counts = collections.Counter(changed.kind for changed in changes)
         for changed in changes:
@@ -93,12 +95,12 @@ class News:
 
 @attrs.frozen
 class Style:
-    """How lines are shown.
+    """Formatting settings for console output.
 
     Attributes:
-        encoding: that of the terminal.
-        name: returns the name of a peer by its id.
-        longest: how many characters of a message are shown; None means all.
+        encoding: The terminal's encoding.
+        name: Maps a peer id to its display name.
+        longest: The maximum number of characters to show of a message, or None for no limit.
     """
 
     colour: bool = False
@@ -108,7 +110,7 @@ class Style:
 
     @classmethod
     def of(cls, fd: int, encoding: str, environ: Mapping[str, str], name: Name = short) -> Style:
-        """The style for a descriptor. A terminal gets colours, unless the variable NO_COLOR is set."""
+        """Return the style for a file descriptor. A terminal gets colours unless NO_COLOR is set."""
         plain = environ.get("NO_COLOR") or environ.get("TERM") == "dumb"
         is_terminal = os.isatty(fd)
         return cls(
@@ -116,7 +118,7 @@ class Style:
         )
 
     def render(self, at: float, item: Item) -> bytes:
-        """The lines that show what happened `at`, in seconds since 1970."""
+        """Return the encoded lines for an item that occurred at Unix time `at`."""
         paint = Paint(self.colour)
         if isinstance(item, str):
             lines = [news_line(at, shortened(readable(item), self.longest), paint)]
@@ -127,7 +129,7 @@ class Style:
 
 
 class Console:
-    """Broadcasts what is typed, and shows who comes and goes and what they say."""
+    """Broadcasts input lines, and displays incoming messages and membership changes."""
 
     log = Logger()
 
@@ -140,23 +142,23 @@ class Console:
         style: Style,
         line_max: int,
     ) -> None:
-        """`start` begins to read and to write.
+        """Create a console. No I/O happens until `start` is called.
 
         Args:
-            source: standard input; None if it is closed.
-            output: standard output; None if it is closed.
-            line_max: the most bytes that a line may have.
+            source: Standard input, or None if it is closed.
+            output: Standard output, or None if it is closed.
+            line_max: The maximum line length in bytes.
         """
         self._node, self._clock = node, clock
         self._is_waiting = False
-        """Whether the peer has refused messages, because it can't write to its disk, and has taken none since then."""
+        """Whether the peer has rejected messages because of a disk error and has not accepted any since."""
         self._source = source
         self._output = output
         self._style = style
         self._line_max = line_max
         if source is not None:
             self._line_max = min(line_max, source.line_max or line_max)
-        # Only for a terminal the source has a limit.
+        # Only a terminal has a line limit.
         self._is_typed = source is not None and source.line_max is not None
         self._lines = Lines(self._line_max, style.encoding)
         self._backlog = Backlog(self._show, date_of(clock), "console")
@@ -167,15 +169,15 @@ class Console:
             node.on_gap(self._backlog.put)
             node.on_fork(self._backlog.put)
             if node.knows_all:
-                # With --max-known the peers that this one knows change all the time.
+                # With --max-known, the sample of known peers changes constantly, so changes are not shown.
                 node.on_change(self._news.change)
 
     def direct(self, direct: Direct) -> bool:
-        """Show a message that is for this peer alone. Return whether there is an output, and room for the message."""
+        """Display a direct message. Return False if there is no output or the queue is full."""
         return self._output is not None and self._backlog.direct(direct)
 
     def start(self) -> None:
-        """Begin to show what happens. Once the peer has joined its network, broadcast what is typed."""
+        """Start displaying events, and start broadcasting input once the peer has joined."""
         self._backlog.start()
         if self._source is not None:
             self._source.start(self._chunk)
@@ -183,7 +185,7 @@ class Console:
             self._joined.addCallbacks(lambda _: self._want(), lambda _: None)
 
     def stop_reading(self) -> None:
-        """Stop reading, and broadcast the lines that were read already."""
+        """Stop reading, and broadcast the lines that have already been read."""
         source, self._source = self._source, None
         if source is not None:
             for data in source.stop():
@@ -192,7 +194,7 @@ class Console:
                 self._joined.cancel()
 
     def close(self, timeout: float = 2.0) -> None:
-        """Write what has happened so far, which may take `timeout` seconds, and end."""
+        """Flush pending output, waiting up to `timeout` seconds, and stop."""
         self._news.flush()
         self._backlog.close(timeout)
 
@@ -212,7 +214,7 @@ class Console:
         return [line.text for line in lines if not line.fault]
 
     def _broadcast(self, lines: list[str]) -> defer.Deferred[None]:
-        """Broadcast each line as a string. The Deferred fires when the network can take more."""
+        """Broadcast each line as a string. The Deferred fires when there is no backpressure."""
         prepared = []
         for line in lines:
             try:
@@ -237,10 +239,10 @@ class Console:
         self._backlog.put(str(receipt))
 
     def _not_sent(self, failure: Failure, prepared: list[Prepared]) -> defer.Deferred[None] | None:
-        """The peer has refused messages. If its disk is full, try them again until it takes them, and read no more."""
+        """Handle a failed broadcast. After a disk error, pause reading and retry until the peer accepts the messages."""
         if failure.check(LogError) and self._source is not None:
             if not self._is_waiting:
-                self._notice(f"What was typed is broadcast later. {failure.value}")
+                self._notice(f"Your input will be broadcast later. {failure.value}")
             self._is_waiting = True
             return deferLater(self._clock, _AGAIN).addCallback(lambda _: self._send(prepared))
         self.log.error("{n} lines were not broadcast: {error}", n=len(prepared), error=failure.value)

@@ -17,14 +17,15 @@ VARIABLE = "P2P_DATA_DIR"
 
 
 def choose_data_dir(network: str, port_or_role: int | str, warn: Callable[[str], object]) -> str | None:
-    """Return the directory that P2P_DATA_DIR names, or else the default one. None: the peer stores nothing.
+    """Return the directory in P2P_DATA_DIR, or else the default directory, or None if the peer stores nothing.
 
-    A peer that already has its identity in the default directory stays there: the variable may have been set only
-    for the other commands.
+    A peer that already has its identity in the default directory stays there: the variable may have been set only for
+    the other commands.
 
     Args:
-        port_or_role: selects the default directory. Port 0 has none.
-        warn: called with a message if the variable is ignored.
+        port_or_role: Selects the default directory. Port 0 has none.
+        warn: Called with a message if the variable is ignored.
+
     Raises:
         UsageError
     """
@@ -33,7 +34,7 @@ def choose_data_dir(network: str, port_or_role: int | str, warn: Callable[[str],
         default = str(default_data_dir(network, port_or_role)) if port_or_role else None
     except DataDirError as error:
         if named is None:
-            raise UsageError(f"{error} Or keep nothing, with --ephemeral.") from None
+            raise UsageError(f"{error} Or use --ephemeral to store nothing.") from None
         default = None
     if named is None:
         return default
@@ -47,8 +48,8 @@ def choose_data_dir(network: str, port_or_role: int | str, warn: Callable[[str],
         return default
     if holder := holder_of(Path(named)):
         raise UsageError(
-            f"{VARIABLE} names {named}, which process {holder} uses. "
-            "To start another peer, give --data-dir DIR or --ephemeral, or unset the variable."
+            f"{VARIABLE} is set to {named}, which process {holder} is using. To start another peer, give --data-dir "
+            "DIR or --ephemeral, or unset the variable."
         )
     return named
 

@@ -1,4 +1,4 @@
-"""Opens the file of `--events`, and finds where a restarted peer has to continue in it."""
+"""Opens the `--events` file and finds the cursor at which a restarted peer resumes writing."""
 
 from __future__ import annotations
 
@@ -15,18 +15,18 @@ import msgspec
 from twisted_p2p.system import disk
 
 BLOCK = 1_048_576
-"""How many bytes of the file are read at once."""
+"""The number of bytes per read."""
 LINE_MAX = 16 * BLOCK
-"""The peer writes no longer lines, even for a message of the greatest size with every character escaped."""
+"""An upper bound on line length, even for a maximum-size message with every character escaped."""
 
 BOOKMARK = "events"
-"""The name of the bookmark's file in the data directory."""
+"""The name of the bookmark file in the data directory."""
 _DIGITS = 20
-"""Digits of a cursor in a bookmark. All have the same length, so that a new one replaces the old one in place."""
+"""Cursors in a bookmark are padded to this width, so that they can be overwritten in place."""
 
 
 class _Line(msgspec.Struct):
-    """A line of the file, of which only the cursor is read."""
+    """The cursor field of an event line."""
 
     cursor: int = 0
 
@@ -35,7 +35,7 @@ _decode = msgspec.json.Decoder(_Line).decode
 
 
 def open_to_append(path: str) -> int:
-    """Open the file, or make it. A named pipe is opened even if no program reads it yet. Raises OSError."""
+    """Open or create the file for appending. A named pipe opens even if it has no reader yet. Raises OSError."""
     with contextlib.suppress(FileNotFoundError):
         if stat.S_ISFIFO(os.stat(path).st_mode):
             return _open_pipe(path)
@@ -43,7 +43,7 @@ def open_to_append(path: str) -> int:
 
 
 def _open_pipe(path: str) -> int:
-    """Open a named pipe for reading, too. To open it for writing only would wait until another program reads it."""
+    """Open a named pipe read-write, because a write-only open would block until there is a reader."""
     if sys.platform == "win32":
         raise NotImplementedError
     try:
@@ -53,28 +53,34 @@ def _open_pipe(path: str) -> int:
             return os.open(path, os.O_WRONLY | os.O_NONBLOCK)
         except OSError as error:
             if error.errno == errno.ENXIO:
-                raise OSError(errno.ENXIO, "nobody reads this pipe, and we may not", path) from None
+                raise OSError(
+                    errno.ENXIO,
+                    "the pipe has no reader, and this process lacks permission to open it for reading",
+                    path,
+                ) from None
             raise
 
 
 class Bookmark:
-    """The cursor of what was written last, kept beside the log: whoever rotates the events' file leaves an empty one.
+    """Persists the last written cursor in the data directory, because rotation leaves an empty events file.
 
-    It is noted after the lines are written. So what a kill comes between is there twice, if the file is also moved
-    away before the next life; else that goes on from the file itself.
+    The bookmark is updated after the lines are written. A kill between the two steps duplicates those lines, but only
+    if the events file is also rotated before the restart; otherwise the peer resumes from the file itself.
     """
 
     def __init__(self, path: Path, of: str) -> None:
-        """Args:
-        path: the file of the bookmark.
-        of: the path of the events file. A bookmark that was made for another path does not count.
+        """Create a bookmark without opening its file.
+
+        Args:
+            path: The bookmark file.
+            events_path: The events file. A bookmark saved for a different path is ignored.
         """
         self._path = path
         self._of = os.fsencode(of)
         self._fd = -1
 
     def read(self) -> int | None:
-        """The last cursor that was noted; None if there is none."""
+        """Return the saved cursor, or None."""
         try:
             cursor, _, of = self._path.read_bytes().partition(b" ")
         except OSError:
@@ -82,9 +88,9 @@ class Bookmark:
         return int(cursor) or None if of == self._of and len(cursor) == _DIGITS and cursor.isdigit() else None
 
     def note(self, cursor: int) -> None:
-        """Note that the events file has everything up to this cursor.
+        """Record that the events file is complete up to `cursor`.
 
-        If that fails, the cursor is still found in the events file, unless somebody moves that file away.
+        Errors are ignored: the cursor can still be recovered from the events file, unless that file is rotated.
         """
         with contextlib.suppress(OSError):
             number = b"%0*d" % (_DIGITS, cursor)
@@ -96,14 +102,13 @@ class Bookmark:
                 disk.write_at(self._fd, number, 0)
 
     def close(self) -> None:
-        """Close the bookmark."""
         if self._fd >= 0:
             os.close(self._fd)
             self._fd = -1
 
 
 def whole_size(fd: int, block_size: int = BLOCK) -> int:
-    """The size of the file up to the end of its last whole line. The process may have ended while it wrote a line."""
+    """Return the offset after the last complete line. The process may have died in the middle of a line."""
     end = os.fstat(fd).st_size
     for start, block in _blocks(fd, end, block_size):
         newline = block.rfind(b"\n")
@@ -113,7 +118,7 @@ def whole_size(fd: int, block_size: int = BLOCK) -> int:
 
 
 def last_cursor(fd: int, end: int) -> int | None:
-    """The last cursor in the file; None if no line has one."""
+    """Return the last cursor in the file, or None if no line has one."""
     for line in lines_backwards(fd, end):
         if b'"cursor":' in line:
             try:
@@ -126,7 +131,7 @@ def last_cursor(fd: int, end: int) -> int | None:
 
 
 def lines_backwards(fd: int, end: int, block_size: int = BLOCK, line_max: int = LINE_MAX) -> Iterator[bytes]:
-    """The lines before the offset `end`, from the last to the first. Lines that are too long are left out."""
+    """Yield the lines before offset `end` in reverse order, skipping lines longer than `line_max`."""
     parts: list[bytes] = []
     size = 0
     for _, block in _blocks(fd, end, block_size):
@@ -148,7 +153,7 @@ def lines_backwards(fd: int, end: int, block_size: int = BLOCK, line_max: int = 
 
 
 def _blocks(fd: int, end: int, size: int) -> Iterator[tuple[int, bytes]]:
-    """The file before the offset `end` in blocks, from the last to the first, each with its offset."""
+    """Yield (offset, data) for each block before offset `end`, in reverse order."""
     while end > 0:
         start = max(0, end - size)
         yield start, disk.read_at(fd, end - start, start)

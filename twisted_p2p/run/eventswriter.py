@@ -1,4 +1,4 @@
-"""Writes the events of a peer to the file of `--events`, for other programs."""
+"""Writes a peer's events as JSON lines to the `--events` file."""
 
 from __future__ import annotations
 
@@ -35,27 +35,29 @@ if TYPE_CHECKING:
     from twisted_p2p.nodes.reader import MessageReader
 
 _AHEAD_MAX, _AHEAD_BYTES = 10_000, 8 * 1024 * 1024
-"""Messages, and their bytes of JSON, that are read from the log before they can be written."""
+"""Read-ahead limits for the log, in messages and in bytes of JSON."""
 _PAUSE = 0.02
-"""Seconds between two looks at a full queue, whether it has room again."""
+"""Seconds between polls of a full queue."""
 _RETRY = 0.5
-"""Seconds until a write that has failed, for example on a full disk, is tried again."""
+"""Seconds before retrying a failed write, for example on a full disk."""
 
 STDOUT = "-"
 """`--events -` writes to standard output."""
 
 
 class Output:
-    """Writes whole lines to a descriptor.
+    """Writes whole lines to a file descriptor.
 
-    Lines that can't be written are lost. This is logged once, and again only if it has worked in between.
+    By default, lines that cannot be written are dropped. Each run of consecutive failures is logged once.
     """
 
     log = Logger()
 
     def __init__(self, fd: int, name: str, gives_up: Callable[[], bool] = lambda: True) -> None:
-        """Args:
-        gives_up: called if a write fails. It returns True if the lines are lost, and False to try again.
+        """Wrap the descriptor `fd`, which log messages call `name`.
+
+        Args:
+            gives_up: Called when a write fails. Returns True to drop the lines, or False to retry.
         """
         self._fd = fd
         self._name = name
@@ -64,10 +66,10 @@ class Output:
         self._lost = 0
 
     def write(self, data: bytes) -> bool:
-        """Write all of `data`, which ends with a newline. This waits for a slow reader, and never raises.
+        """Write all of `data`, which must end with a newline. Block for a slow reader, and never raise.
 
         Returns:
-            Whether the data has been written.
+            Whether the data was written.
         """
         lines = data.count(b"\n")
         rest = memoryview(b"\n" + data if self._cut else data)
@@ -83,14 +85,14 @@ class Output:
                     return False
                 time.sleep(_RETRY)
         if self._failing:
-            self.log.info("Writing to {name} again; {n} lines were lost.", name=self._name, n=self._lost)
+            self.log.info("Resumed writing to {name}; {n} lines were lost.", name=self._name, n=self._lost)
             self._failing, self._lost = False, 0
         return True
 
     def _fail(self, error: OSError, is_lost: bool) -> None:
         if not self._failing:
-            then = "Its lines are lost until this changes." if is_lost else "It is tried again and again."
-            self.log.error("Can't write to {name}: {error}. {then}", name=self._name, error=error.strerror, then=then)
+            then = "Lines are dropped until writing works again." if is_lost else "Retrying."
+            self.log.error("Cannot write to {name}: {error}. {then}", name=self._name, error=error.strerror, then=then)
         self._failing = True
 
     def _write_some(self, data: memoryview) -> int:
@@ -103,11 +105,11 @@ class Output:
 
 
 class EventsWriter:
-    """Writes what happens at a node for other programs: one JSON object a line, appended to a file.
+    """Appends a node's events to a file, one JSON object per line.
 
-    Messages and gaps come from the node's callbacks or, to a file that is resumed, from its log: from the last cursor
-    in the file on, so that each is there once, whenever the process ends. A new file begins where the one before it
-    ended, if there was one of that name, else where the log ends.
+    Messages and gaps come from the node's callbacks or, if `resume` is set, from its log. Reading the log starts after
+    the last cursor in the file, so each message is written exactly once, even across crashes. A new file continues from
+    the previous file of the same name, or else from the end of the log.
     """
 
     log = Logger()
@@ -115,10 +117,12 @@ class EventsWriter:
     def __init__(
         self, node: Node, clock: IReactorTime, path: str, resume: bool = False, bookmark: Path | None = None
     ) -> None:
-        """Args:
-        path: the file, or "-" for standard output.
-        resume: the log is durable: go on where the file ends.
-        bookmark: the file in which it is noted how far that is, for when the events' own was moved away.
+        """Create a writer. No I/O happens until `open` is called.
+
+        Args:
+            path: The file, or "-" for standard output.
+            resume: Continue after the last cursor in the file. Requires a durable log.
+            bookmark: The file that persists that cursor, in case the events file is rotated.
         """
         self._node = node
         self._clock = clock
@@ -128,15 +132,15 @@ class EventsWriter:
         self._fd = -1
         self._output: Output | None = None
         self._is_moved = False
-        """Whether `reopen` was called: the file may have been moved away."""
+        """Whether `reopen` was called, meaning that the file may have been rotated."""
         self._written = 0
-        """The last cursor that has been written to the file."""
+        """The last cursor written to the file."""
         self._following: defer.Deferred[None] | None = None
         self._reader: MessageReader | None = None
         self._queued = 0
-        """The last cursor that has been given to the queue."""
+        """The last cursor added to the queue."""
         self._is_level = True
-        """Whether the queue has everything that the reader has returned."""
+        """Whether every item that the reader has returned has been queued."""
         limits = {"limit": _AHEAD_MAX, "limit_bytes": _AHEAD_BYTES} if self._reads else {}
         self._backlog = Backlog(self._write, date_of(clock), "events", **limits)
         if not self._reads:
@@ -146,7 +150,7 @@ class EventsWriter:
         node.on_change(self._change)
 
     def open(self) -> None:
-        """Open the file, and begin to write. Raises OSError."""
+        """Open the file and start writing. Raises OSError."""
         if self._path == STDOUT:
             if sys.__stdout__ is None:
                 raise OSError(errno.EBADF, "standard output is closed")
@@ -165,7 +169,7 @@ class EventsWriter:
 
     @property
     def _is_file(self) -> bool:
-        """Whether the output is a regular file, in which the last cursor can be found, and not a pipe or a terminal."""
+        """Whether the output is resumed and is a regular file, so that the last cursor can be read back from it."""
         return self._reads and stat.S_ISREG(os.fstat(self._fd).st_mode)
 
     def _make_output(self) -> Output:
@@ -173,14 +177,14 @@ class EventsWriter:
         return Output(self._fd, name, lambda: self._backlog.abandoned) if self._is_file else Output(self._fd, name)
 
     def reopen(self) -> None:
-        """Open the path again, because the file may have been moved away to rotate it. No line is split."""
+        """Reopen the path after log rotation. No line is split between the two files."""
         if self._output is not None and self._path != STDOUT:
             self._is_moved = True
-            # The thread that writes looks at this flag before it writes the next lines.
+            # Wake the writer thread, which checks the flag before each write.
             self._backlog.put("")
 
     def _switch(self, at: float) -> None:
-        """Write to the new file if the path leads to another one. This runs in the thread that writes."""
+        """Switch to the new file if the path now refers to one. Runs in the writer thread."""
         self._is_moved = False
         old = self._fd
         try:
@@ -190,7 +194,7 @@ class EventsWriter:
             self._fd = open_to_append(self._path)
         except OSError as error:
             self.log.error(
-                "Events still go into the file that was {path}, the new one can't be opened: {error}.",
+                "Cannot reopen {path}: {error}. Events are still written to the previous file.",
                 path=self._path,
                 error=error.strerror,
             )
@@ -199,24 +203,24 @@ class EventsWriter:
         self._output = output = self._make_output()
         if self._written and self._is_file:
             output.write(encode_lines(events_of(at, Place(self._written))))
-        self.log.info("Events go into a new {path}.", path=self._path)
+        self.log.info("Reopened the events file {path}.", path=self._path)
 
     def _find_end(self) -> int | None:
-        """Remove an unfinished line at the end of the file, and return the last cursor in it."""
+        """Truncate an incomplete last line, and return the last cursor in the file."""
         with open(self._path, "rb") as file:
             fd = file.fileno()
             end, size = whole_size(fd), os.fstat(fd).st_size
             if end < size:
-                self.log.warn("{path} ended in the middle of a line, which is cut off.", path=self._path)
+                self.log.warn("Removed an incomplete line from the end of {path}.", path=self._path)
                 os.ftruncate(self._fd, end)
             return last_cursor(fd, end)
 
     async def _follow(self, after: int | None, is_new: bool) -> None:
-        """Read the log, and give its messages to the queue, as fast as they are written."""
+        """Copy messages from the log to the queue, pausing while the queue is full."""
         await self._node.when_listening()
         reader = self._reader = self._node.messages(after=after)
         if is_new or after is None or reader.cursor < after:
-            # If the peer crashes before the first message, the next start has to know where to begin.
+            # Record the starting cursor, in case the peer crashes before the first message.
             self._backlog.put(Place(reader.cursor))
         self._queued = reader.cursor
         while items := await self._next(reader):
@@ -231,18 +235,18 @@ class EventsWriter:
             self._queued, self._is_level = items[-1].cursor, True
 
     async def _next(self, reader: MessageReader) -> list[Read]:
-        """The next messages and gaps of the log. If the log is damaged, wait until it has been repaired."""
+        """Return the next messages and gaps from the log. If the log is corrupt, wait until it has been repaired."""
         while True:
             try:
                 return await reader.next_batch()
             except LogDamaged as error:
-                self.log.error("{error} So it is in {path}.", error=error, path=self._path)
+                self.log.error("{error} The same applies to the events file {path}.", error=error, path=self._path)
 
     def _note_place(self) -> None:
-        """Write how far the log was read.
+        """Queue a record of the reader's current cursor.
 
-        The peer's own messages are not written. If the log drops them later, they would look like a gap at the next
-        start.
+        The peer's own messages are not written. Without this record, they would look like a gap at the next start if
+        the log has dropped them by then.
         """
         reader, self._reader = self._reader, None
         if reader is not None and self._is_level and reader.cursor > self._queued:
@@ -253,15 +257,15 @@ class EventsWriter:
             self.log.failure("Messages are no longer written to {path}", failure, path=self._path)
 
     def direct(self, direct: Direct) -> bool:
-        """Write a message that is for this peer alone. Return whether there is room for it."""
+        """Queue a direct message. Return False if the queue is full."""
         return self._backlog.direct(direct)
 
     def ready(self) -> None:
-        """Write the event `ready`: the peer has joined its network, or is a genesis and listens."""
+        """Write the `ready` event: the peer has joined its network, or is a genesis peer and is listening."""
         self._backlog.put(Changed(Kind.READY, self._node.peer, port=self._node.port))
 
     def close(self, timeout: float = 2.0) -> None:
-        """Write what has happened so far, which may take `timeout` seconds, and close the file."""
+        """Flush pending events, waiting up to `timeout` seconds, and close the file."""
         if self._following is not None:
             self._note_place()
             self._following.cancel()
@@ -288,7 +292,7 @@ class EventsWriter:
             self._note(lines)
 
     def _note(self, lines: list[dict[str, Any]]) -> None:
-        """Note the last cursor of lines that have been written."""
+        """Save the last cursor of the lines that were just written."""
         cursor = next((line["cursor"] for line in reversed(lines) if "cursor" in line), 0)
         if cursor:
             self._written = cursor
@@ -297,7 +301,7 @@ class EventsWriter:
 
 
 def _together(items: list[Read]) -> Iterator[list[Message] | Gap]:
-    """Split what was read into lists of messages, and single gaps."""
+    """Group consecutive messages into lists, and yield gaps individually."""
     messages: list[Message] = []
     for item in items:
         if isinstance(item, Gap):

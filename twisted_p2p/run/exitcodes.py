@@ -1,4 +1,4 @@
-"""The exit codes of the command `p2p`."""
+"""The exit codes of the `p2p` command."""
 
 from __future__ import annotations
 
@@ -6,4 +6,4 @@ DONE, NO, WRONG_USE, NO_PEER = 0, 1, 2, 3
 
 
 INTERRUPTED = 130
-"""The exit code after Ctrl-C, which is 128 plus the number of the signal, as in shells."""
+"""The exit code after Ctrl-C: 128 plus the signal number, as in shells."""

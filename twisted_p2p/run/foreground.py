@@ -1,6 +1,7 @@
-"""`p2p run`: runs a peer in the foreground, and exits with 0 after the peer has left.
+"""Implements `p2p run`: runs a peer in the foreground, and exits with 0 after the peer has left.
 
-twistd ends by the signal that stopped it, with 143, which systemd, Docker and Kubernetes show as an error.
+twistd instead exits by the signal that stopped it (status 143), which systemd, Docker and Kubernetes report as an
+error.
 """
 
 from __future__ import annotations
@@ -33,13 +34,13 @@ from twisted_p2p.system import machine
 
 @implementer(ILogObserver)
 class PlainLog:
-    """Shows the log to a person at a terminal: messages for the user, warnings and errors, and nothing else."""
+    """A log observer for interactive use. It shows only user-facing messages, warnings and errors."""
 
     def __init__(self, out: TextIO) -> None:
         self._out = out
 
     def __call__(self, event: LogEvent) -> None:
-        """Called with each event of the log."""
+        """Write a log event, if it is relevant to the user."""
         level = event.get("log_level", LogLevel.info)
         is_news = bool(event.get("is_news"))
         is_bad = level >= LogLevel.warn and not is_news
@@ -65,8 +66,8 @@ def run(words: Sequence[str]) -> int:
 
 
 def read_options(options: Options, words: Sequence[str], usage_line: str) -> bool:
-    """Read the options of a command. If there is a mistake in them, print it, and return False."""
-    options.synopsis = f"Usage: p2p {usage_line}"  # type: ignore[attr-defined]  # where `usage` looks for it
+    """Parse a command's options. On a usage error, print it and return False."""
+    options.synopsis = f"Usage: p2p {usage_line}"  # type: ignore[attr-defined]  # read by `usage`
     try:
         options.parseOptions([*words])
     except usage.UsageError as error:
@@ -76,11 +77,11 @@ def read_options(options: Options, words: Sequence[str], usage_line: str) -> boo
 
 
 def run_peer(options: Options, is_plain: bool, attach: Callable[[PeerProcess], object] | None = None) -> None:
-    """Run a peer until it has left.
+    """Run a peer until it leaves the network.
 
     Args:
-        is_plain: show the log as `PlainLog` does.
-        attach: called with the peer once it has started.
+        is_plain: Log through `PlainLog` instead of Twisted's text format.
+        attach: Called with the service once it has started.
     """
     stream = non_blocking(sys.stderr)
     observer = PlainLog(stream) if is_plain else textFileLogObserver(stream)

@@ -1,4 +1,4 @@
-"""What a peer says when it starts: who and where it is, and how others join it."""
+"""Builds the start-up messages: the peer's identity, its address, and how other peers can join."""
 
 from __future__ import annotations
 
@@ -11,61 +11,61 @@ from twisted_p2p.system import machine
 
 
 def greeting(peer: str, address: tuple[str, int], options: Options) -> list[str]:
-    """The first lines of `p2p run` on a terminal."""
+    """Return the start-up lines of `p2p run`."""
     name, network = short_name(peer, options["about"].get("nick", "")), options["network"]
-    standing = f"and {'joins' if options['join'] else 'looks for'} the network {network}"
+    standing = f"{'joining' if options['join'] else 'looking for'} the network {network}"
     if options["genesis"]:
         standing = f"alone in the network {network} so far"
-    invitation = " Type a line to say it to all; Ctrl-C leaves." if has_console(options) else ""
+    invitation = " Type a line to broadcast it; press Ctrl-C to leave." if has_console(options) else ""
     lines = [
         f"{name} is up, {standing}.{invitation}",
         how_to_join(address, options),
     ]
     if is_local(options["interface"]):
-        lines.append("Other machines can't reach this one: for that, add --lan.")
+        lines.append("Other machines cannot reach this peer. Add --lan to allow that.")
     return lines
 
 
 def has_console(options: Options) -> bool:
-    """Whether the peer reads lines from standard input, and shows messages."""
+    """Return whether the peer reads lines from standard input and displays messages."""
     return not (options["no-console"] or options["events"] == STDOUT)
 
 
 def banner(peer: str, address: tuple[str, int], options: Options) -> list[str]:
-    """The first lines of the log, if the peer runs without a console or by twistd."""
+    """Return the start-up lines that are logged under twistd."""
     lines = [
         f"This peer is {peer}.",
-        f"It listens at {address_text(*address)}, in the network {options['network']}"
-        f"{options['genesis'] * ', as a genesis'}.",
-        f"It keeps its key and its log in {options['data-dir']}."
+        f"Listening on {address_text(*address)} in the network "
+        f"{options['network']}{options['genesis'] * ', as a genesis peer'}.",
+        f"The key and the message log are stored in {options['data-dir']}."
         if options["data-dir"]
-        else "It keeps nothing on disk: at its next start it will be a new peer.",
+        else "Nothing is stored on disk, so this peer gets a new identity at each start.",
         how_to_join(address, options),
     ]
     if is_local(options["interface"]):
         lines.append(
-            "Only this machine can reach it; to be reached from elsewhere, start it with --lan, or with --interface "
-            "ADDRESS, an address of this machine."
+            "Other machines cannot reach this peer. To allow that, start it with --lan, or with --interface and an "
+            "address of this machine."
         )
     elif not finds_address(options):
-        lines.append("On another machine, give that machine's address to --interface.")
+        lines.append("On another machine, pass that machine's address to --interface.")
     return lines
 
 
 def how_to_join(address: tuple[str, int], options: Options) -> str:
-    """The line that says how others join. The key of an invitation is not for the log."""
+    """Return the line that explains how to join. It omits any invitation, whose key must not be logged."""
     if options["invitation"] is not None:
-        return "To let somebody else join: p2p invite"
+        return "To invite another peer: p2p invite"
     return f"To start another peer on this machine: p2p run{join_options(address, options)}"
 
 
 def finds_address(options: Options) -> bool:
-    """Whether the peer finds out by itself at which address others reach it, as with --lan."""
+    """Return whether the peer detects its own advertised address, as it does with --lan."""
     return options["interface"] == ALL and options["advertise"] is None
 
 
 def join_options(address: tuple[str, int], options: Options) -> str:
-    """The options for `p2p run` with which another peer on this machine joins the one at this address."""
+    """Return the `p2p run` options with which another peer on this machine joins the peer at `address`."""
     network, interface, advertise = options["network"], options["interface"], options["advertise"]
     command = [""]
     if address != GENESIS:

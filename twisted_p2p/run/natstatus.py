@@ -1,4 +1,4 @@
-"""Tells the user when nobody outside can connect to this peer, and what to do about it."""
+"""Reports whether the peer is publicly reachable, gives advice, and starts port mapping for `--map-port`."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from twisted_p2p.net.routers import address_towards, find_router
 
 
 class _Shell(Protocol):
-    """The methods of a node's shell that are used here."""
+    """The subset of the shell's interface that this module uses."""
 
     def secret(self, purpose: str) -> bytes: ...
 
 
 class _Node(Protocol):
-    """The attributes and methods of a node that are used here."""
+    """The subset of the node's interface that this module uses."""
 
     @property
     def port(self) -> int: ...
@@ -36,13 +36,13 @@ class _Node(Protocol):
 
 
 class AtHome:
-    """Tells the user whether others can connect to this peer. With --map-port it has the router let them in.
+    """Reports reachability changes to the user and, with --map-port, asks the router for a port mapping.
 
     Args:
-        tell: called with each line that the user should read.
-        map_port: ask the router as soon as it turns out that others can't connect.
-        find: returns the address of the router; None if there is none.
-        towards: returns this machine's own address in the network of that router.
+        report: Called with each line for the user.
+        map_port: Request a port mapping as soon as the peer turns out not to be publicly reachable.
+        find: Returns the router's address, or None if there is no router.
+        towards: Returns this machine's address on the router's network.
     """
 
     def __init__(
@@ -59,45 +59,47 @@ class AtHome:
         self._mapper: PortMapper | None = None
 
     def change(self, changed: Changed) -> None:
-        """The `on_change` callback of the node."""
+        """Handle the node's `on_change` callback."""
         if changed.kind is Kind.REACHABLE:
-            self._tell(f"Others can connect to this peer, at {changed.ip_addr} port {changed.port}.")
+            self._tell(f"Other peers can connect to this peer at {changed.ip_addr} port {changed.port}.")
         elif changed.kind is Kind.HIDDEN:
             doors = len(self._node.connections)
             self._tell(
-                f"Nobody outside can connect to this peer; it takes part through {doors} other{'s' * (doors != 1)}."
+                f"This peer is not publicly reachable; it participates through {doors} relay{'s' * (doors != 1)}."
             )
             self._advise(changed.ip_addr)
 
     def _advise(self, outer: str) -> None:
-        """Say what to do.
+        """Report how to make the peer reachable, or request a port mapping.
 
         Args:
-            outer: the public address by which others see this peer; "" if all others are on the local network.
+            public_ip: The address that other peers observe, or "" if they are all on the local network.
         """
         if not outer and is_this_machine(self._node.address[0]):
-            self._tell("It listens for programs on this machine alone. If others are to reach it, start it with --lan.")
+            self._tell("It listens only on loopback. To accept connections from other machines, start it with --lan.")
         elif self._map_port:
             if self._mapper is None:
                 self._ask_router()
         elif is_public(self._node.address[0]):
             self._tell_of_firewall()
         else:
-            self._tell("If others are to reach it, start it with --map-port, which asks your router to let them in.")
+            self._tell(
+                "To accept incoming connections, start it with --map-port, which asks your router to forward a port."
+            )
 
     def _tell_of_firewall(self) -> None:
-        self._tell(f"If others are to reach it, let them through this machine's firewall, to port {self._node.port}.")
+        self._tell(f"To accept incoming connections, open port {self._node.port} in this machine's firewall.")
 
     def _ask_router(self) -> None:
         router = self._find()
         own = None if router is None else self._towards(router)
         if router is None or own is None:
-            self._tell("--map-port: this machine has no router that could be asked.")
+            self._tell("--map-port: cannot map a port, because no router was found.")
             return
         if is_public(own):
             self._tell_of_firewall()
             return
-        # With --advertise, `address` is what other peers are told, and not where this peer listens.
+        # With --advertise, `address` is the advertised address, not the listen address.
         host, port = self._node.address
         nonce = self._node.shell.secret(f"port {self._node.port} of the router")[:NONCE]
         self._mapper = PortMapper(
@@ -106,9 +108,9 @@ class AtHome:
         self._mapper.start()
 
     def _mapped_as(self, host: str) -> Callable[[Address | None], object]:
-        """A callback for the address that the router has opened.
+        """Return a callback that receives the mapped address from the router.
 
-        If the user has given a name with --advertise, others are still told this name, with the port of the router.
+        A host name given with --advertise is still advertised, but with the mapped port.
         """
 
         def mapped(address: Address | None) -> None:
@@ -117,15 +119,15 @@ class AtHome:
         return mapped
 
     def stop(self) -> None:
-        """Have the router close the port again."""
+        """Remove the port mapping."""
         if self._mapper is not None:
             self._mapper.stop()
 
 
 def interface_at_home(interface: str, find: Callable[[], str | None] = find_router) -> str:
-    """Where to listen with --map-port.
+    """Return the address to listen on with --map-port.
 
-    A router can't pass connections to 127.0.0.1, so this machine's address in the network of the router replaces it.
+    A router cannot forward to 127.0.0.1, so loopback is replaced by this machine's address on the router's network.
     """
     router = find() if is_this_machine(interface) else None
     return interface if router is None else address_towards(router)

@@ -1,4 +1,4 @@
-"""The options of `p2p run`, `twistd -n p2p` and `twist p2p`. `process.py` makes a peer of them."""
+"""The options of `p2p run`, `twistd -n p2p` and `twist p2p`. `process.py` builds a peer from them."""
 
 from __future__ import annotations
 
@@ -40,14 +40,14 @@ _SIZE = re.compile(r"([0-9]+) ?([KMG])(?:I?B)?")
 _SIZE_LEAST, _SIZE_MOST = 1 << 20, 1000 << 30
 _RATE_LEAST = 1 << 14
 ACCESS = ("network-key-file", "allow", "deny")
-"""Options with files that are read again on `p2p reload`."""
+"""Options whose files `p2p reload` reads again."""
 ONCE = (*ACCESS, "events", "web-token-file", "web-folder")
-"""Options that may be given only once. Of two such options, twistd would silently ignore the first."""
+"""Options that must not be repeated. twistd would silently ignore the first occurrence."""
 _PIDFILE = "twistd.pid"  # twistd's own default
 
 
 def _number(text: str) -> int:
-    """A number of up to nine digits; -1 for anything else."""
+    """Parse a decimal number of up to nine digits. Return -1 for anything else."""
     return int(text) if text.isascii() and text.isdigit() and len(text) <= 9 else -1
 
 
@@ -55,80 +55,105 @@ class Options(usage.Options):
     """The options of `p2p run`. Nothing is opened or started here."""
 
     role = ""
-    """Names the default data directory in place of the port, as for an archive; "" for an ordinary peer."""
+    """Replaces the port in the name of the default data directory, as for an archive. Empty for an ordinary peer."""
 
     longdesc = (
-        "Runs a peer. It joins those that run on this machine, and with --lan those near it. The first one begins. "
-        "Each line that is typed or piped in is broadcast, and all other peers show it."
+        "Run a peer. It joins the peers on this machine and, with --lan, those on the local network. If it finds "
+        "none, it creates the network. Each line of standard input is broadcast to all other peers."
     )
     optFlags = [
         ["genesis", "g", "Start a network without looking for other peers."],
-        ["lan", None, "Let others on the local network reach this peer, and not only programs on this machine."],
+        ["lan", None, "Accept connections from the local network, not only from this machine."],
         ["trust-lan", None, "With --lan and no network key: also accept unknown peers on the current LAN from now on."],
-        ["plaintext", None, "Do not encrypt: everybody on the way reads all. All peers need this option, or none."],
-        ["map-port", None, "At home, ask the router to let others connect to this peer."],
-        ["ephemeral", None, "Keep nothing on disk: a new peer at each start."],
-        ["no-console", None, "Do not read lines from standard input, nor show messages."],
+        [
+            "plaintext",
+            None,
+            "Disable encryption, so anyone on the path can read the traffic. Use on all peers or none.",
+        ],
+        ["map-port", None, "Behind NAT, ask the router to forward a port to this peer."],
+        ["ephemeral", None, "Store nothing on disk; the peer gets a new identity at each start."],
+        ["no-console", None, "Do not read lines from standard input or display messages."],
     ]
     optParameters = [
-        ["port", "p", None, "Port to listen on, 0 for any free one. [default: 5050 with --genesis, else 0]"],
-        ["interface", None, "127.0.0.1", "Address of this machine to listen on."],
-        ["advertise", None, None, "HOST[:PORT] under which others reach this peer. [default: as --interface]"],
-        ["network", None, NETWORK, "The network's name; peers of other networks are refused."],
+        ["port", "p", None, "TCP port to listen on; 0 picks a free port. [default: 5050 with --genesis, else 0]"],
+        ["interface", None, "127.0.0.1", "Local address to listen on."],
+        [
+            "advertise",
+            None,
+            None,
+            "HOST[:PORT] at which other peers can reach this peer. [default: the --interface address]",
+        ],
+        ["network", None, NETWORK, "Network name. Peers of other networks are refused."],
         [
             "max-known",
             None,
             "0",
-            "Know a sample of so many other peers; 0: everybody. All peers need this option, or none.",
+            "Track only a sample of this many peers; 0 tracks all. Use on all peers or none.",
         ],
         [
             "data-dir",
             None,
             None,
-            "DIR for key, log and list of peers. "
-            "[default: $P2P_DATA_DIR, else one for the network and the port; with port 0: --ephemeral]",
+            "DIR for the key, message log and peer list. [default: $P2P_DATA_DIR, else a directory per network and "
+            "port; port 0 implies --ephemeral]",
         ],
         [
             "synchronous",
             None,
             "normal",
-            "When to wait for the disk: full, normal or off; see docs/internals/storage.md.",
+            "When to fsync the log: full, normal or off. See docs/internals/storage.md.",
         ],
-        ["retention", None, "256M", "SIZE of the messages to keep at most for peers that were away, like 16M or 2G."],
+        [
+            "retention",
+            None,
+            "256M",
+            "Maximum SIZE in bytes (16M, 2G) of the messages retained for peers that were offline.",
+        ],
         [
             "relay-rate",
             None,
             str(LAN.relay_rate),
-            "Bytes a second to carry between others that nobody can dial, like 500K or 4M; 0: as many as they send.",
+            "Total bandwidth for relaying files between peers behind NAT, in bytes/s (500K, 4M; 0 = unlimited).",
         ],
         [
             "history",
             None,
             None,
-            "As a newcomer, get what was broadcast before: in the last 90s, 5m, 1h or 2d, the newest 1000, or all.",
+            "Earlier messages to fetch on first joining: an age (90s, 5m, 1h, 2d), a count (1000), or all. [default: "
+            "none]",
         ],
         [
             "network-key-file",
             None,
             None,
-            "FILE with the network's key: only peers with it may join. More keys, one a line, are accepted, too.",
+            "FILE with the network key that peers need to join. Additional keys, one per line, are also accepted.",
         ],
         [
             "allow",
             None,
             None,
-            "FILE with the peers that alone may link with this one: an id, IP address or range a line.",
+            "FILE listing the only peers that may connect: one id, IP address or range per line.",
         ],
-        ["deny", None, None, "FILE with peers that may not, written likewise. p2p reload reads all three files again."],
-        ["events", None, None, "FILE to which events are appended, as JSON, one a line; - is standard output."],
-        ["web", None, None, "[HOST:]PORT at which a web page shows the network. [default: none; HOST: 127.0.0.1]"],
+        [
+            "deny",
+            None,
+            None,
+            "FILE listing peers to refuse, in the same format. p2p reload re-reads the key, allow and deny files.",
+        ],
+        ["events", None, None, "FILE to append events to, one JSON object per line; - is standard output."],
+        [
+            "web",
+            None,
+            None,
+            "[HOST:]PORT on which to serve the web page and HTTP API. [default: disabled; HOST: 127.0.0.1]",
+        ],
         [
             "web-token-file",
             None,
             None,
-            "FILE with a token that the page needs. [default: where others than this machine reach it, a new one]",
+            "FILE with the access token for --web. [default: a random token if other machines can reach the page]",
         ],
-        ["web-folder", None, None, "DIR with web pages of your own, which --web serves at /own/."],
+        ["web-folder", None, None, "DIR with your own web pages, which --web serves at /own/."],
     ]
     compData = usage.Completions(
         optActions={name: usage.CompleteFiles() for name in ("events", "web-token-file", *ACCESS)}
@@ -151,7 +176,7 @@ class Options(usage.Options):
         self["genesis"] = 1
 
     def opt_join(self, text: str) -> None:
-        """HOST:PORT of any peer to join, or - to paste an invitation. May be repeated. [default: whoever is near]"""
+        """HOST:PORT of a peer to join, or - to paste an invitation. May be repeated. [default: discover local peers]"""
         with _usage("--join"):
             text = read_join(text)
             if is_invitation(text):
@@ -164,18 +189,18 @@ class Options(usage.Options):
                 self["join"].append(read_address(text))
 
     def opt_web_origin(self, text: str) -> None:
-        """Another site, like http://localhost:3000, whose pages may use the API of --web. May be repeated."""
+        """Origin, such as http://localhost:3000, whose pages may use the --web API (CORS). May be repeated."""
         with _usage("--web-origin"):
             self["web-origin"].append(read_origin(text))
 
     def opt_about(self, text: str) -> None:
-        """NAME=TEXT that all peers may know of this one, as nick=ann, by which it is called. May be repeated."""
+        """NAME=TEXT metadata visible to all peers; nick=ann sets the nickname. May be repeated."""
         with contextlib.suppress(UnicodeDecodeError):
             # `write_about` refuses text that is not in UTF-8.
             text = as_typed(text)
         name, equals, value = text.partition("=")
         if not (name and equals):
-            raise usage.UsageError(f"--about: {readable(text)!r} is not written NAME=TEXT, as nick=ann.")
+            raise usage.UsageError(f"--about: {readable(text)!r} is not in the form NAME=TEXT, such as nick=ann.")
         self["about"][name] = value
         with _usage("--about"):
             write_about(self["about"])
@@ -186,9 +211,9 @@ class Options(usage.Options):
         sys.exit(0)
 
     def parseOptions(self, options: list[str] | None = None) -> None:
-        """Parse the options. If twistd or twist runs this and there is a mistake, print one line, and exit with 1.
+        """Parse the options. Under twistd or twist, print a usage error on one line and exit with 1.
 
-        By themselves these programs would print all options before the mistake, and twist would exit with 64.
+        These programs would otherwise print the full help before the error, and twist would exit with 64.
         """
         words = sys.argv[1:] if options is None else options
         try:
@@ -214,7 +239,9 @@ class Options(usage.Options):
     def parseArgs(self, *arguments: str) -> None:
         if arguments:
             meant = self._known.meant_by(arguments[0])
-            raise usage.UsageError(f"{readable(arguments[0])!r} is not expected: there are only options.{meant}")
+            raise usage.UsageError(
+                f"Unexpected argument {readable(arguments[0])!r}. This command takes only options.{meant}"
+            )
 
     def postOptions(self) -> None:
         with _usage("--port"):
@@ -244,7 +271,7 @@ class Options(usage.Options):
             self["web"] = None if self["web"] is None else _parse_web(self["web"])
         for name in ("web-token-file", "web-folder", "web-origin"):
             if self[name] and self["web"] is None:
-                raise usage.UsageError(f"--{name} needs --web, which says where the page is.")
+                raise usage.UsageError(f"--{name} requires --web [HOST:]PORT.")
         for name in ("events", "web-token-file", "web-folder", *ACCESS):
             if self[name] is not None and (name, self[name]) != ("events", STDOUT):
                 self[name] = _parse_path(name, self[name])
@@ -252,10 +279,10 @@ class Options(usage.Options):
             self._tell_parent(self.parent)
 
     def _choose_data_dir(self) -> None:
-        """Set the option `data-dir` to a full path, or to None if the peer keeps nothing on disk."""
+        """Set the option `data-dir` to an absolute path, or to None if the peer stores nothing on disk."""
         if self["data-dir"] is not None:
             if self["ephemeral"]:
-                raise usage.UsageError("--data-dir and --ephemeral contradict each other: give one of them.")
+                raise usage.UsageError("--data-dir and --ephemeral are mutually exclusive. Give only one.")
             self["data-dir"] = _parse_path("data-dir", self["data-dir"])
         elif not self["ephemeral"]:
             self["data-dir"] = choose_data_dir(self["network"], self.role or self["port"], self.warnings.append)
@@ -292,7 +319,9 @@ class Options(usage.Options):
         try:
             check_reachable(host)
         except BadAddress as error:
-            raise usage.UsageError(f"{option}: {error} Add --advertise HOST[:PORT] with one.") from None
+            raise usage.UsageError(
+                f"{option}: {error} Give a reachable address with --advertise HOST[:PORT]."
+            ) from None
 
     @property
     def is_daemon(self) -> bool:
@@ -301,10 +330,10 @@ class Options(usage.Options):
         return parent is not None and "nodaemon" in parent and not (parent["nodaemon"] or parent["debug"])
 
     def _tell_parent(self, parent: dict[str, Any]) -> None:
-        """Adapt those of twistd's own options that the user has not set."""
+        """Adjust the twistd options that the user has left at their defaults."""
         is_ours = bool(self["port"]) or parent.get("pidfile") != _PIDFILE
         if parent.get("pidfile") == _PIDFILE:
-            # With one name for all, a second peer in this folder would not start.
+            # A shared pidfile name would stop a second peer from starting in this folder.
             parent["pidfile"] = f"twistd-p2p-{self['port']}.pid" if self.is_daemon else ""
         # All peers with port 0 have the same default name, so such a file may belong to another peer that is running.
         if self.is_daemon and is_ours and parent.get("pidfile") and self["data-dir"]:
@@ -316,10 +345,10 @@ class Options(usage.Options):
 
 
 def _remove_stale(pid_file: Path, data_dir: Path) -> None:
-    """Remove the pid file of a peer that was killed.
+    """Remove the pidfile of a peer that was killed.
 
-    twistd does not start while there is a process with the number in the file. After a power cut, this may be any other
-    program. The lock of the data directory says whether the peer is running, because it ends with its process.
+    twistd refuses to start while a process has the recorded pid, which after a power failure may belong to any program.
+    The data directory lock is a reliable test, because it is released when its process exits.
     """
     if pid_file.exists() and not holder_of(data_dir):
         with contextlib.suppress(OSError):
@@ -351,7 +380,7 @@ def _reject_secret(text: str) -> None:
 def _parse_web(text: str) -> tuple[str, int]:
     host, colon, port = text.rpartition(":")
     if not port.isdigit() and text.strip(":"):
-        raise ValueError(f"{readable(text)!r} has no port: write {readable(text).rstrip(':')}:8080, or only the port.")
+        raise ValueError(f"{readable(text)!r} has no port. Write {readable(text).rstrip(':')}:8080, or only the port.")
     return (read_host(host) if colon else GENESIS[0]), read_port(port, least=0)
 
 
@@ -363,29 +392,29 @@ def _parse_max_known(text: str) -> int:
 
 
 def parse_size(text: str) -> int:
-    """Read 16M or 2G, also as 16 MB or 2 GiB; the number of bytes. Raises ValueError."""
+    """Parse a size such as 16M, 2G, 16 MB or 2 GiB into bytes. Raises ValueError."""
     found = _SIZE.fullmatch(text.strip().upper())
     size = _number(found[1]) * _UNITS[found[2]] if found is not None else -1
     if not _SIZE_LEAST <= size <= _SIZE_MOST:
-        raise ValueError(f"{readable(text)!r} is no size from 1M to 1000G: write it like 16M or 2G.")
+        raise ValueError(f"{readable(text)!r} is not a size from 1M to 1000G. Examples: 16M, 2G.")
     return size
 
 
 def parse_rate(text: str) -> int:
-    """Read 500K or 4M, also as 4 MB/s, or a plain number; bytes a second, 0 for any number. Raises ValueError."""
+    """Parse a rate such as 500K, 4M, 4 MB/s or a plain number into bytes/s; 0 means unlimited. Raises ValueError."""
     plain = text.strip().upper().removesuffix("/S")
     found = _SIZE.fullmatch(plain)
     rate = _number(plain) if found is None else _number(found[1]) * _UNITS[found[2]]
     if rate and not _RATE_LEAST <= rate <= _SIZE_MOST:
-        raise ValueError(f"{readable(text)!r} is neither 0 nor a rate from 16K on: write it like 500K or 4M.")
+        raise ValueError(f"{readable(text)!r} is neither 0 nor a rate from 16K to 1000G. Examples: 500K, 4M.")
     return rate
 
 
 def parse_history(text: str) -> History:
-    """Read 90s, 5m, 1h, 2d, a number of bundles, or all. Raises ValueError."""
+    """Parse an age (90s, 5m, 1h, 2d), a number of bundles, or "all". Raises ValueError."""
     if text == "all":
         return History()
     number, unit = (text[:-1], text[-1:]) if text[-1:] in _SECONDS else (text, "")
     if _number(number) < 0:
-        raise ValueError(f"{readable(text)!r} is neither a time like 90s, 5m, 1h or 2d, nor a number, nor all.")
+        raise ValueError(f"{readable(text)!r} is not an age (90s, 5m, 1h, 2d), a count, or all.")
     return History(age=float(int(number) * _SECONDS[unit])) if unit else History(count=int(number))

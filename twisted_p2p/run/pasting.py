@@ -15,10 +15,12 @@ from twisted_p2p.store.textinput import MARK, Recoder
 from twisted_p2p.system import machine
 
 LONGEST = 16_384
-"""Maximum number of bytes to read. An invitation has a few hundred, but may come with the rest of a mail."""
+"""Maximum number of bytes to read. An invitation has a few hundred, but may be pasted with the rest of an email."""
 NEXT_LINE_TIMEOUT = 3.0
 """Seconds to wait for the rest of an incomplete invitation. The lines of a paste or a file arrive together."""
-_NOT_FOUND = "Standard input has no invitation. Paste the whole text that begins with p2p:, or an address as HOST:PORT."
+_NOT_FOUND = (
+    "No invitation found on standard input. Paste the whole text that starts with p2p:, or an address as HOST:PORT."
+)
 
 
 def read_join(text: str, fd: int = 0, timeout: float = NEXT_LINE_TIMEOUT) -> str:

@@ -1,4 +1,4 @@
-"""The service that `p2p run`, `twistd -n p2p` and `twist p2p` run: a peer with the given options."""
+"""The Twisted service behind `p2p run`, `twistd -n p2p` and `twist p2p`."""
 
 from __future__ import annotations
 
@@ -53,19 +53,19 @@ from twisted_p2p.web.monitor.overview import Overview
 from twisted_p2p.web.owner import Owner
 from twisted_p2p.web.page import WebPage, read_token
 
-__all__ = ["Options", "makeService"]  # what twistd looks for here
+__all__ = ["Options", "makeService"]  # used by the twistd plugin
 
 _log = Logger(namespace="p2p")
 
 
 class CannotStart(SystemExit, Exception):
-    """Ends the process with exit code 1 and without a traceback.
+    """Terminates the process with exit code 1 and without a traceback.
 
-    Python needs a SystemExit for that. twistd needs an Exception to remove its pid file, and to pass the text to the
-    command that has started the daemon.
+    Python requires a SystemExit for that. twistd requires an Exception in order to remove its pidfile and pass the
+    message to the command that started the daemon.
     """
 
-    # twistd prints only 100 characters of the error, which would begin with the name of the module.
+    # twistd prints only 100 characters of the error, so avoid spending them on the module name.
     __module__ = "builtins"
 
     def __init__(self, text: str) -> None:
@@ -74,10 +74,10 @@ class CannotStart(SystemExit, Exception):
 
 
 class PeerProcess(Service):
-    """A node with everything that makes it a program: console, events file, control socket, web page and signals.
+    """A node together with its console, events file, control socket, web page and signal handlers.
 
     Attributes:
-        findings: what `p2p status` says that is wrong.
+        findings: The source of the warnings that `p2p status` shows.
     """
 
     findings: Findings
@@ -97,10 +97,10 @@ class PeerProcess(Service):
         self._control, self._page = control, page
         self._stderr = stderr
         self.greet = banner
-        """Makes the first lines of the log or the terminal."""
+        """Returns the start-up lines for the log or the terminal."""
         self._options = options
         self._is_told = bool(options["genesis"] or options["join"])
-        """Whether the user has said where the others are. If not, the peer looks for them itself."""
+        """Whether the user gave --genesis or --join. Otherwise the peer uses discovery."""
         self._console = console
         self._events = events
         self.reactor: Any = clock
@@ -114,7 +114,7 @@ class PeerProcess(Service):
             node.on_change(News(clock, node.peer, self._tell, _names_at(node)).change)
 
     def privilegedStartService(self) -> None:
-        """Open the ports. If that fails, the process ends. twist does not call this."""
+        """Open the listening ports, or exit the process on failure. twist does not call this method."""
         super().privilegedStartService()
         with self._or_exit():
             self.node.privilegedStartService()
@@ -122,8 +122,7 @@ class PeerProcess(Service):
                 self._page.start()
 
     def startService(self) -> None:
-        """Open the events file, and the ports if they are not open yet, and start the peer. If that fails, the process
-        ends."""
+        """Open the events file and any ports that are not yet open, and start the peer. Exit the process on failure."""
         super().startService()
         with self._or_exit():
             if self._events is not None:
@@ -138,12 +137,14 @@ class PeerProcess(Service):
         for line in self.greet(self.node.peer, self.node.address, self._options):
             self._tell(line)
         if self._page is not None:
-            token = ". It needs a token: p2p status shows the address with it." if self._page.token else ""
-            self._tell(f"See the network at {self._page.address}{token}")
+            token = ". It requires a token; p2p status shows the full URL." if self._page.token else ""
+            self._tell(f"The web page is at {self._page.address}{token}")
             if self._page.folder is not None:
                 self._tell(f"Your own pages are at {self._page.address}{OWN}/")
         if self._options["plaintext"]:
-            _log.warn("NOT ENCRYPTED: whoever sees this peer's connections can read all that it sends and receives.")
+            _log.warn(
+                "NOT ENCRYPTED: anyone on the network path can read everything that this peer sends and receives."
+            )
         self._joined = self.node.when_ready() if self._is_told else self.node.join_network()
         self._joined.addCallbacks(self._ready, lambda _: None)
         if self._console is not None:
@@ -154,12 +155,12 @@ class PeerProcess(Service):
         self.reactor.callWhenRunning(self._begun)
 
     def _begun(self) -> None:
-        """Handle signals from now on, and then tell systemd that the peer is ready: it may send one at once."""
+        """Enable signal handling before notifying systemd of readiness, because systemd may send a signal at once."""
         self._signals.end_once()
         tell_supervisor("READY=1")
 
     def stopService(self) -> defer.Deferred[None]:
-        """Send the lines that were typed, leave the network, and write everything that has happened until then."""
+        """Broadcast pending input, leave the network, and flush the remaining output."""
         super().stopService()
         tell_supervisor("STOPPING=1")
         return defer.Deferred.fromCoroutine(self._stop())
@@ -185,7 +186,7 @@ class PeerProcess(Service):
             self._events.ready()
         count = len(self.node.nodes_in_network)
         if count > 1 and not self._options["genesis"]:
-            joined = f"Joined the network {self._options['network']}: {count} peers, this one included."
+            joined = f"Joined the network {self._options['network']}: {count} peers, including this peer."
             self._tell(joined)
             tell_supervisor(f"STATUS={joined}")
 
@@ -196,11 +197,11 @@ class PeerProcess(Service):
             tell_supervisor(f"STATUS={why}")
 
     def _reload_soon(self) -> None:
-        # A signal may interrupt the core at any point, so this waits for the next turn of the reactor.
+        # A signal may interrupt the core at any point, so defer the reload to the next reactor turn.
         self.reactor.callFromThread(self._reload)
 
     def read_again(self) -> None:
-        """Read the network key and the lists of peers again, and reopen the events file. Raises P2PError."""
+        """Reload the network key and the allow and deny lists, and reopen the events file. Raises P2PError."""
         if self._events is not None:
             self._events.reopen()
         self.node.reload()
@@ -209,16 +210,16 @@ class PeerProcess(Service):
         if self._events is not None:
             self._events.reopen()
         if not self._has_files:
-            self._tell("SIGHUP: there is nothing to read again but the name of the events file; going on.")
+            self._tell("SIGHUP: nothing to reload except the events file; continuing.")
             return
         try:
             self.node.reload()
         except NotRunning:
             return
         except P2PError as error:
-            _log.error("SIGHUP: {error} The rules on who may join stay as they were.", error=error)
+            _log.error("SIGHUP: {error} The previous access rules remain in effect.", error=error)
         else:
-            self._tell("SIGHUP: who may join, and who is banned, was read again.")
+            self._tell("SIGHUP: reloaded the access rules and bans.")
 
     def _tell(self, text: str) -> None:
         _log.info("{text}", text=text)
@@ -230,11 +231,11 @@ class PeerProcess(Service):
         except (CannotListen, JoinError, LogError) as error:
             self._exit(str(error))
         except OSError as error:
-            self._exit(f"Can't write events to {error.filename or 'standard output'}: {error.strerror}.")
+            self._exit(f"Cannot write events to {error.filename or 'standard output'}: {error.strerror}.")
 
     def _exit(self, text: str) -> NoReturn:
         if self._options.is_daemon:
-            # A daemon has no standard error. The command that has started it prints only the beginning of the text.
+            # A daemon has no standard error, and the command that started it prints only the start of the message.
             _log.critical("{text}", text=text)
             text = text.replace(f"{self._options['data-dir']}{os.sep}", "")
         elif self._stderr is not None:
@@ -243,17 +244,17 @@ class PeerProcess(Service):
 
 
 def tell_supervisor(said: str) -> None:
-    """Tell systemd, or whatever else has started this process and set NOTIFY_SOCKET, about the state of the peer.
+    """Send a state notification to systemd, or to any other supervisor that sets NOTIFY_SOCKET.
+
+    Never blocks. The notification is dropped if the supervisor has exited or its queue is full.
 
     Args:
-        said: assignments as sd_notify(3) has them, such as `READY=1`.
-
-    This never waits. If that program has ended, or its queue is full, the text is lost.
+        state: Assignments in the format of sd_notify(3), such as `READY=1`.
     """
     path = os.environ.get("NOTIFY_SOCKET", "")
     if sys.platform == "win32" or path[:1] not in ("/", "@"):
         return
-    # @ stands for the zero byte with which names in Linux's abstract namespace begin.
+    # "@" stands for the leading NUL byte of a name in Linux's abstract socket namespace.
     address = "\0" + path[1:] if path.startswith("@") else path
     with contextlib.suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as out:
         out.setblocking(False)
@@ -261,7 +262,7 @@ def tell_supervisor(said: str) -> None:
 
 
 def makeService(options: Options) -> PeerProcess:
-    """Make the service for these options. twistd calls this. Nothing is opened or started yet."""
+    """Build the service for these options, without opening or starting anything. Called by twistd."""
     wait_for_reactor()
     from twisted.internet import reactor
 
@@ -320,7 +321,7 @@ def makeService(options: Options) -> PeerProcess:
 
 
 def _make_node(options: Options, clock: Any, **settings: Any) -> Node:
-    """Make the node. If the data directory, the key file or a list of peers can't be used, print one line, and exit."""
+    """Create the node. If the data directory, key file or an access list is unusable, print one line and exit."""
     try:
         node = Node(clock, **settings)
         if options["invitation"] is not None:
@@ -333,7 +334,7 @@ def _make_node(options: Options, clock: Any, **settings: Any) -> Node:
 
 
 def _how_to_join(options: Options) -> str:
-    """If the genesis that should start is already running: the command for another peer that joins it; else ""."""
+    """Return a hint on starting a second peer if the requested genesis peer is already running, or else ""."""
     folder, port = Path(options["data-dir"] or ""), options["port"]
     is_usual = options["genesis"] and folder.name == folder_name(options["network"], port)
     if not is_usual or not holder_of(folder):
@@ -343,7 +344,7 @@ def _how_to_join(options: Options) -> str:
 
 
 def _make_page(overview: Overview, clock: Any, options: Options) -> WebPage | None:
-    """Make the web page, if there is --web. If the token or the folder can't be used, print one line, and exit."""
+    """Create the web page if --web was given. If the token or the folder is unusable, print one line and exit."""
     if options["web"] is None:
         return None
     interface, port = options["web"]
@@ -360,14 +361,14 @@ def _make_page(overview: Overview, clock: Any, options: Options) -> WebPage | No
 
 
 def _names_at(node: Node) -> Callable[[str], str]:
-    """A function that returns the name of a peer by its id: its nickname, or the first digits of the id."""
+    """Return a function that maps a peer id to its nickname, or else to a prefix of the id."""
     return lambda peer: short_name(peer, node.about(peer).get("nick", ""))
 
 
 def _make_console(node: Node, clock: Any) -> Console:
-    """Make a console on standard input and output, if they are open.
+    """Create a console on standard input and output, where they are open.
 
-    twistd replaces `sys.stdout` by its log, so this uses the original streams.
+    twistd redirects `sys.stdout` to its log, so this uses the original streams.
     """
     stdin, stdout = sys.__stdin__, sys.__stdout__
     output, style = None, Style()

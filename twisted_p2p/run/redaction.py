@@ -17,9 +17,9 @@ _PASSWORD = re.compile(r"://[^\s:/]*:(.+)@|password\s*=\s*(.+)", re.DOTALL)
 """The password in a URL, or in the parameter `password` of a PostgreSQL connection string. It may contain spaces."""
 _CREDENTIAL = re.compile(r"p2p:[a-z2-7]{20}|://[^\s:/]*:[^\s/]+@")
 _JSON = re.compile(r'(--[a-z]+=)?\[*\{"')
-"""The beginning of an argument with a JSON object, whose colons separate no user from a password."""
+"""Matches an argument that starts with a JSON object, whose colons do not separate a user from a password."""
 _LONG = 12
-"""Characters from which a fragment of a secret is recognised anywhere. A shorter one may also be an ordinary word."""
+"""A fragment of a secret at least this long is recognised anywhere. A shorter fragment may be an ordinary word."""
 _OPTION = re.compile(r"(argument )?-[-/a-z]+: ")
 
 _HIDDEN_INVITATION = (
@@ -43,12 +43,12 @@ def redact(message: str, words: Sequence[str]) -> str:
 
 
 def has_secret(word: str) -> bool:
-    """Whether an argument may contain an invitation or a password."""
+    """Return whether an argument may contain an invitation or a password."""
     return any(_invitations([word.lower()])) or any(_passwords([word.lower()]))
 
 
 def is_credential(word: str) -> bool:
-    """Whether an argument clearly contains an invitation or a URL with a password, and so is no name or path."""
+    """Return whether an argument clearly contains an invitation or a URL with a password, and so is not a name or path."""
     return _CREDENTIAL.search(word.lower()) is not None
 
 
@@ -78,7 +78,7 @@ def _passwords(words: Sequence[str]) -> Iterator[str]:
 
 
 def _shows(message: str, secret: str) -> bool:
-    """Whether a message has a long fragment of the secret anywhere, or a short one after a quote or a separator."""
+    """Return whether a message has a long fragment of the secret anywhere, or a short one after a quote or separator."""
     for fragment in filter(None, (secret, *re.findall(r"\w+", secret))):
         if len(fragment) >= _LONG and fragment in message:
             return True

@@ -1,4 +1,4 @@
-"""Handles the signals that a running peer gets."""
+"""Signal handlers for a running peer."""
 
 from __future__ import annotations
 
@@ -15,19 +15,20 @@ from twisted_p2p.system import machine
 
 _log = Logger(namespace="p2p")
 _WAITING = ("SIGHUP", "SIGINT", "SIGQUIT", "SIGTERM")
-"""Signals that may be blocked while the peer starts, by `hold_signals` or by the program that has started it."""
+"""Signals that `hold_signals` or the parent process may have blocked during start-up."""
 _ENDS = tuple(signal.Signals[name] for name in ("SIGINT", "SIGTERM", "SIGBREAK") if hasattr(signal, name))
-"""Signals on which the reactor stops. SIGBREAK exists only on Windows, as Ctrl-Break."""
+"""Signals that stop the reactor. SIGBREAK (Ctrl-Break) exists only on Windows."""
 
 
 class Signals:
-    """Installs the handlers of a peer, and restores those that were there before.
+    """Installs a peer's signal handlers, and restores the previous handlers afterwards.
 
-    Without them SIGHUP, SIGQUIT and SIGUSR1 would end the process at once, and the other peers would report it as
-    failed. A second Ctrl-C would print a traceback.
+    Without them, SIGHUP, SIGQUIT and SIGUSR1 would kill the process and other peers would report it as failed. A second
+    Ctrl-C would print a traceback.
 
     Args:
-        reload: reads the files again on SIGHUP; None if there are none. It may be called at any point of the program.
+        reload: Reloads the peer's files on SIGHUP, or None if there are none. It must be safe to call from a signal
+            handler.
     """
 
     def __init__(self, reload: Callable[[], object] | None = None) -> None:
@@ -41,14 +42,14 @@ class Signals:
         machine.before_close(lambda: signal.raise_signal(signal.SIGTERM))
         if sys.platform == "win32":
             return
-        # nohup has started the peer. So it stays when the terminal is closed.
+        # A peer started with nohup keeps running when its terminal closes.
         is_nohup = signal.getsignal(signal.SIGHUP) is signal.SIG_IGN
         stays = is_nohup or not machine.has_terminal()
         if self._reload is not None or not is_nohup:
             self._take(signal.SIGHUP, self._go_on if stays else self._hung_up)
         if signal.getsignal(signal.SIGQUIT) is signal.SIG_DFL:
             self._take(signal.SIGQUIT, self._leave)
-        # Some tools send SIGUSR1 to have files opened again. If twistd writes a log file, it has its own handler.
+        # Some log rotation tools send SIGUSR1. twistd installs its own handler if it writes a log file.
         if signal.getsignal(signal.SIGUSR1) is signal.SIG_DFL:
             self._take(signal.SIGUSR1, self._go_on)
 
@@ -57,15 +58,14 @@ class Signals:
             self._old[number] = signal.signal(number, handler)
 
     def restore(self) -> None:
-        """Put back the handlers that were there before."""
+        """Restore the previous handlers."""
         while self._old:
             signal.signal(*self._old.popitem())
 
     def end_once(self) -> None:
-        """Call this once the reactor runs. Only the first Ctrl-C or SIGTERM counts: on a second one, the reactor would
-        print a traceback.
+        """Ignore every shutdown signal after the first, and unblock the signals held during start-up.
 
-        This also unblocks the signals that have arrived while the peer was starting.
+        Call this once the reactor is running. The reactor would print a traceback on a second Ctrl-C or SIGTERM.
         """
         if threading.current_thread() is not threading.main_thread():
             return
@@ -85,11 +85,11 @@ class Signals:
         machine.let_in(_WAITING)
 
     def _leave(self, number: int, frame: FrameType | None) -> None:
-        # On SIGTERM the reactor stops the peer properly.
+        # The reactor shuts the peer down gracefully on SIGTERM.
         signal.raise_signal(signal.SIGTERM)
 
     def _hung_up(self, number: int, frame: FrameType | None) -> None:
-        # If the terminal still exists, it was not closed: somebody has sent the signal to have the files read again.
+        # If the terminal still exists, this is a reload request and not a real hangup.
         if self._reload is not None and machine.has_terminal():
             self._reload()
         else:
@@ -99,4 +99,4 @@ class Signals:
         if self._reload is not None:
             self._reload()
         else:
-            _log.info("{name}: there is nothing to read again; going on.", name=signal.Signals(number).name)
+            _log.info("{name}: nothing to reload; continuing.", name=signal.Signals(number).name)

@@ -16,40 +16,40 @@ from twisted_p2p.system import machine
 from twisted_p2p.system.polling import POLLERR, POLLHUP, POLLIN, make_poll
 
 CHUNK = 16 * 1024
-"""How many bytes are read at once. They are broadcast before more is read."""
+"""The number of bytes per read. Each chunk is broadcast before the next is read."""
 _BACKGROUND_PAUSE = 1.0
-"""Seconds between two looks whether a peer in the background (`p2p run &`) has come to the foreground."""
+"""Seconds between checks of whether a background job (`p2p run &`) has moved to the foreground."""
 _LINUX_TERMINAL_MAX = 4095
-"""How many bytes of a typed line a Linux terminal keeps (termios(3), canonical mode). `fpathconf` returns too few."""
+"""The line limit of a Linux terminal in canonical mode, in bytes; see termios(3). `fpathconf` reports too little."""
 
 _WINDOWS_TERMINAL_MAX = 1_048_576
-"""Windows has no limit for a typed line. This number only marks the source as a terminal."""
+"""Windows does not limit the length of a typed line. This value only marks the source as a terminal."""
 
 
 class Source(Protocol):
-    """Where typed lines come from.
+    """A source of console input.
 
     Attributes:
-        line_max: the most bytes that a line can have, because the terminal cuts longer ones; None if none are cut.
+        line_max: The length in bytes at which the terminal truncates lines, or None if there is no limit.
     """
 
     line_max: int | None
 
     def start(self, chunk: Callable[[bytes], object]) -> None:
-        """Set the callback for what is read. It gets b"" at the end of the input, and runs in the reactor's thread."""
+        """Set the callback that receives the input. It runs in the reactor thread, and receives b"" at EOF."""
 
     def want(self) -> None:
-        """Read the next bytes, and give them to the callback."""
+        """Read one more chunk and pass it to the callback."""
 
     def stop(self) -> list[bytes]:
-        """Stop reading. Return what was read, but not given to the callback."""
+        """Stop reading, and return the chunks that were read but not yet delivered."""
 
 
 class Stdin:
-    """Reads a descriptor in a thread.
+    """Reads a file descriptor in a thread.
 
-    So it may be a terminal, a pipe or a file. It need not be made non-blocking, which would concern all programs that
-    share it.
+    This works for terminals, pipes and files, and avoids non-blocking mode, which would affect every process that
+    shares the descriptor.
     """
 
     def __init__(self, reactor: IReactorFromThreads, fd: int = 0) -> None:
@@ -75,8 +75,8 @@ class Stdin:
             return []
         os.close(self._wake[1])
         self._wanted.release()
-        # It can only be late where another program has read what we were told is there; or, if it reads blindly, where
-        # nothing is there.
+        # The thread is slow to exit only if it is blocked in a read: either another process consumed the data that poll
+        # reported, or an uninterruptible read has no input.
         self._thread.join(0.1 if self._is_blind else 1.0)
         if not self._thread.is_alive():
             os.close(self._wake[0])
@@ -98,12 +98,12 @@ class Stdin:
             self._reactor.callFromThread(self._hand_over)
 
     def _read(self, wake: int) -> bytes | None:
-        """The next bytes; b"" at the end of the input; None if `stop` was called before there are any."""
+        """Return the next chunk, b"" at EOF, or None if `stop` is called first."""
         if sys.platform == "win32":
             return self._read_blindly()
         poll = make_poll()
         poll.register(self._fd, POLLIN)
-        # Nothing is written to it: what is reported is that its other end was closed.
+        # Nothing is written to the wake-up pipe; `stop` signals by closing its write end.
         poll.register(wake, POLLHUP)
         while True:
             ready = dict(poll.poll())
@@ -115,14 +115,14 @@ class Stdin:
                     continue
                 except OSError:
                     return b""
-                # Ctrl-D ends a line. What is typed behind it can be read, unless the terminal is gone.
+                # Ctrl-D only ends the current line. Reading continues unless the terminal has hung up.
                 is_open = not ready[self._fd] & (POLLHUP | POLLERR) and os.isatty(self._fd)
                 return data or (b"\n" if is_open else b"")
             if wake in ready or select.select([wake], [], [], _BACKGROUND_PAUSE)[0]:
                 return None
 
     def _read_blindly(self) -> bytes:
-        """Read on a system where a read can't be interrupted."""
+        """Read on a platform where a blocking read cannot be interrupted."""
         self._is_blind = True
         try:
             return machine.read(self._fd, CHUNK)
@@ -137,7 +137,7 @@ class Stdin:
         try:
             return os.isatty(self._fd) and os.tcgetpgrp(self._fd) != os.getpgrp()
         except OSError:
-            # It is not the terminal that controls this process, as after su -c: nobody is stopped for reading it.
+            # This is not the controlling terminal (as after su -c), so reading it does not raise SIGTTIN.
             return False
 
     def _hand_over(self) -> None:
@@ -146,7 +146,7 @@ class Stdin:
 
 
 def _line_max(fd: int) -> int | None:
-    """The limit for a typed line; None if the descriptor is no terminal. A terminal drops what is typed beyond it."""
+    """Return the length at which a terminal truncates a typed line, or None if `fd` is not a terminal."""
     if not os.isatty(fd):
         return None
     if sys.platform == "win32":
