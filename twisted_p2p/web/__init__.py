@@ -1,1 +1,1 @@
-"""What a running peer answers by HTTP: the API, the page and the metrics."""
+"""A peer's HTTP interface: the API, the web page and the Prometheus metrics."""

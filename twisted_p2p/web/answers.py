@@ -1,4 +1,4 @@
-"""HTTP resources that answer in JSON, and explain a mistake in one sentence."""
+"""Base resources for the JSON API, with error mapping and request parsing."""
 
 from __future__ import annotations
 
@@ -27,9 +27,10 @@ from twisted_p2p.nodes.events import escaped
 from twisted_p2p.nodes.names import NobodyCalled
 
 Answer = Callable[[Request], Any]
-"""Makes the answer to a request: bytes, a value that is sent as JSON, or a coroutine that returns one of the two.
+"""A request handler. Returns bytes, a value to send as JSON, or a coroutine that returns either.
 
-It may raise P2PError, ValueError and TypeError: their text is sent to the client."""
+It may raise P2PError, ValueError or TypeError, whose message is sent to the client.
+"""
 
 
 class TooLarge(P2PError, ValueError):
@@ -60,26 +61,25 @@ _PASSING: dict[type[Exception], dict[str, bool]] = {
     LogError: {"later": True},
     Overloaded: {"later": True},
 }
-"""What is added to the answer for errors that pass: the peer may be restarting or overloaded, or its disk may be full.
-The client can send the request again later."""
+"""Extra response fields for transient errors (restart, overload, full disk), after which the client may retry."""
 _BOOLEANS = ConfigParser.BOOLEAN_STATES
 _encode = msgspec.json.encode
 T = TypeVar("T")
 
 
 class WrongRequest(P2PError, ValueError):
-    __doc__ = "The request can't be understood."
+    __doc__ = "The request is invalid."
 
 
 class Place(Resource):
-    """A folder of addresses. For any address that is not in it, it answers 404 in JSON."""
+    """A parent resource that responds to unknown paths with a 404 in JSON."""
 
     def getChild(self, path: bytes, request: Request) -> Resource:
-        """Called for a name that is not in this folder."""
+        """Return the 404 resource for an unknown child."""
         return NOTHING
 
     def render(self, request: Request) -> bytes:
-        """Answer a request for the folder itself."""
+        """Respond with 404, because the parent has no content of its own."""
         return NOTHING.render(request)
 
 
@@ -87,24 +87,29 @@ class _Nothing(Resource):
     isLeaf = True
 
     def render(self, request: Request) -> bytes:
-        """Answer 404."""
+        """Respond with 404."""
         path = request.path.decode("ascii", "replace")
-        return _refuse(request, 404, f"There is nothing at {path}. docs/reference/http-api.md has all addresses.")
+        return _refuse(
+            request,
+            404,
+            f"Not found: {path}. Some routes exist only on the control socket; docs/reference/http-api.md lists all "
+            "routes.",
+        )
 
 
 NOTHING = _Nothing()
 
 
 class Answers(Resource):
-    """One address of the API.
+    """One API endpoint.
 
     Args:
-        methods: the functions that answer, by the method of HTTP.
-        has_names: whether all of them take names behind the address. Otherwise only DELETE does, as in
-            `DELETE /api/bans/192.0.2.7`.
+        methods: The handlers, by HTTP method.
+        has_names: Whether every method accepts further path segments. Otherwise only DELETE does, as in `DELETE
+            /api/bans/192.0.2.7`.
 
     Attributes:
-        check: validates each request before it is answered. Raises WrongRequest.
+        check: Validates each request before its handler runs. Raises BadRequest.
     """
 
     isLeaf = True
@@ -116,17 +121,19 @@ class Answers(Resource):
         self._methods = {name.encode(): answer for name, answer in methods.items()}
 
     def render(self, request: Request) -> Any:
-        """Answer at once, or when the coroutine is done. If the client goes away, the coroutine is cancelled."""
+        """Run the handler and respond when it finishes. A coroutine is cancelled if the client disconnects."""
         if not (self._has_names or request.method == b"DELETE") and any(request.postpath or ()):
             return NOTHING.render(request)
         answer = self._methods.get(request.method)
         if answer is None:
             request.setHeader(b"Allow", b", ".join(self._methods))
-            return _refuse(request, 405, f"This address knows {', '.join(map(bytes.decode, self._methods))} only.")
+            return _refuse(
+                request, 405, f"Method not allowed. This route supports {', '.join(map(bytes.decode, self._methods))}."
+            )
         try:
             self.check(request)
             result = answer(request)
-        except Exception:  # noqa: BLE001  # told to whoever asks, and logged where it is ours
+        except Exception:  # noqa: BLE001  # sent to the client, and logged if unexpected
             return _explain(request, Failure())
         if result is NOT_DONE_YET:
             return result
@@ -139,7 +146,7 @@ class Answers(Resource):
         waiting.addCallback(lambda value: value if isinstance(value, bytes) else write_json(request, value))
         waiting.addErrback(lambda failure: _explain(request, failure))
         waiting.addCallback(lambda body: _finish(request, body))
-        waiting.addErrback(lambda failure: log_of(request).failure("An answer was not sent", failure))
+        waiting.addErrback(lambda failure: log_of(request).failure("Failed to send an HTTP response", failure))
         return NOT_DONE_YET
 
 
@@ -157,7 +164,7 @@ def _finish(request: Request, body: bytes | None) -> None:
 
 
 def write_json(request: Request, value: object) -> bytes:
-    """Set the headers of an answer in JSON, and return its body."""
+    """Set the headers of a JSON response and return its body."""
     request.setHeader(b"Content-Type", b"application/json")
     request.setHeader(b"Cache-Control", b"no-store")
     request.setHeader(b"X-Content-Type-Options", b"nosniff")
@@ -170,10 +177,9 @@ _EVENTS = b"text/event-stream"
 
 
 def begin_events(request: Request) -> None:
-    """Set the headers of an answer that is a stream of server-sent events.
+    """Set the headers of a server-sent event stream.
 
-    nginx, and what is built on it, collects some kilobytes of an answer before it passes them on, unless
-    X-Accel-Buffering says no.
+    X-Accel-Buffering stops nginx and its derivatives from buffering several kilobytes before forwarding them.
     """
     request.setHeader(b"Content-Type", _EVENTS)
     request.setHeader(b"Cache-Control", b"no-store")
@@ -182,7 +188,7 @@ def begin_events(request: Request) -> None:
 
 
 def is_stream(request: Request) -> bool:
-    """Whether the answer is a stream of server-sent events, which has no end of its own."""
+    """Return whether the response is an open-ended stream of server-sent events."""
     return request.responseHeaders.getRawHeaders(b"Content-Type") == [_EVENTS]
 
 
@@ -192,33 +198,33 @@ def _refuse(request: Request, status: int, text: str, **more: bool) -> bytes:
 
 
 def _explain(request: Request, failure: Failure) -> bytes | None:
-    """The answer to a request that has failed; None if the client is gone."""
+    """Return the error response for a failed request, or None if the client has disconnected."""
     if failure.check(CancelledError):
         return None
     for kind, status in _STATUS:
         if failure.check(kind):
             return _refuse(request, status, str(failure.value), **_PASSING.get(kind, {}))
-    log_of(request).failure("A request could not be answered", failure)
-    return _refuse(request, 500, "This is a fault of the peer; its log says more.")
+    log_of(request).failure("Unhandled error in an HTTP request", failure)
+    return _refuse(request, 500, "Internal error. See the peer's log for details.")
 
 
 def read_body(request: Request, kind: type[T]) -> T:
-    """The body of a request, which has to be JSON of this type. Raises WrongRequest.
+    """Decode the JSON body of a request as the given type. Raises BadRequest.
 
-    A page of another site can make a browser send forms and text, but not JSON.
+    Requiring JSON prevents CSRF: another site can make a browser send forms and plain text, but not JSON.
     """
     said = request.getHeader("content-type") or ""
     if said.partition(";")[0].strip().lower() != "application/json":
-        raise WrongRequest("Send JSON, and say so: Content-Type: application/json.")
+        raise WrongRequest("The body must be JSON, with the header Content-Type: application/json.")
     assert request.content is not None
     try:
         return msgspec.json.decode(request.content.read(), type=kind)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        raise WrongRequest(f"The request is not as it has to be: {error}.") from None
+        raise WrongRequest(f"Invalid request body: {error}.") from None
 
 
 def argument(request: Request, name: str) -> str | None:
-    """The value of a parameter behind the `?` of an address; None if it is absent. Raises WrongRequest."""
+    """Return the value of a query parameter, or None if it is absent. Raises BadRequest."""
     values = request.args.get(name.encode())
     if not values:
         return None
@@ -227,11 +233,11 @@ def argument(request: Request, name: str) -> str | None:
     try:
         return str(values[0], "utf-8")
     except UnicodeDecodeError:
-        raise WrongRequest(f"{name} is not written in UTF-8.") from None
+        raise WrongRequest(f"The query parameter {name} is not valid UTF-8.") from None
 
 
 def flag(request: Request, name: str) -> bool:
-    """Read a boolean query parameter, such as `own=1` or `own=true`; False if it is absent. Raises WrongRequest."""
+    """Read a boolean query parameter, such as `own=1` or `own=true`; False if it is absent. Raises BadRequest."""
     value = argument(request, name)
     if value is None:
         return False

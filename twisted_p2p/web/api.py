@@ -1,4 +1,4 @@
-"""The HTTP API: which address gives which answer. docs/reference/http-api.md describes it for users."""
+"""The routing table of the HTTP API, which docs/reference/http-api.md documents for users."""
 
 from __future__ import annotations
 
@@ -22,12 +22,12 @@ from twisted_p2p.web.stream import stream
 
 
 def make_api(overview: Overview, owner: Owner | None = None) -> Resource:
-    """The resource `/api`.
+    """Build the `/api` resource.
 
-    It does not check who asks. The permissions of the control socket do that, or the guard of the web page.
+    It does no authentication; that is left to the control socket's file permissions or the web page's guard.
 
     Args:
-        owner: adds the requests that only the owner of the peer may send: reload, leave, bans, and files on its disk.
+        owner: Adds the routes reserved for the peer's owner: reload, leave, bans, invitations and files.
     """
     api, pending = Place(), PendingBytes()
     answers = {
@@ -50,7 +50,7 @@ def make_api(overview: Overview, owner: Owner | None = None) -> Resource:
 
 
 def make_root(overview: Overview, owner: Owner | None = None) -> Resource:
-    """The resource `/`, with everything that a peer answers by HTTP."""
+    """Build the root resource, with the API, the metrics and the health probes."""
     root = Place()
     root.putChild(b"api", make_api(overview, owner))
     root.putChild(b"metrics", Answers({"GET": lambda request: metrics.answer(overview.findings, request)}))
@@ -60,7 +60,7 @@ def make_root(overview: Overview, owner: Owner | None = None) -> Resource:
 
 
 def _readiness(overview: Overview, request: Request) -> dict[str, Any]:
-    """Answer 200 if the peer is in its network, and has had all messages at least once since its start; else 503."""
+    """Respond with 200 if the peer has joined and has caught up at least once since it started, or else with 503."""
     is_ready = overview.findings.is_ready
     if not is_ready:
         request.setResponseCode(503)

@@ -1,4 +1,4 @@
-"""Limits the connections to the port of the web page."""
+"""Limits the number of concurrent connections to the web port."""
 
 from __future__ import annotations
 
@@ -9,10 +9,12 @@ from twisted.protocols.policies import ProtocolWrapper, WrappingFactory
 from twisted_p2p.web.server import QuietSite
 
 CONNECTIONS_MAX = 100
-"""Connections that are served at the same time. A browser opens up to six. Without a limit, clients could use up the
-descriptors that the peer needs for files and links."""
+"""The maximum number of connections served at once. A browser opens up to six.
+
+Without a limit, clients could exhaust the descriptors that the peer needs for files and links.
+"""
 EXCESS_MAX = 50
-"""Further connections that are kept briefly, to get status 503 or to check the peer's health."""
+"""The number of additional connections that are accepted briefly, to send a 503 or serve a health probe."""
 
 
 class Bounded(WrappingFactory):
@@ -26,7 +28,7 @@ class Bounded(WrappingFactory):
         self._excess: dict[ProtocolWrapper, None] = {}
 
     def buildProtocol(self, address: Any) -> ProtocolWrapper:
-        """Called for each new connection."""
+        """Wrap a new connection, and mark it as excess if the limit has been reached."""
         made: Any = super().buildProtocol(address)
         if len(self._served) < CONNECTIONS_MAX:
             self._served.add(made)
@@ -41,7 +43,7 @@ class Bounded(WrappingFactory):
         return wrapper
 
     def unregisterProtocol(self, p: ProtocolWrapper) -> None:
-        """Called when a connection has ended."""
+        """Release the slot of a closed connection."""
         super().unregisterProtocol(p)
         self._served.discard(p)
         self._excess.pop(p, None)

@@ -1,4 +1,4 @@
-"""The control socket in a peer's folder, by which the command `p2p` talks to the peer. Only its owner can use it."""
+"""The owner-only control socket through which the `p2p` command reaches a peer."""
 
 from __future__ import annotations
 
@@ -39,15 +39,15 @@ _TRIES = 100
 
 
 class ControlSocket:
-    """Serves the API on a socket, and puts a link to it where the command `p2p` looks for running peers.
+    """Serves the API on a Unix socket, and registers the peer where the `p2p` command looks for running peers.
 
-    Where the system or the file system has no Unix sockets, it listens on a loopback port that requires a token. If
-    that fails too, for example because the disk is full, the peer logs the error and runs without a control socket.
+    If the platform or file system lacks Unix sockets, it listens on a loopback port that requires a token. If that also
+    fails, for example on a full disk, the peer logs the error and runs without a control socket.
 
     Args:
-        reactor: to listen on.
-        owner: acts on the peer. A peer without a data directory gets a folder for the socket in `running`.
-        running: the folder with the links to running peers; None means that of this user.
+        owner: Handles the administrative requests.
+        running: The registry of running peers; None selects the current user's. A peer without a data directory gets a
+            folder for its socket there.
     """
 
     log = Logger()
@@ -61,20 +61,22 @@ class ControlSocket:
         self._open = contextlib.ExitStack()
 
     def start(self, name: str) -> None:
-        """Listen on the socket, and make the link, which has the name NETWORK-PORT. Never raises."""
+        """Listen on the socket, and create the registry entry `name` (NETWORK-PORT). Never raises."""
         self._owner.overview.start()
         try:
             entry = self._enter(name)
             folder = self._data_dir or entry
             if folder is None:
                 return
-            # A peer that was killed has left its socket. No other process uses this folder.
+            # Remove any socket left by a killed peer. No other process uses this folder.
             (folder / SOCKET).unlink(missing_ok=True)
             self._port = self._listen(folder)
         except (OSError, RuntimeError, CannotListenError) as error:
             self._leave()
             why = getattr(error, "socketError", error)
-            self.log.warn("The command p2p can't reach this peer: no control socket ({error}).", error=why)
+            self.log.warn(
+                "Cannot create the control socket ({error}), so the p2p command cannot reach this peer.", error=why
+            )
 
     def _listen(self, folder: Path) -> Any:
         if takes_socket(folder):
@@ -82,14 +84,14 @@ class ControlSocket:
             try:
                 return self._reactor.listenUNIX(address, QuietSite(self._root, self._reactor), mode=0o600)
             except CannotListenError:
-                # The file system has no sockets. FUSE exFAT leaves a regular file behind.
+                # The file system does not support sockets. FUSE exFAT leaves a regular file behind.
                 (folder / SOCKET).unlink(missing_ok=True)
         if not _keeps_secrets(folder):
             # The token gives access to all files of this user, through `p2p share`.
             folder = private_port_folder(folder)
             disk.make_folder(folder)
             self._open.callback(remove_entry, folder)
-        # Anybody on this machine can connect to a port, so a token is needed. It is in a file of the folder.
+        # Any local user can connect to a TCP port, so require a token, which is stored in the port file.
         token = secrets.token_urlsafe(24)
         site = QuietSite(Guarded(self._root, Guard(token)), self._reactor)
         port = self._reactor.listenTCP(0, bounded(site, self._reactor), interface=HOST)
@@ -101,12 +103,12 @@ class ControlSocket:
         return port
 
     def _enter(self, name: str) -> Path | None:
-        """Make the link in the folder of running peers, or a folder there for a peer without a data directory."""
+        """Create the registry entry: a link to the data directory, or a new folder if the peer has none."""
         try:
             running = self._running or running_folder()
             disk.make_folder(running)
         except (OSError, RuntimeError):
-            # The user of a service may have no home. Then `p2p` needs the option --data-dir.
+            # A service account may have no home directory. `p2p` then needs --data-dir.
             return None
         for number in range(1, _TRIES):
             entry = running / (name if number == 1 else f"{name}.{number}")
@@ -130,17 +132,17 @@ class ControlSocket:
         return self._data_dir is not None and folder_of(entry) == self._data_dir.resolve()
 
     def stop(self) -> Deferred[None]:
-        """Answer those who wait until the peer has left, close the socket, and remove the link."""
+        """Respond to pending leave requests, close the socket, and remove the registry entry."""
         return Deferred.fromCoroutine(self._stop())
 
     async def _stop(self) -> None:
         self._owner.has_left()
         port, self._port = self._port, None
         if port is not None:
-            # The last answers are written in the next two turns of the event loop.
+            # The last responses need two more reactor turns to be written.
             for _ in range(2):
                 await deferLater(self._reactor, 0)
-            # This fails if somebody has removed the file of the socket.
+            # This fails if the socket file has been removed.
             with contextlib.suppress(OSError):
                 await maybeDeferred(port.stopListening)
         self._leave()

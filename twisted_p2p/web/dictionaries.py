@@ -1,4 +1,4 @@
-"""Answers requests about the dictionaries that all peers share: `/api/dictionaries/NAME/KEY`."""
+"""The HTTP routes for shared dictionaries: `/api/dictionaries/NAME/KEY`."""
 
 from __future__ import annotations
 
@@ -28,16 +28,16 @@ from twisted_p2p.web.answers import Answers, WrongRequest, begin_events, flag, r
 from twisted_p2p.web.stream import PULSE
 
 PATIENCE = 10.0
-"""Seconds for which a request waits for a dictionary to become complete."""
+"""Seconds that a request waits for a dictionary to finish synchronising."""
 MEMBERS_MAX = 100
-"""Unknown or skipped members that a response lists."""
+"""The maximum number of unknown or skipped members that a response lists."""
 _CHUNK = 65_536
-"""Bytes of a dictionary that are written at once."""
+"""The number of bytes of a dictionary to write at once."""
 _encode = msgspec.json.encode
 
 
 def dictionary_routes(node: Node) -> dict[str, Answers]:
-    """What answers the requests, by its address below `/api`."""
+    """Return the dictionary endpoints, by their path below `/api`."""
     routes = _Routes(node)
     methods = {"GET": routes.get, "PUT": routes.set, "DELETE": routes.delete}
     return {"dictionaries": Answers(methods, has_names=True), "replicas": Answers({"DELETE": routes.remove})}
@@ -47,16 +47,16 @@ class _Routes:
     def __init__(self, node: Node) -> None:
         self._node = node
         self._awaited = WeakSet[Opened]()
-        """Dictionaries for which a request has waited. Writes and watches do not wait for them again."""
+        """Dictionaries that a request has already waited for. Writes and watches do not wait for them again."""
 
     async def get(self, request: Request) -> Any:
-        """All keys with their values, one value, or a stream of changes; without a name, the dictionaries."""
+        """Return a dictionary, one value or a stream of changes. Without a name, list the dictionaries."""
         name, key = _names_of(request)
         is_watch, is_partial = flag(request, "watch"), flag(request, "partial")
         if is_watch and (key or not name):
             raise WrongRequest("Only a whole dictionary can be watched: GET /api/dictionaries/NAME?watch=1.")
         if flag(request, "deleted") and not is_watch:
-            raise WrongRequest("The query parameter deleted needs watch=1.")
+            raise WrongRequest("The query parameter deleted requires watch=1.")
         if is_partial and (is_watch or not name):
             raise WrongRequest("The query parameter partial is only for reading a dictionary or one of its keys.")
         if key and not name:
@@ -74,10 +74,10 @@ class _Routes:
             return await _write_all(opened.replica, request)
 
     async def set(self, request: Request) -> dict[str, str]:
-        """Set a key. The answer has the id of the message, for `/api/receipts`."""
+        """Set a key. The response contains the message id, for use with `/api/receipts`."""
         name, key = _names_of(request)
         if not key:
-            raise WrongRequest("Say which key: PUT /api/dictionaries/NAME/KEY.")
+            raise WrongRequest("The key is missing: PUT /api/dictionaries/NAME/KEY.")
         value = read_body(request, object)
         async with self._borrow(name) as opened:
             await self._wait_once(opened)
@@ -87,7 +87,7 @@ class _Routes:
         """Delete a key."""
         name, key = _names_of(request)
         if not key:
-            raise WrongRequest("Say which key: DELETE /api/dictionaries/NAME/KEY.")
+            raise WrongRequest("The key is missing: DELETE /api/dictionaries/NAME/KEY.")
         async with self._borrow(name) as opened:
             there = NodeDictionary(opened)
             if key in there:
@@ -132,7 +132,7 @@ class _Routes:
         return None
 
     async def _wait_once(self, opened: Opened) -> None:
-        """Give a write the chance to replace the current value. It also works while this peer is cut off."""
+        """Wait once for synchronisation, so that a write supersedes the current value. Proceed during a partition."""
         if opened not in self._awaited:
             await self._wait(opened)
 
@@ -159,11 +159,11 @@ def _list_dictionaries(node: Node) -> list[dict[str, Any]]:
 
 
 def _names_of(request: Request) -> tuple[str, str]:
-    """The name of the dictionary and the key in an address; "" for what it does not have. Raises WrongRequest."""
+    """Return the dictionary name and key from the URL, with "" for a missing part. Raises BadRequest."""
     try:
         name, *key = [part.decode() for part in request.postpath or (b"",)]
     except UnicodeDecodeError:
-        raise WrongRequest("The address is not written in UTF-8.") from None
+        raise WrongRequest("The URL path is not valid UTF-8.") from None
     return name, "/".join(key)
 
 
@@ -175,7 +175,7 @@ def _value_of(there: NodeDictionary, key: str) -> Any:
 
 @implementer(IPushProducer)
 class _Flow:
-    """Writes to a client as fast as it reads."""
+    """Tracks a client's backpressure, so that a response is written only as fast as the client reads it."""
 
     def __init__(self, request: Request) -> None:
         self._request, self._waiting = request, list[Callable[[], object]]()
@@ -183,40 +183,40 @@ class _Flow:
         request.registerProducer(self, True)
 
     def when_ready(self, function: Callable[[], object]) -> None:
-        """Call a function once the client can take more."""
+        """Call `function` once the client can accept more data."""
         if self.is_paused:
             self._waiting.append(function)
         else:
             function()
 
     def ready(self) -> Deferred[None]:
-        """Fires once the client can take more."""
+        """Return a Deferred that fires once the client can accept more data."""
         ready: Deferred[None] = Deferred()
         self.when_ready(lambda: None if ready.called else ready.callback(None))
         return ready
 
     def pauseProducing(self) -> None:
-        """Called when the client reads more slowly than we write."""
+        """Stop writing, because the transport's buffer is full."""
         self.is_paused = True
 
     def resumeProducing(self) -> None:
-        """Called when the client can take more."""
+        """Resume writing, and run the waiting functions."""
         self.is_paused = False
         waiting, self._waiting = self._waiting, []
         for function in waiting:
             self.when_ready(function)
 
     def stopProducing(self) -> None:
-        """Do nothing: the request is cancelled when its client goes away."""
+        """Do nothing, because the request is cancelled when its client disconnects."""
 
 
 async def _write_all(replica: Replica, request: Request) -> bytes:
-    """Write all keys with their values as one JSON object, some at a time: there may be hundreds of megabytes."""
+    """Stream a dictionary as one JSON object. It is written in chunks, because it may be hundreds of megabytes."""
     request.setHeader(b"Content-Type", b"application/json")
     request.setHeader(b"Cache-Control", b"no-store")
     request.setHeader(b"X-Content-Type-Options", b"nosniff")
     flow, chunk, comma = _Flow(request), bytearray(b"{"), b""
-    for key in replica.entries.keys():  # noqa: SIM118  # this is no dict
+    for key in replica.entries.keys():  # noqa: SIM118  # not a dict
         if value := replica.entries.value(key):
             chunk += b"%b%b:%b" % (comma, _encode(key), value)
             comma = b","
@@ -231,7 +231,7 @@ async def _write_all(replica: Replica, request: Request) -> bytes:
 
 
 async def _watch(replica: Replica, request: Request) -> bytes:
-    """Send all keys as server-sent events, and then each change, until the client goes away.
+    """Send all keys as server-sent events, and then each change, until the client disconnects.
 
     A client that reconnects also gets the deleted keys, because it may have missed their deletion.
     """

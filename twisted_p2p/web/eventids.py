@@ -1,6 +1,6 @@
-"""The ids of server-sent events. By the last one, a client that connects again says what it has had, and of which log.
+"""Server-sent event ids, which tell the peer how far a reconnecting client has read, and in which log.
 
-An id has only digits, as a cursor has: a program may have stored it as a number.
+Like a cursor, an id consists only of digits, because a client may store it as a number.
 """
 
 from __future__ import annotations
@@ -10,18 +10,19 @@ import attrs
 from twisted_p2p.nodes.node import Node
 
 _CURSOR, _DATE, _LOG = 16, 13, 8
-"""How many digits a cursor has, a date in ms since 1970, and the number of a log."""
+"""The widths in digits of the cursor, the Unix time in milliseconds, and the log number."""
 
 
 @attrs.frozen
 class EventId:
-    """What a client has had.
+    """A client's position in the event stream.
 
     Attributes:
-        cursor: how far it has read the log.
-        log: the number of the log; None: the client has sent only a cursor.
-        date: when it was told this, in ms since 1970.
-        is_live: it goes on after another log, so it gets nothing from before this peer joined: it may have had that.
+        cursor: How far the client has read the log.
+        log: The log number, or None if the client sent only a cursor.
+        date: When the id was issued, as Unix time in milliseconds.
+        is_live: The client has switched over from another log. Messages from before this peer joined are skipped,
+            because the client may already have them.
     """
 
     cursor: int
@@ -31,7 +32,7 @@ class EventId:
 
     @classmethod
     def read(cls, text: str) -> EventId | None:
-        """Read an id, or a cursor alone; None if it is neither."""
+        """Parse an id or a bare cursor. Return None if the text is neither."""
         if not (text.isascii() and text.isdigit()):
             return None
         if len(text) <= _CURSOR:
@@ -46,7 +47,7 @@ class EventId:
 
 
 def log_number(node: Node) -> int:
-    """A number for the log of a node. Another peer, or the same one with a new log, has another number."""
+    """Return a number that identifies a node's log. It differs for another peer, and for a new log of the same peer."""
     begun: int = node.shell.core.lives.begun
     number: int = (int(node.peer[:16], 16) + begun) % 10**_LOG
     return number

@@ -1,4 +1,4 @@
-"""Shares and fetches files on the machine of the peer, as its owner asks."""
+"""The owner-only HTTP routes that share and download files on the peer's machine."""
 
 from __future__ import annotations
 
@@ -28,11 +28,11 @@ from twisted_p2p.web.reports import Reports
 
 
 class Shared(msgspec.Struct, forbid_unknown_fields=True):
-    """A request to offer a file, which the peer's process must be able to read.
+    """The body of `POST /api/files`. The peer's process must be able to read the file.
 
     Attributes:
-        path: from / on.
-        topic: broadcast what it is called, about this topic; None: tell nobody.
+        path: The absolute path.
+        topic: The topic on which to broadcast an announcement, or None for no announcement.
     """
 
     path: str
@@ -40,7 +40,7 @@ class Shared(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class Fetched(msgspec.Struct, forbid_unknown_fields=True):
-    """A request to fetch a file. `file` and `path` are as for `Node.fetch`."""
+    """The body of `POST /api/fetches`. `file` and `path` are as for `Node.fetch`."""
 
     file: Any
     path: str
@@ -49,7 +49,7 @@ class Fetched(msgspec.Struct, forbid_unknown_fields=True):
 
 
 def file_routes(node: Node) -> dict[str, Answers]:
-    """The resources for files, by their names below `/api`."""
+    """Return the file endpoints, by their path below `/api`."""
     return {
         "files": Answers(
             {
@@ -67,7 +67,7 @@ def _file_in_path(request: Request) -> str:
 
 
 async def share(node: Node, shared: Shared) -> Facts:
-    """Offer a file. Gives what others need to fetch it. Raises P2PError, ValueError."""
+    """Share a file and return the description that other peers need to fetch it. Raises P2PError, ValueError."""
     # An invalid topic must fail the request before the file is offered.
     read_topic(shared.topic)
     said = await node.share(shared.path)
@@ -77,15 +77,15 @@ async def share(node: Node, shared: Shared) -> Facts:
 
 
 def shared(node: Node, with_absent: bool = False) -> list[Facts]:
-    """The files that others can fetch from this peer, each with its path.
+    """Return the files that this peer shares, with their paths.
 
     Args:
-        with_absent: also those that are not there at the moment, marked as `absent`.
+        with_absent: Include files that are currently unavailable, marked as `absent`.
     """
     files = node.shared
     if with_absent:
         files = files + [listed(offer) | {"absent": True} for offer in node.serving.absent()]
-    # A path may have bytes that are no text. JSON can't carry them.
+    # A path may contain undecodable bytes, which JSON cannot represent.
     return [
         {name: value.encode(errors="replace").decode() if name == "path" else value for name, value in file.items()}
         for file in files
@@ -93,10 +93,10 @@ def shared(node: Node, with_absent: bool = False) -> list[Facts]:
 
 
 def _shown(node: Node, request: Request) -> Any:
-    """What this peer offers; or, if the request has `known` or `topic`, the files that it has heard of."""
+    """Return the shared files or, with the parameter `known` or `topic`, the matching announced files."""
     known, topic, with_absent = argument(request, "known"), argument(request, "topic"), flag(request, "absent")
     if (known is not None) + (topic is not None) + with_absent > 1:
-        raise WrongRequest("The query parameters known, topic and absent exclude each other: give one of them.")
+        raise WrongRequest("The query parameters known, topic and absent are mutually exclusive: give only one.")
     if known == "":
         raise WrongRequest("The query parameter known is empty: give a file name, or the first digits of an id.")
     if known is not None:
@@ -107,10 +107,10 @@ def _shown(node: Node, request: Request) -> Any:
 
 
 async def heard_of(node: Node, word: str) -> list[Facts]:
-    """Find files by id or name among those that this peer offers, and those that messages in its log announce.
+    """Search this peer's shared files, and the files announced in its log.
 
     Args:
-        word: the first digits of an id, or a name.
+        word: An id prefix or a file name.
     """
     found = {each["file"]: each for each in shared(node) if _is_meant(word, each["file"], each.get("name", ""))}
     names = dict[str, str]()
@@ -156,16 +156,16 @@ def _scan_announcements(node: Node, collect: Callable[[Message, Wanted], None]) 
 
 
 def unshare(node: Node, file: str) -> Facts:
-    """Stop offering a file. Raises NobodyCalled, ValueError."""
+    """Stop sharing a file. Raises NobodyCalled, ValueError."""
     if not node.unshare(file):
-        raise NobodyCalled(f"{file} is not shared. p2p share shows what is.")
+        raise NobodyCalled(f"{file} is not shared. Run p2p share to list the shared files.")
     return {"file": file}
 
 
 def fetch(node: Node, fetched: Fetched, request: Request) -> Any:
-    """Fetch a file, and report the progress by server-sent events. The last one has the `path`, or an `error`.
+    """Download a file and report the progress as server-sent events. The last event has `path` or `error`.
 
-    Whoever goes away gives it up; what has come stays for another time.
+    If the client disconnects, the download is cancelled, and the pieces received so far are kept for a retry.
     """
     reports = Reports(node.shell.clock, request)
 

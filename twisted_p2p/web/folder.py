@@ -1,4 +1,4 @@
-"""Serves a folder of the user's own web pages beside the page of the peer, so that they can use its API."""
+"""Serves the user's own web pages (`--web-folder`) from the same origin as the API."""
 
 from __future__ import annotations
 
@@ -22,24 +22,24 @@ from zope.interface import implementer
 from twisted_p2p.store.paths import AnyPath, full_path
 
 with warnings.catch_warnings():
-    # This module of Twisted uses names that Twisted has deprecated. With -W error, it could not be imported.
+    # This Twisted module uses deprecated Twisted names, so importing it would fail under -W error.
     warnings.simplefilter("ignore", DeprecationWarning)
     from twisted.web.static import File, getTypeAndEncoding
 
 OWN = "own"
 """The folder is served at /own/."""
 _TYPES = {".js": "text/javascript", ".mjs": "text/javascript", ".json": "application/json", ".wasm": "application/wasm"}
-"""Browsers refuse scripts and modules with other types, and the types that some systems know are wrong."""
+"""Overrides for MIME types that some systems get wrong. Browsers reject scripts and modules with other types."""
 _DECLARED_CHARSET = re.compile(rb"<meta[^>]*charset|^@charset", re.IGNORECASE)
 _SNIFF_BYTES = 65_536
 """How much of a text file is read to decide whether it is UTF-8."""
 
 
 def read_folder(path: AnyPath) -> str:
-    """The full path of a folder. Raises ValueError."""
+    """Return the absolute path of an existing folder. Raises ValueError."""
     folder = full_path(path)
     if not os.path.isdir(folder):
-        raise ValueError(f"There is no folder {folder}.")
+        raise ValueError(f"{folder} is not an existing folder.")
     return folder
 
 
@@ -50,7 +50,7 @@ def _entity_tag(status: os.stat_result) -> str:
 
 
 def _is_undeclared_utf8(path: str) -> bool:
-    """Whether a file begins as UTF-8 and declares no charset. A charset in the header would override its own."""
+    """Return whether a file starts as valid UTF-8 and declares no charset, which an HTTP charset would override."""
     try:
         with open(path, "rb") as file:
             start = file.read(_SNIFF_BYTES)
@@ -63,45 +63,45 @@ def _is_undeclared_utf8(path: str) -> bool:
 
 @implementer(IPushProducer)
 class _Sending:
-    """Sends a file, or parts of it, as fast as the client takes them.
+    """Adapts one of Twisted's static file producers into a push producer.
 
-    Twisted's own producers are driven by the reactor that belongs to the whole program. The peer of a `Network` has
-    another one. So a producer of Twisted gets this object for its request, and is driven by it.
+    Those pull producers are driven by the global reactor, but a `Network` runs its own reactor. This object therefore
+    stands in for the producer's request, and drives the producer itself.
     """
 
     def __init__(self, request: Request, chunks: Any) -> None:
-        """`chunks` is a producer of Twisted, which writes one chunk at each call of its `resumeProducing`."""
+        """`chunks` is a Twisted pull producer, which writes one chunk per call to `resumeProducing`."""
         self._request, self._chunks, self._is_paused = request, chunks, False
         self.write, self.finish, self.unregisterProducer = request.write, request.finish, request.unregisterProducer
 
     def start(self) -> None:
-        """Begin to send."""
+        """Start sending."""
         self._chunks.request = self
         self._chunks.start()
 
     def registerProducer(self, producer: Any, streaming: bool) -> None:
-        """Called by the producer of Twisted when it is ready. An earlier answer on this connection comes first."""
+        """Register with the real request, and write unless an earlier pipelined response is still being sent."""
         self._request.registerProducer(self, True)
         if not self._is_paused:
             self.resumeProducing()
 
     def resumeProducing(self) -> None:
-        """Write until the client has enough for now, or everything."""
+        """Write chunks until the transport pauses this producer or the file ends."""
         self._is_paused = False
         while self._chunks.request and not self._is_paused:
             self._chunks.resumeProducing()
 
     def pauseProducing(self) -> None:
-        """Called when the client reads more slowly."""
+        """Stop writing, because the transport's buffer is full."""
         self._is_paused = True
 
     def stopProducing(self) -> None:
-        """Called when the connection is lost: close the file."""
+        """Close the file, because the connection was lost."""
         self._chunks.stopProducing()
 
 
 class OwnFolder(File):
-    """Serves the files of a folder and of the folders in it, except hidden ones, and never a list of files."""
+    """Serves a folder tree, without hidden files or directory listings."""
 
     contentTypes = File.contentTypes | _TYPES
 
@@ -109,32 +109,32 @@ class OwnFolder(File):
         super().__init__(path, defaultType, *others)
 
     def getChild(self, path: bytes, request: Request) -> IResource:
-        """The file or folder of this name."""
+        """Return the child resource, or a 404 for a hidden or special file."""
         try:
             name = path.decode()
-            # Twisted takes "x/../.env", whose slashes were written as %2F, for the name ".env".
+            # Twisted would resolve "x/../.env", with its slashes encoded as %2F, to ".env".
             is_hidden = name.startswith(".") or name != os.path.basename(name)
         except UnicodeDecodeError:
             is_hidden = True
         found: IResource = notFound() if is_hidden else super().getChild(path, request)
-        # To open a named pipe would wait until somebody writes to it.
+        # Opening a named pipe would block until it has a writer.
         is_special = isinstance(found, File) and found.exists() and not (found.isfile() or found.isdir())
         return notFound() if is_special else found
 
     def makeProducer(self, request: Request, fileForReading: Any) -> _Sending:
-        """What sends the file, or the part of it that the browser wants."""
+        """Return a producer for the file or the requested range."""
         return _Sending(request, super().makeProducer(request, fileForReading))
 
     def directoryListing(self) -> IResource:
-        """Answer 404 for a folder without index.html, where Twisted would list its files."""
+        """Respond with 404 for a folder without index.html, instead of listing it."""
         return notFound()
 
     def redirect(self, request: Request) -> bytes:
-        """Send the browser from /own to /own/. The address is relative, so that this also works behind a proxy."""
+        """Redirect /own to /own/. The URL is relative, so that it also works behind a proxy."""
         return redirectTo(f"./{quote((request.prepath or [b''])[-1], safe='')}/".encode(), request)
 
     def render_GET(self, request: Request) -> Any:
-        """Send the file. Its author decides which scripts it runs. Browsers ask each time whether it has changed."""
+        """Send the file, without restricting its scripts. Browsers must revalidate it on every use."""
         request.setHeader("Content-Security-Policy", "frame-ancestors 'none'")
         request.setHeader("Cache-Control", "no-cache")
         if self.isfile():
@@ -152,7 +152,7 @@ class OwnFolder(File):
         """Set the ETag, and return whether the client's cached copy has the same one. Raises OSError."""
         tag = _entity_tag(os.stat(self.path))
         request.setHeader("ETag", tag)
-        # Twisted would answer 304 for any older file, such as that of another folder that is now served at this port.
+        # Twisted would return 304 for any older file, including a file from a different folder served on this port.
         request.requestHeaders.removeHeader("If-Modified-Since")
         if request.getHeader("If-Range") not in (None, tag):
             request.requestHeaders.removeHeader("Range")

@@ -1,4 +1,4 @@
-"""Decides who may send HTTP requests to this peer: its own page and programs, but no other page in the same browser."""
+"""Access control for the web port: token authentication, CORS, and defences against CSRF and DNS rebinding."""
 
 from __future__ import annotations
 
@@ -30,28 +30,28 @@ HEADERS = {
     "X-Content-Type-Options": "nosniff",
     "X-Frame-Options": "DENY",
 }
-"""Headers of every answer. By them a browser runs only the scripts of the page, and shows it in no frame."""
+"""Security headers for every response. They restrict the page to its own scripts and forbid framing."""
 
 
 @attrs.frozen
 class Refusal:
-    """Why a request is not answered."""
+    """The HTTP status and message for a refused request."""
 
     status: int
     text: str
 
 
-_FOREIGN = Refusal(403, "A page of another site can't ask this peer, unless --web-origin permits that site.")
+_FOREIGN = Refusal(403, "Cross-origin requests are refused. Allow the site with --web-origin.")
 _PREFLIGHT = {
     "Access-Control-Allow-Methods": "GET, POST, PUT, DELETE",
     "Access-Control-Allow-Headers": "Content-Type, Authorization, P2P-Token, Last-Event-ID",
     "Access-Control-Max-Age": "600",
 }
-"""Headers of the answer to the question that a browser sends before a request from another site (CORS preflight)."""
+"""The headers of a CORS preflight response."""
 
 
 def host_of(authority: str) -> str:
-    """The host in HOST[:PORT], without the brackets of IPv6; "" if the text is not valid."""
+    """Return the host in HOST[:PORT], without IPv6 brackets, or "" if the text is invalid."""
     try:
         parts = urlsplit(f"//{authority}")
         return parts.hostname or "" if parts.netloc == authority and not parts.username else ""
@@ -60,7 +60,7 @@ def host_of(authority: str) -> str:
 
 
 def site_of(origin: str) -> str | None:
-    """HOST[:PORT] of the header Origin, in lower case; None if there is none, as in the origin "null"."""
+    """Return the lower-case HOST[:PORT] of an Origin header, or None if it has none, as in the origin "null"."""
     try:
         return urlsplit(origin).netloc.lower() or None
     except ValueError:
@@ -68,28 +68,28 @@ def site_of(origin: str) -> str | None:
 
 
 def read_origins(texts: Iterable[str]) -> list[str]:
-    """The origins of several sites, or of one that is given as a text; see `read_origin`."""
+    """Normalise several origins, or a single origin given as a string; see `read_origin`."""
     return [read_origin(text) for text in ([texts] if isinstance(texts, str) else texts)]
 
 
 def read_origin(text: str) -> str:
-    """The origin of a site, spelt as browsers send it, from its address. Raises BadAddress."""
+    """Normalise a URL to an origin in the form that browsers send. Raises BadAddress."""
     text = text.strip()
     if text == "*":
-        raise BadAddress("* would let every page that you visit read and send messages: name a site.")
+        raise BadAddress("* would let every page that you visit read and send messages. Give a specific origin.")
     try:
         parts = urlsplit(text)
         host, port = parts.hostname, parts.port
     except ValueError:
         host, port, parts = None, None, urlsplit("")
     if parts.scheme not in ("http", "https") or not host or parts.username is not None:
-        raise BadAddress(f"{readable(text)!r} is no site: write it as in a browser, like http://localhost:3000.")
+        raise BadAddress(f"{readable(text)!r} is not a valid origin. Example: http://localhost:3000.")
     usual = 443 if parts.scheme == "https" else 80
     return f"{parts.scheme}://{address_text(read_host(host), port or usual).removesuffix(f':{usual}')}"
 
 
 def is_loopback(host: str) -> bool:
-    """Whether this host always means the own machine. A name server can give any other name that meaning."""
+    """Return whether a host always refers to this machine. Names other than localhost depend on DNS, so they do not."""
     if host == "localhost":
         return True
     try:
@@ -100,49 +100,48 @@ def is_loopback(host: str) -> bool:
 
 @attrs.frozen
 class Guard:
-    """The rules of one page.
+    """The access rules of one web port.
 
     Attributes:
-        token: needed for each request to the API. "" means that only this machine reaches the page, and that everybody
-            on it may use the API. The files of the page and the metrics need no token, since they have no secrets.
-        origins: other sites whose pages may use the API, as browsers write them: "https://HOST:PORT".
+        token: Required for every API request. "" means that the port is reachable only from this machine, and that
+            every local user may use the API. Static files and metrics hold no secrets and need no token.
+        origins: Other origins whose pages may use the API, in the form "https://HOST:PORT".
     """
 
     token: str = attrs.field(default="", repr=False)
     origins: frozenset[str] = frozenset()
 
     def judge(self, request: Request, path: bytes) -> Refusal | None:
-        """Why this request is refused; None if it is permitted.
+        """Return the reason to refuse a request, or None if it is allowed.
 
         Args:
-            path: the first part of the path, such as b"api".
+            path: The first path segment, such as b"api".
         """
         authority = request.getHeader("host") or ""
-        # The owner of another site can have its name lead to this machine (DNS rebinding). The browser then sends that
-        # name as Host. With a token any name is fine, because such a page does not know the token.
+        # In a DNS rebinding attack, another site's name resolves to this machine, and the browser sends that name as
+        # Host. With a token any name is safe, because the attacking page does not know the token.
         if not host_of(authority) or not (self.token or is_loopback(host_of(authority))):
-            return Refusal(403, f"Ask for this page at localhost or 127.0.0.1, and not at {authority[:100]!r}.")
+            return Refusal(403, f"The host {authority[:100]!r} is not allowed. Use localhost or 127.0.0.1.")
         if not self.permits(request) and self._is_foreign(request, path, authority.lower()):
             return _FOREIGN
         if request.method not in _READS and not self._is_json(request):
-            return Refusal(415, "Send JSON, and say so: Content-Type: application/json.")
+            return Refusal(415, "The body must be JSON, with the header Content-Type: application/json.")
         if path == b"api" and self.token and not self._has_token(request):
-            return Refusal(401, "This needs the token of the page, as a header: P2P-Token: TOKEN.")
+            return Refusal(401, "The access token is missing or wrong. Send it in the header P2P-Token: TOKEN.")
         return None
 
     def permits(self, request: Request) -> bool:
-        """Whether this request comes from a page of another site that is permitted."""
+        """Return whether the request comes from an allowed foreign origin."""
         return request.getHeader("origin") in self.origins
 
     def _is_foreign(self, request: Request, path: bytes, authority: str) -> bool:
-        """Whether a page of another site has sent this request.
+        """Return whether a page of another origin sent the request.
 
-        Browsers say so in Sec-Fetch-Site, but only on encrypted connections and on this machine. They name the origin
-        of the page in each request that could change something.
+        Browsers send Sec-Fetch-Site only over HTTPS and to localhost. They send Origin with every request that could
+        change state.
 
         Args:
-            authority: the header Host. A proxy in front of the page may have put another name there, or have left out
-                the port.
+            authority: The Host header. A reverse proxy may have replaced the name or omitted the port.
         """
         origin, said = request.getHeader("origin"), request.getHeader("sec-fetch-site")
         if said not in (None, "same-origin", "none") and path == b"api":
@@ -154,14 +153,14 @@ class Guard:
         return site != authority and not (self.token and site and not has_port and host_of(site) == host_of(authority))
 
     def _is_json(self, request: Request) -> bool:
-        """Whether the body is JSON. Pages of other sites can make a browser send forms and plain text, but not JSON."""
+        """Return whether the body is JSON. Other sites can make a browser send forms and plain text, but not JSON."""
         said = request.getHeader("content-type") or ""
         return said.partition(";")[0].strip().lower() == "application/json" or request.method == b"DELETE"
 
     def _has_token(self, request: Request) -> bool:
-        """Whether the request has the token, in the header P2P-Token, or in Authorization.
+        """Return whether the request has the token in the P2P-Token or Authorization header.
 
-        A proxy in front of the page may need Authorization for its own password.
+        Both are accepted because a reverse proxy may need Authorization for its own credentials.
         """
         scheme, _, given = (request.getHeader("authorization") or "").partition(" ")
         tokens = [request.getHeader("p2p-token") or "", given if scheme.lower() == "bearer" else ""]
@@ -170,11 +169,7 @@ class Guard:
 
 @implementer(IResource)
 class Guarded:
-    """Serves resources to those whom a guard permits.
-
-    Args:
-        root: the resource that is served.
-    """
+    """Wraps the resource `root`, and serves only the requests that `guard` allows."""
 
     isLeaf = False
 
@@ -182,7 +177,7 @@ class Guarded:
         self._root, self._guard = root, guard
 
     def getChildWithDefault(self, path: bytes, request: Request) -> IResource:
-        """The resource at this path, or one that refuses the request."""
+        """Return the child resource, or a resource that refuses the request."""
         for name, value in HEADERS.items():
             request.setHeader(name, value)
         if self._guard.origins:
@@ -198,21 +193,21 @@ class Guarded:
         return child
 
     def putChild(self, path: bytes, child: IResource) -> None:
-        """Serve one more resource."""
+        """Add a child to the wrapped resource."""
         self._root.putChild(path, child)
 
     def render(self, request: Request) -> bytes:
-        """Answer 404. Twisted never calls this, because every path has a first part, which may be empty."""
-        return Refused(Refusal(404, "There is nothing here.")).render(request)
+        """Respond with 404. Twisted never calls this, because every path has a first segment, even if it is empty."""
+        return Refused(Refusal(404, "Not found.")).render(request)
 
 
 class Preflight(Resource):
-    """Tells a browser which requests the pages of a permitted site may send. The requests themselves are judged."""
+    """Responds to CORS preflight requests from allowed origins. The actual requests are still checked."""
 
     isLeaf = True
 
     def render(self, request: Request) -> bytes:
-        """Send the headers, and no body."""
+        """Send the CORS headers with an empty body."""
         request.setResponseCode(204)
         for name, value in _PREFLIGHT.items():
             request.setHeader(name, value)
@@ -220,7 +215,7 @@ class Preflight(Resource):
 
 
 class Refused(Resource):
-    """Refuses any request, for the given reason."""
+    """Responds to every request with the given refusal."""
 
     isLeaf = True
 
@@ -229,7 +224,7 @@ class Refused(Resource):
         self._refusal = refusal
 
     def render(self, request: Request) -> bytes:
-        """The reason in JSON."""
+        """Send the refusal as JSON."""
         request.setResponseCode(self._refusal.status)
         if self._refusal.status == 401:
             request.setHeader("WWW-Authenticate", "Bearer")

@@ -1,4 +1,4 @@
-"""Answers the requests `POST /api/messages` and `POST /api/questions`."""
+"""Handles `POST /api/messages` and `POST /api/questions`."""
 
 from __future__ import annotations
 
@@ -22,14 +22,14 @@ from twisted_p2p.web.monitor.overview import Facts, Overview
 PATIENCE = 10.0
 """Seconds to wait for receipts, if the request has no `timeout`."""
 VALUES_MAX = 100_000
-"""The most messages in one request."""
+"""The maximum number of messages in one request."""
 PENDING_BYTES_MAX = 64 * 1024 * 1024
-"""The most bytes of messages that wait to be sent, for all requests together, as `Prepared.size` counts them."""
+"""The limit on unsent message bytes across all requests, as counted by `Prepared.size`."""
 
 _SLICE = 1_000
-"""Direct messages that are handed to the node at once. Each takes about 1 KB there."""
+"""The number of direct messages passed to the node at once. Each takes about 1 KB there."""
 _AT_ONCE = 0.05
-"""The shortest wait for receipts, in seconds. Within it the peer finds out which peers should get the message."""
+"""The minimum wait for receipts, in seconds. The peer needs this time to determine the recipients."""
 
 T = TypeVar("T")
 
@@ -38,11 +38,12 @@ class Said(msgspec.Struct, forbid_unknown_fields=True):
     """The body of `POST /api/messages`.
 
     Attributes:
-        value: a message, any JSON value.
-        values: several messages, in this order. A request has either `value` or `values`.
-        to: the nick, id or address of the one peer that gets them; if it is absent, all peers get them.
-        wait: when to answer: "" once the message is sent, "one" once another peer has it, "all" once all peers have it.
-        timeout: answer after so many seconds in any case.
+        value: One message, which may be any JSON value.
+        values: Several messages, in order. A request has either `value` or `values`.
+        to: The nickname, id or address of a single recipient. If absent, the messages are broadcast.
+        wait: When to respond: "" once the message is sent, "one" once another peer has it, "all" once all peers have
+            it.
+        timeout: Seconds after which to respond regardless.
     """
 
     value: Any = UNSET
@@ -54,7 +55,7 @@ class Said(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class Asked(msgspec.Struct, forbid_unknown_fields=True):
-    """The body of `POST /api/questions`; `to` is the one peer that is asked; if it is absent, all are."""
+    """The body of `POST /api/questions`. `to` selects one peer; if it is absent, the request goes to all peers."""
 
     value: Any = None
     topic: str = ""
@@ -64,7 +65,7 @@ class Asked(msgspec.Struct, forbid_unknown_fields=True):
 
 @attrs.define
 class PendingBytes:
-    """Counts the messages that requests have handed over and the network has not taken yet."""
+    """Limits the total size of submitted messages that the network has not yet accepted."""
 
     _size: int = 0
 
@@ -72,7 +73,7 @@ class PendingBytes:
         """Call `send`, and count `size` bytes until its Deferred fires. Raises Overloaded."""
         if self._size and self._size + size > PENDING_BYTES_MAX:
             raise Overloaded(
-                f"Nothing was sent: {self._size:,} bytes of earlier messages still wait for the network. Retry later."
+                f"Nothing was sent: {self._size:,} bytes of earlier messages are still queued. Retry later."
             )
         sending = send()
         self._size += size
@@ -84,15 +85,15 @@ class PendingBytes:
 
 
 async def say(overview: Overview, said: Said, pending: PendingBytes) -> Facts:
-    """Send the messages, and return the answer to the request. Raises P2PError, ValueError."""
+    """Send the messages and return the response body. Raises P2PError, ValueError."""
     node = overview.node
     if (said.value is UNSET) is (said.values is UNSET) or said.values == []:
-        raise WrongRequest("Say either value, which is one message, or values, a list of some.")
+        raise WrongRequest("Give either value (one message) or values (a non-empty list of messages).")
     values = [said.value] if isinstance(said.values, UnsetType) else said.values
     if len(values) > VALUES_MAX:
         raise TooLarge(f"The request has {len(values):,} values; the limit is {VALUES_MAX:,}. Send fewer at once.")
     peer = None if isinstance(said.to, UnsetType) else _find_recipient(overview, said.to)
-    # All values are checked before the first one is sent, so that a client can repeat a refused request in parts.
+    # Validate all values before sending any, so that a client can retry a rejected request in parts.
     prepared = [node.prepare(value, said.topic) for value in values]
     size = sum(message.size for message in prepared)
     if peer is not None:
@@ -100,7 +101,7 @@ async def say(overview: Overview, said: Said, pending: PendingBytes) -> Facts:
         sent = pending.hold(size, lambda: Deferred.fromCoroutine(_send_direct(node, peer, values, said.topic)))
         await sent.addTimeout(timeout, node.shell.clock, _no_answer)
         return {"has": 1, "of": 1, "waiting": [], "silent": [], "lost": []}
-    # Each peer gets the messages in this order. So a peer that has the last one has all.
+    # Delivery is ordered, so a receipt for the last message covers all of them.
     accepted: Deferred[None] = Deferred()
     # If the client disconnects, only `accepted` is cancelled: the messages stay in the outbox, and still count.
     pending.hold(size, lambda: node.broadcast_prepared(prepared)).chainDeferred(accepted)
@@ -111,7 +112,7 @@ async def say(overview: Overview, said: Said, pending: PendingBytes) -> Facts:
     try:
         receipt = await _receipt(node, message, said)
     except NotRunning:
-        # It was accepted before the peer has ended, and others get it from its log, if from nowhere else.
+        # The message was accepted before the peer stopped, so other peers can still get it from the log.
         return {"id": message, "has": 0, "of": 0, "waiting": [], "silent": [], "lost": []}
     missing = {"waiting": [*receipt.waiting, *receipt.gone], "silent": receipt.silent, "lost": receipt.lost}
     has = len(receipt.has) + receipt.others
@@ -119,15 +120,15 @@ async def say(overview: Overview, said: Said, pending: PendingBytes) -> Facts:
 
 
 async def _send_direct(node: Node, peer: str, values: Sequence[Any], topic: str) -> None:
-    """Send values to one peer, a slice at a time. A failure ends this after its slice."""
+    """Send values to one peer in batches. After a failure, no further batch is sent."""
     for begin in range(0, len(values), _SLICE):
         sending = [node.send(peer, value, topic) for value in values[begin : begin + _SLICE]]
-        # FirstError only says that something has failed; the error in it says what.
+        # Unwrap FirstError, which hides the actual error.
         await gatherResults(sending, consumeErrors=True).addErrback(_first_of).addErrback(_unread)
 
 
 def _find_recipient(overview: Overview, to: str) -> str:
-    """Return the id of the peer that the field `to` names. Raises WrongRequest, NobodyCalled."""
+    """Return the id of the peer that the field `to` names. Raises BadRequest, NobodyCalled."""
     if not to:
         raise WrongRequest(
             'The recipient "to" is empty, so nothing was sent. Name a peer, or omit the field to reach all peers. '
@@ -137,24 +138,26 @@ def _find_recipient(overview: Overview, to: str) -> str:
 
 
 def _first_of(failure: Failure) -> Failure:
-    """The first failure of several Deferreds that were waited for together."""
+    """Return the failure wrapped in a FirstError, or any other failure unchanged."""
     first: Failure = failure.value.subFailure if isinstance(failure.value, FirstError) else failure
     return first
 
 
 def _unread(failure: Failure) -> Failure:
-    """Replace the error of a peer that takes no messages for itself alone by one that says what to do there."""
+    """Replace the recipient's "no handler" error with a message that includes advice."""
     if failure.check(AskError) and str(failure.value) == NO_HANDLER:
-        return Failure(AskError("Nobody reads what is said to this peer alone. p2p follow there would show it."))
+        return Failure(
+            AskError("The recipient has no handler for direct messages. Run p2p follow there to receive them.")
+        )
     return failure
 
 
 def _no_answer(result: object, timeout: float) -> NoReturn:
-    raise NoAnswer(f"It has not said within {timeout:g} s that it has this.")
+    raise NoAnswer(f"The recipient did not acknowledge the message within {timeout:g} s.")
 
 
 async def _receipt(node: Node, message: str, said: Said) -> Receipt:
-    """Who has the message, as soon as the peers for which the request waits have it, or the time is up."""
+    """Return the message's receipt once the request's `wait` condition is met or its timeout expires."""
     enough: Deferred[Receipt] = Deferred()
 
     def progress(receipt: Receipt) -> None:
@@ -173,7 +176,7 @@ async def _receipt(node: Node, message: str, said: Said) -> Receipt:
 
 
 async def ask(overview: Overview, asked: Asked) -> list[Facts]:
-    """Ask one peer or all, and return their answers. Raises P2PError, ValueError."""
+    """Send a request to one peer or to all peers, and return the responses. Raises P2PError, ValueError."""
     node = overview.node
     if not isinstance(asked.to, UnsetType):
         peer = _find_recipient(overview, asked.to)

@@ -1,6 +1,7 @@
-"""The metrics of a peer for Prometheus: https://prometheus.io/docs/instrumenting/exposition_formats/
+"""Exports a peer's metrics in the Prometheus text format.
 
-No label has the name of a peer, a topic or an address, because other peers could make thousands of them.
+See https://prometheus.io/docs/instrumenting/exposition_formats/. No label holds a peer name, topic or address, because
+remote peers could make their cardinality unbounded.
 """
 
 from __future__ import annotations
@@ -22,9 +23,9 @@ from twisted_p2p.web.monitor.vitals import BUCKETS
 CONTENT_TYPE = b"text/plain; version=0.0.4; charset=utf-8"
 _FEATURES = ("archive", "dictionary", "file")
 Labels = tuple[tuple[str, str], ...]
-"""Names and unescaped values."""
+"""Label names with their unescaped values."""
 Samples = Mapping[Labels, float]
-"""The values of a metric by their labels."""
+"""A metric's values, keyed by labels."""
 
 
 @attrs.frozen
@@ -38,7 +39,7 @@ class Metric:
     totals: Mapping[str, float] = attrs.field(factory=dict)
 
     def lines(self) -> Iterator[str]:
-        """The lines that Prometheus reads."""
+        """Yield the metric's lines in the text format."""
         yield f"# HELP {self.name} {self.text}"
         yield f"# TYPE {self.name} {self.kind}"
         suffix = "_bucket" if self.kind == "histogram" else ""
@@ -55,23 +56,23 @@ def by_label(name: str, values: Mapping[str, float]) -> Samples:
 
 
 def gauge(name: str, text: str, value: float | None) -> Metric:
-    """A metric with one value, which can go up and down. It is left out if the value is None."""
+    """Return a gauge with one value. The metric is omitted if the value is None."""
     return Metric(name, "gauge", text, {} if value is None else {(): value})
 
 
 def counter(name: str, text: str, samples: float | Samples) -> Metric:
-    """A metric that only grows, and begins at 0 when the peer starts."""
+    """Return a counter, which starts at 0 with each run of the peer."""
     return Metric(name, "counter", text, samples if isinstance(samples, Mapping) else {(): samples})
 
 
 def answer(findings: Findings, request: Request) -> bytes:
-    """Answer `GET /metrics`."""
+    """Handle `GET /metrics`."""
     request.setHeader(b"Content-Type", CONTENT_TYPE)
     return page(findings)
 
 
 def page(findings: Findings) -> bytes:
-    """All metrics of a peer, as text."""
+    """Render all metrics of a peer."""
     version = installed_version()
     metrics = (
         *_network(findings),
@@ -91,34 +92,44 @@ def _network(findings: Findings) -> Iterator[Metric]:
     yield Metric(
         "p2p_warning",
         "gauge",
-        "Whether something is wrong, by its code.",
+        "Whether the warning with this code is active.",
         by_label("code", {code: code in codes for code in CODES}),
     )
-    yield gauge("p2p_ready", "Whether the peer is in a network.", state.is_member)
-    yield gauge("p2p_peers", "Peers in the network, this one included.", len(node.nodes_in_network))
-    yield gauge("p2p_neighbours", "Peers that this one is linked with.", len(state.neighbours))
-    yield gauge("p2p_reachable", "Whether others can connect.", not state.is_hidden)
+    yield gauge("p2p_ready", "Whether the peer has joined its network.", state.is_member)
+    yield gauge("p2p_peers", "Number of peers in the network, including this peer.", len(node.nodes_in_network))
+    yield gauge("p2p_neighbours", "Number of neighbours with a link to this peer.", len(state.neighbours))
+    yield gauge("p2p_reachable", "Whether other peers can connect to this peer.", not state.is_hidden)
     ended = by_label("reason", state.links_ended)
-    yield counter("p2p_links_ended_total", "Links that have ended, by the reason in the protocol.", ended)
+    yield counter("p2p_links_ended_total", "Links closed, by protocol reason.", ended)
     refused = by_label("reason", {why.name.lower(): count for why, count in node.shell.tally.refused.items()})
-    yield counter("p2p_refused_total", "Links that one of the two ends did not admit.", refused)
+    yield counter("p2p_refused_total", "Links refused by either end, by reason.", refused)
 
 
 def _messages(findings: Findings) -> Iterator[Metric]:
     vitals, node = findings.vitals, findings.vitals.node
     state, tally = vitals.state, node.shell.tally
-    yield gauge("p2p_behind_messages", "Bundles of messages that others have, and this peer has not yet.", state.behind)
-    yield gauge("p2p_behind_seconds", "For how long the first of them has been missing.", state.behind_for)
-    yield counter("p2p_gaps_total", "Gaps: messages that are lost for this peer.", findings.gaps)
-    yield counter("p2p_forks_total", "Peers that were found to have two processes with one key.", findings.forks)
-    yield counter("p2p_streams_refused_total", "Streams not taken: there are too many.", state.streams_refused)
+    yield gauge(
+        "p2p_behind_messages",
+        "Number of message bundles that other peers have and this peer has not yet received.",
+        state.behind,
+    )
+    yield gauge("p2p_behind_seconds", "Seconds for which the oldest missing bundle has been missing.", state.behind_for)
+    yield counter("p2p_gaps_total", "Gaps: ranges of messages that this peer can no longer obtain.", findings.gaps)
+    yield counter("p2p_forks_total", "Forks: detections of two processes that use the same peer key.", findings.forks)
+    yield counter(
+        "p2p_streams_refused_total", "Streams refused because the stream limit was reached.", state.streams_refused
+    )
     messages = by_label("direction", {"in": vitals.figures.heard, "out": node.said})
-    yield counter("p2p_messages_total", "Messages that were received and broadcast.", messages)
+    yield counter("p2p_messages_total", "Messages received (in) and broadcast (out).", messages)
     sizes = by_label("direction", {"in": tally.bytes_in, "out": tally.bytes_out})
-    yield counter("p2p_link_bytes_total", "Bytes on links, without encryption.", sizes)
-    yield counter("p2p_relayed_bytes_total", "Bytes carried between others that nobody can dial.", tally.relayed)
-    yield gauge("p2p_waiting_messages", "Own messages that the network can't take yet.", node.waiting)
-    yield gauge("p2p_clock_offset_seconds", "By how much the clock is ahead of those of others.", vitals.ahead)
+    yield counter("p2p_link_bytes_total", "Bytes received and sent on links, excluding encryption overhead.", sizes)
+    yield counter("p2p_relayed_bytes_total", "Bytes relayed between peers behind NAT.", tally.relayed)
+    yield gauge("p2p_waiting_messages", "Number of this peer's messages held back by backpressure.", node.waiting)
+    yield gauge(
+        "p2p_clock_offset_seconds",
+        "Median offset of the local clock from the neighbours' clocks; positive if it is ahead.",
+        vitals.ahead,
+    )
 
 
 def _jobs(findings: Findings) -> Iterator[Metric]:
@@ -141,19 +152,19 @@ def _jobs(findings: Findings) -> Iterator[Metric]:
 
 def _log(findings: Findings) -> Iterator[Metric]:
     vitals = findings.vitals
-    yield gauge("p2p_log_bytes", "Bytes of messages that are kept.", vitals.node.shell.core.log.size)
-    yield gauge("p2p_log_span_seconds", "Age of the oldest message that is kept.", vitals.span)
-    yield gauge("p2p_disk_free_bytes", "Bytes that are free where the data directory is.", vitals.disk.free)
+    yield gauge("p2p_log_bytes", "Size of the retained messages in bytes.", vitals.node.shell.core.log.size)
+    yield gauge("p2p_log_span_seconds", "Age of the oldest retained message in seconds.", vitals.span)
+    yield gauge("p2p_disk_free_bytes", "Free bytes on the file system of the data directory.", vitals.disk.free)
 
 
 def _machine(findings: Findings, version: str) -> Iterator[Metric]:
     lag = findings.vitals.lag
     counts = dict(zip((*map(str, BUCKETS), "+Inf"), accumulate(lag.counts), strict=True))
     totals = {"sum": lag.total, "count": counts["+Inf"]}
-    text = "By how much the event loop is late."
+    text = "Event loop lag in seconds."
     yield Metric("p2p_loop_lag_seconds", "histogram", text, by_label("le", counts), totals)
     labels = ("version", version), ("network", findings.vitals.state.network)
-    yield Metric("p2p_info", "gauge", "Which version runs, in which network.", {labels: 1})
+    yield Metric("p2p_info", "gauge", "The twisted_p2p version and the network name.", {labels: 1})
 
 
 def _escaped(text: str) -> str:
@@ -161,13 +172,13 @@ def _escaped(text: str) -> str:
 
 
 def _process() -> Iterator[Metric]:
-    """Metrics that all programs have, by their usual names.
+    """Yield the standard Prometheus process metrics.
 
     Source: https://prometheus.io/docs/instrumenting/writing_clientlibs/#process-metrics
     """
     used = time.process_time()
-    yield counter("process_cpu_seconds_total", "Seconds of a processor that were used.", used)
+    yield counter("process_cpu_seconds_total", "User and system CPU time used, in seconds.", used)
     found = machine.usage()
-    yield gauge("process_max_fds", "Descriptors that may be open.", found.get("max_fds"))
-    yield gauge("process_open_fds", "Descriptors that are open.", found.get("open_fds"))
-    yield gauge("process_resident_memory_bytes", "Bytes of memory that are in use.", found.get("resident_memory"))
+    yield gauge("process_max_fds", "Limit on open file descriptors.", found.get("max_fds"))
+    yield gauge("process_open_fds", "Number of open file descriptors.", found.get("open_fds"))
+    yield gauge("process_resident_memory_bytes", "Resident memory in bytes.", found.get("resident_memory"))

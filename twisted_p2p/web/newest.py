@@ -1,4 +1,4 @@
-"""Finds the newest messages in the log that a client wants, so that it can begin with them."""
+"""Finds the newest log messages that match a client's filter, so that its stream can start with them."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.reader import MessageReader
 
 LOOK = 1_000
-"""How many of the newest entries of the log are read at first."""
+"""The number of log entries in the first search window."""
 LOOK_MAX = 50_000
-"""How many of them are searched at most. This takes a few seconds, in which the peer also does all else."""
+"""The largest search window. Searching it takes a few seconds, without blocking the reactor."""
 
 
 def count_back(log: IMessageLog, count: int) -> int:
-    """Return the number behind which the newest `count` entries begin. Jumps do not count."""
+    """Return the entry number after which the newest `count` entries start, allowing for jumps in the numbering."""
     number = log.last - count
     for before, after in reversed(log.jumps):
         if number < after:
@@ -28,14 +28,14 @@ def count_back(log: IMessageLog, count: int) -> int:
 
 
 async def find_newest(node: Node, read: Callable[[int], MessageReader], count: int, after: int = 0) -> list[int]:
-    """The cursors of the newest messages, the oldest of them first. There may be fewer than `count`.
+    """Return the cursors of up to `count` of the newest messages, oldest first.
 
-    A log can only be read forwards. So this reads the newest entries, and if they have too few of the messages, it
-    begins again with ten times as many. The reactor does other things in between.
+    The log can only be read forwards, so this reads a window of the newest entries, and retries with a window ten times
+    as large if it finds too few messages. It yields to the reactor between batches.
 
     Args:
-        read: returns a reader that begins behind a cursor, and returns only what the client wants.
-        after: what is not behind this cursor is not looked at.
+        read: Returns a filtered reader that starts after a given cursor.
+        after: Only messages after this cursor are considered.
     """
     look = LOOK
     while True:

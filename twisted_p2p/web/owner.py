@@ -1,4 +1,4 @@
-"""Answers the requests that only the owner of a peer may send: bans, reload and leave."""
+"""The administrative HTTP routes, available only to the peer's owner: bans, reload, invitations and leave."""
 
 from __future__ import annotations
 
@@ -18,18 +18,18 @@ from twisted_p2p.web.monitor.overview import Facts, Overview
 
 
 class Wanted(msgspec.Struct, forbid_unknown_fields=True):
-    """The body of `POST /api/invitations`; `days` is for how long the invitation should be used."""
+    """The body of `POST /api/invitations`. `days` is the invitation's intended lifetime."""
 
     days: int = 7
 
 
 @attrs.define(eq=False, repr=False)
 class Owner:
-    """Acts on a peer, and on its process.
+    """Handles administrative requests for a peer and its process.
 
     Attributes:
-        reload: reads all files again that the process reads again on SIGHUP; raises P2PError.
-        end: ends the process. The peer leaves its network first, and `has_left` is called then.
+        reload: Reloads the same files as SIGHUP. Raises P2PError.
+        end: Stops the process. The peer first leaves its network, after which `on_left` is called.
     """
 
     overview: Overview
@@ -38,7 +38,7 @@ class Owner:
     _leaving: list[Deferred[Facts]] = attrs.field(factory=list)
 
     def routes(self) -> dict[str, Answers]:
-        """What answers each of these requests, by its address below `/api`."""
+        """Return the administrative endpoints, by their path below `/api`."""
         return {
             "bans": Answers({"GET": lambda _: self.bans(), "DELETE": self._lift}),
             "reload": Answers({"POST": lambda _: self.read_again()}),
@@ -47,28 +47,28 @@ class Owner:
         }
 
     def bans(self) -> list[Facts]:
-        """The answer to `GET /api/bans`."""
+        """Return the response to `GET /api/bans`."""
         return [{"whom": ban.subject, "until": ban.until, "reason": ban.reason} for ban in self.overview.node.bans]
 
     def _lift(self, request: Request) -> Facts:
         return self.lift("/".join(part.decode(errors="replace") for part in request.postpath or ()))
 
     def lift(self, whom: str) -> Facts:
-        """End the ban of an address or a peer; the first digits of the peer's id are enough. Raises NobodyCalled."""
+        """Lift the ban on an address, a peer id or an id prefix. Raises NobodyCalled."""
         node = self.overview.node
         lifted = [subject for subject in banned_as(whom, [ban.subject for ban in node.bans]) if node.lift(subject)]
         if not lifted:
-            raise NobodyCalled(f"{whom} is not banned. p2p bans shows who is.")
+            raise NobodyCalled(f"{whom} is not banned. Run p2p bans to list the bans.")
         return {"whom": lifted[0]}
 
     def invite(self, wanted: Wanted) -> Facts:
-        """Return an invitation, and the hosts that it names. Raises DataDirError, ValueError."""
+        """Return an invitation and the addresses in it. Raises DataDirError, ValueError."""
         line = self.overview.node.invite(wanted.days)
         addresses = read_invitation(line).addresses
         return {"line": line, "addresses": [address_text(*address) for address in addresses]}
 
     def read_again(self) -> Facts:
-        """Read the files again. Return what has come of it: see docs/reference/http-api.md."""
+        """Reload the files and return a summary of the result; see docs/reference/http-api.md."""
         vitals = self.overview.findings.vitals
         before = vitals.state
         self.reload()
@@ -87,7 +87,7 @@ class Owner:
         }
 
     async def leave(self) -> Facts:
-        """End the peer, and answer once it has left."""
+        """Stop the peer, and respond once it has left the network."""
         left: Deferred[Facts] = Deferred()
         self._leaving.append(left)
         if len(self._leaving) == 1:
@@ -95,7 +95,7 @@ class Owner:
         return await left
 
     def has_left(self) -> None:
-        """Called when the peer has left: answer whether another peer has all its messages."""
+        """Respond to the pending leave requests, stating whether another peer has all of this peer's messages."""
         node, leaving = self.overview.node, self._leaving
         self._leaving = []
         others, heard = len(node.nodes_in_network) - 1, node.shell.core.leaving.is_heard

@@ -1,4 +1,4 @@
-"""The web page of a peer: its files, its address, and who can open it."""
+"""Serves a peer's web page: its static files, listening port and access token."""
 
 from __future__ import annotations
 
@@ -32,34 +32,36 @@ from twisted_p2p.web.server import QuietSite
 
 HOST = "127.0.0.1"
 TOKEN_LEAST = 16
-"""The fewest characters that a token in a file may have."""
-_HOW = f"make one by: {machine.MAKE_KEY}"
+"""The minimum length of a token read from a file."""
+_HOW = f"generate one with: {machine.MAKE_KEY}"
 _TYPES = {"html": "text/html", "css": "text/css", "js": "text/javascript", "svg": "image/svg+xml"}
 
 
 def read_token(path: str | os.PathLike[str]) -> str:
-    """Read the token from a file: the first line that is no comment.
+    """Read the token from the first line of a file that is not a comment.
 
     Raises:
-        AccessError: the file can't be used. The text never contains the token.
+        AccessError: The file is unusable. The message never contains the token.
     """
     try:
         with open(path, "rb") as file:
             if todo := advice(file.fileno(), path):
-                raise AccessError(f"Others can read the token in {path}: {todo}")
+                raise AccessError(f"Other users can read the token in {path}: {todo}")
             lines = [line for _, line in numbered_lines(file.read()) if not line.startswith("#")]
     except OSError as error:
-        raise AccessError(f"The file {path} can't be read: {error.strerror}.") from error
+        raise AccessError(f"Cannot read the token file {path}: {error.strerror}.") from error
     except ValueError as error:
-        raise AccessError(f"The file {path} is no text: {error}.") from None
+        raise AccessError(f"The token file {path} is not a text file: {error}.") from None
     token = lines[0] if lines else ""
     if len(token) < TOKEN_LEAST or not (token.isascii() and token.isprintable()) or " " in token:
-        raise AccessError(f"{path} has no token of at least {TOKEN_LEAST} letters and digits; {_HOW}")
+        raise AccessError(
+            f"{path} does not contain a token of at least {TOKEN_LEAST} ASCII characters without spaces; {_HOW}"
+        )
     return token
 
 
 class Files(Resource):
-    """Serves the files of the page, which are installed with the package."""
+    """Serves the page's static files, which are installed with the package."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -67,17 +69,17 @@ class Files(Resource):
         self._names = {each.name: each for each in self._folder.iterdir() if each.name.rpartition(".")[2] in _TYPES}
 
     def getChild(self, path: bytes, request: Request) -> IResource:
-        """The file of this name."""
+        """Return the resource for a static file, or a 404."""
         name = path.decode("ascii", "replace")
         return self.file(name) if name in self._names else notFound()
 
     def file(self, name: str) -> File:
-        """The file of this name, which exists."""
+        """Return the resource for a static file that is known to exist."""
         return File(self._names[name])
 
 
 class File(Resource):
-    """Serves one file. Browsers ask for it each time, because the peer may have been upgraded."""
+    """Serves one static file. Browsers must revalidate it on every use, because the peer may have been upgraded."""
 
     isLeaf = True
 
@@ -86,7 +88,7 @@ class File(Resource):
         self._file = file
 
     def render_GET(self, request: Request) -> bytes:
-        """The content of the file."""
+        """Return the file's content."""
         kind = _TYPES[self._file.name.rpartition(".")[2]]
         request.setHeader("Content-Type", f"{kind}; charset=utf-8")
         request.setHeader("Cache-Control", "no-cache")
@@ -96,16 +98,15 @@ class File(Resource):
 
 @attrs.define(eq=False, repr=False)
 class WebPage:
-    """Serves the page, and the API behind it.
+    """Serves the web page and the API on a TCP port.
 
     Attributes:
-        reactor: to listen on.
-        root: resources at `/`, to which the page is added.
-        interface, port: where to listen; port 0: any free one.
-        token: needed for each request to the API. If it is "" and other machines can reach the page, a new one is made.
-        find_host: returns an address of this machine. It is shown if the page is served at all addresses.
-        origins: other sites whose pages may use the API, as `read_origin` returns them.
-        folder: a folder with the user's own pages, which is served, too.
+        root: The root resource, to which the page is added.
+        interface, port: The listen address. Port 0 picks a free port.
+        token: Required for every API request. If it is "" and other machines can reach the page, a token is generated.
+        find_host: Returns an address of this machine, for display when listening on all addresses.
+        origins: Other origins whose pages may use the API, as returned by `read_origin`.
+        folder: An optional folder with the user's own pages.
     """
 
     reactor: Any
@@ -128,7 +129,7 @@ class WebPage:
             self.root.putChild(OWN.encode(), OwnFolder(self.folder))
 
     def start(self) -> None:
-        """Listen. Raises CannotListen."""
+        """Start listening. Raises CannotListen."""
         if self._listening is not None:
             return
         site = QuietSite(Guarded(self.root, Guard(self.token, frozenset(self.origins))), self.reactor)
@@ -139,19 +140,19 @@ class WebPage:
         except CannotListenError as error:
             why = getattr(error.socketError, "strerror", None) or error.socketError
             place = address_text(self.interface, self.port)
-            raise CannotListen(f"The page can't be served at {place}: {why}. Choose another port for it.") from error
+            raise CannotListen(f"Cannot serve the web page on {place}: {why}. Choose another port.") from error
         assert self._listening is not None
-        self.port = self._listening.getHost().port  # type: ignore[union-attr]  # of listenTCP it has one
+        self.port = self._listening.getHost().port  # type: ignore[union-attr]  # a TCP address has a port
 
     @property
     def address(self) -> str:
-        """The address of the page, for a browser."""
-        host = self.find_host() if self.interface in ("0.0.0.0", "::") else self.interface  # noqa: S104  # shown only
+        """The URL of the page."""
+        host = self.find_host() if self.interface in ("0.0.0.0", "::") else self.interface  # noqa: S104  # display only
         return f"http://{address_text(host, self.port)}/"
 
     @property
     def key(self) -> str:
-        """The token as the fragment of the address, such as "#0123abcd"; "" if there is none."""
+        """The token as a URL fragment, such as "#0123abcd", or "" if there is no token."""
         return f"#{quote(self.token, safe='')}" if self.token else ""
 
     def stop(self) -> Deferred[None]:
@@ -164,10 +165,11 @@ class WebPage:
 def serve_page(
     overview: Overview, reactor: Any, interface: str, port: int, origins: Collection[str], folder: str | None
 ) -> str:
-    """Show the network of a node that runs on a page, for as long as the reactor runs.
+    """Serve the web page of a running node for as long as the reactor runs.
 
     Returns:
-        Its address, with the token that it needs.
+        The page's URL, including any token.
+
     Raises:
         CannotListen
     """

@@ -22,15 +22,15 @@ QUERY_PARAMETERS = {
 _API_TERMS = frozenset(
     {"to", "peer", "nick", "cursor", "wait", "timeout", "value"}.union(*QUERY_PARAMETERS.values()) - {"id"}
 )
-"""Names that have a meaning somewhere in the API, and so are no cache busters. "id" is too common for this."""
+"""Names that mean something elsewhere in the API, and so are not cache busters. "id" is too common to include."""
 _WITH_BODY = ("messages", "questions", "files", "fetches", "invitations", "dictionaries")
 """Routes whose POST or PUT requests have a body."""
 _NAME_MAX = 32
-"""Characters of a parameter name that are compared and shown."""
+"""Parameter names are truncated to this length for comparison and display."""
 
 
 def check_request(route: str, request: Request) -> None:
-    """Check that a route uses all input of a request. Raises WrongRequest.
+    """Check that a route uses all input of a request. Raises BadRequest.
 
     A GET request may have unrelated parameters, because clients add them to bypass caches.
     """
@@ -66,5 +66,5 @@ def _check_parameter(endpoint: str, name: str, has_value: bool, accepted: Collec
         return
     similar = get_close_matches(name.lower(), accepted, 1, cutoff=0.75)
     if similar or name in _API_TERMS:
-        advice = f"Do you mean {similar[0]}?" if similar else f"It takes {', '.join(accepted) or 'none'}."
+        advice = f"Did you mean {similar[0]}?" if similar else f"It takes {', '.join(accepted) or 'none'}."
         raise WrongRequest(f"{endpoint} has no query parameter {name!r}. {advice}")

@@ -1,4 +1,4 @@
-"""Sends receipts to the page as they change, as server-sent events."""
+"""Streams delivery receipts to HTTP clients as server-sent events."""
 
 from __future__ import annotations
 
@@ -12,18 +12,20 @@ from twisted_p2p.web.monitor.overview import Facts, Overview
 from twisted_p2p.web.reports import Reports
 
 PATIENCE = 30.0
-"""Seconds after which receipts of a message are no longer awaited: a peer that has not answered by then is away. Those
-of a file are awaited for as long as the client stays: a large one may take hours."""
+"""Seconds to wait for a message's receipts. A peer that has not responded by then is assumed to be offline.
+
+Receipts for a file have no timeout, because a large download may take hours.
+"""
 DIGITS = 12
-"""How many digits of a peer's id are sent."""
+"""The length of the peer id prefixes in the events."""
 
 
 def follow_receipt(overview: Overview, request: Request) -> Any:
-    """Answer `GET /api/receipts?id=ID`, of a message or a shared file. Raises TypeError, ValueError, NotRunning.
+    """Handle `GET /api/receipts?id=ID` for a message or a shared file. Raises TypeError, ValueError, NotRunning.
 
-    Each event says how many peers have it (`has`), how many there are (`of`), and how many may still get it
-    (`waiting`). `new` has the first digits of the ids of the peers that were not in an earlier event. The stream ends
-    when nobody is waited for any more, or after `PATIENCE`.
+    Each event gives the number of peers that have it (`has`), the total (`of`), and the number that may still receive
+    it (`waiting`). `new` lists the id prefixes of peers not reported before. The stream ends when no receipt is
+    outstanding, or after `RECEIPT_TIMEOUT`.
     """
     node, sent = overview.node, argument(request, "id") or ""
     reports = Reports(node.shell.clock, request)

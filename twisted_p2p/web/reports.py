@@ -1,4 +1,4 @@
-"""Reports on one task to the client that has asked for it, by server-sent events."""
+"""Streams the progress of one task to an HTTP client as server-sent events."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ from twisted_p2p.web.answers import begin_events, log_of
 from twisted_p2p.web.monitor.overview import Facts
 
 PULSE = 15.0
-"""Seconds between signs of life to the client, which it also gets while there is nothing to report."""
+"""Seconds between keepalives."""
 
 
 @attrs.define(eq=False, repr=False)
 class Reports:
-    """The events about one task, such as a fetch."""
+    """The event stream for one task, such as a download."""
 
     clock: Any
     request: Request
@@ -30,10 +30,10 @@ class Reports:
     _is_over: bool = False
 
     def follow(self, task: Deferred[Any], last: Callable[[Any], Facts]) -> None:
-        """Begin the answer, and end it with the task. If the client goes away, the task is cancelled.
+        """Start the response, and finish it when the task does. If the client disconnects, the task is cancelled.
 
         Args:
-            last: makes the last event of the result. If the task fails, the last event has the `error`.
+            last: Converts the task's result into the final event. If the task fails, the final event has `error`.
         """
         begin_events(self.request)
         self._beat()
@@ -57,11 +57,11 @@ class Reports:
         if failure.check(P2PError):
             self._last({"error": str(failure.value)})
         elif not failure.check(CancelledError):
-            log_of(self.request).failure("A task for a client has failed", failure)
-            self._last({"error": "That has failed; the peer's log says why."})
+            log_of(self.request).failure("Unhandled error in a task for an HTTP client", failure)
+            self._last({"error": "Internal error. See the peer's log for details."})
 
     def _end(self, last: Callable[[], object]) -> None:
-        """End the answer, by calling `last`, if it has not ended yet."""
+        """Stop the keepalives and call `last`, unless the response has already ended."""
         if self._is_over:
             return
         self._is_over = True

@@ -1,6 +1,6 @@
-"""Finds the control sockets of running peers.
+"""The per-user registry of running peers, and access to their control sockets.
 
-The peer and the command `p2p` both use this module. It imports nothing that takes long, because the command is short.
+Both the peer and the `p2p` command use this module. It avoids slow imports, so that the command starts quickly.
 """
 
 from __future__ import annotations
@@ -17,23 +17,23 @@ from pathlib import Path
 from twisted_p2p.system import disk
 
 SOCKET = "control"
-"""The name of the socket in its folder. On systems without such sockets it is a file with a port and a token."""
+"""The file name of the control socket. Without Unix sockets, it is a port file that holds a TCP port and a token."""
 HOST = "127.0.0.1"
 BODY_MAX = 2 * 1024 * 1024
-"""The most bytes that the body of a request may have: a message of the greatest size, with every character escaped."""
+"""The maximum size of a request body in bytes: a maximum-size message with every character escaped."""
 _STARTING = 5.0
-"""Seconds after which a peer that has made its link listens on its socket."""
+"""Seconds that a peer may take to start listening after it creates its registry entry."""
 _PATH_MAX = 100
-"""The longest path, in bytes, that every system accepts for a socket: Linux accepts 107, macOS 103."""
+"""The longest portable Unix socket path in bytes. Linux accepts 107 and macOS 103."""
 _NUMBERS = "/proc/self/fd"
-"""On Linux, each open folder is found here by the number of its descriptor."""
+"""On Linux, this gives a short path to any open folder."""
 
 
 def running_folder() -> Path:
-    """The folder with a link for each peer of this user that runs, named NETWORK-PORT. It may be missing.
+    """Return the registry folder, which has one NETWORK-PORT entry per running peer of this user. It may not exist.
 
     Raises:
-        RuntimeError: the user has no home.
+        RuntimeError: The user has no home directory.
     """
     from platformdirs import user_state_path
 
@@ -41,19 +41,19 @@ def running_folder() -> Path:
 
 
 def programs_folder() -> Path:
-    """Like `running_folder`, for peers that Python programs run. `p2p` looks here if no other peer is running.
+    """Return the registry of peers embedded in Python programs. `p2p` uses it if no other peer is running.
 
     Raises:
-        RuntimeError: the user has no home.
+        RuntimeError: The user has no home directory.
     """
     return running_folder().with_name("programs")
 
 
 @contextlib.contextmanager
 def socket_address(folder: Path) -> Iterator[str]:
-    """The path of the socket in a folder, for `bind` and `connect`. It is valid while the context lasts.
+    """Yield a path to the folder's socket for `bind` or `connect`. It is valid only inside the context.
 
-    The path of a socket has to be short. If it is too long, this returns a short path to the same folder, on Linux.
+    Socket paths are limited in length, so a long path is replaced by an equivalent short path on Linux.
     """
     if sys.platform == "win32":
         raise NotImplementedError
@@ -69,7 +69,7 @@ def socket_address(folder: Path) -> Iterator[str]:
 
 
 def takes_socket(folder: Path) -> bool:
-    """Whether there can be a socket in this folder. Not on Windows, nor on macOS if the path is too long."""
+    """Return whether a Unix socket can be addressed in this folder: never on Windows, nor on macOS for a long path."""
     if sys.platform == "win32":
         return False
     return len(os.fsencode(folder / SOCKET)) <= _PATH_MAX or os.path.exists(_NUMBERS)
@@ -79,7 +79,7 @@ def private_port_folder(folder: Path) -> Path:
     """Return the folder for the port file of a data directory that cannot hold private files, as on FAT and exFAT.
 
     Raises:
-        RuntimeError: the user has no home.
+        RuntimeError: The user has no home directory.
     """
     return running_folder().with_name("ports") / hashlib.sha256(os.fsencode(folder_of(folder))).hexdigest()[:32]
 
@@ -97,11 +97,11 @@ def _control_file(folder: Path) -> Path:
 
 @contextlib.contextmanager
 def said_port(folder: Path, port: int, token: str) -> Iterator[None]:
-    """Keep a file with the port and the token of a peer, in place of a socket, while the context lasts."""
+    """Keep a locked file with the peer's port and token in place of the socket, for the duration of the context."""
     file = folder / SOCKET
     opened = disk.open_file(file, os.O_RDWR | os.O_CREAT, 0o600)
     try:
-        # The lock ends with the process. So a file that a killed peer has left is not taken for a running peer.
+        # The lock is released when the process exits, so a stale file is not mistaken for a running peer.
         disk.lock(opened)
         os.ftruncate(opened, 0)
         disk.write_at(opened, f"{port} {token}".encode(), 0)
@@ -112,7 +112,7 @@ def said_port(folder: Path, port: int, token: str) -> Iterator[None]:
 
 
 def port_in(folder: Path) -> tuple[int, str] | None:
-    """The port and the token in the file of `said_port`; None if there is a socket. Raises OSError if no peer runs."""
+    """Return the port and token from the port file, or None if there is none. Raises OSError if the peer is stopped."""
     file = _control_file(folder)
     if sys.platform != "win32" and not file.is_file():
         return None
@@ -123,7 +123,7 @@ def port_in(folder: Path) -> tuple[int, str] | None:
 
 
 def is_answered(folder: Path) -> bool:
-    """Whether a peer seems to run in this folder: something listens on its socket, or the socket is of another user."""
+    """Return whether a peer appears to be running in this folder. Another user's socket counts as running."""
     said = _control_file(folder)
     if sys.platform == "win32" or said.is_file():
         try:
@@ -140,7 +140,7 @@ def is_answered(folder: Path) -> bool:
             with socket_address(folder) as address:
                 probe.connect(address)
         except BlockingIOError:
-            # The peer is running, but so busy that its queue of connections is full.
+            # The peer is running, but its listen backlog is full.
             return True
         except PermissionError:
             return True
@@ -150,24 +150,24 @@ def is_answered(folder: Path) -> bool:
 
 
 def make_entry(entry: Path, folder: Path) -> None:
-    """Make a link to the folder of a peer. Raises FileExistsError, OSError."""
+    """Create a registry entry that links to a peer's folder. Raises FileExistsError, OSError."""
     if sys.platform != "win32":
         entry.symlink_to(folder.absolute(), target_is_directory=True)
     else:
-        # On Windows only some users may make links, so a file with the path takes their place.
+        # Symbolic links need privileges on Windows, so write the path to a file instead.
         with open(entry, "x", encoding="utf-8") as file:
             file.write(str(folder.absolute()))
 
 
 def folder_of(entry: Path) -> Path:
-    """The folder to which a link leads. If `entry` is a folder, it is that folder."""
+    """Return the folder that a registry entry refers to. An entry that is a folder refers to itself."""
     if sys.platform == "win32" and entry.is_file():
         return Path(entry.read_text(encoding="utf-8"))
     return entry.resolve()
 
 
 def made_at(entry: Path) -> float:
-    """When a link was made, in seconds since 1970; infinite if it no longer exists."""
+    """Return the Unix time at which an entry was created, or infinity if it no longer exists."""
     try:
         return entry.lstat().st_mtime
     except OSError:
@@ -175,12 +175,12 @@ def made_at(entry: Path) -> float:
 
 
 def is_left_over(entry: Path) -> bool:
-    """Whether a link without a running peer is old. A new one may belong to a peer that is just starting."""
+    """Return whether an entry without a running peer is stale. A recent entry may belong to a peer that is starting."""
     return time.time() - made_at(entry) > _STARTING
 
 
 def remove_entry(entry: Path) -> None:
-    """Remove a link, or the folder of a peer without a data directory. Never raises."""
+    """Remove a registry entry, which is a folder for a peer without a data directory. Never raises."""
     with contextlib.suppress(OSError):
         if entry.is_symlink() or (sys.platform == "win32" and entry.is_file()):
             entry.unlink()

@@ -1,4 +1,4 @@
-"""The HTTP server of Twisted with limits, and without its log and its timer."""
+"""Twisted's HTTP server with size limits, and without the access log and its timer."""
 
 from __future__ import annotations
 
@@ -19,21 +19,22 @@ from twisted_p2p.web.running import BODY_MAX
 CLOSE_TIMEOUT = 10.0
 """Seconds for which a refused client may finish sending, and the lifetime of an excess connection."""
 HEAD_MAX = 16_384
-"""The most bytes in the request line and the headers together."""
+"""The maximum combined size of the request line and the headers, in bytes."""
 _LENGTH_DIGITS = 100
 _PROBES = (b"/healthz", b"/readyz", b"/metrics")
-"""Paths that are served on excess connections, too: open pages must not make a peer look dead."""
+"""Paths that are served even on excess connections, so that open pages cannot make a peer look dead."""
 
 
 def _refusal(status: str, text: str, *, later: bool = False) -> bytes:
-    """Return a whole response that ends the connection. `later`: the same request may work later."""
+    """Return a complete error response that closes the connection. `later` marks the error as transient."""
     body = msgspec.json.encode({"error": text, "later": True} if later else {"error": text}) + b"\n"
     head = [f"HTTP/1.1 {status}", "Content-Type: application/json", f"Content-Length: {len(body)}", "Connection: close"]
     return "\r\n".join([*head, *(["Retry-After: 1"] if later else []), "", ""]).encode() + body
 
 
 _TOO_LARGE = _refusal(
-    "413 Content Too Large", f"A request has up to {BODY_MAX} bytes. Send less at once, or offer it as a file."
+    "413 Content Too Large",
+    f"The request body exceeds {BODY_MAX} bytes. Send it in smaller parts, or share it as a file.",
 )
 _HEAD_TOO_LARGE = _refusal(
     "431 Request Header Fields Too Large", f"The URL and the headers exceed {HEAD_MAX} bytes. Shorten them."
@@ -47,13 +48,13 @@ _NO_HTTP = b"HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\nConnection: close\
 
 
 class _Head:
-    """Answers HEAD for a resource that has no answer of its own: the headers of GET, without the body."""
+    """Implements HEAD for a resource without `render_HEAD`, by sending the headers of GET."""
 
     def __init__(self, resource: IResource) -> None:
         self._resource = resource
 
     def render(self, request: Request) -> Any:
-        """Render the resource as for GET, and leave out the body."""
+        """Render the resource as for GET, and omit the body."""
         request.method = b"GET"
         try:
             body = self._resource.render(request)
@@ -63,7 +64,7 @@ class _Head:
             request.setHeader(b"Content-Length", b"%d" % len(body))
             return b""
         if is_stream(request):
-            # If this did not end, nothing else could be asked on the connection.
+            # End the stream, or it would block later requests on this connection.
             if request.producer is not None:
                 request.unregisterProducer()
             request.finish()
@@ -71,18 +72,18 @@ class _Head:
 
 
 class BoundedRequest(Request):
-    """A request whose body may have up to `BODY_MAX` bytes. A larger one gets status 413."""
+    """A request whose body is limited to `BODY_MAX` bytes. A larger request gets status 413."""
 
     _size = 0
 
     def gotLength(self, length: int | None) -> None:
-        """Called with the length that the headers announce; None if they announce none."""
+        """Refuse the request if its Content-Length, which may be None, exceeds the limit."""
         super().gotLength(min(length or 0, BODY_MAX))
         if length is not None and length > BODY_MAX:
             self._refuse()
 
     def handleContentChunk(self, data: bytes) -> None:
-        """Called with each part of the body."""
+        """Accept a chunk of the body, or refuse the request once the body exceeds the limit."""
         self._size += len(data)
         if self._size > BODY_MAX:
             self._refuse()
@@ -90,17 +91,17 @@ class BoundedRequest(Request):
             super().handleContentChunk(data)
 
     def requestReceived(self, command: bytes, path: bytes, version: bytes) -> None:
-        """Called when the whole request has arrived. Do nothing if it was refused."""
+        """Process the complete request, unless it was refused."""
         if not self._is_refused:
             super().requestReceived(command, path, version)
 
     def render(self, resrc: Any) -> None:
-        """Answer. The method of Twisted writes a line to the log for each HEAD, so anybody could fill the log."""
+        """Render the resource. Twisted's own HEAD fallback logs each request, which would let clients flood the log."""
         is_answered = isinstance(resrc, Resource) and "render_HEAD" in type(resrc).__dict__
         super().render(_Head(resrc) if self.method == b"HEAD" and not is_answered else resrc)
 
     def process(self) -> None:
-        """Find the resource and render it. An excess connection gets one answer, and only to a probe."""
+        """Find the resource and render it. An excess connection is served one request, and only if it is a probe."""
         channel: Any = self.channel
         if channel.is_excess:
             if self.path not in _PROBES:
@@ -112,7 +113,7 @@ class BoundedRequest(Request):
 
     def _refuse(self) -> None:
         channel: Any = self.channel
-        # Twisted would send "100 Continue" behind the refusal.
+        # Twisted would otherwise send "100 Continue" after the refusal.
         self.requestHeaders.removeHeader(b"Expect")
         channel.refuse(_TOO_LARGE)
 
@@ -123,13 +124,13 @@ class BoundedRequest(Request):
 
 
 class QuietChannel(HTTPChannel):
-    """A connection that is closed if it is idle for long. Twisted's class logs this, so anybody could fill the log.
+    """An HTTP connection that times out silently. Twisted logs each timeout, which would let clients flood the log.
 
-    If the other end does not speak HTTP, for example a peer that was given this port, it is told so at once.
+    A client that does not speak HTTP, such as a peer that dialled the wrong port, immediately gets status 400.
 
     Attributes:
-        is_excess: the port already had its limit of connections when this one was accepted.
-        is_refused: a refusal was sent, and all further input is discarded.
+        is_excess: The port had reached its connection limit when this connection was accepted.
+        is_refused: A refusal was sent, and all further input is discarded.
     """
 
     MAX_LENGTH = totalHeadersSize = HEAD_MAX
@@ -139,13 +140,13 @@ class QuietChannel(HTTPChannel):
     _deadline: IDelayedCall | None = None
 
     def connectionMade(self) -> None:
-        """Called when the client has connected."""
+        """Start the lifetime limit of an excess connection."""
         super().connectionMade()
         if self.is_excess:
             self._close_later()
 
     def connectionLost(self, reason: Failure) -> None:  # type: ignore[override]  # HTTPChannel has no default either
-        """Called when the connection has ended."""
+        """Cancel the close timer."""
         if self._deadline is not None and self._deadline.active():
             self._deadline.cancel()
         super().connectionLost(reason)
@@ -169,7 +170,7 @@ class QuietChannel(HTTPChannel):
             self._deadline = self.callLater(CLOSE_TIMEOUT, self.timeoutConnection)
 
     def lineReceived(self, line: bytes) -> None:
-        """Called with the request line and with each header."""
+        """Handle the request line or a header line, enforcing `HEAD_MAX`."""
         self._head_size = self._head_size + len(line) if line else 0
         if self._head_size > HEAD_MAX:
             self.refuse(_HEAD_TOO_LARGE)
@@ -177,11 +178,11 @@ class QuietChannel(HTTPChannel):
             super().lineReceived(line)
 
     def lineLengthExceeded(self, line: bytes) -> None:
-        """Called if one line alone is too long."""
+        """Refuse a request with a single oversized line."""
         self.refuse(_HEAD_TOO_LARGE)
 
     def headerReceived(self, line: bytes) -> bool:
-        """Called with each whole header. Returns whether it is valid."""
+        """Handle a complete header, and return whether it is valid."""
         name, _, value = line.partition(b":")
         if name.lower() == b"content-length" and len(value.strip()) > _LENGTH_DIGITS:
             # Python refuses to convert thousands of digits, and Twisted would log a traceback for that.
@@ -190,7 +191,7 @@ class QuietChannel(HTTPChannel):
         return bool(super().headerReceived(line))
 
     def dataReceived(self, data: bytes) -> None:
-        """Called with what arrives. A request begins with a letter, perhaps after empty lines."""
+        """Handle input, rejecting other protocols. An HTTP request starts with a letter, possibly after empty lines."""
         if self.is_refused:
             return
         if not self._has_begun and data:
@@ -203,27 +204,27 @@ class QuietChannel(HTTPChannel):
         super().dataReceived(data)
 
     def timeoutConnection(self) -> None:
-        """Called when the connection was idle for too long."""
+        """Abort the connection without logging."""
         transport: Any = self.transport
         transport.abortConnection()
 
 
 class QuietSite(Site):
-    """Serves resources without writing a line to the log for each request.
+    """A `Site` without an access log.
 
     Attributes:
-        limited_log: for the lines that requests cause.
+        limited_log: The rate-limited log for lines that requests cause.
     """
 
     noisy = False
-    protocol = QuietChannel  # type: ignore[assignment]  # Twisted's own chooses between this and HTTP/2
+    protocol = QuietChannel  # type: ignore[assignment]  # Twisted's default also negotiates HTTP/2
 
     def __init__(self, root: IResource, reactor: Any) -> None:
         super().__init__(root, BoundedRequest, reactor=reactor)
         self.limited_log = RateLimitedLog(Logger(), reactor.seconds)
 
     def startFactory(self) -> None:
-        """Do nothing. The method of Twisted starts a timer that updates the date for its log every second."""
+        """Do nothing. Twisted's method starts a timer that updates the access log's timestamp every second."""
 
     def log(self, request: Any) -> None:
         """Log nothing."""

@@ -1,4 +1,4 @@
-"""Answers `GET /api/events`: sends messages and changes as server-sent events."""
+"""Handles `GET /api/events`, which streams messages and changes as server-sent events."""
 
 from __future__ import annotations
 
@@ -27,59 +27,61 @@ from twisted_p2p.web.monitor.overview import Overview
 from twisted_p2p.web.newest import find_newest
 
 WAITING_MAX = 1_000
-"""The most changes, such as `joined`, that wait for a slow client. If there are more, it gets only their number."""
+"""The maximum number of changes, such as `joined`, queued for a slow client. Further changes are only counted."""
 PULSE = 15.0
-"""Seconds between two signs of life. The peer notices only by sending something that a client has vanished."""
+"""Seconds between keepalives. The peer can detect a vanished client only by writing to it."""
 
 _FORGOTTEN = (
-    "This peer does not have the log that was read before: it has restarted without a data directory, or it is another "
-    "peer. Messages may be missing. With --data-dir DIR a restart loses none."
+    "Messages may be missing: this peer does not have the log that the client was reading. It has restarted without "
+    "a data directory, or it is a different peer. Use --data-dir DIR to keep messages across restarts."
 )
 
 
 def stream(overview: Overview, request: Request) -> Any:
-    """Answer `GET /api/events` for as long as the client is there. Raises WrongRequest.
+    """Stream events until the client disconnects. Raises BadRequest.
 
-    docs/reference/http-api.md lists the parameters. The header Last-Event-ID, by which a browser that comes again says where it
-    was, counts before all of them that say where to begin.
+    docs/reference/http-api.md lists the parameters. The Last-Event-ID header of a reconnecting browser overrides all
+    parameters that select the starting position.
     """
     last, most, history = _count(request, "last"), _count(request, "most"), argument(request, "history")
     after, back = argument(request, "after"), request.getHeader("last-event-id")
     if history not in (None, "all") or (history and not (after is None and last is None)):
-        raise WrongRequest("history is all, and stands without after and last.")
+        raise WrongRequest("The query parameter history must be all, and cannot be combined with after or last.")
     if after is not None and last is not None:
-        raise WrongRequest("The query parameters after and last both set where the stream begins: give one of them.")
+        raise WrongRequest("The query parameters after and last both set where the stream starts: give only one.")
     with_progress = flag(request, "progress")
     if with_progress and not history:
-        raise WrongRequest("The query parameter progress needs history=all.")
+        raise WrongRequest("The query parameter progress requires history=all.")
     begin = back or after
     place = None if begin is None else EventId.read(begin)
     if begin is not None and place is None:
-        raise WrongRequest("after is the id or the cursor of the last event that you are done with: digits only.")
+        raise WrongRequest(
+            "The query parameter after must be the id or cursor of the last processed event (digits only)."
+        )
     topic, own = argument(request, "topic"), flag(request, "own")
     begin_events(request)
     events = EventStream(overview, request, place, topic, own, most)
     if place is None and last is not None:
         events.begin_at_newest(last)
     if history and not back:
-        events.begin_at_first(is_told=with_progress)
+        events.begin_at_first(send_progress=with_progress)
     events.start()
     return NOT_DONE_YET
 
 
 def _count(request: Request, name: str) -> int | None:
-    """The number in the parameter of this name; None if the request does not have it. Raises WrongRequest."""
+    """Return a query parameter as a count, or None if it is absent. Raises BadRequest."""
     count = argument(request, name)
     if count is None:
         return None
     if not (count.isascii() and count.isdigit() and len(count) <= 9):
-        raise WrongRequest(f"{name} is a number of messages.")
+        raise WrongRequest(f"The query parameter {name} must be a number of messages.")
     return int(count)
 
 
 @implementer(IPushProducer)
 class EventStream:
-    """Sends events to one client, as fast as it reads. Messages wait in the log, changes in a queue with a limit."""
+    """Sends events to one client, with backpressure. Messages wait in the log, and changes in a bounded queue."""
 
     def __init__(
         self,
@@ -97,19 +99,19 @@ class EventStream:
         self._read_after = lambda cursor: self._node.messages(cursor, own=own, topic=topic)
         self._log_number = log_number(self._node)
         self._is_live = after is not None and after.is_live
-        """Whether the client gets no messages from before this peer joined."""
+        """Whether messages from before this peer joined are skipped."""
         self._is_lost = False
-        """Whether the client has read another log, so that it may miss messages, and does not know it yet."""
+        """Whether the client was reading a different log, and must be warned that messages may be missing."""
         self._reader: MessageReader | HistoryReader = self._begin_after(after)
         self._most, self._own = most, own
         self._last: int | None = None
-        """With how many of the newest messages to begin; None: where the reader is."""
+        """The number of recent messages to start with, or None to start at the reader's position."""
         self._counted = 0
-        """The number of the entry of the log up to which the waiting messages were counted."""
+        """The log entry up to which the backlog has been counted."""
         self._progress: HistoryProgress | None = None
-        """How much of the archive has been read, if the client does not know it yet."""
+        """The progress of the archive replay, if it has not been sent yet."""
         self._told = 0
-        """The newest cursor that the client was told."""
+        """The newest cursor sent to the client."""
         self._changes: deque[Changed | Fork] = deque()
         self._dropped = 0
         self._is_paused = self._is_over = False
@@ -118,10 +120,10 @@ class EventStream:
         self._pulse: Any = None
 
     def _begin_after(self, after: EventId | None) -> MessageReader:
-        """A reader that begins where the client was.
+        """Return a reader that resumes at the client's position.
 
-        If that was in another log, nobody knows which of the messages that this peer has got from before its join the
-        client has had, too. What came later is new to the client if it was told nothing since this log was begun.
+        If that position is in another log, the client may already have any message from before this peer joined. Later
+        messages are certainly new only if the client has received nothing since this log was created.
         """
         if after is None:
             return self._read_after(None)
@@ -129,18 +131,18 @@ class EventStream:
             reader = self._read_after(after.cursor)
             self._is_lost = reader.cursor < after.cursor
             return reader
-        log_of(self._request).warn("A client of the HTTP API has come again. {text}", text=_FORGOTTEN)
+        log_of(self._request).warn("An HTTP API client has reconnected. {text}", text=_FORGOTTEN)
         self._is_lost = self._is_live = True
         is_new = after.date < self._node.shell.core.lives.begun
         return self._read_after(0 if is_new else None)
 
-    def begin_at_first(self, is_told: bool) -> None:
-        """Begin with the first message of the network, from an archive. `is_told`: send events about the progress."""
-        tell = self._tell_progress if is_told else None
+    def begin_at_first(self, send_progress: bool) -> None:
+        """Start with the network's first message, read from an archive. `send_progress` enables progress events."""
+        tell = self._tell_progress if send_progress else None
         self._reader = self._node.all_messages(own=self._own, topic=self._topic, progress=tell)
 
     def begin_at_newest(self, count: int) -> None:
-        """Begin with so many of the newest messages that the client wants."""
+        """Start with the newest `count` messages that match the client's filter."""
         self._last = count
 
     def _tell_progress(self, progress: HistoryProgress) -> None:
@@ -148,13 +150,13 @@ class EventStream:
         self._flush()
 
     def start(self) -> None:
-        """Begin to send. This ends when the client closes the connection, or when the peer stops."""
+        """Start streaming, until the client disconnects or the peer stops."""
         self._request.notifyFinish().addBoth(self._gone)
         self._request.registerProducer(self, True)
         if self._last is None:
             self._tell_begin()
         else:
-            # The client learns at once that it is connected.
+            # Send a comment, so that the client sees at once that it is connected.
             self._request.write(b":\n\n")
         self._node.directory.subscribe(self._change)
         self._letterbox.add(self._direct)
@@ -162,9 +164,9 @@ class EventStream:
         self._reading.addErrback(self._failed)
 
     def _tell_begin(self) -> None:
-        """Tell the client where to begin if it has to connect again, and from now on, that this peer is there."""
+        """Send the initial resume position, and start the keepalives."""
         if self._is_lost:
-            # This comes before the new id: whoever loses the connection in between is told again.
+            # Send this before the new id, so that a client that disconnects in between is warned again.
             self._write_event({"event": "forgotten", "text": _FORGOTTEN})
         self._write(Place(self._reader.cursor), self._reader.cursor)
         self._pulse_later()
@@ -187,7 +189,7 @@ class EventStream:
                 break
             self._flush()
             for item in items:
-                # The events of one batch of small messages are a hundred times its size.
+                # A batch of small messages can grow a hundredfold as events, so check for backpressure after each item.
                 while self._is_paused:
                     self._resumed = Deferred()
                     await self._resumed
@@ -201,7 +203,7 @@ class EventStream:
             self._request.finish()
 
     async def _keep_up(self) -> None:
-        """Skip the older half of the waiting messages if there are more than the client wants (`most`)."""
+        """If more than `most` messages are waiting, skip all but the newest `most // 2`."""
         after = self._reader.cursor
         waiting = self._node.shell.core.log.last - max(after >> CURSOR_BITS, self._counted)
         if self._most is not None and after and waiting > self._most:
@@ -211,12 +213,12 @@ class EventStream:
                 self._go_to(found[len(found) - self._most // 2 :])
 
     def _go_to(self, messages: list[int]) -> None:
-        """Go on with the first of these messages, given by their cursors; if there are none, with what comes next."""
+        """Continue at the first of these cursors or, if there are none, at the end of the log."""
         self._reader = self._read_after(messages[0] - 1 if messages else None)
 
     def _failed(self, failure: Failure) -> None:
         if not failure.check(CancelledError):
-            log_of(self._request).failure("A stream of events has ended", failure)
+            log_of(self._request).failure("Unhandled error in an event stream", failure)
             if not self._is_over:
                 self._request.loseConnection()
 
@@ -245,7 +247,7 @@ class EventStream:
                 self._flush()
 
     def _direct(self, direct: Direct) -> bool:
-        """Send a message that is for this peer alone. A client that reads slowly misses it, like one that is away."""
+        """Send a direct message and return whether it was sent. A slow client misses it, as a disconnected client does."""
         is_wanted = (self._topic is None or is_same(self._topic, direct.topic)) and not self._is_paused
         if is_wanted:
             self._write(direct)
@@ -262,10 +264,10 @@ class EventStream:
             self._progress = None
 
     def _write_event(self, event: dict[str, Any]) -> None:
-        """Write an event that exists only in this stream, and not in the file of `--events`."""
+        """Write an event that exists only in this stream, and not in the `--events` file."""
         self._request.write(b"data: %b\n\n" % encode_lines([event]).strip())
 
-    # --- the connection
+    # --- keepalives and flow control
 
     def _pulse_later(self) -> None:
         self._pulse = self._clock.callLater(PULSE, self._beat)
@@ -276,10 +278,10 @@ class EventStream:
         self._pulse_later()
 
     def _tell_place(self) -> None:
-        """Tell the client how far the log was read, if it does not know that yet.
+        """Send the reader's cursor if it has advanced, or else a keepalive comment.
 
-        Then it can connect again there. Otherwise it would begin behind its last message, and be told of a gap if the
-        log has dropped messages since then, even if all of them were about other topics.
+        Otherwise a reconnecting client would resume after its last message, and would see a gap if the log has dropped
+        messages since then, even if all of them were on other topics.
         """
         cursor = self._reader.cursor
         if cursor > self._told:
@@ -288,11 +290,11 @@ class EventStream:
             self._request.write(b":\n\n")
 
     def pauseProducing(self) -> None:
-        """Called when the client reads more slowly than the peer sends."""
+        """Stop writing, because the transport's buffer is full."""
         self._is_paused = True
 
     def resumeProducing(self) -> None:
-        """Called when the client can take more."""
+        """Resume writing."""
         self._is_paused = False
         self._flush()
         resumed, self._resumed = self._resumed, None
@@ -300,7 +302,7 @@ class EventStream:
             resumed.callback(None)
 
     def stopProducing(self) -> None:
-        """Do nothing: `notifyFinish` tells when the connection is lost."""
+        """Do nothing, because `notifyFinish` reports the lost connection."""
 
     def _gone(self, result: object) -> None:
         if not self._is_over:

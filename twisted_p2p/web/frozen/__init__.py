@@ -1,8 +1,8 @@
-"""Tells PyInstaller which files a program that uses this package needs, so that its web page works."""
+"""PyInstaller support: declares the data files that a frozen program needs for the web page."""
 
 from __future__ import annotations
 
 
 def hook_folders() -> list[str]:
-    """The folder with the hook: PyInstaller asks for it by the entry point `pyinstaller40`."""
+    """Return the hook directories. PyInstaller calls this through the entry point `pyinstaller40`."""
     return [*__path__]

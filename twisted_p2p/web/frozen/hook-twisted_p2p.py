@@ -1,4 +1,4 @@
-"""Read by PyInstaller when a program imports `twisted_p2p`. It finds modules by itself, but no other files."""
+"""PyInstaller hook for `twisted_p2p`. PyInstaller finds modules automatically, but not data files or metadata."""
 
 from PyInstaller.utils.hooks import collect_data_files, copy_metadata
 

@@ -1,1 +1,1 @@
-"""Watches one peer and its network: what they do, and what is wrong with them."""
+"""Monitors a peer and its network: measurements, topology and warnings."""

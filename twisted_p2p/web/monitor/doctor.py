@@ -1,4 +1,4 @@
-"""Answers `p2p doctor`: what was checked, and what to do if something is wrong."""
+"""Runs the health checks of `p2p doctor` and `GET /api/doctor`."""
 
 from __future__ import annotations
 
@@ -18,14 +18,13 @@ CHECKS = {
     "machine": ("busy",),
     "keys": ("no-key", "key-copied", "wrong-key"),
 }
-"""The checks, each with the codes of the problems that it can find."""
+"""The warning codes that each check covers."""
 
 
 def examine(findings: Findings) -> list[Facts]:
-    """The results of all checks, as objects with "check", "ok", "text" and "do". A check may have several results."""
+    """Run all checks, and return objects with "check", "ok", "text" and "do". A check may have several results."""
     findings.vitals.look()
-    # Other problems count only after some seconds. This one counts at once: a peer that has just started is not "ok"
-    # without a network.
+    # Report "not-joined" without its usual delay, so that a peer that has just started does not pass without a network.
     wrong = {warning["code"]: warning for warning in findings.warnings(at_once=("not-joined",))}
     well = dict(_well(findings))
     checks = []
@@ -38,37 +37,41 @@ def examine(findings: Findings) -> list[Facts]:
 
 
 def _well(findings: Findings) -> Iterator[tuple[str, str]]:
-    """For each check, the text that is shown if it finds no problem."""
+    """Yield each check with the text to show if it passes."""
     vitals, node = findings.vitals, findings.vitals.node
     state, others = vitals.state, len(node.nodes_in_network) - 1
-    standing = f"{count(others, 'other')}, {count(len(state.neighbours), 'neighbour')}"
+    standing = f"{count(others, 'other peer')}, {count(len(state.neighbours), 'neighbour')}"
     if not state.is_member:
-        standing = "not now: it waits until its log can be written"
+        standing = "suspended until the log is writable again"
     elif not others:
-        standing = "alone: nobody else is in the network"
+        standing = "no other peers in the network"
     yield "joined", standing
-    yield "messages", "it has all"
+    yield "messages", "up to date"
     ahead = vitals.ahead
     yield (
         "clock",
-        "no neighbour has told its time yet" if ahead is None else f"{abs(ahead):.2f} s from the others'",
+        "no neighbour has reported its time yet"
+        if ahead is None
+        else f"offset from the neighbours' clocks {abs(ahead):.2f} s",
     )
     address = address_text(*node.address)
     if is_local(address):
-        reach = "by this machine only, since it listens at 127.0.0.1; for others, start it with --lan"
+        reach = "only from this machine (listening on loopback); start the peer with --lan to accept other machines"
     elif any(each.has_dialled for each in state.neighbours.values()):
-        reach = f"others have connected to {address}"
+        reach = f"other peers have connected to {address}"
     else:
-        reach = f"nobody has tried {address} yet, as far as is known"
+        reach = f"no incoming connection to {address} has been observed yet"
     yield "reachable", reach
-    free = "it keeps nothing on disk" if vitals.disk.free is None else f"{size_text(vitals.disk.free)} free"
-    yield "disk", free + (f", {vitals.commit_time * 1000:.1f} ms a write" if vitals.disk.free is not None else "")
+    free = "nothing is stored on disk" if vitals.disk.free is None else f"{size_text(vitals.disk.free)} free"
+    yield "disk", free + (f", {vitals.commit_time * 1000:.1f} ms per commit" if vitals.disk.free is not None else "")
     late = vitals.lag.recent
     yield (
         "machine",
-        f"late by {late * 1000:.0f} ms" if late < 1 else "it stood still for a while within the last minutes",
+        f"event loop lag {late * 1000:.0f} ms" if late < 1 else "the event loop stalled in the last few minutes",
     )
     yield (
         "keys",
-        "one key, one process" if not state.access.keys else "the network has a key, and nobody came with another",
+        "no other process is using this peer's key"
+        if not state.access.keys
+        else "the network key is set, and no client has used a wrong key",
     )

@@ -1,6 +1,6 @@
-"""The numbers behind the curves of the web page: one value for each ten seconds of the last hour.
+"""Time series for the web page's charts: one sample per ten seconds, for the last hour.
 
-There is no timer: a value is noted when a message arrives, a peer comes or goes, or somebody looks at the page.
+There is no timer. A sample is recorded when a message arrives, the membership changes, or a client requests the series.
 """
 
 from __future__ import annotations
@@ -18,13 +18,13 @@ from twisted_p2p.nodes.node import Node
 from twisted_p2p.web.monitor.map import Map
 
 EVERY = 10
-"""The seconds for which there is one value."""
+"""Seconds per sample."""
 KEPT = 360
-"""The number of values that are kept, for one hour."""
+"""The number of samples to retain (one hour)."""
 
 
 class _Group(msgspec.Struct):
-    """A group of messages in a bundle. Their values are counted, and not decoded."""
+    """A group of messages in a bundle. The values are counted without being decoded."""
 
     values: list[msgspec.Raw]
 
@@ -33,7 +33,7 @@ _split = msgspec.json.Decoder(list[_Group]).decode
 
 
 def count_messages(bundle: Bundle) -> int:
-    """How many messages a bundle has; 1 if it can't be read."""
+    """Return the number of messages in a bundle, or 1 if it cannot be decoded."""
     try:
         return sum(len(group.values) for group in _split(bundle.messages))
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
@@ -42,12 +42,12 @@ def count_messages(bundle: Bundle) -> int:
 
 @attrs.define
 class _Step:
-    """The values of ten seconds.
+    """The values of one ten-second interval.
 
     Attributes:
-        number: the seconds of the node's clock, divided by ten.
-        messages: how many messages have arrived.
-        farthest: how many seconds a message takes to the farthest peer; None if nobody has looked at the page.
+        number: The node's clock time divided by the interval.
+        messages: The number of messages received.
+        farthest: The one-way latency to the farthest peer in seconds, or None if no client requested it.
     """
 
     number: int
@@ -58,14 +58,14 @@ class _Step:
 
 
 class Figures:
-    """Counts the messages that arrive at a node, and keeps the values of the last hour."""
+    """Counts the messages that a node receives, and retains the samples of the last hour."""
 
     def __init__(self, node: Node, network: Map) -> None:
         self._node, self._map = node, network
         self._steps: deque[_Step] = deque(maxlen=KEPT)
         self._first = self._now()
         self.heard = 0
-        """How many messages have arrived since the start."""
+        """The number of messages received since the start."""
         node.shell.listeners.append(self._told)
         node.on_change(self._changed)
 
@@ -79,7 +79,7 @@ class Figures:
         return self._steps[-1]
 
     def _told(self, told: Told) -> None:
-        """The node is told something, too: count the messages in it."""
+        """Count the messages in each `Deliver` action that the node receives."""
         if isinstance(told, Deliver):
             count = sum(map(count_messages, told.bundles))
             self._step().messages += count
@@ -89,23 +89,23 @@ class Figures:
         self._step().peers = len(self._node.nodes_in_network)
 
     def _note(self) -> None:
-        """Note the present values, because somebody looks at the page."""
+        """Record the current values, because a client has requested the series."""
         step, picture = self._step(), self._map.recent
         step.peers, step.behind = len(self._node.nodes_in_network), state_of(self._node.shell.core).behind
         if picture is not None:
             trips = [way.trip for way in picture.ways.values() if way.trip is not None]
             step.farthest = max(trips) / 2
-            # With --max-known the peers know only some of the others, and the map has more.
+            # With --max-known the directory holds only a sample of the peers, and the map has more.
             step.peers = step.peers if self._node.knows_all else len(picture.ways)
 
     def facts(self) -> dict[str, Any]:
-        """The answer to `GET /api/figures`: lists of equal length; the last values are the present ones."""
+        """Return the response to `GET /api/figures`: lists of equal length that end with the current values."""
         self._note()
         last = self._steps[-1]
         numbers = range(max(self._first, last.number - KEPT + 1), last.number + 1)
         known = {step.number: step for step in self._steps}
         rates = [known[number].messages / EVERY if number in known else 0.0 for number in numbers]
-        # The last ten seconds are not over. The ten before them stand in for the missing part.
+        # The last interval is incomplete, so estimate its remainder from the previous interval.
         passed = self._node.shell.clock.seconds() % EVERY / EVERY
         rates[-1] = round(rates[-1] + (rates[-2] * (1 - passed) if len(rates) > 1 else 0.0), 2)
         peers = list[int | None]()

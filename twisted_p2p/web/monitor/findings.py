@@ -1,4 +1,4 @@
-"""Finds problems of a peer, each with its cause and what to do. Status, doctor, page and metrics use them."""
+"""Detects a peer's problems and describes each with advice. Used by status, doctor, the web page and the metrics."""
 
 from __future__ import annotations
 
@@ -32,47 +32,46 @@ CODES = {
     "key-copied": 0.0,
     "wrong-key": 0.0,
 }
-"""All codes of problems, and for how many seconds each problem must last before it is shown.
+"""Every warning code, with the seconds that its condition must last before it is reported.
 
-Programs depend on the codes, so they never change.
+Programs depend on the codes, so they must not change.
 """
 REMEMBERED = 3_600.0
-"""Seconds for which a problem is shown that happens in one moment, such as a gap."""
+"""Seconds for which a one-off event, such as a gap, remains a warning."""
 _TOLD_WITHIN = 30.0
-"""Seconds after its start within which a peer has a neighbour, if another peer that it knows is running."""
+"""Seconds within which a restarted peer finds a neighbour, if any peer that it knows is running."""
 _DAY = 86_400.0
 _LATE = 1.0
 _SLOW = 0.1
-"""Seconds for a commit to the log; a disk that needs more counts as slow."""
+"""The commit time in seconds above which the disk counts as slow."""
 _AHEAD = 5.0
 _WRONG_KEY = (Objection.WRONG_KEY, Objection.NO_KEY, Objection.KEY_UNWANTED)
-"""Not KEY_RETIRED: when a key is removed, members whose connections were opened with it connect again with the new one.
-"""
+"""Excludes KEY_RETIRED, because members that connected with a removed key simply reconnect with the new key."""
 
 Found = tuple[str, str, str]
-"""A problem: its code, what is wrong, and what to do."""
+"""A warning as (code, description, advice)."""
 
 
 @attrs.define(eq=False, repr=False)
 class Findings:
-    """Looks for problems of a peer once a second, and remembers when each of them began."""
+    """Checks a peer for problems once per second, and records when each problem started."""
 
     vitals: Vitals
     _since: dict[str, tuple[float, float]] = attrs.field(factory=dict)
-    """When each present problem began: on the clock of the node, and in seconds since 1970."""
+    """The start of each current problem, on the node's clock and as Unix time."""
     _found: dict[str, Found] = attrs.field(factory=dict)
     _moments: dict[str, float] = attrs.field(factory=dict)
-    """When each problem that happens in one moment has happened last."""
+    """The time of the latest occurrence of each one-off event."""
     _refusal: str = ""
-    """The reason for which the last attempt to join has failed."""
+    """The reason that the last attempt to join failed."""
     _intruders: int = 0
     gaps: int = 0
     forks: int = 0
     _began: float = float("inf")
     others: list[Callable[[], Iterable[Found]]] = attrs.field(factory=list)
-    """Functions that return problems of other parts of this process, such as an archive."""
+    """Functions that return warnings from other components of the process, such as an archive."""
     was_level: bool = False
-    """Since its start, the peer has been in its network with all messages at least once."""
+    """Whether the peer has been joined and caught up at least once since it started."""
 
     def __attrs_post_init__(self) -> None:
         self.vitals.watch(self.look)
@@ -98,10 +97,10 @@ class Findings:
         if fork.origin == self.vitals.node.peer:
             self._moments["key-copied"] = self.vitals.now
 
-    # --- reading
+    # --- queries
 
     def warnings(self, at_once: Container[str] = ()) -> list[dict[str, Any]]:
-        """The present problems that have lasted long enough. With a code in `at_once`, a new problem is listed, too."""
+        """Return the problems that have lasted long enough, and those whose code is in `at_once` regardless of age."""
         now = self.vitals.now
         return [
             {"code": code, "text": text, "do": do, "since": self._since[code][1]}
@@ -110,24 +109,24 @@ class Findings:
         ]
 
     def codes(self) -> list[str]:
-        """The codes of the present problems that have lasted long enough."""
+        """Return the codes of the current warnings."""
         return [warning["code"] for warning in self.warnings()]
 
     @property
     def is_ready(self) -> bool:
-        """Whether the peer is in its network, and has had all messages at least once since its start."""
+        """Whether the peer has joined, and has caught up at least once since it started."""
         self.look()
         return self.was_level and self.vitals.state.is_member
 
-    # --- looking
+    # --- checks
 
     def look(self) -> None:
-        """Look for problems now."""
+        """Check for problems now."""
         state = self.vitals.state
         self._began = min(self._began, self.vitals.now)
         if not self.was_level:
-            # After a while a peer counts as ready though no neighbour has told it what there is. Kubernetes may start
-            # the other peers only once this one is ready.
+            # After a grace period, the peer is ready even if no neighbour has reported its streams, because Kubernetes
+            # may not start the other peers until this peer is ready.
             is_told_all = state.is_told or self.vitals.now - self._began > _TOLD_WITHIN
             self.was_level = state.is_member and not state.behind and is_told_all
         found = [*self._network(state), *self._jobs(), *self._disk(), *self._machine(), *self._keys(state)]
@@ -137,44 +136,45 @@ class Findings:
 
     def _network(self, state: State) -> Iterator[Found]:
         if self._log_failure is not None:
-            # The peer has left its network because of the disk, which is a problem of its own.
+            # The peer has left its network because of a disk error, which is reported separately.
             return
         if not state.is_member:
             yield (
                 "not-joined",
-                f"It has not joined the network {state.network}.",
-                self._refusal or "Give it the address of a peer that runs: --join HOST:PORT.",
+                f"This peer has not joined the network {state.network}.",
+                self._refusal or "Give it the address of a running peer: --join HOST:PORT.",
             )
         elif state.unreached:
-            # The peer can't find out whether the others have ended, or its own connection is cut.
+            # The peer cannot distinguish stopped peers from a failure of its own network connection.
             yield (
                 "alone",
-                "The one other that it knew does not answer: it has ended, or this machine is cut off."
+                "The only other known peer is not responding. It has stopped, or this machine has lost connectivity."
                 if state.unreached == 1
-                else f"The {state.unreached} others that it knew do not answer: "
-                "they have ended, or this machine is cut off.",
-                "See whether others run. If so, look at this machine's network.",
+                else f"None of the {state.unreached} other known peers is responding. They have stopped, or this "
+                "machine has lost connectivity.",
+                "Check whether other peers are running. If they are, check this machine's network connection.",
             )
         if state.behind:
             yield (
                 "behind",
-                f"Others have {state.behind} messages that it has not got yet.",
-                "It catches up by itself. If it does not, this machine or its network is too slow.",
+                f"This peer is {state.behind} messages behind other peers.",
+                "It should catch up automatically. If it does not, this machine or its network is too slow.",
             )
         lost = self._moment("gap")
         if lost is not None:
             yield (
                 "gap",
-                f"Messages were lost for this peer {span_text(lost)} ago.",
-                "It was away for longer than others keep them: have them keep more (docs/reference/configuration.md).",
+                f"This peer permanently missed some messages {span_text(lost)} ago.",
+                "It was offline for longer than other peers retain messages. Increase their retention "
+                "(docs/reference/configuration.md).",
             )
         if state.is_hidden:
             port, address = self.vitals.node.port, address_text(*self.vitals.node.address)
-            at_home = f"Have the router forward TCP port {port} to this machine, or start it with --map-port."
+            at_home = f"Forward TCP port {port} to this machine on your router, or start the peer with --map-port."
             yield (
                 "unreachable",
                 f"{self._in_vain(state)} connect to {address}.",
-                "Start it with --lan, or for others than those at home with --map-port."
+                "Start the peer with --lan, or with --map-port to accept peers outside your local network."
                 if is_local(address)
                 else at_home,
             )
@@ -187,18 +187,18 @@ class Findings:
             yield (
                 "sync-stalled",
                 readable(str(problems[0])) + others,
-                "Local data may be incomplete. Check the named peers with p2p status there, and the network to them.",
+                "Local data may be incomplete. Run p2p status on the named peers, and check the network path to them.",
             )
 
     def _in_vain(self, state: State) -> str:
-        """Who can't connect to this peer: the neighbours that have tried it in vain, if there are any."""
+        """Return the start of the "unreachable" warning, naming any neighbours whose dials failed."""
         node = self.vitals.node
         names = [short_name(peer, node.about(peer).get("nick", "")) for peer in state.in_vain]
-        return f"{names_text(names)} can't" if names else "Nobody outside can"
+        return f"{names_text(names)} cannot" if names else "Outside peers cannot"
 
     @property
     def _log_failure(self) -> Exception | None:
-        """The reason why the log can't be written; None if it can."""
+        """The error that prevents writing to the log, or None."""
         failure: Exception | None = getattr(self.vitals.node.shell, "failure", None)
         return failure
 
@@ -208,17 +208,21 @@ class Findings:
             yield (
                 "log-failed",
                 str(self._log_failure),
-                "The peer stands still, and goes on by itself once the disk works.",
+                "The peer is paused, and resumes automatically once the disk works again.",
             )
         left = disk.full_in(self.vitals.now)
         if disk.free is not None and (left < _DAY or disk.is_low):
-            when = f", and will be full in {span_text(left)}" if left < _DAY else ""
-            yield "disk-full", f"{size_text(disk.free)} are free{when}.", "Make room, or move the data directory."
+            when = f" and will be full in {span_text(left)}" if left < _DAY else ""
+            yield (
+                "disk-full",
+                f"The disk has {size_text(disk.free)} free{when}.",
+                "Free some space, or move the data directory.",
+            )
         took = self.vitals.commit_time
         if took > _SLOW:
             yield (
                 "disk-slow",
-                f"The disk takes {took:.1f} s for each write.",
+                f"Each log commit takes {took:.1f} s.",
                 "Move the data directory to a faster disk, or start the peer with --synchronous off.",
             )
 
@@ -226,30 +230,31 @@ class Findings:
         if self.vitals.lag.recent > _LATE:
             yield (
                 "busy",
-                f"It is late by {self.vitals.lag.recent:.1f} s with all that it does.",
-                "Give it more of a processor, or see what else keeps this machine busy.",
+                f"The event loop lags by {self.vitals.lag.recent:.1f} s.",
+                "Give the peer more CPU time, or check what else is loading this machine.",
             )
         ahead = self.vitals.ahead
         if ahead is not None and abs(ahead) > _AHEAD:
             how = "ahead of" if ahead > 0 else "behind"
             yield (
                 "clock",
-                f"Its clock is {span_text(abs(ahead))} {how} those of others.",
-                f"Set this machine's clock, best by NTP: {machine.SET_CLOCK}",
+                f"This machine's clock is {span_text(abs(ahead))} {how} the clocks of other peers.",
+                f"Correct the clock, preferably with NTP: {machine.SET_CLOCK}",
             )
 
     def _keys(self, state: State) -> Iterator[Found]:
         if state.lacks_key:
             yield (
                 "no-key",
-                "Strangers can join, and read what it has kept: the network had a key, and it was started without one.",
-                "Start it with --network-key-file FILE; if the network is to be open, with a new --data-dir.",
+                "This peer previously used a network key but was started without one, so anyone can join and read "
+                "its stored messages.",
+                "Start it with --network-key-file FILE, or with a new --data-dir if the network should be open.",
             )
         if self._moment("key-copied") is not None:
             yield (
                 "key-copied",
-                "A second process has the key of this peer.",
-                "Stop one of the two: each data directory, and each copy of it, is for one process.",
+                "Another process is using this peer's identity key.",
+                "Stop one of the two processes. A data directory and its copies must be used by only one process.",
             )
         refused = sum(count for why, count in self.vitals.node.shell.tally.refused.items() if why in _WRONG_KEY)
         if refused > self._intruders:
@@ -258,11 +263,11 @@ class Findings:
         if self._moment("wrong-key") is not None:
             yield (
                 "wrong-key",
-                "Somebody with another network key, or with none, has tried to connect.",
-                "If it is one of yours, give it the same --network-key-file. The log says where it comes from.",
+                "A client tried to connect with a wrong or missing network key.",
+                "If it is one of your peers, give it the same --network-key-file. The log shows its address.",
             )
 
     def _moment(self, code: str) -> float | None:
-        """How many seconds ago the problem with this code has happened; None if it was not within the last hour."""
+        """Return the seconds since the one-off event with this code, or None if it has not occurred in the last hour."""
         ago = self.vitals.now - self._moments.get(code, float("-inf"))
         return ago if ago < REMEMBERED else None

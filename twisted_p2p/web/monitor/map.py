@@ -1,6 +1,6 @@
-"""Draws the map of the network: all links, and on which of them messages travel.
+"""Builds the network's topology map: all links, and which of them belong to the broadcast tree.
 
-It asks all peers for their links, but only while somebody looks at the map.
+It polls every peer for its links, but only while a client is requesting the map.
 """
 
 from __future__ import annotations
@@ -23,22 +23,22 @@ from twisted_p2p.nodes.pull.replies import COUNT_MAX
 from twisted_p2p.nodes.topology import LINKS_MAX, MAP, NAME, WARNINGS_MAX
 
 EVERY = 5.0
-"""The shortest time between two questions to all peers, in seconds."""
+"""The minimum time between polls, in seconds."""
 PACE = 100
-"""In a large network the questions are rarer, so that so many answers arrive per second. Each takes some 50 µs."""
+"""Large networks are polled less often, to average at most this many responses per second. Each takes about 50 µs."""
 PATIENCE = 3.0
-"""Seconds to wait for the answers. Peers that do not answer in time are drawn from what their neighbours say."""
+"""Seconds to wait for responses. The links of a peer that misses the deadline are taken from its neighbours."""
 _FORGET = 3
-"""After so many intervals without a question it is no longer known for how long peers have been behind."""
+"""After this many intervals without a poll, the record of how long peers have been behind is discarded."""
 _JOB = Job("map", "map", MAP)
 _Trip = Annotated[int, msgspec.Meta(ge=-1, le=COUNT_MAX)]
 
 Link = tuple[str, str]
-"""The ids of both ends, the lower one first."""
+"""The ids of a link's two ends, in ascending order."""
 
 
 class Outlined(msgspec.Struct):
-    """The answer of one peer; see `twisted_p2p.nodes.topology`."""
+    """One peer's response to the poll; see `twisted_p2p.nodes.topology`."""
 
     tree: Annotated[str, msgspec.Meta(max_length=NAME * LINKS_MAX)] = ""
     other: Annotated[str, msgspec.Meta(max_length=NAME * LINKS_MAX)] = ""
@@ -50,7 +50,7 @@ class Outlined(msgspec.Struct):
 
 
 class Line(msgspec.Struct, gc=False):
-    """A link as a JSON object. There may be thousands, so `gc=False` spares the garbage collector this work."""
+    """A link in the JSON response. There may be thousands, so `gc=False` avoids garbage collector tracking."""
 
     ends: tuple[int, int]
     tree: bool
@@ -59,12 +59,12 @@ class Line(msgspec.Struct, gc=False):
 
 @attrs.define
 class Way:
-    """How a peer is reached from here.
+    """The path from the local peer to another peer.
 
     Attributes:
-        through: the last peer before it on the way; "" for this peer itself.
-        hops: the number of links on the way.
-        trip: the round-trip time of the whole way, in seconds; None if that of a link is not known.
+        through: The previous peer on the path, or "" for the local peer.
+        hops: The number of links on the path.
+        rtt: The round-trip time of the whole path in seconds, or None if that of any link is unknown.
     """
 
     through: str
@@ -74,16 +74,16 @@ class Way:
 
 @attrs.frozen
 class Picture:
-    """The network at one moment.
+    """A snapshot of the network's topology.
 
     Attributes:
-        at: when, in seconds since 1970.
-        every: the next picture is ready after so many seconds.
-        ways: the way to each peer that can be reached, the nearest peers first.
-        tree: the links on which messages travel, each with its round-trip time in ms; -1 if that is not known.
-        other: all other links, in the same form.
-        answers: the answer of each peer that has answered.
-        behind_for: for how many seconds each peer has been behind that is behind now.
+        at: The Unix time of the snapshot.
+        every: Seconds until a newer snapshot is available.
+        paths: The path to each reachable peer, nearest first.
+        tree: The links of the broadcast tree, each with its RTT in milliseconds, or -1 if unknown.
+        other: All other links, in the same form.
+        answers: The response of each peer that responded.
+        behind_for: For each peer that is currently behind, the seconds for which it has been behind.
     """
 
     at: float
@@ -95,7 +95,7 @@ class Picture:
     behind_for: Mapping[str, float]
 
     def facts(self) -> dict[str, Any]:
-        """The answer to `GET /api/map`. A link names its ends by their places in the list of peers."""
+        """Return the response to `GET /api/map`. A link identifies its ends by their indexes in the list of peers."""
         ends = {end for links in (self.tree, self.other) for link in links for end in link}
         peers = [*self.ways, *sorted(ends - self.ways.keys())]
         places = {peer: place for place, peer in enumerate(peers)}
@@ -122,17 +122,16 @@ class Picture:
 
 
 def join_links(answers: Mapping[str, Outlined], peers: Mapping[str, str]) -> tuple[dict[Link, int], dict[Link, int]]:
-    """Put the answers of all peers together: the links on which messages travel, and all other links.
+    """Merge the peers' responses into the tree links and all other links.
 
-    If both ends of a link have answered, both have to name it, so no peer can invent links to others. The links of a
-    peer that has not answered are known from the other ends.
+    If both ends of a link responded, both must report it, so that a peer cannot invent links. The links of a peer that
+    did not respond are taken from their other ends.
 
     Args:
-        peers: the ids of all peers, by the short names that are used in answers.
+        peers: Maps the short ids used in responses to full peer ids.
     """
     told: dict[Link, tuple[str, bool, int, bool]] = {}
-    """For each link: the peer that has named it first, whether messages travel on it, its round-trip time, and whether
-    both ends have named it."""
+    """For each link: its first reporter, whether it is a tree link, its RTT, and whether both ends reported it."""
     for peer, answer in answers.items():
         names, trips, split = answer.tree + answer.other, answer.trips, len(answer.tree)
         for place, at in enumerate(range(0, len(names), NAME)):
@@ -155,9 +154,9 @@ def join_links(answers: Mapping[str, Outlined], peers: Mapping[str, str]) -> tup
 
 
 def find_ways(own: str, tree: Mapping[Link, int], other: Mapping[Link, int]) -> dict[str, Way]:
-    """The way of a message from this peer to each other one.
+    """Return the path that a broadcast takes from the local peer to each other peer.
 
-    Other links than those of the tree are used only if a peer can't be reached without them.
+    Links outside the tree are used only for peers that cannot be reached otherwise.
     """
     ways = _walk(own, tree, {})
     is_cut = any(a not in ways or b not in ways for links in (tree, other) for a, b in links)
@@ -171,8 +170,8 @@ def _walk(own: str, tree: Mapping[Link, int], other: Mapping[Link, int]) -> dict
             near.setdefault(a, []).append((is_other, b, trip))
             near.setdefault(b, []).append((is_other, a, trip))
     ways: dict[str, Way] = {}
-    # The best way has the fewest links outside the tree, then the fewest hops. Ids decide between equal ways, so that
-    # the map stays the same.
+    # Dijkstra's algorithm, ordered by the number of non-tree links, then by hops. Ids break ties, to keep the map
+    # stable.
     reached = [(0, 0, own, "", 0)]
     while reached:
         cuts, hops, peer, through, trip = heapq.heappop(reached)
@@ -187,28 +186,26 @@ def _walk(own: str, tree: Mapping[Link, int], other: Mapping[Link, int]) -> dict
 
 
 class Map:
-    """Asks all peers for their links when somebody looks, but not too often."""
+    """Polls all peers for their links on demand, and caches the result to limit the polling rate."""
 
     def __init__(self, node: Node, date: Callable[[], float]) -> None:
-        """Args:
-        date: tells the seconds since 1970.
-        """
+        """`date` returns the Unix time."""
         self._node, self._date = node, date
         self._last: Picture | None = None
         self._until = 0.0
-        """Until when the last picture is new enough, on the clock of the node."""
+        """The time on the node's clock at which the cached snapshot expires."""
         self._waiting: list[Deferred[Picture]] = []
         self._asked: Deferred[Any] | None = None
         self._behind: dict[str, float] = {}
-        """Since when each peer has been behind that is behind now."""
+        """For each peer that is currently behind, the time at which it fell behind."""
 
     @property
     def recent(self) -> Picture | None:
-        """The last picture, if it is new enough; else None."""
+        """The last snapshot if it is recent, or else None."""
         return self._last if self._node.shell.clock.seconds() < self._until + EVERY else None
 
     def look(self) -> Deferred[Picture]:
-        """Return a Deferred of a picture that is at most some seconds old. It fails with NotRunning."""
+        """Return a Deferred that fires with a cached or new snapshot. It fails with NotRunning."""
         looked: Deferred[Picture] = Deferred(self._waiting.remove)
         now = self._node.shell.clock.seconds()
         if self._last is not None and now < self._until:
@@ -222,14 +219,14 @@ class Map:
                 if not self._node.running:
                     raise NotRunning()
                 self._asked = self._node.puller.poll(_JOB, None, Outlined, timeout=PATIENCE)
-            except Exception:  # noqa: BLE001  # whoever looks is told
+            except Exception:  # noqa: BLE001  # passed on to the callers
                 self._tell(Failure())
             else:
                 self._asked.addCallback(lambda poll: self._draw(poll.replies)).addBoth(self._tell)
         return looked
 
     async def show(self) -> dict[str, Any]:
-        """The answer to `GET /api/map`."""
+        """Return the response to `GET /api/map`."""
         return (await self.look()).facts()
 
     def _tell(self, result: Any) -> None:

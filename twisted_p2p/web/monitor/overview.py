@@ -1,4 +1,4 @@
-"""The state of one peer and its network, for the command, the page and the metrics."""
+"""Aggregates the state of a peer and its network for the `p2p` command, the web page and the metrics."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from twisted_p2p.web.monitor.map import Map
 from twisted_p2p.web.monitor.vitals import Vitals
 
 GONE_SHOWN = 3_600.0
-"""Seconds for which a peer that has left or failed is still shown."""
+"""Seconds for which a peer that has left or failed is still listed."""
 
 Facts = dict[str, Any]
 """A JSON object."""
@@ -31,16 +31,16 @@ Facts = dict[str, Any]
 
 @attrs.define(eq=False, repr=False)
 class Overview:
-    """Collects what there is to tell of a node and its network.
+    """Collects the status of a node and its network.
 
     Attributes:
-        date: tells seconds since 1970.
-        page: returns the address of the peer's web page; "" if it has none.
+        date: Returns the Unix time.
+        page: Returns the URL of the peer's web page, or "" if it has none.
         data_dir: None if the peer has no data directory.
-        letterbox: gets the messages for this peer alone, if it is the node's `on_direct` callback.
-        map: knows all links of the network.
-        figures: has the values of the last hour.
-        findings: knows what is wrong.
+        inbox: Receives direct messages, if it is installed as the node's `on_direct` callback.
+        map: The network's topology.
+        figures: The time series of the last hour.
+        findings: The current warnings.
     """
 
     node: Node
@@ -52,7 +52,7 @@ class Overview:
     figures: Figures = attrs.field(init=False)
     findings: Findings = attrs.field(init=False)
     _gone: dict[str, tuple[float, str]] = attrs.field(factory=dict)
-    """The peers that have left or failed: when this was noticed, and which of the two it was."""
+    """For each departed peer: when its departure was noticed, and whether it left or failed."""
     _since: float = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -69,17 +69,17 @@ class Overview:
             self._gone.pop(changed.peer, None)
 
     def has_page(self, address: Callable[[], str]) -> None:
-        """Called if the peer has a web page. `address` returns its address."""
+        """Register `address`, a function that returns the URL of the peer's web page."""
         self.page = address
 
     def start(self) -> None:
-        """Begin to measure. The node has to be started."""
+        """Start measuring. The node must be running."""
         self.findings.vitals.start()
 
     # --- this peer
 
     def status(self) -> Facts:
-        """The answer to `GET /api/status`."""
+        """Return the response to `GET /api/status`."""
         state, node = self.findings.vitals.state, self.node
         return {
             "peer": node.peer,
@@ -103,13 +103,13 @@ class Overview:
 
     @property
     def is_ready(self) -> bool:
-        """Whether the peer is in a network. For a genesis, its own one is enough."""
+        """Whether the peer has joined a network. A genesis peer's own network counts."""
         return self.findings.vitals.state.is_member
 
     # --- all peers
 
     def peers(self) -> list[Facts]:
-        """The answer to `GET /api/peers`: this peer, its neighbours, all others, and those that left within an hour."""
+        """Return the response to `GET /api/peers`: this peer, its neighbours, other peers, then recent departures."""
         entries, state = dict(self.node.shell.core.membership.entries), self.findings.vitals.state
         own = entries.pop(self.node.peer, None)
         shown = [self._peer(state, self.node.peer, own)]
@@ -158,9 +158,9 @@ class Overview:
         return {} if entry is None else read_about(entry.record.more)
 
     def nick(self, peer: str) -> str:
-        """The nickname of a peer; "" if it has none."""
+        """Return a peer's nickname, or ""."""
         return self._about(peer).get("nick", "")
 
     def find(self, word: str) -> str:
-        """The id of the peer with this nickname, address or beginning of an id. Raises NobodyCalled."""
+        """Return the id of the live peer with this nickname, address or id prefix. Raises NobodyCalled."""
         return find_peer(word, [each for each in self.peers() if not each["self"] and each["state"] == "here"])

@@ -1,4 +1,4 @@
-"""Measures a peer once a second: event loop, disk, clock, and messages per second."""
+"""Samples a peer once per second: event loop lag, disk space, clock offset and message rates."""
 
 from __future__ import annotations
 
@@ -22,18 +22,20 @@ from twisted_p2p.web.monitor.figures import Figures
 
 PERIOD = 1.0
 BUCKETS = (0.01, 0.05, 0.2, 1.0, 5.0)
-"""The upper bounds of the histogram of the event loop's lag, in seconds. Longer lags are in a sixth bucket."""
+"""The upper bounds of the event loop lag histogram, in seconds. A sixth bucket holds longer lags."""
 _HOUR = 3_600.0
 _DISK_PERIOD = 60.0
 _FREE_LEAST, _FREE_PART = 100_000_000, 10
-"""With fewer free bytes a disk counts as almost full, even if it fills slowly. Of a small disk this part is enough: it
-may be there for the peer alone."""
+"""A disk is almost full if its free space is below both this many bytes and 1/N of its size, however slowly it fills.
+
+The relative limit allows for a small disk that is dedicated to the peer.
+"""
 _DISK_KNOWN = 600.0
-"""Seconds for which a disk has to be watched before its speed of filling counts."""
+"""Seconds of observation before a disk's fill rate is used."""
 
 
 class _Dated(msgspec.Struct):
-    """A group of messages in a bundle, of which only the time is read."""
+    """The timestamp field of a group of messages in a bundle."""
 
     time: float
 
@@ -43,26 +45,26 @@ _decode = msgspec.json.Decoder(list[_Dated]).decode
 
 @attrs.define
 class Rate:
-    """How fast a total grows: the mean over the last `span` seconds, or since the first call of `look`.
+    """The mean growth rate of a counter over the last `span` seconds, or since the first sample.
 
     Attributes:
-        step: seconds between two totals that are kept. The mean is never taken over a shorter time.
+        step: Seconds between retained samples, and the shortest period over which the mean is taken.
     """
 
     span: float = 60.0
     step: float = 5.0
     _marks: deque[tuple[float, float]] = attrs.field(factory=deque)
-    """Earlier totals, each with its time."""
+    """Earlier samples as (time, total)."""
 
     def look(self, total: float, now: float) -> None:
-        """Note the present total."""
+        """Record the current total."""
         if not self._marks or now - self._marks[-1][0] >= self.step:
             self._marks.append((now, total))
             while len(self._marks) > 2 and now - self._marks[1][0] >= self.span:
                 self._marks.popleft()
 
     def a_second(self, total: float, now: float) -> float:
-        """The mean growth per second, up to the present total."""
+        """Return the mean growth per second up to the current total."""
         if not self._marks:
             return 0.0
         at, before = self._marks[0]
@@ -70,12 +72,12 @@ class Rate:
 
     @property
     def known(self) -> float:
-        """For how many seconds there are totals."""
+        """The seconds covered by the retained samples."""
         return self._marks[-1][0] - self._marks[0][0] if self._marks else 0.0
 
 
 def time_of(entry: LogEntry) -> float | None:
-    """When the newest message of a log entry was broadcast, by its sender's clock; None if that can't be read."""
+    """Return the sender's timestamp of the newest message in a log entry, or None if it cannot be read."""
     if entry.line is None:
         return None
     try:
@@ -87,15 +89,15 @@ def time_of(entry: LogEntry) -> float | None:
 
 @attrs.define
 class Lag:
-    """By how much timers of the event loop are late, in seconds."""
+    """A histogram and moving average of event loop lag, in seconds."""
 
     counts: list[int] = attrs.field(factory=lambda: [0] * (len(BUCKETS) + 1))
     total: float = 0.0
     recent: float = 0.0
-    """The mean over about the last minute."""
+    """The exponential moving average over about a minute."""
 
     def add(self, late: float) -> None:
-        """Note that a timer was late by this many seconds."""
+        """Record that a timer fired `late` seconds late."""
         self.counts[bisect_left(BUCKETS, late)] += 1
         self.total += late
         weight = min(1.0, (PERIOD + late) / 60)
@@ -104,16 +106,16 @@ class Lag:
 
 @attrs.define
 class Disk:
-    """The free space on the disk of the data directory."""
+    """Tracks the free space on the disk that holds the data directory."""
 
     folder: Path | None
     free: int | None = None
     total: float = float("inf")
-    """Bytes of the whole disk."""
+    """The disk's capacity in bytes."""
     _used: Rate = attrs.field(factory=lambda: Rate(span=_HOUR, step=_DISK_PERIOD))
 
     def look(self, now: float) -> None:
-        """Ask for the free space. Other programs may fill the disk, too."""
+        """Query the free space, which other programs may also be consuming."""
         if self.folder is None:
             return
         try:
@@ -123,7 +125,7 @@ class Disk:
         self.note(now)
 
     def note(self, now: float) -> None:
-        """Note the present free space."""
+        """Record the current free space."""
         self._used.look(-(self.free or 0), now)
 
     @property
@@ -132,7 +134,7 @@ class Disk:
         return self.free is not None and self.free < min(_FREE_LEAST, self.total / _FREE_PART)
 
     def full_in(self, now: float) -> float:
-        """Seconds until the disk is full at the present speed; infinite if it does not fill."""
+        """Return the seconds until the disk is full at the current rate, or infinity if it is not filling."""
         if self.free is None or self._used.known < _DISK_KNOWN:
             return float("inf")
         speed = self._used.a_second(-self.free, now)
@@ -140,9 +142,9 @@ class Disk:
 
 
 def agreed(offsets: Sequence[float]) -> float | None:
-    """By how many seconds our clock is ahead of the clocks of other peers: the median.
+    """Return the median of the local clock's offsets from other peers' clocks, in seconds.
 
-    Of the two middle values it is the smaller one, since each of the two clocks may be wrong.
+    Of two middle values, use the one closer to zero, because either clock may be wrong.
     """
     return min(median_low(offsets), median_high(offsets), key=abs) if offsets else None
 
@@ -152,7 +154,7 @@ class Vitals:
     """All measurements of one peer.
 
     Attributes:
-        date: tells seconds since 1970.
+        date: Returns the Unix time.
         data_dir: None if the peer has no data directory.
     """
 
@@ -165,7 +167,7 @@ class Vitals:
     heard: Rate = attrs.field(factory=Rate)
     said: Rate = attrs.field(factory=Rate)
     commit_time: float = 0.0
-    """Seconds that a commit to the log takes: the mean of about the last eight measurements."""
+    """Seconds per log commit, as a moving average over about eight samples."""
     disk: Disk = attrs.field(init=False)
     _commits: tuple[int, float] = (0, 0.0)
     _is_measuring: bool = False
@@ -174,11 +176,11 @@ class Vitals:
         self.disk = Disk(self.data_dir)
 
     def watch(self, on_look: Callable[[], object]) -> None:
-        """Set the function that is called after each measurement."""
+        """Set the function to call after each sample."""
         self._on_look = on_look
 
     def start(self) -> None:
-        """Measure once a second from now on, while the node is running."""
+        """Sample once per second for as long as the node is running."""
         if not self._is_measuring:
             self._is_measuring = True
             self.look()
@@ -186,7 +188,7 @@ class Vitals:
 
     @property
     def now(self) -> float:
-        """The time on the clock of the node, in seconds. It does not jump when somebody sets the date."""
+        """The node's monotonic time in seconds."""
         seconds: float = self.node.shell.clock.seconds()
         return seconds
 
@@ -203,7 +205,7 @@ class Vitals:
         self.node.shell.clock.callLater(PERIOD, tick)
 
     def look(self) -> None:
-        """Measure everything now."""
+        """Take all measurements now."""
         now = self.now
         self.heard.look(self.figures.heard, now)
         self.said.look(self.node.said, now)
@@ -217,21 +219,21 @@ class Vitals:
         if tally.commits > commits:
             self.commit_time += ((tally.commit_time - time) / (tally.commits - commits) - self.commit_time) / 8
 
-    # --- what is there to be read
+    # --- queries
 
     @property
     def state(self) -> State:
-        """How the peer is at this moment."""
+        """The peer's current state."""
         return state_of(self.node.shell.core)
 
     @property
     def ahead(self) -> float | None:
-        """By how many seconds our clock is ahead of the neighbours' clocks; None if no neighbour has told its date."""
+        """Seconds by which the local clock is ahead of the neighbours' clocks, or None if none has reported its time."""
         return agreed([each.ahead for each in self.state.neighbours.values() if each.ahead is not None])
 
     @property
     def span(self) -> float:
-        """The age of the oldest message in the log, in seconds; 0 if the log is empty."""
+        """The age in seconds of the oldest message in the log, or 0 if the log is empty."""
         log = self.node.shell.core.log
         try:
             entries = log.entries(log.first - 1, 1) if log.last else ()
@@ -241,7 +243,7 @@ class Vitals:
         return max(0.0, self.date() - times[0]) if times and times[0] is not None else 0.0
 
     def facts(self) -> dict[str, Any]:
-        """The measurements that `GET /api/status` shows."""
+        """Return the measurements for `GET /api/status`."""
         now = self.now
         trips = [each.trip for each in self.state.neighbours.values()]
         known = [trip for trip in trips if trip is not None]
