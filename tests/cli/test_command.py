@@ -1,4 +1,4 @@
-"""The command `p2p`, from its words to what it prints, on a network in memory."""
+"""End-to-end tests of the `p2p` command, from arguments to output, on an in-memory network."""
 
 import base64
 import contextlib
@@ -43,12 +43,12 @@ from twisted_p2p.web.running import BODY_MAX
 
 
 class MemoryPeer:
-    """What a command has of a running peer, without a socket: the same requests, and the same answers."""
+    """An in-memory replacement for `ControlClient`, which sends the same requests without a socket."""
 
     folder = Path("/nowhere")
     place: str | None = None
     ends = 0
-    """How many streams of events end as if the peer had ended. The next one is interrupted."""
+    """The number of event streams that end as if the peer had stopped. The next stream raises KeyboardInterrupt."""
 
     def __init__(self, network: MemoryNetwork, overview: Overview) -> None:
         self._network, self._overview = network, overview
@@ -84,7 +84,7 @@ class MemoryPeer:
 
 
 class CommandCase(SynchronousTestCase):
-    """Ann, whose peer is asked, and bob."""
+    """Base class with two peers: ann, who receives the commands, and bob."""
 
     def setUp(self) -> None:
         self.network = MemoryNetwork()
@@ -95,7 +95,7 @@ class CommandCase(SynchronousTestCase):
         self.out, self.err = io.StringIO(), io.StringIO()
 
     def run_p2p(self, *words: str, typed: bytes = b"", peer: Any = None) -> int:
-        """Run it; its exit code."""
+        """Run a `p2p` command and return its exit code."""
         options = make_parser().parse_args(words)
         screen = Screen(self.out, self.err, io.BufferedReader(io.BytesIO(typed)), Paint(False))  # type: ignore[arg-type]
         return int(options.task(peer or MemoryPeer(self.network, self.overview), screen, options))
@@ -107,10 +107,9 @@ class CommandCase(SynchronousTestCase):
 
 
 class InviteTests(CommandCase):
-    """invite."""
+    """Tests for `p2p invite`."""
 
-    def test_invite(self) -> None:
-        """A script gets the line alone, and others can join by it; what it means is said beside it."""
+    def test_invite_prints_invitation_to_stdout_and_notes_to_stderr(self) -> None:
         self.assertEqual(self.run_p2p("invite"), DONE)
         (line,) = self.printed().splitlines()
         self.assertEqual(read_invitation(line).addresses, [self.ann.address])
@@ -120,8 +119,8 @@ class InviteTests(CommandCase):
         self.assertEqual(read_invitation(json.loads(self.printed())["line"]).last_day, 0)
         self.assertRaises(Refused, self.run_p2p, "invite", "--days", "-1")
 
-    def test_code(self) -> None:
-        """A terminal shows a QR code of 37 columns and their border, in half as many lines."""
+    def test_qr_code_is_41_columns_wide_and_half_as_tall(self) -> None:
+        """The code has 37 modules plus a border."""
         if importlib.util.find_spec("segno") is None:
             self.skipTest("segno is not installed")
         lines = qr_lines(Invitation([("192.168.7.2", 43017)], key=bytes(32), founder=bytes(16), last_day=9).line())
@@ -130,62 +129,58 @@ class InviteTests(CommandCase):
 
 
 class ReloadTests(CommandCase):
-    """reload."""
+    """Tests for `p2p reload`."""
 
-    def test_reload(self) -> None:
-        """It says how many keys there are, and whether the files have other content than before."""
+    def test_reload_reports_key_count_and_whether_files_changed(self) -> None:
         access = Access((b"k" * 32,))
         self.patch(self.ann.shell, "reload", lambda: self.network._peers[self.ann].admit(access))
         self.assertEqual(self.run_p2p("reload"), DONE)
-        self.assertTrue(self.printed().startswith("Read again: 1 network key, 0 denied. "))
+        self.assertTrue(self.printed().startswith("Reloaded: 1 network key, 0 denied. "))
         access = Access((b"k" * 32,), deny=PeerList())
         self.assertEqual(self.run_p2p("reload"), DONE)
-        self.assertEqual(self.printed(), "Read again, unchanged: 1 network key, 0 denied.\n")
+        self.assertEqual(self.printed(), "Reloaded, unchanged: 1 network key, 0 denied.\n")
         access = Access((b"k" * 32,), deny=PeerList.of([self.bob.peer]))
         self.assertEqual(self.run_p2p("reload"), DONE)
-        self.assertEqual(self.printed(), "Read again: 1 network key, 1 denied.\n")
+        self.assertEqual(self.printed(), "Reloaded: 1 network key, 1 denied.\n")
 
 
-class LookTests(CommandCase):
-    """status, peers and follow."""
+class InspectionCommandTests(CommandCase):
+    """Tests for `p2p status`, `p2p peers` and `p2p follow`."""
 
-    def test_status(self) -> None:
-        """The first line says how it is, and a script gets the same as JSON."""
+    def test_status_prints_headline_and_message_rates_or_json(self) -> None:
         self.assertEqual(self.run_p2p("status"), DONE)
-        self.assertTrue(self.printed().startswith("ann is in the network p2p with 1 other, and has all messages.\n"))
+        self.assertTrue(self.printed().startswith("ann is in the network p2p with 1 other peer, and is up to date.\n"))
         self.network.result(self.ann.broadcast("x"))
         self.network.advance(40.0)
         self.run_p2p("status")
         self.assertRegex(
-            self.printed(), r"\nmessages    0 a second in, 0 out; \d+ bytes kept, the oldest from 4\d s ago\n"
+            self.printed(), r"\nmessages    0/s received, 0/s sent; \d+ bytes retained, the oldest from 4\d s ago\n"
         )
         self.assertEqual(self.run_p2p("status", "--json"), DONE)
         self.assertEqual(json.loads(self.printed())["nick"], "ann")
 
-    def test_nobody_answers(self) -> None:
-        """Who has lost all others is not said to be alone in the network, nor to have all messages."""
+    def test_status_reports_no_connections_after_all_peers_fail(self) -> None:
+        """The headline does not claim that the peer is alone or up to date."""
         self.overview.start()
         self.network.kill(self.bob)
         self.network.advance(60.0)
         self.run_p2p("status")
-        self.assertTrue(self.printed().startswith("ann is in the network p2p, but has a connection to nobody.\n"))
+        self.assertTrue(self.printed().startswith("ann is in the network p2p, but is not connected to any peer.\n"))
 
-    def test_not_ready(self) -> None:
-        """A peer that has not joined yet is not ready, and a script can tell."""
+    def test_status_exits_1_before_the_peer_has_joined(self) -> None:
         newcomer = self.network.node(start=False)
         self.overview = Overview(newcomer, self.network.world.seconds)
         self.assertEqual(self.run_p2p("status"), NO)
         self.assertIn("has not joined the network p2p yet", self.printed())
 
-    def test_archive(self) -> None:
-        """It is seen who keeps all messages."""
+    def test_peers_marks_archive_peers(self) -> None:
         self.network.node(about={"nick": "carol", "roles": "archive"})
         self.network.settle()
         self.assertEqual(self.run_p2p("peers", "carol"), DONE)
         self.assertRegex(self.printed(), r"\ncarol .*archive\n")
 
-    def test_long_names(self) -> None:
-        """Where a nick is too long for its column that is seen, and it can be typed as it is seen."""
+    def test_peers_truncates_long_nicknames_and_aligns_wide_characters(self) -> None:
+        """The truncated form is accepted by `--to`."""
         self.network.node(about={"nick": "the-old-machine-below-the-stairs"})
         self.network.node(about={"nick": "林小明"})
         self.network.settle()
@@ -195,36 +190,35 @@ class LookTests(CommandCase):
         for line in lines:
             name, _, rest = line.partition("  ")
             self.assertEqual(len(line) - len(rest.lstrip()) + 3 * ("林" in name), title.index("ID"))
-        self.assertRaisesRegex(Refused, "Nobody reads", self.run_p2p, "send", "--to", "the-old-machine-below-t…", "x")
+        self.assertRaisesRegex(
+            Refused, "no handler for direct messages", self.run_p2p, "send", "--to", "the-old-machine-below-t…", "x"
+        )
 
-    def test_peers(self) -> None:
-        """A line a peer, and who has gone at the end; a word picks lines."""
+    def test_peers_lists_live_peers_then_departures_and_filters_by_word(self) -> None:
         self.assertEqual(self.run_p2p("peers"), DONE)
         title, ann, bob, last = self.printed().splitlines()
-        self.assertEqual(title.split(), ["NAME", "ID", "ADDRESS", "TRIP", "STATE"])
+        self.assertEqual(title.split(), ["NAME", "ID", "ADDRESS", "RTT", "STATE"])
         self.assertTrue(ann.startswith("ann") and ann.endswith("this peer"), ann)
         self.assertTrue(bob.startswith("bob") and bob.endswith("neighbour"), bob)
         self.assertEqual(last, "2 peers.")
         self.network.result(self.bob.stopService())
         self.network.advance(300.0)
         self.run_p2p("peers")
-        self.assertIn("1 peer. Gone in the last hour: bob (left ", self.printed())
+        self.assertIn("1 peer. Departed in the last hour: bob (left ", self.printed())
         self.assertEqual(self.run_p2p("peers", "carol"), NO)
 
-    def test_follow(self) -> None:
-        """Messages are shown one a line, whatever characters they have."""
+    def test_follow_prints_each_message_on_one_line_without_control_characters(self) -> None:
         self.network.result(self.bob.broadcast("a\x1b[2J\nb"))
         self.network.result(self.bob.broadcast({"n": 1}, "t"))
         self.assertRaises(KeyboardInterrupt, self.run_p2p, "follow", "--after", "0")
         lines = [line.split(" ", 1)[1] for line in self.printed().splitlines()]
         self.assertEqual(lines, ["bob a[2J⏎b", 'bob #t {"n": 1}'])
         self.assertRaises(KeyboardInterrupt, self.run_p2p, "follow", "--after", "0", "--topic", "t")
-        self.assertTrue(self.printed().endswith(' bob {"n": 1}\n'), "who asks for one topic knows it")
+        self.assertTrue(self.printed().endswith(' bob {"n": 1}\n'), "the topic is omitted when it is the filter")
         self.assertRaises(KeyboardInterrupt, self.run_p2p, "follow", "--after", "0", "--topic", "t", "--json")
         self.assertEqual(json.loads(self.printed())["message"], {"n": 1})
 
-    def test_follow_forgetful(self) -> None:
-        """If the peer comes back without its log, that is said, and no message is shown twice."""
+    def test_follow_warns_and_repeats_nothing_if_peer_restarts_without_its_log(self) -> None:
         self.network.result(self.bob.broadcast("before"))
         peer = MemoryPeer(self.network, self.overview)
         peer.ends = 1
@@ -242,8 +236,7 @@ class LookTests(CommandCase):
         self.assertEqual((first.split()[-1], last.split()[-1]), ("before", "after"))
         self.assertIn("--data-dir", told)
 
-    def test_follow_all(self) -> None:
-        """From the first message on, also what no log has any more; without an archive that is said."""
+    def test_follow_history_all_replays_the_archive_and_fails_without_one(self) -> None:
         self.assertRaises(Refused, self.run_p2p, "follow", "--history", "all")
         self.assertRaises(WrongUse, self.run_p2p, "follow", "--history", "all", "--after", "0")
         self.start_archive(1)
@@ -254,8 +247,7 @@ class LookTests(CommandCase):
         self.assertRegex(now, r"\A\d\d:\d\d:\d\d \w+ now\Z")
         self.assertEqual(self.err.getvalue(), "")
 
-    def test_follow_progress(self) -> None:
-        """A terminal shows meanwhile how much of the archive was read, below the messages; Ctrl-C takes that away."""
+    def test_follow_history_shows_progress_bar_below_messages_until_interrupted(self) -> None:
         self.start_archive(4)
         self.out = self.err = Terminal()
         self.assertRaises(KeyboardInterrupt, self.run_p2p, "follow", "--history", "all")
@@ -264,7 +256,7 @@ class LookTests(CommandCase):
         self.assertTrue(text.endswith(" \r"), text)
 
     def start_archive(self, total: int) -> None:
-        """Bob has the first of so many bundles, and never gives the others."""
+        """Make bob an archive that claims `total` bundles, but only ever returns the first."""
         line = bundle(1, "long ago", origin="a" * 64)
         frame = decode_bundle(line.message)
         signature = cheap_signature(frame.origin, bundle_bytes("p2p", *frame.stream, 1, frame.messages))
@@ -277,22 +269,21 @@ class LookTests(CommandCase):
         self.network.advance(11)
 
 
-class SayTests(CommandCase):
-    """send and ask, and what cron learns of them."""
+class SendAndAskTests(CommandCase):
+    """Tests for `p2p send` and `p2p ask`, including their exit codes."""
 
     def setUp(self) -> None:
         super().setUp()
         self.heard: list[Any] = []
         self.bob.on_message(lambda message: self.heard.append(message.message))
 
-    def test_send(self) -> None:
-        """Where it arrives nothing is printed, which cron would mail."""
+    def test_successful_send_prints_nothing(self) -> None:
+        """cron would mail any output."""
         self.assertEqual(self.run_p2p("send", "done"), DONE)
         self.assertEqual(self.run_p2p("send", "--value", '{"a":null}'), DONE)
         self.assertEqual((self.heard, self.printed(), self.err.getvalue()), (["done", {"a": None}], "", ""))
 
-    def test_input(self) -> None:
-        """Standard input is one message, or one a line."""
+    def test_send_reads_stdin_as_one_message_or_one_per_line(self) -> None:
         self.run_p2p("send", typed=b"a\nb\n")
         self.run_p2p("send", "--lines", typed=b"c\r\nd\ne")
         self.assertEqual(self.heard, ["a\nb", "c", "d", "e"])
@@ -300,11 +291,10 @@ class SayTests(CommandCase):
         for value in ("{", "hello", "NaN", '"\\ud800"', "[" * 100_000):
             self.assertRaises(WrongUse, self.run_p2p, "send", "--value", value)
 
-    def test_restart(self) -> None:
-        """Lines that come while the peer is started anew wait for it, and none is said twice."""
+    def test_send_lines_waits_for_a_restart_and_sends_each_line_once(self) -> None:
 
         class Restarted(MemoryPeer):
-            """A peer that ends behind each message, as the last act before it ends, and is back after two looks."""
+            """A peer that stops after each request, and is back on the third attempt."""
 
             asked = 0
 
@@ -315,7 +305,7 @@ class SayTests(CommandCase):
                 return super().ask(method, path, value, takes)
 
             def pause(self) -> None:
-                """No time passes."""
+                """Return without sleeping."""
 
         peer = Restarted(self.network, self.overview)
         many = b"".join(b"%d\n" % number for number in range(1_200))
@@ -325,25 +315,23 @@ class SayTests(CommandCase):
         peer.asked = 2
         self.assertEqual(self.run_p2p("send", "--lines", typed=many, peer=peer), DONE)
         self.assertEqual(self.heard, [str(number) for number in range(1_200)])
-        self.assertIn("Waiting until it is back", self.err.getvalue())
+        self.assertIn("Waiting for it to restart", self.err.getvalue())
 
-    def test_too_big_line(self) -> None:
-        """A line that is too big for a message is named; those before and behind it are sent, in their order."""
+    def test_send_lines_reports_oversized_lines_and_sends_the_rest_in_order(self) -> None:
         lines = [b"%d" % number for number in range(40)]
         lines[7] = lines[30] = b"x" * 300_000
         self.assertEqual(self.run_p2p("send", "--lines", typed=b"\n".join(lines)), NO)
         self.assertEqual(self.heard, [str(number) for number in range(40) if number not in (7, 30)])
         for number in (8, 31):
-            self.assertIn(f"Not sent: line {number} is more than a message may have.", self.err.getvalue())
+            self.assertIn(f"Not sent: line {number} is too large for a message.", self.err.getvalue())
         self.heard.clear()
         self.assertEqual(self.run_p2p("send", "--lines", typed=b"x" * 300_000), NO)
         self.assertRaises(TooBig, self.run_p2p, "send", typed=b"x" * 300_000)
 
-    def test_disk_full(self) -> None:
-        """Lines wait, too, while the peer can't write to its disk; the reason is told once."""
+    def test_send_lines_retries_on_full_disk_and_reports_it_once(self) -> None:
 
         class Full(MemoryPeer):
-            """A peer whose disk is full at each second request, for three looks."""
+            """A peer that reports a full disk for three out of every four requests."""
 
             looks = 0
 
@@ -354,7 +342,7 @@ class SayTests(CommandCase):
                 return super().ask(method, path, value, takes)
 
             def pause(self) -> None:
-                """No time passes."""
+                """Return without sleeping."""
 
         peer = Full(self.network, self.overview)
         self.assertRaises(StandsStill, self.run_p2p, "send", "--lines", typed=b"a", peer=peer)
@@ -364,8 +352,8 @@ class SayTests(CommandCase):
         self.assertEqual(self.heard, [str(number) for number in range(700)])
         self.assertEqual(self.err.getvalue(), "p2p: The disk is full. Waiting.\n")
 
-    def test_ends_meanwhile(self) -> None:
-        """A message that was taken before the peer ends is no failure: it would be said again. One after that is."""
+    def test_message_accepted_before_shutdown_succeeds_and_a_later_one_fails(self) -> None:
+        """An error for the accepted message would make the client send a duplicate."""
         self.network.freeze(self.bob)
         root = make_root(self.overview)
         taken, late = connect(root), connect(root)
@@ -379,32 +367,30 @@ class SayTests(CommandCase):
         answer = late.answer
         self.assertEqual((answer.status, answer.json["ended"]), (503, True))
 
-    def test_other_systems(self) -> None:
-        """Neither a mark at the beginning nor what Windows puts at the end of a line is part of a message."""
+    def test_send_strips_byte_order_mark_and_crlf(self) -> None:
         for encoding in ("utf-8", "utf-8-sig", "utf-16"):
             self.heard.clear()
             self.run_p2p("send", typed="ä\r\n".encode(encoding))
             self.run_p2p("send", "--lines", typed="ö\r\nü\r\n".encode(encoding))
             self.assertEqual(self.heard, ["ä", "ö", "ü"])
 
-    def test_old_line_ends(self) -> None:
-        """A carriage return alone ends a line, too, and empty lines are no messages."""
+    def test_send_lines_splits_at_bare_carriage_return_and_skips_empty_lines(self) -> None:
         self.run_p2p("send", "--lines", typed=b"a\rb\r\rc")
         self.assertEqual(self.heard, ["a", "b", "c"])
 
-    def test_endless(self) -> None:
-        """What never ends is refused soon, and not gathered first; the lines around such a one are sent."""
+    def test_oversized_stdin_is_rejected_and_surrounding_lines_are_sent(self) -> None:
+        """The input is not read in full before it is rejected."""
         much = b"x" * (2 * BODY_MAX)
         for words in (["send"], ["send", "--value", "-"], ["ask", "--value", "-"]):
             self.assertRaisesRegex(
-                Refused, "too much for one message.* p2p share FILE", self.run_p2p, *words, typed=much
+                Refused, "too large for one message.* p2p share FILE", self.run_p2p, *words, typed=much
             )
         self.assertEqual(self.run_p2p("send", "--lines", typed=b"a\n" + much + b"\nb\n"), NO)
         self.assertEqual(self.heard, ["a", "b"])
         self.assertIn(f"Not sent: line 2 is longer than {BODY_MAX} bytes.", self.err.getvalue())
 
-    def test_no_text(self) -> None:
-        """A line that others would see garbled is not sent but named, the others are, and that is no success."""
+    def test_undecodable_line_is_reported_and_the_other_lines_are_sent(self) -> None:
+        """The exit code is 1."""
         typed = "Hallo\nGrüße\nalle\n".encode("latin-1")
         self.assertEqual(self.run_p2p("send", "--lines", typed=typed), NO)
         self.assertEqual(self.heard, ["Hallo", "alle"])
@@ -414,8 +400,8 @@ class SayTests(CommandCase):
         self.assertRaisesRegex(WrongUse, "in UTF-16", self.run_p2p, "send", typed="a\nb\n".encode("utf-16-le"))
         self.assertEqual(self.heard, ["Hallo", "alle"])
 
-    def test_json_input(self) -> None:
-        """Standard input may be one JSON value, or one a line; a line that is none is named."""
+    def test_stdin_is_read_as_one_json_value_or_one_per_line(self) -> None:
+        """Invalid lines are reported by number."""
         self.assertEqual(self.run_p2p("send", "--value", "-", typed=b'{\n"a": 1\n}\n'), DONE)
         typed = b'{"a": 2}\r\n\r\n"b"\r\n \r\n[3, null]'
         self.assertEqual(self.run_p2p("send", "--lines", "--value", "-", typed=typed), DONE)
@@ -423,97 +409,90 @@ class SayTests(CommandCase):
         self.assertEqual(self.err.getvalue(), "")
         self.assertEqual(self.run_p2p("send", "--lines", "--value", "-", typed=b"4\nfive\nNaN\n6\n"), NO)
         self.assertEqual(self.heard[4:], [4, 6])
-        self.assertIn("Not sent: line 2 and 1 more are no JSON: Expecting value at character 1.", self.err.getvalue())
+        self.assertIn(
+            "Not sent: line 2 and 1 more are not valid JSON: Expecting value at character 1.", self.err.getvalue()
+        )
         self.bob.on_direct(lambda question: question.message["a"])
         self.assertEqual(self.run_p2p("ask", "--value", "-", typed=b'{"a": 7}\n'), DONE)
         self.assertEqual(self.printed(), "bob  7\n")
 
-    def test_no_json_lines(self) -> None:
-        """Of a value that goes over several lines, or a table, no line is sent that is a value by chance."""
+    def test_send_lines_sends_nothing_if_the_first_line_is_not_json(self) -> None:
+        """Later lines of multi-line JSON or a table may be valid by accident."""
         for typed in (b"[\n1,\n2\n]\n", b"name,age\n5\n"):
             self.assertRaisesRegex(
-                WrongUse, "line 1 is no JSON", self.run_p2p, "send", "--lines", "--value", "-", typed=typed
+                WrongUse, "line 1 is not valid JSON", self.run_p2p, "send", "--lines", "--value", "-", typed=typed
             )
         self.assertRaisesRegex(
-            WrongUse, "it has no NaN", self.run_p2p, "send", "--lines", "--value", "-", typed=b"[NaN]"
+            WrongUse, "NaN is not allowed", self.run_p2p, "send", "--lines", "--value", "-", typed=b"[NaN]"
         )
         self.assertRaisesRegex(WrongUse, "line 2, character 2", self.run_p2p, "send", "--value", "-", typed=b"[1,\n2")
         self.assertEqual(self.heard, [])
 
-    def test_no_input(self) -> None:
-        """Where nothing comes, nothing is sent, and cron has nothing to mail."""
+    def test_empty_stdin_sends_and_prints_nothing(self) -> None:
         for option in ([], ["--lines"], ["--wait-all"], ["--value", "-"], ["--lines", "--value", "-"]):
             self.assertEqual(self.run_p2p("send", *option, typed=b""), DONE)
         self.assertEqual((self.heard, self.printed(), self.err.getvalue()), ([], "", ""))
 
-    def test_contradictions(self) -> None:
-        """Nothing that was typed is left unsaid in silence."""
+    def test_conflicting_arguments_are_usage_errors(self) -> None:
         for words in (("send", "--lines", "x"), ("send", "--lines", "--value", "1"), ("send", "--value", "1", "x")):
             self.assertRaises(WrongUse, self.run_p2p, *words, typed=b"y")
         self.assertRaises(WrongUse, self.run_p2p, "ask", "--value", "1", "x")
         self.assertRaisesRegex(WrongUse, "--join", self.run_p2p, "doctor", "--network", "x")
         self.assertEqual(self.heard, [])
 
-    def test_all(self) -> None:
-        """Who waits for all is told that all have it, or who has not."""
+    def test_wait_all_reports_full_delivery_or_the_missing_peers(self) -> None:
         self.assertEqual(self.run_p2p("send", "--wait-all", "x"), DONE)
-        self.assertTrue(self.printed().startswith("The other one has it, after "))
+        self.assertTrue(self.printed().startswith("Delivered to 1 peer in "))
         self.network.freeze(self.bob)
         self.assertEqual(self.run_p2p("send", "--wait-all", "--timeout", "2", "x"), NO)
-        self.assertEqual(self.err.getvalue(), "p2p: 0 of 1 have it after 2 s. These may still get it: bob.\n")
+        self.assertEqual(self.err.getvalue(), "p2p: Delivered to 0 of 1 peers after 2 s. May still receive it: bob.\n")
 
-    def test_alone(self) -> None:
-        """Nobody hears who is alone, and that is no success."""
+    def test_send_exits_1_if_there_are_no_other_peers(self) -> None:
         self.overview = Overview(self.network.node(genesis=True), self.network.world.seconds)
         self.assertEqual(self.run_p2p("send", "x"), NO)
-        self.assertIn("Nobody else is in the network", self.err.getvalue())
+        self.assertIn("there are no other peers in the network", self.err.getvalue())
 
-    def test_too_early(self) -> None:
-        """Who has not joined yet says so, and that the message goes out later."""
+    def test_send_before_joining_exits_1_and_delivers_after_the_join(self) -> None:
         newcomer = self.network.node(start=False)
         self.network.kill(self.ann)
         newcomer.startService()
         self.overview = Overview(newcomer, self.network.world.seconds)
         self.assertEqual(self.run_p2p("doctor"), NO)
-        self.assertIn("BAD  joined     It has not joined the network p2p.", self.printed())
+        self.assertIn("BAD  joined     This peer has not joined the network p2p.", self.printed())
         self.assertEqual(self.run_p2p("send", "early"), NO)
-        self.assertIn("has not joined its network yet. It sends this once it has.", self.err.getvalue())
+        self.assertIn("has not joined its network yet. The message will be sent after it joins.", self.err.getvalue())
         self.network.result(newcomer.join_network(*self.bob.address))
         self.network.advance(5.0)
         self.assertEqual(self.heard, ["early"])
 
-    def test_harmless(self) -> None:
-        """No character that controls a terminal gets through, as text or as JSON."""
+    def test_ask_output_has_no_terminal_control_characters(self) -> None:
         self.bob.on_direct(lambda question: "\x1b\x7f\x9b\u202ex")
         for form in ([], ["--json"]):
             self.assertEqual(self.run_p2p("ask", "x", *form), DONE)
             text = self.printed()
             self.assertTrue(text.isascii() and text.strip("\n").isprintable(), ascii(text))
 
-    def test_ask(self) -> None:
-        """Answers are shown by name; silence is no success."""
+    def test_ask_prints_responses_by_name_and_exits_1_without_any(self) -> None:
         self.assertEqual(self.run_p2p("ask", "--topic", "height", "now"), NO)
-        self.assertIn("0 of 1 answered", self.err.getvalue())
+        self.assertIn("0 of 1 peers responded", self.err.getvalue())
         self.bob.on_direct(lambda question: f"{question.message}: 4711", topic="height")
         self.assertEqual(self.run_p2p("ask", "--topic", "height", "now"), DONE)
         self.assertEqual(self.printed(), "bob  now: 4711\n")
 
 
 class CompletionTests(SynchronousTestCase):
-    """What Tab offers."""
+    """Tests for tab completion."""
 
-    def test_run(self) -> None:
-        """All options of `p2p run`, as its help has them."""
+    def test_completion_parser_knows_the_options_of_run(self) -> None:
         parser = make_parser(with_run=True)
         known = parser.parse_args(["run", "--genesis", "--about", "nick=ann", "--join", "h:1", "--web", "8080"])
         self.assertEqual((known.genesis, known.about, known.web), (True, "nick=ann", "8080"))
 
 
-class TrialTests(SynchronousTestCase):
-    """Which step a join has come to."""
+class JoinStepTests(SynchronousTestCase):
+    """Tests for the steps of `p2p doctor --join`."""
 
-    def test_steps(self) -> None:
-        """Each reason why a join fails belongs to the first step that it tells of; those before are passed."""
+    def test_each_failure_reason_fails_its_own_step_and_passes_earlier_steps(self) -> None:
         passed = [finding["ok"] for finding in findings_of("h:1", "p2p", None, 3)]
         self.assertEqual(passed, [True] * len(STEPS))
         for step, (_, reasons) in STEPS.items():
@@ -525,11 +504,10 @@ class TrialTests(SynchronousTestCase):
         self.assertEqual((last["check"], last["ok"]), ("joined", False))
 
 
-class WordsTests(SynchronousTestCase):
-    """What is wrong with the words of a command line."""
+class UsageErrorTests(SynchronousTestCase):
+    """Tests for parsing the command line."""
 
-    def test_wrong(self) -> None:
-        """One line says it, and the code is 2."""
+    def test_usage_error_prints_one_line_and_exits_2(self) -> None:
         for words in (["send", "--port", "0"], ["nothing"], ["follow", "--after", "x"], ["send", "--timeout", "-1"]):
             err = io.StringIO()
             self.patch(sys, "stderr", err)
@@ -537,26 +515,28 @@ class WordsTests(SynchronousTestCase):
             self.assertEqual(ended.code, WRONG_USE)
             self.assertRegex(err.getvalue(), r"\Ap2p: [^\n]+\n\Z")
 
-    def test_helped(self) -> None:
-        """The line says what is meant, or what to write."""
+    def test_usage_error_suggests_a_correction(self) -> None:
         for words, helps in (
-            (["sned", "x"], "Do you mean send?"),
-            (["xyzzy"], "Say what to do: run, "),
-            (["stop"], "Do you mean leave?"),
-            (["--genesis", "--port", "5050"], "stands behind it: p2p run --genesis"),
-            (["--join=127.0.0.1:5050"], "stands behind it: p2p run --join"),
-            (["send", "hello", "world"], "needs quotes: p2p send " + machine.quoted("hello world")),
+            (["sned", "x"], "Did you mean send?"),
+            (["xyzzy"], "Specify a command: run, "),
+            (["stop"], "Did you mean leave?"),
+            (["--genesis", "--port", "5050"], "must follow it: p2p run --genesis"),
+            (["--join=127.0.0.1:5050"], "must follow it: p2p run --join"),
+            (
+                ["send", "hello", "world"],
+                "quotes around text with several words: p2p send " + machine.quoted("hello world"),
+            ),
             (["send", "-x"], "p2p send -- -x"),
-            (["set", "scores", "ann", "a", "b"], f"needs quotes: p2p set scores ann {machine.quoted('a b')}"),
+            (["set", "scores", "ann", "a", "b"], f"several words: p2p set scores ann {machine.quoted('a b')}"),
             (["set", "scores", "ann", "-x"], "p2p set scores ann -- -x"),
-            (["send", "backup", "done", "now"], f"needs quotes: p2p send {machine.quoted('backup done now')}"),
-            (["send", "--value", "1", "2", "3"], '"3" is one word too many.'),
-            (["status", "--jsno"], "There is no option --jsno. Do you mean --json? (p2p status --help)"),
-            (["status", "--xyzzy"], "There is no option --xyzzy. (p2p status --help)"),
-            (["--verison"], "There is no option --verison. Do you mean --version? (p2p --help)"),
-            (["--port", "5050"], "Say what to do: run, "),
-            (["--port", "5050", "stauts"], "Do you mean status?"),
-            (["send", "\udcff"], "no text in UTF-8"),
+            (["send", "backup", "done", "now"], f"several words: p2p send {machine.quoted('backup done now')}"),
+            (["send", "--value", "1", "2", "3"], 'Unexpected argument "3".'),
+            (["status", "--jsno"], "Unknown option --jsno. Did you mean --json? (p2p status --help)"),
+            (["status", "--xyzzy"], "Unknown option --xyzzy. (p2p status --help)"),
+            (["--verison"], "Unknown option --verison. Did you mean --version? (p2p --help)"),
+            (["--port", "5050"], "Specify a command: run, "),
+            (["--port", "5050", "stauts"], "Did you mean status?"),
+            (["send", "\udcff"], "not valid UTF-8"),
         ):
             err = io.StringIO()
             self.patch(sys, "stderr", err)
@@ -564,28 +544,24 @@ class WordsTests(SynchronousTestCase):
             self.assertIn(helps, err.getvalue())
         self.assertEqual(make_parser().parse_args(["send", "--", "-x"]).text, "-x")
 
-    def test_before(self) -> None:
-        """What all commands have may stand before the command, too."""
+    def test_common_options_may_precede_the_command(self) -> None:
         for words in (["--port", "5050", "--json", "send", "x"], ["-p", "5050", "send", "--json", "x"]):
             found = make_parser().parse_args(words)
             self.assertEqual((found.command, found.port, found.json, found.text), ("send", 5050, True, "x"))
         self.assertEqual(make_parser().parse_args(["--data-dir", "status", "peers"]).data_dir, "status")
 
-    def test_help(self) -> None:
-        """`p2p help` shows what --help does."""
+    def test_help_command_is_equivalent_to_the_help_option(self) -> None:
         for words, begins in ((["help"], "usage: p2p [-h]"), (["help", "send"], "usage: p2p send ")):
             out = io.StringIO()
             self.patch(sys, "stdout", out)
             self.assertEqual(self.assertRaises(SystemExit, main, words).code, DONE)
             self.assertTrue(out.getvalue().startswith(begins))
 
-    def test_all_commands(self) -> None:
-        """Those that the line names are those that there are."""
+    def test_command_list_matches_the_registered_subcommands(self) -> None:
         shown = make_parser().format_help()
         self.assertEqual(re.findall(r"^    (\w+)  ", shown, re.MULTILINE), [*COMMANDS])
 
-    def test_wrong_values(self) -> None:
-        """So it is where only what they mean is wrong."""
+    def test_invalid_join_address_prints_one_line_and_exits_2(self) -> None:
         err = io.StringIO()
         self.patch(sys, "stderr", err)
         self.assertEqual(self.assertRaises(SystemExit, main, ["doctor", "--join", "127.0.0.1:x"]).code, WRONG_USE)
@@ -593,7 +569,7 @@ class WordsTests(SynchronousTestCase):
 
 
 class StoredBansTests(CommandCase):
-    """The bans of a peer that does not run."""
+    """Tests for the bans of a stopped peer."""
 
     def setUp(self) -> None:
         super().setUp()
@@ -602,11 +578,10 @@ class StoredBansTests(CommandCase):
         self.file = BansFile(DataDir.bans_in(self.folder))
         self.file.write([Banned("192.0.2.7", time.time() + 7_300, "flooding")])
 
-    def test_bans(self) -> None:
-        """`p2p bans --data-dir DIR` shows them, as text and as JSON, and lifts one."""
+    def test_bans_lists_and_lifts_bans_in_a_stopped_peers_data_directory(self) -> None:
         peer = Peer(self.folder)
         self.assertEqual(self.run_p2p("bans", peer=peer), DONE)
-        self.assertEqual(self.printed(), "192.0.2.7  for 2 h more  flooding\n")
+        self.assertEqual(self.printed(), "192.0.2.7  expires in 2 h  flooding\n")
         self.run_p2p("bans", "--json", peer=peer)
         self.assertEqual(json.loads(self.printed())["whom"], "192.0.2.7")
         self.assertEqual(self.run_p2p("bans", "--lift", "::ffff:192.0.2.7", peer=peer), DONE)
@@ -615,11 +590,13 @@ class StoredBansTests(CommandCase):
             Refused, "192.0.2.7 is not banned", self.run_p2p, "bans", "--lift", "192.0.2.7", peer=peer
         )
 
-    def test_no_data_directory(self) -> None:
-        """A folder that is none, or that a program uses which would not notice, is left alone."""
-        self.assertRaisesRegex(Ended, "no folder", self.run_p2p, "bans", peer=Peer(self.folder / "nothing"))
-        self.assertRaisesRegex(Ended, "No peer runs", self.run_p2p, "bans", peer=Peer(self.folder.parent))
+    def test_bans_refuses_a_missing_foreign_or_locked_directory(self) -> None:
+        """A program that holds the lock would not notice the change."""
+        self.assertRaisesRegex(
+            Ended, "folder .* does not exist", self.run_p2p, "bans", peer=Peer(self.folder / "nothing")
+        )
+        self.assertRaisesRegex(Ended, "No peer is running", self.run_p2p, "bans", peer=Peer(self.folder.parent))
         with contextlib.closing(DataDir.open(self.folder)):
             self.assertRaisesRegex(
-                Ended, "takes no commands", self.run_p2p, "bans", "--lift", "x", peer=Peer(self.folder)
+                Ended, "is not accepting commands", self.run_p2p, "bans", "--lift", "x", peer=Peer(self.folder)
             )

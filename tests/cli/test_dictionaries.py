@@ -1,4 +1,4 @@
-"""The commands for dictionaries that all peers share."""
+"""Tests for the shared dictionary subcommands."""
 
 import json
 
@@ -10,11 +10,10 @@ from twisted_p2p.cli.screen import WrongUse
 from twisted_p2p.run.exitcodes import DONE, NO
 
 
-class DictionaryTests(CommandCase):
-    """Ann's peer is asked, and bob has the dictionary, too."""
+class DictionaryCommandTests(CommandCase):
+    """The commands go to ann; bob also has the dictionary."""
 
-    def test_session(self) -> None:
-        """A text stays a text, and JSON is what it says."""
+    def test_set_get_and_unset_preserve_text_and_json_values(self) -> None:
         theirs = self.bob.dictionary("scores")
         self.assertEqual(self.run_p2p("set", "scores", "ann", "3"), DONE)
         self.assertEqual(self.run_p2p("set", "scores", "a/b ?", "--value", '{"x": [1, null]}'), DONE)
@@ -31,15 +30,13 @@ class DictionaryTests(CommandCase):
         for command in ("get", "unset"):
             self.assertRaisesRegex(Refused, "has no key a/b", self.run_p2p, command, "scores", "a/b ?")
 
-    def test_nothing(self) -> None:
-        """An empty dictionary is a no; a set without a value is a mistake."""
+    def test_get_of_empty_dictionary_exits_1_and_set_without_value_is_usage_error(self) -> None:
         self.assertEqual(self.run_p2p("get", "film.mkv"), NO)
-        self.assertIn("p2p fetch gets files", self.err.getvalue())
+        self.assertIn("To download a file, use p2p fetch", self.err.getvalue())
         self.assertRaises(WrongUse, self.run_p2p, "set", "scores", "ann")
         self.assertRaises(WrongUse, self.run_p2p, "set", "scores", "", "x")
 
-    def test_watch(self) -> None:
-        """It shows what there is. What others write can't control the terminal."""
+    def test_watch_prints_existing_keys_without_control_characters(self) -> None:
         self.bob.dictionary("scores").update({"a\x1b[2J": "b\x1b[2J\nc", "d": 1})
         self.network.settle()
         self.ann.dictionary("scores")

@@ -1,4 +1,4 @@
-"""`p2p share` and `p2p fetch`, and the requests behind them."""
+"""Tests for `p2p share`, `p2p unshare` and `p2p fetch`, and their HTTP routes."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from twisted_p2p.web.owner import Owner
 from twisted_p2p.web.reports import PULSE
 
 
-class CarryingTests(CommandCase):
+class FileCommandTests(CommandCase):
     """Ann shares a film with bob."""
 
     def setUp(self) -> None:
@@ -33,14 +33,13 @@ class CarryingTests(CommandCase):
         self.copies.mkdir()
 
     def as_bob(self) -> None:
-        """From now on it is bob who types."""
+        """Direct the following commands to bob's peer."""
         self.overview = Overview(self.bob, self.network.world.seconds)
 
-    def test_share_and_fetch(self) -> None:
-        """What `share` prints can be typed elsewhere, and gets the file."""
+    def test_command_printed_by_share_downloads_the_file(self) -> None:
         self.assertEqual(self.run_p2p("share", str(self.film)), DONE)
         offered, command = self.printed().splitlines()
-        self.assertTrue(offered.startswith("a film.mkv (1 MB) is offered. "), offered)
+        self.assertTrue(offered.startswith("Sharing a film.mkv (1 MB). "), offered)
         file, name = command.removeprefix("p2p fetch ").split(" ", 1)
         self.assertEqual(name, machine.quoted("a film.mkv"))
         self.as_bob()
@@ -48,8 +47,7 @@ class CarryingTests(CommandCase):
         self.assertEqual(self.printed(), f"{self.copies / 'copy'}\n")
         self.assertEqual((self.copies / "copy").read_bytes(), self.film.read_bytes())
 
-    def test_any_order(self) -> None:
-        """An option may stand between the file and the place, or behind both."""
+    def test_fetch_accepts_options_between_or_after_its_arguments(self) -> None:
         self.run_p2p("share", str(self.film))
         file = self.printed().split()[-3]
         self.as_bob()
@@ -62,18 +60,19 @@ class CarryingTests(CommandCase):
         self.patch(sys, "stderr", self.err)
         self.assertRaises(SystemExit, self.run_p2p, "fetch", file, "--json", "one", "two")
 
-    def test_dash(self) -> None:
-        """A name that begins with - can be typed as it is printed; where it is taken for an option, that is said."""
+    def test_file_name_with_leading_hyphen_is_written_with_dot_slash(self) -> None:
         odd = self.folder / "-x"
         odd.write_bytes(b"1")
         self.run_p2p("share", str(odd))
         offered, command = self.printed().splitlines()
-        self.assertEqual((offered, command.split()[-1]), ("-x (1 byte) is offered. Others get it by:", "./-x"))
+        self.assertEqual(
+            (offered, command.split()[-1]), ("Sharing -x (1 byte). To download it on another peer:", "./-x")
+        )
         self.addCleanup(os.chdir, os.getcwd())
         os.chdir(self.folder)
         self.patch(sys, "stderr", self.err)
         self.assertRaises(SystemExit, self.run_p2p, "share", "-x")
-        self.assertIn("-x is taken for an option: write ./-x", self.err.getvalue())
+        self.assertIn("-x looks like an option. To name the file, write ./-x", self.err.getvalue())
         self.assertRaises(WrongUse, self.run_p2p, "share", "")
 
     def test_deeply_nested_json_is_a_usage_error(self) -> None:
@@ -82,8 +81,7 @@ class CarryingTests(CommandCase):
             nested = '{"file":' + "[" * depth + "]" * depth + "}"
             self.assertRaisesRegex(WrongUse, "nested", self.run_p2p, "fetch", nested, str(self.copies / "copy"))
 
-    def test_several(self) -> None:
-        """`p2p share photos/*` offers all files; what is no file is named, and does not keep back the others."""
+    def test_share_of_several_paths_reports_a_folder_and_shares_the_files(self) -> None:
         (self.folder / "b").write_bytes(b"b")
         words = [str(path) for path in sorted(self.folder.iterdir())]
         self.assertEqual([Path(word).name for word in words], ["a film.mkv", "b", "copies"])
@@ -93,8 +91,7 @@ class CarryingTests(CommandCase):
         self.assertEqual(self.run_p2p("share", *words[:2], "--json"), DONE)
         self.assertEqual([json.loads(line)["name"] for line in self.printed().splitlines()], ["a film.mkv", "b"])
 
-    def test_wait_all(self) -> None:
-        """With --wait-all one reads who has all of it, and the command ends once everybody has."""
+    def test_share_wait_all_reports_each_download_and_exits_when_all_finish(self) -> None:
         carl = self.network.node(about={"nick": "carl"})
         self.network.settle()
         said = self.network.result(self.ann.share(self.film))
@@ -103,7 +100,7 @@ class CarryingTests(CommandCase):
         self.assertRaises(KeyboardInterrupt, self.run_p2p, "share", str(self.film), "--wait-all", peer=peer)
         self.assertEqual(self.printed().splitlines()[2:], ["bob has a film.mkv."])
         peer.ends = 1
-        with self.assertRaisesRegex(NoPeer, "has ended, and not all others have a film.mkv"):
+        with self.assertRaisesRegex(NoPeer, "stopped before all other peers had a film.mkv"):
             self.run_p2p("share", str(self.film), "--wait-all", peer=peer)
         self.printed()
         carl.fetch(said, self.copies / "carl")
@@ -115,18 +112,16 @@ class CarryingTests(CommandCase):
         last = json.loads(self.printed().splitlines()[-1])
         self.assertEqual((last["file"], last["has"], last["of"], last["waiting"]), (said["file"], 2, 2, 0))
 
-    def test_nobody_to_wait_for(self) -> None:
-        """Who waits is told if nobody is there, or if somebody has gone without the file."""
+    def test_share_wait_all_exits_1_if_there_are_no_other_peers(self) -> None:
         peer = MemoryPeer(self.network, self.overview)
         self.network.result(self.bob.stopService())
         self.network.advance(1)
         peer.ends = 1
         self.assertEqual(self.run_p2p("share", str(self.film), "--wait-all", peer=peer), NO)
-        self.assertIn("Nobody else is in the network.", self.err.getvalue())
+        self.assertIn("There are no other peers in the network.", self.err.getvalue())
         self.assertRaises(WrongUse, self.run_p2p, "share", "--wait-all")
 
-    def test_told(self) -> None:
-        """With a topic everybody hears of it, and can fetch what was said; a program follows the events."""
+    def test_share_with_topic_broadcasts_json_that_fetch_accepts(self) -> None:
         heard: list[object] = []
         self.bob.on_message(lambda message: heard.append(message.message), topic="films")
         self.assertEqual(self.run_p2p("share", str(self.film), "--topic", "films", "--json"), DONE)
@@ -137,8 +132,7 @@ class CarryingTests(CommandCase):
         self.assertEqual(told[-1], {"done": 1_000_000, "size": 1_000_000, "peers": 1})
         self.assertEqual(last, {"path": str(self.copies / "a film.mkv")})
 
-    def test_topic(self) -> None:
-        """One command shares a folder's files about a topic, and one fetches them all; later only what is new."""
+    def test_fetch_topic_downloads_all_files_and_later_only_new_ones(self) -> None:
         (self.folder / "b").write_bytes(b"b")
         self.run_p2p("share", "--topic", "films", str(self.film), str(self.folder / "b"))
         self.run_p2p("share", "--topic", "else", str(Path(__file__)))
@@ -158,12 +152,13 @@ class CarryingTests(CommandCase):
         self.assertEqual(self.run_p2p("fetch", "--topic", "films", str(self.copies)), NO)
         self.assertEqual(self.printed().splitlines(), [str(self.copies / "a film.mkv"), str(self.copies / "c")])
         self.assertIn("b is there already", self.err.getvalue())
-        self.assertRaisesRegex(Refused, "heard of no file about photos", self.run_p2p, "fetch", "--topic", "photos")
+        self.assertRaisesRegex(
+            Refused, "no file announcements on the topic photos", self.run_p2p, "fetch", "--topic", "photos"
+        )
         self.assertRaises(WrongUse, self.run_p2p, "fetch", "--topic", "films", "film", str(new))
         self.assertRaises(WrongUse, self.run_p2p, "fetch")
 
-    def test_first_digits(self) -> None:
-        """Of a file that somebody has told of, the first digits are enough, and it gets its name; as git has it."""
+    def test_announced_file_is_fetched_by_id_prefix_or_name(self) -> None:
         (self.folder / "b").write_bytes(b"b")
         ids = []
         for path in (self.film, self.folder / "b"):
@@ -176,13 +171,15 @@ class CarryingTests(CommandCase):
             self.assertEqual(self.run_p2p("fetch", word, str(self.copies)), DONE)
             self.assertEqual(self.printed(), f"{self.copies / 'a film.mkv'}\n")
             (self.copies / "a film.mkv").unlink()
-        self.assertRaisesRegex(Refused, "heard of no file .* all 64 digits", self.run_p2p, "fetch", "0" * 9)
+        self.assertRaisesRegex(
+            Refused, r"does not know the file .* full id \(64 digits\)", self.run_p2p, "fetch", "0" * 9
+        )
         self.ann.broadcast({"file": ids[0][:8] + "0" * 56})
         self.network.advance(1.0)
-        self.assertRaisesRegex(Refused, "2 files are meant", self.run_p2p, "fetch", ids[0][:8])
+        self.assertRaisesRegex(Refused, "2 files match", self.run_p2p, "fetch", ids[0][:8])
 
-    def test_accents(self) -> None:
-        """A name is found as it is typed, also where a Mac has written it, and can be unshared by it."""
+    def test_file_names_match_across_unicode_normalisation_forms(self) -> None:
+        """macOS writes decomposed names."""
         typed, of_a_mac = "caf\u00e9.txt", "cafe\u0301.txt"
         (self.folder / of_a_mac).write_text("two espressos")
         self.run_p2p("share", str(self.folder / of_a_mac), "--topic", "menus")
@@ -194,10 +191,9 @@ class CarryingTests(CommandCase):
         self.overview = ann
         self.assertEqual(self.run_p2p("unshare", str(self.folder / typed)), DONE)
 
-    def test_shared(self) -> None:
-        """One sees what one shares, and ends it by its path, its name, or the first digits of its id."""
+    def test_shared_file_is_listed_and_unshared_by_path_name_or_id_prefix(self) -> None:
         self.assertEqual(self.run_p2p("share"), DONE)
-        self.assertIn("This peer shares nothing.", self.err.getvalue())
+        self.assertIn("This peer is not sharing any files.", self.err.getvalue())
         for word in (str(self.film), "a film.mkv", ""):
             self.run_p2p("share", str(self.film))
             self.printed()
@@ -210,8 +206,7 @@ class CarryingTests(CommandCase):
         self.assertRaisesRegex(Refused, "is not shared", self.run_p2p, "unshare", "a film.mkv")
         self.assertRaises(WrongUse, self.run_p2p, "share", "--topic", "films")
 
-    def test_absent(self) -> None:
-        """A file on a disk that is not plugged in is listed as such, and can be unshared."""
+    def test_unavailable_file_is_listed_as_absent_and_can_be_unshared(self) -> None:
         self.run_p2p("share", str(self.film))
         self.film.unlink()
         self.printed()
@@ -221,20 +216,19 @@ class CarryingTests(CommandCase):
         self.run_p2p("share", "--json")
         self.assertEqual(self.printed(), "")
 
-    def test_meant(self) -> None:
-        """Where two files have a name, the path or the id says which."""
+    def test_unshare_rejects_an_ambiguous_name_but_accepts_the_path(self) -> None:
         (self.copies / self.film.name).write_bytes(b"else")
         for path in (self.film, self.copies / self.film.name):
             self.run_p2p("share", str(path))
-        self.assertRaisesRegex(Refused, "2 files are meant", self.run_p2p, "unshare", self.film.name)
+        self.assertRaisesRegex(Refused, "2 files match", self.run_p2p, "unshare", self.film.name)
         self.assertEqual(self.run_p2p("unshare", str(self.film)), DONE)
         self.printed()
         self.run_p2p("share")
         self.assertTrue(self.printed().endswith(f"  4 bytes  {self.copies / self.film.name}\n"))
 
-    @posix_only("names are text on Windows")
-    def test_no_text(self) -> None:
-        """Of a name in the encoding of another time a program can share a file; the command says what to do."""
+    @posix_only("file names are always Unicode on Windows")
+    def test_non_utf8_path_is_a_usage_error_but_can_be_listed_and_unshared(self) -> None:
+        """The Python API can share such a file."""
         odd = self.folder / "caf\udce9"
         odd.write_bytes(b"odd")
         self.assertRaisesRegex(WrongUse, "UTF-8", self.run_p2p, "share", str(odd))
@@ -244,19 +238,17 @@ class CarryingTests(CommandCase):
         self.assertTrue(self.printed().endswith("/caf?\n"))
         self.assertEqual(self.run_p2p("unshare", str(odd)), DONE)
 
-    def test_refused(self) -> None:
-        """What can't be done is said in a sentence, and nothing is overwritten."""
+    def test_failed_share_or_fetch_explains_the_cause(self) -> None:
         for words, why in (
             (("share", "/nowhere"), "nowhere can't be shared: "),
-            (("fetch", "film.mkv"), "heard of no file film.mkv: give its id"),
+            (("fetch", "film.mkv"), "does not know the file film.mkv. Give its full id"),
             (("fetch", "0" * 64, str(self.film)), "is there already, and stays as it is: choose another name, or say"),
             (("fetch", "0" * 64, str(self.film)), "--overwrite"),
         ):
             self.assertIn(why, str(self.assertRaises(Refused, self.run_p2p, *words)))
         self.assertRaises(WrongUse, self.run_p2p, "fetch", "{")
 
-    def test_given_up(self) -> None:
-        """Who waits gets signs of life, and nothing goes on for one who has gone."""
+    def test_fetch_sends_keepalives_and_is_cancelled_when_the_client_disconnects(self) -> None:
         connection = connect(make_root(self.overview, Owner(self.overview, lambda: None, lambda: None)))
         connection.send("POST", "/api/fetches", {"file": "0" * 64, "path": str(self.copies), "timeout": 600})
         self.assertIn(b"text/event-stream", connection.transport.value())
@@ -267,8 +259,8 @@ class CarryingTests(CommandCase):
         connection.lose()
         self.assertEqual(len(self.ann._Node__parts.files._running), 0)
 
-    def test_page_may_not(self) -> None:
-        """Only the owner's socket has it: a page of the network leads to no file of the disk."""
+    def test_file_routes_are_absent_from_the_web_port(self) -> None:
+        """Only the control socket gives access to the disk."""
         connection = connect(make_root(self.overview))
         connection.send("POST", "/api/files", {"path": str(self.film)})
         self.assertEqual(connection.answer.status, 404)

@@ -1,4 +1,4 @@
-"""A bar of progress, as a person sees it."""
+"""Tests for the progress bar."""
 
 from __future__ import annotations
 
@@ -11,17 +11,16 @@ from twisted_p2p.nodes.wording import size_text
 
 
 class Terminal(io.StringIO):
-    """One that is there."""
+    """A text buffer that claims to be a terminal."""
 
     def isatty(self) -> bool:
         return True
 
 
-class BarTests(SynchronousTestCase):
-    """What a person sees meanwhile."""
+class ProgressBarTests(SynchronousTestCase):
+    """Tests for `ProgressBar`."""
 
-    def test_bar(self) -> None:
-        """How much there is, from how many, and after a while how fast, and how long it takes yet."""
+    def test_bar_shows_percentage_and_later_speed_and_remaining_time(self) -> None:
         out, now = Terminal(), 0.0
         bar = Bar(out, lambda: now)
         bar.show(0, 100_000_000, "100 MB from 1 peer", size_text)
@@ -33,8 +32,7 @@ class BarTests(SynchronousTestCase):
         bar.end()
         self.assertTrue(out.getvalue().endswith(" \r"))
 
-    def test_no_terminal(self) -> None:
-        """A file gets none of it."""
+    def test_bar_writes_nothing_if_the_output_is_not_a_terminal(self) -> None:
         bar = Bar(io.StringIO())
         bar.show(1, 2, "all")
         bar.end()

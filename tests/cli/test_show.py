@@ -1,4 +1,4 @@
-"""The answers of the API as text."""
+"""Tests for formatting API responses as text."""
 
 from __future__ import annotations
 
@@ -23,22 +23,19 @@ STATUS = {
 }
 
 
-class StatusTests(SynchronousTestCase):
-    """What `p2p status` prints."""
+class StatusFormatTests(SynchronousTestCase):
+    """Tests for the output of `p2p status`."""
 
     def relay(self, **more: object) -> list[str]:
-        """The line on what is carried between others."""
+        """Return the relay lines, without their label."""
         lines = status_lines(STATUS | more, Paint(False))
         return [line.partition("  ")[2].strip() for line in lines if line.startswith("relay")]
 
-    def test_relay(self) -> None:
-        """Whoever others can reach reads how much they send through it, and the limit."""
+    def test_relay_line_shows_traffic_and_limit_only_for_a_reachable_peer(self) -> None:
         carried = {"relays": 2, "relayed": 31_000_000, "relay_rate": 4_000_000}
-        self.assertEqual(
-            self.relay(**carried), ["31 MB between peers at home so far, 2 links now, at most 4 MB a second"]
-        )
+        self.assertEqual(self.relay(**carried), ["31 MB relayed for peers behind NAT, 2 circuits open, limit 4 MB/s"])
         carried = {"relays": 1, "relayed": 0, "relay_rate": 0}
-        self.assertEqual(self.relay(**carried), ["0 bytes between peers at home so far, 1 link now, without a limit"])
+        self.assertEqual(self.relay(**carried), ["0 bytes relayed for peers behind NAT, 1 circuit open, no rate limit"])
         self.assertEqual(self.relay(**carried, reachable=False), [])
         self.assertEqual(self.relay(**carried, address="127.0.0.1:5050"), [])
-        self.assertEqual(self.relay(), [], "an older peer does not say")
+        self.assertEqual(self.relay(), [], "older peers omit the relay fields")

@@ -36,7 +36,7 @@ class RestartTests(CommandCase):
 
         peer = Restarting(self.network, self.overview)
         self.assertRaises(KeyboardInterrupt, self.run_p2p, "watch", "scores", peer=peer)
-        self.assertEqual(self.printed(), "changed: 1\ndeleted: 1\nsame: 1\nchanged: 2\ndeleted is deleted\n")
+        self.assertEqual(self.printed(), "changed: 1\ndeleted: 1\nsame: 1\nchanged: 2\ndeleted was deleted\n")
         self.assertEqual(self.err.getvalue().count("Waiting"), 1)
 
     def test_watch_fails_if_no_peer_runs_at_the_start(self) -> None:

@@ -1,4 +1,4 @@
-"""The options of `p2p archive`, and what it makes of them."""
+"""Tests for the options and warnings of `p2p archive`."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from twisted_p2p.web.monitor.overview import Overview
 
 
 def adapted(*words: str) -> Options:
-    """The options of an archive that is started with these words."""
+    """Return the effective options of an archive that is started with these arguments."""
     options = ArchiveOptions()
     options.parseOptions([*words])
     _adapt(options)
@@ -28,29 +28,26 @@ def adapted(*words: str) -> Options:
 
 
 class ArchiveOptionsTests(SynchronousTestCase):
-    """What somebody types behind `p2p archive`."""
+    """Tests for the arguments of `p2p archive`."""
 
-    def test_without_options(self) -> None:
-        """It keeps its log and its database in a folder of its own, asks for what others have, and says what it is."""
+    def test_archive_defaults_to_own_directory_full_history_and_archive_role(self) -> None:
         options = adapted("--network", "shop")
         self.assertTrue(options["data-dir"].endswith(os.path.join("twisted-p2p", "shop-archive")), options["data-dir"])
         self.assertEqual(_database_of([], options).name, os.path.join(options["data-dir"], "archive.sqlite"))
         self.assertEqual(adapted("--network", "shop", "--port", "5050")["data-dir"], options["data-dir"])
         self.assertEqual((options["history"], options["about"]), (History(), {"roles": "archive"}))
 
-    def test_as_told(self) -> None:
-        """What is said counts; a further role stays."""
+    def test_explicit_options_override_defaults_and_keep_other_roles(self) -> None:
         words = ["--data-dir", "/srv/shop", "--history", "0", "--about", "roles=miner", "--about", "nick=ann"]
         options = adapted(*words)
         self.assertEqual((options["data-dir"], options["history"]), (os.path.abspath("/srv/shop"), History(count=0)))
         self.assertEqual(options["about"], {"roles": "miner,archive", "nick": "ann"})
         self.assertEqual(os.path.basename(_database_of(["sqlite:///a.db"], options).name), "a.db")
 
-    def test_plain_file(self) -> None:
-        """Whoever gives a file and not an address reads how that is written; a misspelt option is still told."""
+    def test_plain_file_name_gets_url_hint_and_option_name_gets_suggestion(self) -> None:
         for word in ("shop.sqlite", "sqlite:shop.sqlite"):
-            self.assertRaisesRegex(UsageError, "written sqlite:///shop.sqlite$", adapted, word)
-        self.assertRaisesRegex(UsageError, "Do you mean --network?", adapted, "network")
+            self.assertRaisesRegex(UsageError, "write sqlite:///shop.sqlite$", adapted, word)
+        self.assertRaisesRegex(UsageError, "Did you mean --network?", adapted, "network")
 
     def test_web_origin_is_not_the_database(self) -> None:
         """The URL after --web-origin stays the value of that option."""
@@ -58,17 +55,16 @@ class ArchiveOptionsTests(SynchronousTestCase):
         self.assertEqual(_split_database(origin), ([], origin))
         self.assertEqual(_split_database([*origin, "sqlite:///a.db"]), (["sqlite:///a.db"], origin))
 
-    def test_ephemeral(self) -> None:
-        """An archive without a log could miss something, and is refused."""
-        with self.assertRaisesRegex(ValueError, "needs a log"):
+    def test_ephemeral_archive_is_rejected(self) -> None:
+        """Without a durable log, it could miss messages."""
+        with self.assertRaisesRegex(ValueError, "needs a durable log"):
             adapted("--ephemeral")
 
 
-class StuckTests(SynchronousTestCase):
-    """An archive whose database is away."""
+class UnavailableDatabaseTests(SynchronousTestCase):
+    """Tests for an archive whose database is unavailable."""
 
-    def test_told(self) -> None:
-        """`p2p status` and `p2p doctor` say so, until it is back."""
+    def test_status_and_doctor_warn_until_the_database_is_back(self) -> None:
         network = MemoryNetwork()
         node = network.node()
         overview = Overview(node, network.world.seconds)
@@ -83,7 +79,7 @@ class StuckTests(SynchronousTestCase):
         network.advance(15)
         [warning] = overview.status()["warnings"]
         self.assertEqual(warning["code"], "archive-stuck")
-        self.assertIn(f"can't be used: there is no folder {folder}.", warning["text"])
+        self.assertIn(f"is unavailable: there is no folder {folder}.", warning["text"])
         wrong = [check["check"] for check in examine(overview.findings) if not check["ok"]]
         self.assertEqual(wrong, ["disk"])
         folder.mkdir()

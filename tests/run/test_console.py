@@ -1,4 +1,4 @@
-"""What a person types, and what a person sees."""
+"""Tests for console input and output."""
 
 import os
 import time
@@ -18,7 +18,7 @@ from twisted_p2p.nodes.messages import Message, Prepared
 from twisted_p2p.run.console import Console, News, Style
 
 A, B = "a1b2c3d4" * 8, "00112233" * 8
-PATIENCE = 20.0  # seconds for a thread to answer: what hangs must fail
+PATIENCE = 20.0  # seconds to wait for a thread, so that a hang fails the test
 NOON = time.mktime((2026, 3, 1, 12, 0, 0, 0, 0, -1))
 """12:00 in the local time zone, whose offset need not be a whole number of hours."""
 
@@ -27,16 +27,15 @@ def message(value: Any, origin: str = A, at: float = 0.0) -> Message:
     return Message(value, at, origin, 1, 1, "0" * 64)
 
 
-class NewsTests(SynchronousTestCase):
-    """Who comes and goes."""
+class MembershipReporterTests(SynchronousTestCase):
+    """Tests for `MembershipReporter`."""
 
     def setUp(self) -> None:
         self.lines: list[str] = []
         self.clock = Clock()
         self.news = News(self.clock, B, self.lines.append)
 
-    def test_each(self) -> None:
-        """A line for each, with short id and address, which is remembered for those who go."""
+    def test_each_change_is_reported_with_short_id_and_last_known_address(self) -> None:
         self.news.change(Changed(Kind.JOINED, A, "::1", 5))
         self.news.change(Changed(Kind.LINK_UP, A))
         self.assertEqual(self.lines, [])
@@ -49,14 +48,12 @@ class NewsTests(SynchronousTestCase):
             self.lines, ["a1b2c3d4 joined ([::1]:5)", "a1b2c3d4 failed ([::1]:5)", "a1b2c3d4 left (address unknown)"]
         )
 
-    def test_ourselves(self) -> None:
-        """Nothing is told about ourselves."""
+    def test_changes_of_the_local_peer_are_not_reported(self) -> None:
         self.news.change(Changed(Kind.JOINED, B, "::1", 5))
         self.clock.advance(0)
         self.assertEqual(self.lines, [])
 
-    def test_many(self) -> None:
-        """Who joins a big network is told how many there are."""
+    def test_many_simultaneous_joins_are_reported_as_a_count(self) -> None:
         for number in range(1000):
             self.news.change(Changed(Kind.JOINED, f"{number:064x}", "h", 5))
         self.news.change(Changed(Kind.FAILED, f"{7:064x}"))
@@ -64,30 +61,26 @@ class NewsTests(SynchronousTestCase):
         self.assertEqual(self.lines, ["00000000 failed (h:5)", "1000 peers joined"])
 
 
-class StyleTests(SynchronousTestCase):
-    """How lines look."""
+class ConsoleStyleTests(SynchronousTestCase):
+    """Tests for `ConsoleStyle`."""
 
-    def test_message(self) -> None:
-        """Time, sender and text; a value that is no text is shown as JSON."""
+    def test_message_shows_time_sender_and_text_or_json(self) -> None:
         plain = Style()
         self.assertEqual(plain.render(NOON, [message("hello", at=NOON)]), b"12:00:00 a1b2c3d4 hello\n")
         lines = plain.render(0.0, [message({"a": [1, None]}), message("b", B)]).decode().splitlines()
         self.assertEqual([line.split(" ", 1)[1] for line in lines], ['a1b2c3d4 {"a": [1, null]}', "00112233 b"])
 
-    def test_hostile(self) -> None:
-        """A message is one line, which can't look like another peer's."""
+    def test_message_cannot_forge_a_line_or_control_the_terminal(self) -> None:
         text = Style().render(0.0, [message("a\n12:00:00 00112233 b\x1b[2J"), message(["\x1b\u202e"])]).decode()
         self.assertEqual(text.count("\n"), 2)
         self.assertNotIn("\x1b", text)
         self.assertNotIn("\u202e", text)
 
-    def test_times(self) -> None:
-        """A sender's clock may say anything."""
+    def test_out_of_range_timestamp_is_shown_as_dashes(self) -> None:
         for at in (1e300, -1e300, 1e18):
             self.assertIn(b"--:--:-- a1b2c3d4 x\n", Style().render(0.0, [message("x", at=at)]))
 
-    def test_other_days(self) -> None:
-        """A message that was sent on another day than it is shown has the date before its time."""
+    def test_message_from_another_day_shows_its_date(self) -> None:
         for sent, shown in (
             (NOON, "12:00:00"),
             (NOON - 86_400, "2026-02-28 12:00:00"),
@@ -96,36 +89,31 @@ class StyleTests(SynchronousTestCase):
             text = Style().render(NOON + 1, [message("x", at=sent)]).decode()
             self.assertTrue(text.startswith(shown), text)
 
-    def test_others(self) -> None:
-        """News and gaps are told apart from messages."""
+    def test_notices_gaps_and_forks_are_marked_with_dashes(self) -> None:
         self.assertEqual(Style().render(NOON, "x joined"), b"12:00:00 -- x joined\n")
         self.assertIn(b" -- messages of a1b2c3d4 are lost for this peer", Style().render(0.0, Gap(A, 1, 2, 5)))
         self.assertIn(b" -- two processes have the key of a1b2c3d4", Style().render(0.0, Fork(A, 1, 2, b"", b"")))
 
-    def test_colour(self) -> None:
-        """On a terminal each sender has a colour of its own."""
+    def test_senders_get_different_colours(self) -> None:
         lines = Style(colour=True).render(0.0, [message("x"), message("x", B)]).decode().splitlines()
         senders = [line.split(" ")[1] for line in lines]
         self.assertRegex(senders[0], "\\A\x1b\\[3[1-6]ma1b2c3d4\x1b\\[0m\\Z")
         self.assertNotEqual(senders[0][:5], senders[1][:5])
 
-    def test_direct(self) -> None:
-        """What is said to this peer alone can be told from what all hear."""
+    def test_direct_message_is_marked_as_to_you(self) -> None:
         self.assertIn(b" a1b2c3d4 (to you) [1]\n", Style().render(0.0, Direct([1], A, "", 0.0)))
 
-    def test_topic(self) -> None:
-        """A message says what it is about, and its topic can do nothing to the terminal."""
+    def test_topic_is_shown_without_control_characters(self) -> None:
         said = Message("12", 0.0, A, 1, 1, "0" * 64, topic="prices\x1b[31m")
         self.assertIn(b" a1b2c3d4 #prices[31m 12\n", Style().render(0.0, [said]))
         self.assertIn(b" a1b2c3d4 (to you) #alarm [1]\n", Style().render(0.0, Direct([1], A, "alarm", 0.0)))
 
-    def test_names(self) -> None:
-        """Who calls itself by a nick is shown by it, where it speaks and where it comes and goes."""
+    def test_sender_is_shown_by_nickname(self) -> None:
         self.assertIn(b" ann x\n", Style(name=lambda peer: "ann").render(0.0, [message("x")]))
 
-    @posix_only("Windows makes no terminals for tests")
-    def test_when_colour(self) -> None:
-        """Colour is for terminals only, and for those who have not said no."""
+    @posix_only("Windows has no pseudo-terminals")
+    def test_colour_and_truncation_apply_only_to_terminals(self) -> None:
+        """NO_COLOR and TERM=dumb disable colour."""
         terminal, other = os.openpty()
         self.addCleanup(os.close, terminal)
         self.addCleanup(os.close, other)
@@ -138,13 +126,12 @@ class StyleTests(SynchronousTestCase):
             self.assertFalse(Style.of(file.fileno(), "utf-8", {}).colour)
             self.assertIn(b"x" * 10_000, Style.of(file.fileno(), "utf-8", {}).render(0.0, long))
 
-    def test_encoding(self) -> None:
-        """What the terminal can't show is replaced."""
+    def test_unencodable_characters_are_replaced(self) -> None:
         self.assertIn(b" a1b2c3d4 ? a\n", Style(encoding="ascii").render(0.0, [message("é a")]))
 
 
 class FakeSource:
-    """A standard input in the test's hands."""
+    """An input source that the test drives."""
 
     line_max: int | None = None
 
@@ -163,7 +150,7 @@ class FakeSource:
 
 
 class FakeOutput:
-    """A standard output that remembers."""
+    """An output that records what is written."""
 
     def __init__(self) -> None:
         self.data = b""
@@ -173,7 +160,7 @@ class FakeOutput:
 
 
 class FakeNode:
-    """A node that accepts broadcasts when the test says so."""
+    """A node whose broadcasts complete when the test fires their Deferreds."""
 
     peer = B
     knows_all = True
@@ -219,7 +206,7 @@ class FakeNode:
 
 
 class ConsoleTests(SynchronousTestCase):
-    """Lines to the network, and what happens to the terminal."""
+    """Tests for `Console`."""
 
     def setUp(self) -> None:
         self.node, self.clock = FakeNode(), Clock()
@@ -235,26 +222,24 @@ class ConsoleTests(SynchronousTestCase):
         self.node.joined.callback(None)
 
     def shown(self) -> list[str]:
-        """What was shown, up to the console's end, without the times."""
+        """Close the console and return its output lines, without timestamps."""
         self.console.close(PATIENCE)
         return [line.split(" ", 1)[1] for line in self.output.data.decode().splitlines()]
 
-    def test_waits_for_the_join(self) -> None:
-        """Nothing is read before we have joined, so nothing that was piped in is lost."""
+    def test_input_is_not_read_before_the_join(self) -> None:
+        """Piped input would otherwise be lost."""
         self.console.start()
         self.assertEqual(self.source.wanted, 0)
         self.node.joined.callback(None)
         self.assertEqual(self.source.wanted, 1)
 
-    def test_lines(self) -> None:
-        """Each line is one broadcast, always a text; a chunk's lines go together."""
+    def test_lines_of_one_chunk_are_broadcast_together_as_strings(self) -> None:
         self.start()
         self.source.chunk(b"one\n\n2\nthr")
         self.source.chunk(b"ee\n")
         self.assertEqual(self.node.broadcasts, [["one", "2"], ["three"]])
 
-    def test_back_pressure(self) -> None:
-        """Reading goes on only when the network has accepted what was read."""
+    def test_next_chunk_is_read_only_after_the_broadcast_is_accepted(self) -> None:
         self.start()
         self.source.chunk(b"one\n")
         self.assertEqual(self.source.wanted, 1)
@@ -263,8 +248,7 @@ class ConsoleTests(SynchronousTestCase):
         self.source.chunk(b"no end yet")
         self.assertEqual(self.source.wanted, 3)
 
-    def test_disk_full(self) -> None:
-        """Lines that the peer can't write to its disk are tried again, and nothing more is read until it takes them."""
+    def test_full_disk_pauses_reading_and_retries_the_broadcast(self) -> None:
         self.start()
         self.source.chunk(b"one\n")
         for _ in range(3):
@@ -273,10 +257,9 @@ class ConsoleTests(SynchronousTestCase):
         self.assertEqual((self.node.broadcasts, self.source.wanted), ([["one"]] * 4, 1))
         self.node.accepting[-1].callback(None)
         self.assertEqual(self.source.wanted, 2)
-        self.assertEqual(self.shown(), ["-- What was typed is broadcast later. The disk is full."])
+        self.assertEqual(self.shown(), ["-- Your input will be broadcast later. The disk is full."])
 
-    def test_disk_full_at_the_end(self) -> None:
-        """A peer that ends while its disk is full says how many lines are lost."""
+    def test_full_disk_at_shutdown_logs_the_number_of_lost_lines(self) -> None:
         self.start()
         self.source.chunk(b"one\ntwo\n")
         self.console.stop_reading()
@@ -284,8 +267,7 @@ class ConsoleTests(SynchronousTestCase):
         self.assertEqual(self.clock.getDelayedCalls(), [])
         self.assertEqual([event["n"] for event in self.events if "n" in event], [2])
 
-    def test_end(self) -> None:
-        """At the end of input the last line goes out, and nothing more is read."""
+    def test_eof_broadcasts_the_unterminated_line_and_stops_reading(self) -> None:
         self.start()
         self.source.chunk(b"last")
         self.source.chunk(b"")
@@ -293,8 +275,7 @@ class ConsoleTests(SynchronousTestCase):
         self.node.accepting[0].callback(None)
         self.assertEqual(self.source.wanted, 2)
 
-    def test_stop(self) -> None:
-        """What was read, and not yet handed over, is broadcast before we leave; then nothing is read."""
+    def test_stop_reading_broadcasts_pending_chunks_and_reads_no_more(self) -> None:
         self.start()
         self.source.chunk(b"one\ntw")
         self.source.left = [b"o\nthree\n", b""]
@@ -304,14 +285,12 @@ class ConsoleTests(SynchronousTestCase):
         self.node.accepting[0].callback(None)
         self.assertEqual(self.source.wanted, 1)
 
-    def test_stop_before_join(self) -> None:
-        """One may stop before having joined."""
+    def test_stop_reading_before_the_join_reads_nothing(self) -> None:
         self.console.start()
         self.console.stop_reading()
         self.assertEqual(self.source.wanted, 0)
 
-    def test_too_big(self) -> None:
-        """A line that does not fit is told, and the others go out."""
+    def test_oversized_line_is_reported_and_the_other_lines_are_broadcast(self) -> None:
         self.start()
         self.source.chunk(b"one\n" + b"x" * 60 + b"\n" + b"y" * 101 + b"\ntwo\n")
         self.assertEqual(self.node.broadcasts, [["one", "two"]])
@@ -319,8 +298,7 @@ class ConsoleTests(SynchronousTestCase):
         self.assertIn("-- Not broadcast: line 3 is longer than 100 bytes", first)
         self.assertIn("-- Not broadcast: The message takes 60 bytes", second)
 
-    def test_cut_by_the_terminal(self) -> None:
-        """A line that a terminal may have cut off is not broadcast; that is told."""
+    def test_line_that_the_terminal_may_have_truncated_is_not_broadcast(self) -> None:
         self.source.line_max = 20
         self.console = self.make(self.output)
         self.start()
@@ -329,8 +307,7 @@ class ConsoleTests(SynchronousTestCase):
         (told,) = self.shown()
         self.assertIn("-- Not broadcast: line 2 is longer than 20 bytes", told)
 
-    def test_typed(self) -> None:
-        """Who types a line sees that everybody has it; of lines that are piped in nobody wants to know that."""
+    def test_receipts_are_shown_for_typed_lines_but_not_for_piped_lines(self) -> None:
         self.start()
         self.source.chunk(b"piped\n")
         self.assertEqual(self.node.receipts, [])
@@ -345,16 +322,14 @@ class ConsoleTests(SynchronousTestCase):
         self.node.receipts[1].errback(NotRunning())
         self.assertEqual(self.shown(), ["-- 2 of 2 have it"])
 
-    def test_no_text(self) -> None:
-        """Lines that others would see garbled are not broadcast; which, and what to do, is told."""
+    def test_undecodable_lines_are_reported_and_not_broadcast(self) -> None:
         self.start()
         self.source.chunk("Grüße\nHallo\nfür\n".encode("cp1252"))
         self.assertEqual(self.node.broadcasts, [["Hallo"]])
         (told,) = self.shown()
         self.assertIn("-- Not broadcast: line 1 and 1 more are not text in UTF-8", told)
 
-    def test_not_running(self) -> None:
-        """Lines for which it is too late are counted in the log."""
+    def test_lines_after_the_node_stopped_are_counted_in_the_log(self) -> None:
         self.start()
         self.node.running = False
         self.source.chunk(b"one\ntwo\n")
@@ -362,8 +337,7 @@ class ConsoleTests(SynchronousTestCase):
         self.assertEqual(event["n"], 2)
         self.assertEqual(self.source.wanted, 2)
 
-    def test_shows(self) -> None:
-        """Who joins is shown before what they say, and who leaves after it."""
+    def test_join_is_shown_before_a_peers_messages_and_leave_after_them(self) -> None:
         self.start()
         self.node.callbacks["change"](Changed(Kind.JOINED, A, "10.0.0.1", 7))
         self.node.callbacks["messages"]([message("hi"), message("there")])
@@ -380,8 +354,7 @@ class ConsoleTests(SynchronousTestCase):
             ],
         )
 
-    def test_no_output(self) -> None:
-        """Without standard output lines are broadcast all the same; what must be told goes to the log."""
+    def test_without_stdout_lines_are_broadcast_and_notices_are_logged(self) -> None:
         self.node.callbacks.clear()
         self.console = self.make(None)
         self.start()

@@ -55,4 +55,4 @@ class VariableTests(SynchronousTestCase):
     def test_directory_in_use_is_explained(self) -> None:
         """The error names the variable, since the user has not typed the directory."""
         with contextlib.closing(DataDir.open(self.named)):
-            self.assertRaisesRegex(UsageError, "P2P_DATA_DIR names .* --ephemeral", parsed)
+            self.assertRaisesRegex(UsageError, "P2P_DATA_DIR is set to .* --ephemeral", parsed)

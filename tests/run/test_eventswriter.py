@@ -1,4 +1,4 @@
-"""What a program that follows events reads, however slow it is."""
+"""Tests for the `--events` file."""
 
 import json
 import os
@@ -23,8 +23,8 @@ from twisted_p2p.run.eventswriter import EventsWriter, Output
 from twisted_p2p.testing import MemoryNetwork
 
 
-class OutputTests(SynchronousTestCase):
-    """Lines to a descriptor that may fail."""
+class LineWriterTests(SynchronousTestCase):
+    """Tests for writing lines to a descriptor that may fail."""
 
     def setUp(self) -> None:
         self.events = logged(self)
@@ -32,26 +32,24 @@ class OutputTests(SynchronousTestCase):
     def texts(self) -> list[str]:
         return texts(self.events)
 
-    @posix_only("Windows has no such file")
-    def test_disk_full(self) -> None:
-        """A full disk is told once; once there is room, writing goes on, and what is missing is counted."""
+    @posix_only("Windows has no /dev/full")
+    def test_full_disk_is_logged_once_and_lost_lines_are_counted_on_recovery(self) -> None:
         fd = os.open("/dev/full", os.O_WRONLY)
         self.addCleanup(os.close, fd)
         output = Output(fd, "events.json")
         output.write(b"1\n2\n")
         output.write(b"3\n")
         (text,) = self.texts()
-        self.assertIn("Can't write to events.json: No space left on device", text)
+        self.assertIn("Cannot write to events.json: No space left on device", text)
         path = self.mktemp()
         with open(path, "wb") as file:
             os.dup2(file.fileno(), fd)
         output.write(b"4\n")
         self.assertEqual(Path(path).read_bytes(), b"4\n")
-        self.assertIn("Writing to events.json again; 3 lines were lost.", self.texts()[1])
+        self.assertIn("Resumed writing to events.json; 3 lines were lost.", self.texts()[1])
 
-    @posix_only("Windows has no such file")
-    def test_disk_full_but_nothing_lost(self) -> None:
-        """Where lines may not be lost they are tried again until there is room, and are not cut."""
+    @posix_only("Windows has no /dev/full")
+    def test_write_is_retried_on_a_full_disk_if_lines_must_not_be_dropped(self) -> None:
         fd = os.open("/dev/full", os.O_WRONLY)
         self.addCleanup(os.close, fd)
         tried = threading.Event()
@@ -69,11 +67,10 @@ class OutputTests(SynchronousTestCase):
             os.dup2(file.fileno(), fd)
         writer.join(PATIENCE)
         self.assertEqual(Path(path).read_bytes(), b"1\n2\n")
-        self.assertIn("It is tried again and again.", self.texts()[0])
+        self.assertIn("Retrying.", self.texts()[0])
         self.assertIn("0 lines were lost", self.texts()[1])
 
-    def test_closed_pipe(self) -> None:
-        """A reader that has gone away stops nothing."""
+    def test_closed_pipe_is_logged_once_and_does_not_raise(self) -> None:
         reading, writing = os.pipe()
         self.addCleanup(os.close, writing)
         os.close(reading)
@@ -84,8 +81,7 @@ class OutputTests(SynchronousTestCase):
         self.assertIn("Broken pipe", text)
 
     @posix_only("a descriptor is never non-blocking on Windows")
-    def test_slow_reader(self) -> None:
-        """A pipe that somebody else made non-blocking takes everything all the same, in time."""
+    def test_non_blocking_pipe_with_slow_reader_receives_everything(self) -> None:
         reading, writing = os.pipe()
         self.addCleanup(os.close, writing)
         os.set_blocking(writing, False)
@@ -104,8 +100,7 @@ class OutputTests(SynchronousTestCase):
         self.assertEqual(self.texts(), [])
 
     @posix_only("a descriptor is never non-blocking on Windows")
-    def test_cut_line(self) -> None:
-        """A line that was cut by an error does not spoil the next one."""
+    def test_line_after_a_partial_write_starts_on_a_new_line(self) -> None:
         reading, writing = os.pipe()
         self.addCleanup(os.close, writing)
         output = Output(writing, "events")
@@ -123,10 +118,9 @@ class OutputTests(SynchronousTestCase):
 
 
 class EventsOfTests(SynchronousTestCase):
-    """The objects that say what happened."""
+    """Tests for the JSON form of events."""
 
-    def test_message(self) -> None:
-        """A message has all its fields; `peer` is its origin."""
+    def test_message_event_has_all_fields_and_its_origin_as_peer(self) -> None:
         (event,) = events_of(9.5, [message(3, value=[None, "é"])])
         self.assertEqual(
             event,
@@ -143,8 +137,7 @@ class EventsOfTests(SynchronousTestCase):
             },
         )
 
-    def test_changes(self) -> None:
-        """Who joined has an address, a link that ended a reason, and readiness our own port."""
+    def test_change_events_have_their_kind_specific_fields(self) -> None:
         for changed, more in (
             (Changed(Kind.JOINED, A, "10.0.0.1", 5), {"ip_addr": "10.0.0.1", "port": 5}),
             (Changed(Kind.LEFT, A), {}),
@@ -157,38 +150,32 @@ class EventsOfTests(SynchronousTestCase):
             expected = {"event": changed.kind.value, "at": 9.5, "peer": A} | more
             self.assertEqual(events_of(9.5, changed), [expected])
 
-    def test_direct(self) -> None:
-        """What is said to this peer alone has an event of its own."""
+    def test_direct_message_becomes_a_direct_event(self) -> None:
         expected = {"event": "direct", "at": 9.5, "peer": A, "message": "x", "time": 9.0, "topic": "t"}
         self.assertEqual(events_of(9.5, Direct("x", A, "t", 9.0)), [expected])
 
-    def test_gap(self) -> None:
-        """A gap says which bundles of which stream."""
+    def test_gap_event_has_the_stream_and_the_range(self) -> None:
         expected = {"event": "gap", "at": 9.5, "peer": A, "epoch": 7, "first": 2, "last": 4}
         self.assertEqual(events_of(9.5, Gap(A, 7, 2, 4)), [expected])
 
-    def test_cursors(self) -> None:
-        """A message and a gap have their place in the log, if they have one; what is old says so."""
+    def test_events_include_cursor_and_replayed_flag_if_set(self) -> None:
         (event,) = events_of(9.5, [msgspec.structs.replace(message(3), cursor=5, replayed=True)])
         self.assertEqual((event["cursor"], event["replayed"]), (5, True))
         (event,) = events_of(9.5, Gap(A, 7, 2, 4, 3))
         self.assertEqual(event["cursor"], (4 << 20) - 1)
 
-    def test_fork(self) -> None:
-        """A fork says whose stream it is, and which bundle."""
+    def test_fork_event_has_the_stream_and_the_sequence_number(self) -> None:
         expected = {"event": "fork", "at": 9.5, "peer": A, "epoch": 7, "seq": 3}
         self.assertEqual(events_of(9.5, Fork(A, 7, 3, b"", b"")), [expected])
 
-    def test_place(self) -> None:
-        """A file says up to which cursor nothing is still to come."""
+    def test_log_position_becomes_a_cursor_event(self) -> None:
         self.assertEqual(events_of(9.5, Place(5)), [{"event": "cursor", "at": 9.5, "cursor": 5}])
 
 
 class EncodeLinesTests(SynchronousTestCase):
-    """One JSON object a line, for any reader."""
+    """Tests for encoding events as JSON lines."""
 
-    def test_controls(self) -> None:
-        """Nothing that a message may contain controls a terminal or ends a line; it is read back as it was."""
+    def test_control_characters_are_escaped_and_round_trip(self) -> None:
         texts = ["\x1b[2J\x07", "\x7f", "\x9b5m", "\x85", "\u2028", "\u202eback", '\\\x9b"', "grüße 🎉", "plain"]
         data = encode_lines([{"message": text} for text in texts]).decode()
         self.assertEqual([json.loads(line)["message"] for line in data.splitlines()], texts)
@@ -197,7 +184,7 @@ class EncodeLinesTests(SynchronousTestCase):
 
 
 class EventsWriterTests(SynchronousTestCase):
-    """The file of --events, for a node in a network in memory."""
+    """Tests for `EventsWriter` with a node on an in-memory network."""
 
     def setUp(self) -> None:
         self.network = MemoryNetwork()
@@ -217,8 +204,7 @@ class EventsWriterTests(SynchronousTestCase):
         lines = Path(self.path).read_text("utf-8").splitlines()
         return [json.loads(line) for line in lines]
 
-    def test_life(self) -> None:
-        """A follower reads who joined, that we are ready, the link, messages of others, and who left."""
+    def test_file_has_membership_link_ready_and_remote_message_events(self) -> None:
         writer = self.follow()
         self.other.broadcast("hello")
         self.node.broadcast("ours")
@@ -238,22 +224,20 @@ class EventsWriterTests(SynchronousTestCase):
         self.assertEqual(by_kind["message"]["message"], "hello")
         self.assertTrue(all(isinstance(event["at"], float) for event in events))
 
-    def test_appends(self) -> None:
-        """What is in the file stays."""
+    def test_existing_content_is_preserved(self) -> None:
         Path(self.path).write_text('{"event":"old"}\n')
         self.follow().close(PATIENCE)
         self.assertEqual(self.events()[0], {"event": "old"})
         self.assertGreater(len(self.events()), 1)
 
-    def test_no_such_folder(self) -> None:
-        """A file that can't be opened is an error at the start."""
+    def test_open_raises_if_the_folder_does_not_exist(self) -> None:
         writer = EventsWriter(self.node, self.network.world, "/nonexistent/file")
         self.assertRaises(OSError, writer.open)
         writer.close(PATIENCE)
 
 
 class ResumeTests(ReaderCase):
-    """The file of --events where the log is durable: each message once, whenever the process ends."""
+    """With a durable log, each message is written exactly once, even across crashes."""
 
     def setUp(self) -> None:
         super().setUp()
@@ -261,7 +245,7 @@ class ResumeTests(ReaderCase):
         self.log = logged(self)
 
     def open(self, bookmark: Path | None = None) -> EventsWriter:
-        """Begin to write."""
+        """Open a resuming writer."""
         writer = EventsWriter(self.two, self.world, str(self.path), resume=True, bookmark=bookmark)
         writer.open()
         self.addCleanup(writer.close, 0.0)
@@ -269,13 +253,13 @@ class ResumeTests(ReaderCase):
         return writer
 
     def write(self, *messages: Any) -> None:
-        """A life of the writer, in which these are said."""
+        """Open a writer, broadcast `messages`, and close the writer."""
         writer = self.open()
         self.say(*messages)
         writer.close(PATIENCE)
 
     def events(self, *kinds: str) -> list[Any]:
-        # The last line may be just being written.
+        # The last line may still be incomplete.
         whole = self.path.read_bytes().rpartition(b"\n")[0]
         events = [json.loads(line) for line in whole.splitlines()]
         return [event for event in events if event["event"] in kinds]
@@ -283,8 +267,7 @@ class ResumeTests(ReaderCase):
     def said(self) -> list[Any]:
         return [event["message"] for event in self.events("message")]
 
-    def test_lives(self) -> None:
-        """What was said while nobody wrote is written by the next life; nothing is there twice."""
+    def test_messages_received_between_writers_are_written_exactly_once(self) -> None:
         self.write("a", "b")
         self.say("c")
         self.write()
@@ -295,8 +278,8 @@ class ResumeTests(ReaderCase):
         self.assertEqual([event.get("replayed") for event in self.events("message")], [None] * 4)
         self.assertEqual(len(self.events("cursor")), 1)
 
-    def test_restarts(self) -> None:
-        """The same holds when the whole peer is killed, twice, and the writer is opened before its node."""
+    def test_messages_are_written_exactly_once_across_peer_crashes(self) -> None:
+        """The writer is opened before its node starts."""
         self.write("a")
         for text in ("b", "c"):
             self.restart_two()
@@ -308,8 +291,8 @@ class ResumeTests(ReaderCase):
             writer.close(PATIENCE)
         self.assertEqual(self.said(), ["a", "b", "c"])
 
-    def test_new_file(self) -> None:
-        """A new file begins with this life, and says where: a crash before the first message loses none."""
+    def test_new_file_records_its_starting_cursor(self) -> None:
+        """A crash before the first message therefore loses nothing."""
         self.say("before")
         writer = self.open()
         writer.close(PATIENCE)
@@ -318,16 +301,14 @@ class ResumeTests(ReaderCase):
         self.write("b")
         self.assertEqual(self.said(), ["a", "b"])
 
-    def test_other_events(self) -> None:
-        """A file with other events only begins as a new one does, and what is in it stays."""
+    def test_file_without_cursors_is_preserved_and_treated_as_new(self) -> None:
         self.say("before")
         self.path.write_bytes(b'{"event":"left"}\n')
         self.write("a")
         self.assertEqual(self.said(), ["a"])
         self.assertEqual(len(self.events("left")), 1)
 
-    def test_killed_anywhere(self) -> None:
-        """Cut anywhere, as by a kill during a write, it is made whole again: each message once, in order."""
+    def test_file_truncated_at_any_offset_is_completed_in_order(self) -> None:
         writer = self.open()
         self.one.broadcast_all(["a", "b"])
         self.say({"cursor": 7}, "\x9b" * 3000, "e")
@@ -344,15 +325,14 @@ class ResumeTests(ReaderCase):
                 self.path.read_bytes()[: max(end for end in ends if end <= cut)],
                 whole[: max(e for e in ends if e <= cut)],
             )
-        cut_off = [text for text in texts(self.log) if "cut off" in text]
+        cut_off = [text for text in texts(self.log) if "Removed an incomplete line" in text]
         self.assertTrue(cut_off)
         for nothing in (b"", whole[: begins - 1]):
             self.path.write_bytes(nothing)
             self.write("new")
             self.assertEqual(self.said(), ["new"])
 
-    def test_gaps(self) -> None:
-        """What retention took before it was written is a gap, after which it goes on in the next life too."""
+    def test_messages_dropped_by_retention_become_one_gap_event(self) -> None:
         self.begin(attrs.evolve(LAN, retention_count=5))
         self.write("a")
         self.say(*range(10))
@@ -365,8 +345,8 @@ class ResumeTests(ReaderCase):
         self.write()
         self.assertEqual(self.said(), ["a", *range(5, 10)])
 
-    def test_own(self) -> None:
-        """Our own broadcasts are not written, and no gap once they are gone; that is noted at the end, once."""
+    def test_own_messages_are_not_written_and_cause_no_gap(self) -> None:
+        """The cursor is recorded once, on closing."""
         self.begin(attrs.evolve(LAN, retention_count=5))
         self.write("a")
         writer = self.open()
@@ -382,8 +362,7 @@ class ResumeTests(ReaderCase):
         self.assertEqual((self.said(), self.events("gap")), (["a", "b"], []))
         self.assertEqual(len(self.events("cursor")), 2)
 
-    def test_other_log(self) -> None:
-        """A cursor beyond the log is warned of; it goes on from the end of the log, also after a crash."""
+    def test_cursor_beyond_the_log_warns_and_resumes_at_the_end_of_the_log(self) -> None:
         self.say("before")
         self.path.write_bytes(b'{"event":"gap","cursor":%d}\n' % (99 << 20))
         self.open().close(PATIENCE)
@@ -392,20 +371,19 @@ class ResumeTests(ReaderCase):
         self.assertEqual(self.said(), ["a", "b"])
         self.assertEqual(len([text for text in texts(self.log) if "beyond this peer's log" in text]), 1)
 
-    def test_slow_disk(self) -> None:
-        """While nothing is written nothing is read: no message is dropped, and few wait in memory."""
+    def test_slow_output_pauses_reading_and_drops_nothing(self) -> None:
         writer = self.open()
         output, may_write = writer._output, threading.Event()
         assert output is not None
 
         class Slow:
-            """An output that waits."""
+            """An output that blocks until the test releases it."""
 
             def write(self, data: bytes) -> None:
                 may_write.wait(PATIENCE)
                 output.write(data)
 
-        writer._output = Slow()  # type: ignore[assignment]  # it need not be one
+        writer._output = Slow()  # type: ignore[assignment]  # duck-typed
         writer._backlog._limit = 10
         for number in range(20):
             self.one.broadcast_all(range(number * 50, number * 50 + 50))
@@ -414,7 +392,7 @@ class ResumeTests(ReaderCase):
         may_write.set()
         for _ in range(2000):
             written = self.path.read_bytes()
-            # It may be read while a line is being written.
+            # The file may be read in the middle of a write.
             if written.endswith(b"\n") and written.count(b'"event":"message"') == 1000:
                 break
             threading.Event().wait(0.005)
@@ -428,15 +406,14 @@ class ResumeTests(ReaderCase):
         return self.path.rename(f"{self.path}.{number}")
 
     def wait_for(self, text: str) -> None:
-        """Until it is in the file."""
+        """Wait until the file contains `text`."""
         for _ in range(1000):
             if self.path.exists() and text in self.path.read_text():
                 return
             threading.Event().wait(0.005)
         self.fail(f"{text} is not written")
 
-    def test_rotated(self) -> None:
-        """After each rotation events go on in a new file, each once; a cursor says where it begins."""
+    def test_rotation_continues_in_a_new_file_that_starts_with_a_cursor(self) -> None:
         writer = self.open()
         said = []
         for number in range(3):
@@ -444,7 +421,7 @@ class ResumeTests(ReaderCase):
             self.wait_for(f'"message":{number},')
             old = self.rotate(number)
             if number:
-                # A file made by logrotate is used as it is.
+                # A file that logrotate has created is reused.
                 self.path.touch()
             writer.reopen()
             self.wait_for('"cursor":')
@@ -458,8 +435,7 @@ class ResumeTests(ReaderCase):
         self.assertEqual(cursors, sorted(cursors))
         self.assertEqual(len(self.events("cursor")), 1)
 
-    def test_rotated_and_killed(self) -> None:
-        """What was moved away, or emptied, while nobody wrote goes on in a new file where the old one ended."""
+    def test_file_rotated_or_emptied_while_stopped_resumes_from_the_bookmark(self) -> None:
         bookmark = Path(self.mktemp())
         writer = self.open(bookmark)
         self.say("a")
@@ -474,8 +450,7 @@ class ResumeTests(ReaderCase):
             writer.close(PATIENCE)
             self.assertEqual(self.said(), [text])
 
-    def test_other_name(self) -> None:
-        """A file of another name begins with this life, and so does one whose bookmark is damaged."""
+    def test_corrupt_or_foreign_bookmark_is_ignored(self) -> None:
         bookmark = Path(self.mktemp())
         self.open(bookmark).close(PATIENCE)
         kept = bookmark.read_bytes()
@@ -488,8 +463,7 @@ class ResumeTests(ReaderCase):
             writer.close(PATIENCE)
             self.assertEqual(self.said(), ["a"])
 
-    def test_no_new_file(self) -> None:
-        """Where no new file can be made, the log says so, and the old one gets what comes."""
+    def test_failed_reopen_is_logged_and_writing_continues_in_the_old_file(self) -> None:
         writer = self.open()
         old = self.rotate(1)
         self.path.mkdir()
@@ -497,11 +471,10 @@ class ResumeTests(ReaderCase):
         self.say("a")
         writer.close(PATIENCE)
         self.assertIn('"message":"a"', old.read_text())
-        self.assertIn("Events still go into the file", "".join(texts(self.log)))
+        self.assertIn("Events are still written to the previous file", "".join(texts(self.log)))
 
-    @posix_only("Windows has no such file")
-    def test_pipe(self) -> None:
-        """A named pipe may have its reader later, and another one after that: nobody waits, and nothing is lost."""
+    @posix_only("Windows has no FIFOs")
+    def test_named_pipe_serves_late_and_successive_readers_without_loss(self) -> None:
         os.mkfifo(self.path)
         writer = self.open()
         for text in "ab":
@@ -511,9 +484,8 @@ class ResumeTests(ReaderCase):
                     pass
         writer.close(PATIENCE)
 
-    @posix_only("Windows has no such file")
-    def test_no_file(self) -> None:
-        """What is no file has no end: it begins with this life."""
+    @posix_only("Windows has no /dev/fd")
+    def test_pipe_is_not_resumed_and_starts_with_new_messages(self) -> None:
         self.say("before")
         reading, writing = os.pipe()
         self.addCleanup(os.close, reading)
@@ -526,8 +498,7 @@ class ResumeTests(ReaderCase):
             events = [json.loads(line) for line in file]
         self.assertEqual([event["message"] for event in events if event["event"] == "message"], ["a"])
 
-    def test_unreadable_log(self) -> None:
-        """The other way: to standard output, and where the log is not durable, callbacks have it, with cursors."""
+    def test_writer_without_resume_uses_callbacks_and_includes_cursors(self) -> None:
         writer = EventsWriter(self.two, self.world, str(self.path))
         writer.open()
         self.say("a", "b")

@@ -1,4 +1,4 @@
-"""What a user hears where nobody can connect, and what --map-port does then."""
+"""Tests for reachability advice and `--map-port`."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ HIDDEN = Changed(Kind.HIDDEN, "a" * 64, PUBLIC, 5050)
 
 
 class Node:
-    """A node with one neighbour."""
+    """A fake node with one neighbour."""
 
     port = 5050
     connections = ({"peer": "b" * 64},)
@@ -26,52 +26,48 @@ class Node:
         self.mapped = self.opened.append
 
     def secret(self, purpose: str) -> bytes:
-        """Of its key."""
+        """Return a fake secret for this purpose."""
         return purpose.encode().ljust(32)
 
 
-class AtHomeTests(SynchronousTestCase):
-    """A peer to which nobody outside can connect."""
+class NatStatusReporterTests(SynchronousTestCase):
+    """Tests for a peer that is not publicly reachable."""
 
     def begin(self, host: str = OWN, map_port: bool = False, router: str | None = ROUTER[0], own: str = OWN) -> AtHome:
-        """It listens there, and finds that it is hidden."""
+        """Create a reporter for a node that listens on `host`, and tell it that the node is not reachable."""
         self.node, self.wire, self.lines = Node(host), Wire(pcp), list[str]()
         home = AtHome(self.node, self.wire, self.lines.append, map_port, lambda: router, lambda _: own)
         home.change(HIDDEN)
         self.wire.pass_time(0.2)
         return home
 
-    def test_advice(self) -> None:
-        """It says through how many others it takes part, and what can be done."""
+    def test_unreachable_peer_reports_relay_count_and_suggests_map_port(self) -> None:
         self.begin()
         self.assertEqual(
             self.lines,
             [
-                "Nobody outside can connect to this peer; it takes part through 1 other.",
-                "If others are to reach it, start it with --map-port, which asks your router to let them in.",
+                "This peer is not publicly reachable; it participates through 1 relay.",
+                "To accept incoming connections, start it with --map-port, which asks your router to forward a port.",
             ],
         )
         self.assertEqual(self.wire.questions, [])
 
-    def test_on_a_lan(self) -> None:
-        """Where all are on the local network, and the peer listens for its own machine alone, no router is to blame."""
+    def test_loopback_peer_on_a_lan_is_advised_to_use_lan(self) -> None:
         lines = list[str]()
         AtHome(Node("127.0.0.1"), Wire(pcp), lines.append).change(Changed(Kind.HIDDEN, "a" * 64, "", 5050))
         self.assertIn("start it with --lan", lines[-1])
 
-    def test_firewall(self) -> None:
-        """Where it has a public address there is no router to blame."""
+    def test_peer_with_public_address_is_advised_to_open_its_firewall(self) -> None:
         for home in ({}, {"map_port": True, "own": PUBLIC}):
             self.begin(PUBLIC, **home)
-            self.assertIn("firewall, to port 5050", self.lines[-1])
+            self.assertIn("open port 5050 in this machine's firewall", self.lines[-1])
             self.assertEqual(self.wire.questions, [])
 
-    def test_started_again(self) -> None:
-        """A peer that was killed gets its port again from a router that lets only the same client change it."""
+    def test_restarted_peer_reuses_its_nonce_and_regains_the_mapping(self) -> None:
         held = list[bytes]()
 
         def strict(question: bytes) -> bytes:
-            """RFC 6887, section 11.3: whoever comes with another nonce is refused."""
+            """Refuse a request with a different nonce, as in RFC 6887, section 11.3."""
             held.append(question[24:36])
             return pcp(question, result=0 if held[-1] == held[0] else 2)
 
@@ -82,8 +78,7 @@ class AtHomeTests(SynchronousTestCase):
             self.assertEqual(node.opened, [(PUBLIC, 5050)])
         self.assertEqual(len(held), 2)
 
-    def test_advertised(self) -> None:
-        """With --advertise the router is asked, too, for the port that others are told; a name goes on to be told."""
+    def test_mapping_requests_the_advertised_port_and_keeps_a_host_name(self) -> None:
         for host, expected in (("home.example", "home.example"), ("203.0.113.9", PUBLIC)):
             self.node, self.wire = Node(host, 7070), Wire(lambda question: pcp(question, port=7070))
             home = AtHome(self.node, self.wire, lambda _: None, True, lambda: ROUTER[0], lambda _: OWN)
@@ -92,24 +87,21 @@ class AtHomeTests(SynchronousTestCase):
             self.assertEqual(struct.unpack("!HH", self.wire.questions[0][40:44]), (5050, 7070))
             self.assertEqual(self.node.opened, [(expected, 7070)])
 
-    def test_map_port(self) -> None:
-        """The router is asked once, and the node hears where others get in; at the end the port is closed."""
+    def test_map_port_requests_one_mapping_and_releases_it_on_stop(self) -> None:
         home = self.begin(map_port=True)
         home.change(HIDDEN)
         self.wire.pass_time(0.2)
         self.assertEqual((self.node.opened, len(self.wire.questions)), ([(PUBLIC, 5050)], 1))
         home.change(Changed(Kind.REACHABLE, "a" * 64, PUBLIC, 5050))
-        self.assertEqual(self.lines[-1], f"Others can connect to this peer, at {PUBLIC} port 5050.")
+        self.assertEqual(self.lines[-1], f"Other peers can connect to this peer at {PUBLIC} port 5050.")
         home.stop()
         self.assertFalse(self.wire.is_open)
 
-    def test_no_router(self) -> None:
-        """Without a router that is said; nothing is left to stop."""
+    def test_map_port_without_a_router_is_reported(self) -> None:
         self.begin(map_port=True, router=None).stop()
         self.assertIn("no router", self.lines[-1])
 
-    def test_interface(self) -> None:
-        """A router can't hand connections on to an address that only this machine has."""
+    def test_interface_is_replaced_only_if_it_is_loopback_and_a_router_exists(self) -> None:
         self.assertEqual(interface_at_home("192.168.7.9", lambda: "127.0.0.1"), "192.168.7.9")
         self.assertEqual(interface_at_home("127.0.0.1", lambda: None), "127.0.0.1")
         self.assertEqual(interface_at_home("127.0.0.1", lambda: "127.0.0.2"), "127.0.0.1")

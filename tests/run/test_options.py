@@ -1,4 +1,4 @@
-"""The options of the command line."""
+"""Tests for the options of `p2p run`."""
 
 import contextlib
 import io
@@ -27,15 +27,14 @@ def parsed(*arguments: str, parent: dict[str, Any] | None = None) -> Options:
 
 
 def twistd(**settings: Any) -> dict[str, Any]:
-    """The part of twistd's own options that matters."""
+    """Return the relevant subset of twistd's own options."""
     return {"nodaemon": 1, "debug": False, "pidfile": "twistd.pid", "logfile": None, "logger": None} | settings
 
 
 class OptionsTests(SynchronousTestCase):
-    """What may be said after `p2p run`."""
+    """Tests for parsing and validating the options."""
 
-    def test_nothing(self) -> None:
-        """Without options: any free port, on this machine only, joining whoever is near."""
+    def test_defaults_are_a_free_loopback_port_and_discovery(self) -> None:
         options = parsed()
         self.assertEqual(options["port"], 0)
         self.assertEqual(options["interface"], "127.0.0.1")
@@ -45,14 +44,12 @@ class OptionsTests(SynchronousTestCase):
         self.assertIsNone(options["events"])
         self.assertFalse(options["genesis"])
 
-    def test_about(self) -> None:
-        """What a peer says of itself adds up; what others could not read is refused."""
+    def test_about_accumulates_and_rejects_invalid_metadata(self) -> None:
         self.assertEqual(parsed("--about", "nick=ann", "--about", "a=b=c")["about"], {"nick": "ann", "a": "b=c"})
         for wrong in ("ann", "=x", "p2p=1", f"nick={'a' * 400}"):
             self.assertIn("--about: ", str(self.assertRaises(UsageError, parsed, "--about", wrong)))
 
-    def test_own_pages(self) -> None:
-        """Other sites add up; the folder is found though twistd changes to another one; both need a page."""
+    def test_web_origin_and_web_folder_are_normalised_and_require_web(self) -> None:
         words = ("--web-origin", "http://localhost:3000/", "--web-origin", "https://Dash.example")
         options = parsed("--web", "0", *words, "--web-folder", "pages")
         self.assertEqual(options["web-origin"], ["http://localhost:3000", "https://dash.example"])
@@ -60,16 +57,14 @@ class OptionsTests(SynchronousTestCase):
         for wrong in (words, ("--web-folder", "pages"), ("--web", "0", "--web-origin", "localhost:3000")):
             self.assertIn("--web", str(self.assertRaises(UsageError, parsed, *wrong)))
 
-    def test_genesis(self) -> None:
-        """A genesis listens at the usual port, and joins only whom it is told to."""
+    def test_genesis_defaults_to_port_5050_and_no_seed_addresses(self) -> None:
         self.assertEqual(parsed("-g")["port"], 5050)
         self.assertEqual(parsed("--genesis")["join"], [])
         self.assertEqual({**parsed("--begin")}, {**parsed("--genesis")})
         self.assertEqual(parsed("-g", "-p", "0", "--join", "h:1")["join"], [("h", 1)])
         self.assertEqual(parsed("-g", "-p", "0")["port"], 0)
 
-    def test_all(self) -> None:
-        """Every option has its effect; --join adds up."""
+    def test_options_are_parsed_and_join_accumulates(self) -> None:
         options = parsed(
             *("--join", "[::1]:1", "--join", "name:2", "--port", "7", "--interface", "[::]", "--network", "chat"),
             *("--advertise", "peer.example:9", "--events", "file", "--no-console"),
@@ -84,9 +79,8 @@ class OptionsTests(SynchronousTestCase):
         self.assertEqual((options["max-known"], parsed("--max-known", "50")["max-known"]), (0, 50))
         self.assertEqual(parsed("--advertise", "[::1]")["advertise"], ("::1", None))
 
-    @posix_only("Windows keeps the places of users' folders in its registry")
-    def test_data_dir(self) -> None:
-        """Who has a port keeps its things in a folder of that port and network, unless told otherwise."""
+    @posix_only("Windows stores the locations of user folders in its registry")
+    def test_data_dir_defaults_to_a_folder_per_network_and_port(self) -> None:
         self.patch(os, "environ", {**os.environ, "XDG_STATE_HOME": "/state"})
         for arguments, expected in (
             ([], None),
@@ -99,15 +93,13 @@ class OptionsTests(SynchronousTestCase):
         ):
             self.assertEqual(parsed(*arguments)["data-dir"], expected)
 
-    def test_access(self) -> None:
-        """Files that say who may join are found from any folder."""
+    def test_access_file_paths_are_made_absolute(self) -> None:
         for name in ("network-key-file", "allow", "deny"):
             self.assertEqual(parsed(f"--{name}", "x")[name], os.path.abspath("x"))
             self.assertEqual(parsed(f"--{name}", "~/x")[name], os.path.abspath(os.path.expanduser("~/x")))
             self.assertIsNone(parsed()[name])
 
-    def test_web(self) -> None:
-        """A port alone is on this machine; a host before it may be any; without the option there is no page."""
+    def test_web_defaults_to_loopback_and_requires_a_port(self) -> None:
         self.assertIsNone(parsed()["web"])
         self.assertEqual(parsed("--web", "8080")["web"], ("127.0.0.1", 8080))
         self.assertEqual(parsed("--web", "0.0.0.0:0")["web"], ("0.0.0.0", 0))
@@ -122,10 +114,9 @@ class OptionsTests(SynchronousTestCase):
         ):
             self.assertRaises(UsageError, parsed, *wrong)
         for host in ("127.0.0.1", "127.0.0.1:", "localhost"):
-            self.assertIn(f"write {host.strip(':')}:8080", str(self.assertRaises(UsageError, parsed, "--web", host)))
+            self.assertIn(f"Write {host.strip(':')}:8080", str(self.assertRaises(UsageError, parsed, "--web", host)))
 
-    def test_history(self) -> None:
-        """A time, a number of bundles, or all."""
+    def test_history_accepts_an_age_a_count_or_all(self) -> None:
         for text, history in (
             ("90s", History(age=90.0)),
             ("5m", History(age=300.0)),
@@ -139,8 +130,7 @@ class OptionsTests(SynchronousTestCase):
         self.assertIsNone(parsed()["history"])
         self.assertEqual(parsed("--synchronous", "full")["synchronous"], "FULL")
 
-    def test_retention(self) -> None:
-        """A size, as people write it."""
+    def test_retention_accepts_common_size_formats(self) -> None:
         for text, size in (
             ("1M", 1 << 20),
             ("64m", 64 << 20),
@@ -152,10 +142,9 @@ class OptionsTests(SynchronousTestCase):
         self.assertEqual(parsed()["retention"], LAN.retention_bytes)
         for text in ("", "64", "M", "100K", "-1M", "1.5G", "9999999999M", "1001G", "12h", "1T"):
             error = self.assertRaises(UsageError, parsed, "--retention", text)
-            self.assertIn("write it like 16M or 2G", str(error))
+            self.assertIn("Examples: 16M, 2G", str(error))
 
-    def test_relay_rate(self) -> None:
-        """Bytes a second, as people write them."""
+    def test_relay_rate_accepts_common_rate_formats(self) -> None:
         for text, rate in (
             ("0", 0),
             ("4000000", 4_000_000),
@@ -168,10 +157,9 @@ class OptionsTests(SynchronousTestCase):
         self.assertEqual(parsed()["relay-rate"], LAN.relay_rate)
         for text in ("", "M", "-1M", "1.5M", "15K", "1", "9999999999M", "fast", "/s"):
             error = self.assertRaises(UsageError, parsed, "--relay-rate", text)
-            self.assertIn("write it like 500K or 4M", str(error))
+            self.assertIn("Examples: 500K, 4M", str(error))
 
-    def test_wrong(self) -> None:
-        """What is wrong is named, with the option, in one line."""
+    def test_invalid_value_gives_a_one_line_error_that_names_the_option(self) -> None:
         for arguments, words in (
             (["--port", "x"], "--port: 'x' is no port: a port is a number from 0 to 65535"),
             (["--port", "65536"], "--port: '65536' is no port"),
@@ -201,34 +189,32 @@ class OptionsTests(SynchronousTestCase):
             (["--network-key-file", ""], "--network-key-file: the name of a file"),
             (["--allow", ""], "--allow: the name of a file"),
             (["--deny", ""], "--deny: the name of a file"),
-            (["--data-dir", "x", "--ephemeral"], "contradict each other"),
+            (["--data-dir", "x", "--ephemeral"], "mutually exclusive"),
             (["--synchronous", "maybe"], "--synchronous: 'maybe' is not one of"),
-            (["--history", "1y"], "--history: '1y' is neither"),
-            (["--history", "-1"], "neither"),
-            (["--history", ""], "neither"),
-            (["--history", "1.5h"], "neither"),
-            (["--history", "9999999999"], "neither"),
+            (["--history", "1y"], "--history: '1y' is not an age"),
+            (["--history", "-1"], "is not an age"),
+            (["--history", ""], "is not an age"),
+            (["--history", "1.5h"], "is not an age"),
+            (["--history", "9999999999"], "is not an age"),
             (["--what"], "--what"),
-            (["extra\x1b"], "'extra' is not expected"),
-            (["—genesis"], "Do you mean --genesis?"),
-            (["--prot", "5050"], "Do you mean --port?"),
-            (["--events", "--genesis"], "--events needs a value, and '--genesis' is an option"),
-            (["--deny", "ann.txt", "--deny", "bob.txt"], "--deny is there twice"),
+            (["extra\x1b"], "Unexpected argument 'extra'"),
+            (["—genesis"], "Did you mean --genesis?"),
+            (["--prot", "5050"], "Did you mean --port?"),
+            (["--events", "--genesis"], "--events requires a value, but '--genesis' looks like an option"),
+            (["--deny", "ann.txt", "--deny", "bob.txt"], "--deny was given twice"),
             (["--port", "5050\r"], "'5050\\r' ends with a carriage return"),
         ):
             text = str(self.assertRaises(UsageError, parsed, *arguments))
             self.assertIn(words, text)
             self.assertNotIn("\n", text)
 
-    def test_wrong_as_a_command(self) -> None:
-        """As a command of twistd or twist, that line is all that is printed, and the exit code is 1."""
+    def test_usage_error_under_twistd_or_twist_exits_1_with_one_line(self) -> None:
         for parent in (twistd(), {"logFile": None}):
             error = self.assertRaises(SystemExit, parsed, "--port", "x", parent=parent)
-            # Python prints a code that is a text to standard error, and exits with 1.
+            # Python prints a string exit code to standard error, and exits with 1.
             self.assertIn("p2p: --port: 'x' is no port", str(error.code))
 
-    def test_version(self) -> None:
-        """The version is ours, not Twisted's."""
+    def test_version_prints_the_version_of_twisted_p2p(self) -> None:
         stdout, sys.stdout = sys.stdout, io.StringIO()
         try:
             error = self.assertRaises(SystemExit, parsed, "--version")
@@ -238,8 +224,7 @@ class OptionsTests(SynchronousTestCase):
         self.assertEqual(error.code, 0)
         self.assertTrue(text.startswith("twisted_p2p version: "))
 
-    def test_help(self) -> None:
-        """Every option is explained."""
+    def test_help_lists_the_options(self) -> None:
         text = str(Options())
         for name in (
             "genesis", "port", "interface", "advertise", "join", "network", "max-known", "events", "no-console",
@@ -248,11 +233,11 @@ class OptionsTests(SynchronousTestCase):
             self.assertIn(f"--{name}", text)
 
 
-class ParentTests(SynchronousTestCase):
-    """What becomes of twistd's and twist's own options."""
+class ParentOptionsTests(SynchronousTestCase):
+    """Tests for adjusting the options of twistd and twist."""
 
-    def test_pidfile(self) -> None:
-        """Several peers run in one folder: without a pid file in the foreground, with one for each port as daemons."""
+    def test_pidfile_is_disabled_in_the_foreground_and_per_port_for_daemons(self) -> None:
+        """This lets several peers run in one folder."""
         parent = twistd()
         parsed(parent=parent)
         self.assertEqual(parent["pidfile"], "")
@@ -264,8 +249,8 @@ class ParentTests(SynchronousTestCase):
         self.assertFalse(parsed(parent=parent).is_daemon)
         self.assertEqual(parent["pidfile"], "")
 
-    def test_stale_pidfile(self) -> None:
-        """A daemon that was killed starts again though another program has its number; one that runs keeps its file."""
+    def test_stale_pidfile_is_removed_unless_the_data_directory_is_locked(self) -> None:
+        """Another program may have reused the pid."""
         folder, file = Path(self.mktemp()), Path(self.mktemp())
         for words in (["--data-dir", str(folder)], ["--ephemeral"]):
             file.write_text(str(os.getppid()))
@@ -276,24 +261,21 @@ class ParentTests(SynchronousTestCase):
             parsed(*words, parent=parent | {"nodaemon": 1})
             self.assertTrue(file.exists())
             parsed(*words, parent=parent)
-            # Of a peer that keeps nothing nobody can tell.
+            # An ephemeral peer has no lock to test.
             self.assertEqual(file.exists(), words == ["--ephemeral"])
 
-    def test_own_pidfile(self) -> None:
-        """A pid file that was asked for is respected."""
+    def test_explicit_pidfile_is_respected(self) -> None:
         parent = twistd(pidfile="my.pid")
         parsed(parent=parent)
         self.assertEqual(parent["pidfile"], "my.pid")
 
-    def test_twist(self) -> None:
-        """twist has no pid file, and no daemons."""
+    def test_twist_options_get_no_pidfile_and_no_daemon(self) -> None:
         log_file = io.StringIO()
         parent = {"logFile": log_file}
         self.assertFalse(parsed(parent=parent).is_daemon)
         self.assertEqual(parent, {"logFile": log_file})
 
-    def test_events_on_stdout(self) -> None:
-        """Events on standard output send the log to standard error."""
+    def test_events_on_stdout_move_the_log_to_stderr(self) -> None:
         for logfile in (None, "-"):
             parent = twistd(logfile=logfile)
             parsed("--events", "-", parent=parent)
@@ -303,15 +285,13 @@ class ParentTests(SynchronousTestCase):
         parsed("--events", "-", parent=other)
         self.assertIs(other["logFile"], sys.stderr)
 
-    def test_events_on_stdout_own_log(self) -> None:
-        """A log that goes elsewhere stays there."""
+    def test_events_on_stdout_leave_an_explicit_log_destination_unchanged(self) -> None:
         for parent in (twistd(logfile="file"), twistd(logger="my.logger")):
             before = dict(parent, pidfile="")
             parsed("--events", "-", parent=parent)
             self.assertEqual(parent, before)
 
-    def test_events_of_a_daemon(self) -> None:
-        """A daemon has no standard output."""
+    def test_daemon_rejects_events_on_stdout(self) -> None:
         error = self.assertRaises(SystemExit, parsed, "--events", "-", parent=twistd(nodaemon=0))
         self.assertIn("daemon", str(error.code))
 

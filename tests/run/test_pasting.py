@@ -1,4 +1,4 @@
-"""What `--join -` stands for."""
+"""Tests for reading an invitation with `--join -`."""
 
 import os
 import threading
@@ -12,11 +12,11 @@ from twisted_p2p.run.pasting import LONGEST, read_join
 LINE = Invitation([("192.168.7.2", 5050)], key=bytes(range(32)), founder=bytes(range(16))).line()
 
 
-class PastingTests(SynchronousTestCase):
-    """An invitation comes by standard input, and not as an argument, which other users of the machine can see."""
+class InvitationInputTests(SynchronousTestCase):
+    """Standard input keeps the invitation out of the process list, which other users can see."""
 
     def read(self, typed: bytes, text: str = "-") -> tuple[str, bytes]:
-        """What is read where this was typed, and what is left for the console of the peer."""
+        """Return the result of `read_join` for this input, and the bytes left unread for the console."""
         # A pipe would block the writer: on Windows it holds only 4 KiB.
         with open(self.mktemp(), "w+b", buffering=0) as file:
             file.write(typed)
@@ -58,6 +58,5 @@ class PastingTests(SynchronousTestCase):
         os.close(reading)
         self.assertIn("damaged", str(error))
 
-    def test_address(self) -> None:
-        """Any other value is taken as it is, and nothing is read."""
+    def test_value_other_than_dash_is_returned_without_reading_stdin(self) -> None:
         self.assertEqual(self.read(b"hello\n", "host:1"), ("host:1", b"hello\n"))

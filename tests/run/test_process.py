@@ -1,4 +1,4 @@
-"""The service that the command line makes."""
+"""Tests for the service behind `p2p run`."""
 
 import io
 import os
@@ -25,40 +25,35 @@ A, B = "a" * 64, "b" * 64
 
 
 class BannerTests(SynchronousTestCase):
-    """What a peer says when it starts."""
+    """Tests for the start-up lines."""
 
     def banner(self, address: tuple[str, int], *arguments: str) -> str:
         return "\n".join(banner(A, address, parsed(*arguments)))
 
-    def test_genesis(self) -> None:
-        """The usual genesis: id, address, and the shortest command that joins it."""
+    def test_genesis_banner_shows_id_address_and_shortest_join_command(self) -> None:
         text = self.banner(("127.0.0.1", 5050), "-g")
         self.assertIn(A, text)
-        self.assertIn("127.0.0.1:5050, in the network p2p, as a genesis.", text)
+        self.assertIn("127.0.0.1:5050 in the network p2p, as a genesis peer.", text)
         self.assertIn("on this machine: p2p run\n", text)
-        self.assertIn("Only this machine can reach it", text)
+        self.assertIn("Other machines cannot reach this peer", text)
         self.assertIn("--interface", text)
 
-    def test_other(self) -> None:
-        """Another port and name are in the command."""
+    def test_join_command_includes_non_default_port_and_network(self) -> None:
         text = self.banner(("127.0.0.1", 7), "--network", "chat", "--max-known", "50")
         self.assertIn(": p2p run --join 127.0.0.1:7 --network chat --max-known 50\n", text)
 
-    def test_key_file(self) -> None:
-        """Another peer of this network needs its key, and the command says where that is."""
+    def test_join_command_includes_the_network_key_file(self) -> None:
         text = self.banner(("127.0.0.1", 5050), "--network-key-file", "/a key")
         self.assertIn(f": p2p run --network-key-file {machine.quoted(os.path.abspath('/a key'))}\n", text)
 
-    def test_reachable(self) -> None:
-        """Where others can come from elsewhere, the next peer can be reached from there too."""
+    def test_join_command_includes_a_non_loopback_interface(self) -> None:
         text = self.banner(("10.0.0.1", 7), "--interface", "10.0.0.1")
         self.assertIn(": p2p run --join 10.0.0.1:7 --interface 10.0.0.1\n", text)
-        self.assertNotIn("Only this machine", text)
+        self.assertNotIn("Other machines cannot reach", text)
         text = self.banner(("::2", 7), "--interface", "::", "--advertise", "[::2]")
         self.assertIn(": p2p run --join [::2]:7 --interface :: --advertise [::2]\n", text)
 
-    def test_command_is_right(self) -> None:
-        """What the banner says can be typed."""
+    def test_join_command_is_accepted_by_the_option_parser(self) -> None:
         for arguments in ([], ["--interface", "::", "--advertise", "[::2]:9"], ["--interface", "::1"]):
             (line,) = [line for line in banner(A, ("::2", 7), parsed(*arguments)) if "p2p run" in line]
             options = parsed(*line.partition("p2p run ")[2].split())
@@ -66,7 +61,7 @@ class BannerTests(SynchronousTestCase):
 
 
 class FakeNode:
-    """A node that notes what is done with it."""
+    """A node that records its method calls."""
 
     peer = A
     knows_all = True
@@ -94,7 +89,7 @@ class FakeNode:
         self.steps.append("listen")
 
     def reopen_dictionaries(self) -> None:
-        """There are none."""
+        """Do nothing, because there are no dictionaries."""
 
     def startService(self) -> None:
         if self.error is not None:
@@ -119,7 +114,7 @@ class FakeNode:
 
 
 class FakePart:
-    """A console or events file that notes what is done with it."""
+    """A console or events writer that records its method calls."""
 
     def __init__(self, name: str, steps: list[str]) -> None:
         self.name, self.steps = name, steps
@@ -135,7 +130,7 @@ class FakePart:
 
 
 class PeerProcessTests(SynchronousTestCase):
-    """The life of a `p2p run`."""
+    """Tests for the lifecycle of `PeerProcess`."""
 
     def setUp(self) -> None:
         self.steps: list[str] = []
@@ -144,7 +139,7 @@ class PeerProcessTests(SynchronousTestCase):
         self.events_file = FakePart("events", self.steps)
         self.stderr = io.StringIO()
         self.clock = Clock()
-        self.clock.callWhenRunning = lambda call: None  # type: ignore[attr-defined]  # a reactor has it
+        self.clock.callWhenRunning = lambda call: None  # type: ignore[attr-defined]  # a reactor method
         self.log = logged(self)
 
     def service(self, *arguments: str, console: bool = True, parent: dict[str, Any] | None = None) -> PeerProcess:
@@ -160,8 +155,7 @@ class PeerProcessTests(SynchronousTestCase):
     def texts(self) -> list[str]:
         return texts(self.log)
 
-    def test_life(self) -> None:
-        """What was typed is sent before the node leaves; what happens until then is shown and written."""
+    def test_input_stops_before_the_node_leaves_and_outputs_close_afterwards(self) -> None:
         service = self.service()
         service.privilegedStartService()
         service.startService()
@@ -177,29 +171,27 @@ class PeerProcessTests(SynchronousTestCase):
         self.successResultOf(stopped)
         self.assertEqual(self.steps[2:], ["console close", "events close"])
 
-    def test_banner(self) -> None:
-        """The banner is in the log, and then that we have joined."""
+    def test_banner_and_join_are_logged(self) -> None:
         self.started()
         self.assertIn("p2p run --join 127.0.0.1:7", "\n".join(self.texts()))
         del self.log[:]
         self.node.joined.callback(None)
-        self.assertEqual(self.texts(), ["Joined the network p2p: 2 peers, this one included."])
+        self.assertEqual(self.texts(), ["Joined the network p2p: 2 peers, including this peer."])
 
-    def test_reload(self) -> None:
-        """On SIGHUP the node reads its files again, in a turn of its own; what is wrong with one is logged."""
+    def test_sighup_reloads_in_a_later_turn_and_logs_errors(self) -> None:
         service = self.service("--deny", "x")
         calls: list[Any] = []
-        self.clock.callFromThread = calls.append  # type: ignore[attr-defined]  # a reactor has it
+        self.clock.callFromThread = calls.append  # type: ignore[attr-defined]  # a reactor method
         del self.log[:]
         assert service._signals._reload is not None
         service._signals._reload()
         self.assertEqual((len(calls), self.steps), (1, []))
         calls[0]()
-        self.assertEqual(self.texts(), ["SIGHUP: who may join, and who is banned, was read again."])
+        self.assertEqual(self.texts(), ["SIGHUP: reloaded the access rules and bans."])
         for error, lines in (
             (
                 AccessError("The file x can't be read."),
-                ["SIGHUP: The file x can't be read. The rules on who may join stay as they were."],
+                ["SIGHUP: The file x can't be read. The previous access rules remain in effect."],
             ),
             (NotRunning(), []),
         ):
@@ -209,18 +201,16 @@ class PeerProcessTests(SynchronousTestCase):
             self.assertEqual(self.texts(), lines)
         self.assertIsNone(self.service()._signals._reload)
 
-    def test_rotation(self) -> None:
-        """On SIGHUP the file of events is opened again, also where there is nothing else to read."""
+    def test_sighup_reopens_the_events_file_even_without_other_files(self) -> None:
         service = self.service("--events", "x")
-        self.clock.callFromThread = lambda call: call()  # type: ignore[attr-defined]  # a reactor has it
+        self.clock.callFromThread = lambda call: call()  # type: ignore[attr-defined]  # a reactor method
         del self.log[:]
         assert service._signals._reload is not None
         service._signals._reload()
         self.assertEqual(self.steps, ["events reopen"])
-        self.assertIn("there is nothing to read again", self.texts()[0])
+        self.assertIn("nothing to reload", self.texts()[0])
 
-    def test_news_without_console(self) -> None:
-        """Without a console, who joins and leaves is in the log."""
+    def test_membership_changes_are_logged_if_there_is_no_console(self) -> None:
         self.started(console=False)
         del self.log[:]
         for change in self.node.change:
@@ -228,38 +218,35 @@ class PeerProcessTests(SynchronousTestCase):
         self.clock.advance(0)
         self.assertEqual(self.texts(), ["bbbbbbbb joined (10.0.0.1:5)"])
 
-    def test_taken_port(self) -> None:
-        """A taken port is one line and exit code 1, whichever way the service is started."""
+    def test_port_in_use_prints_one_line_and_exits_1(self) -> None:
         self.node.error = CannotListen("Cannot listen on port 7.")
         service = self.service()
         for start in (service.privilegedStartService, service.startService):
             error = self.assertRaises(CannotStart, start)
-            # SystemExit for Python, Exception for twistd's own tidying up.
+            # Python needs a SystemExit, and twistd needs an Exception in order to clean up.
             self.assertIsInstance(error, SystemExit)
             self.assertIsInstance(error, Exception)
             self.assertEqual(error.code, 1)
             self.assertEqual(str(error), "Cannot listen on port 7.")
         self.assertEqual(self.stderr.getvalue(), "p2p: Cannot listen on port 7.\n" * 2)
 
-    def test_taken_port_of_a_daemon(self) -> None:
-        """A daemon says it in its log; twistd says it on the terminal."""
+    def test_daemon_logs_port_in_use_instead_of_printing_it(self) -> None:
+        """twistd prints the error on the terminal."""
         self.node.error = CannotListen("Cannot listen on port 7.")
         self.assertRaises(CannotStart, self.service(parent=twistd(nodaemon=0)).privilegedStartService)
         self.assertEqual(self.texts(), ["Cannot listen on port 7."])
         self.assertEqual(self.stderr.getvalue(), "")
 
-    def test_events_file(self) -> None:
-        """An events file that can't be opened is one line, too."""
+    def test_unopenable_events_file_prints_one_line(self) -> None:
         self.events_file.error = FileNotFoundError(2, "No such file or directory", "/x/y")
         self.assertRaises(CannotStart, self.service().startService)
-        self.assertEqual(self.stderr.getvalue(), "p2p: Can't write events to /x/y: No such file or directory.\n")
+        self.assertEqual(self.stderr.getvalue(), "p2p: Cannot write events to /x/y: No such file or directory.\n")
 
 
 class MakeServiceTests(SynchronousTestCase):
-    """From options to a service, of which nothing runs yet."""
+    """Tests for building the service without starting it."""
 
-    def test_node(self) -> None:
-        """The options reach the node."""
+    def test_options_reach_the_node_and_unusable_files_cause_an_exit(self) -> None:
         folder = self.mktemp()
         options = ["-g", "--network", "chat", "--port", "7", "--interface", "127.0.0.2", "--data-dir", folder]
         log = ["--history", "9", "--synchronous", "off", "--retention", "16M"]
@@ -274,13 +261,12 @@ class MakeServiceTests(SynchronousTestCase):
         deny.write_text("peer.example\n")
         error = self.assertRaises(SystemExit, makeService, parsed("--deny", str(deny)))
         self.assertTrue(str(error.code).startswith(f"p2p: {deny}, line 1: 'peer.example' is no peer's id"))
-        # A second one can't have it, and says so in one line.
+        # A second service cannot use the same data directory.
         error = self.assertRaises(SystemExit, makeService, parsed(*options))
         self.assertIn("is in use by another peer of this very program", str(error.code))
 
-    @posix_only("Windows keeps the places of users' folders in its registry")
-    def test_second_genesis(self) -> None:
-        """Who starts a genesis once more most likely wants another peer beside it, and is told how to start that."""
+    @posix_only("Windows stores the locations of user folders in its registry")
+    def test_second_genesis_exits_with_the_command_for_joining_the_first(self) -> None:
         self.patch(os, "environ", {**os.environ, "XDG_STATE_HOME": os.path.abspath(self.mktemp())})
         for options, command in (["-g"], "p2p run"), (["-g", "-p", "7"], "p2p run --join 127.0.0.1:7"):
             makeService(parsed(*options))
@@ -289,8 +275,7 @@ class MakeServiceTests(SynchronousTestCase):
         error = self.assertRaises(SystemExit, makeService, parsed("-g", "--deny", "/missing"))
         self.assertNotIn("another peer", str(error.code))
 
-    def test_console(self) -> None:
-        """Only a foreground process whose standard output is its own has a console."""
+    def test_console_exists_only_in_the_foreground_with_stdout_unused(self) -> None:
         for arguments, parent, expected in (
             ([], twistd(), True),
             ([], {"logFile": None}, True),
@@ -302,11 +287,11 @@ class MakeServiceTests(SynchronousTestCase):
             self.assertEqual(makeService(parsed(*arguments, parent=parent))._console is not None, expected)
 
 
-class TellTests(SynchronousTestCase):
-    """What the program that has started a peer is told: a socket in place of systemd's."""
+class SupervisorNotificationTests(SynchronousTestCase):
+    """Tests for sd_notify messages, using a socket in place of systemd's."""
 
     def listen(self, address: str, named: str) -> socket.socket:
-        """What the environment names is bound to this address."""
+        """Bind a socket to `address`, and set NOTIFY_SOCKET to `named`."""
         taken = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
         self.addCleanup(taken.close)
         taken.bind(address)
@@ -315,36 +300,32 @@ class TellTests(SynchronousTestCase):
         return taken
 
     def patch_environment(self, named: str) -> None:
-        """As systemd sets it."""
+        """Set NOTIFY_SOCKET, as systemd does."""
         self.patch(os, "environ", {**os.environ, "NOTIFY_SOCKET": named})
 
-    @posix_only("Python has no such sockets on Windows")
-    def test_path(self) -> None:
-        """The words reach a socket with a path, and any script."""
+    @posix_only("Python has no Unix sockets on Windows")
+    def test_utf8_notification_reaches_a_socket_path(self) -> None:
         path = self.mktemp()
         taken = self.listen(path, str(Path(path).absolute()))
         tell_supervisor("STATUS=Zoë")
         self.assertEqual(taken.recv(100).decode(), "STATUS=Zoë")
 
-    def test_abstract(self) -> None:
-        """@ stands for a socket without a file."""
+    def test_at_sign_selects_an_abstract_socket(self) -> None:
         if sys.platform != "linux":
-            self.skipTest("only Linux has them")
+            self.skipTest("abstract sockets require Linux")
         name = f"twisted-p2p-{id(self)}"
         taken = self.listen(f"\0{name}", f"@{name}")
         tell_supervisor("READY=1")
         self.assertEqual(taken.recv(100), b"READY=1")
 
-    def test_nobody(self) -> None:
-        """No such program, one that has ended, and one of a kind that we do not know, are no errors."""
+    def test_unset_missing_or_unsupported_socket_is_ignored(self) -> None:
         for named in ("", "/nowhere/at/all", "vsock:2:1234"):
             self.patch_environment(named)
             tell_supervisor("READY=1")
 
-    def test_full(self) -> None:
-        """One that reads nothing holds nobody up."""
+    def test_full_notification_queue_does_not_block(self) -> None:
         if sys.platform != "linux":
-            self.skipTest("only Linux has them")
+            self.skipTest("abstract sockets require Linux")
         name = f"twisted-p2p-full-{id(self)}"
         self.listen(f"\0{name}", f"@{name}")
         for _ in range(1_000):

@@ -89,10 +89,10 @@ class InvitationTests(SynchronousTestCase):
 
     def test_unrelated_error_is_shown(self) -> None:
         """An invitation after --join does not hide other mistakes, and a host may be named p2p."""
-        self.assertIn("Do you mean --port?", run_error(["--join", LINE, "--prot", "1"]))
+        self.assertIn("Did you mean --port?", run_error(["--join", LINE, "--prot", "1"]))
         self.assertIn("'x' is no port", run_error(["--join", LINE, "--port", "x"]))
-        self.assertIn("'p2p:5050' is not expected", run_error(["p2p:5050"]))
-        self.assertIn("line ends of Windows", run_error(["--join", f"{LINE}\r"]))
+        self.assertIn("Unexpected argument 'p2p:5050'", run_error(["p2p:5050"]))
+        self.assertIn("Windows line endings", run_error(["--join", f"{LINE}\r"]))
         self.assertEqual(run_error(["--join", "p2p:5050", "--data-dir", "p2p-old"]), "")
 
 
@@ -128,7 +128,7 @@ class PasswordTests(SynchronousTestCase):
         self.assertEqual(redact(error, ["send", "--to", "bob", '--value=[{"cc":"bob@example.org"}]']), error)
 
     def test_url_in_json_is_hidden(self) -> None:
-        """A complete URL is recognized anywhere."""
+        """A complete URL is recognised anywhere."""
         error = command_error(["status", '{"db":"postgresql://ann:hunter2@db/shop"}'])
         self.assertIn("may contain a password", error)
         self.assertNotIn("hunter2", error)
@@ -147,6 +147,6 @@ class PayloadTests(SynchronousTestCase):
         """The error about a missing data directory is the same for every message."""
         command = ["send", "--data-dir", os.path.abspath(self.mktemp())]
         expected = command_error([*command, "hello"])
-        self.assertIn("There is no folder", expected)
+        self.assertIn("does not exist", expected)
         for payload in (["p2p: there"], ["password = there"], ["--value", '"p2p: there"'], ['--value="cc:there@x"']):
             self.assertEqual(command_error([*command, *payload]), expected)

@@ -1,4 +1,4 @@
-"""What signals do to the program."""
+"""Tests for signal handling."""
 
 import signal
 
@@ -11,12 +11,11 @@ from twisted_p2p.run.options import Options
 from twisted_p2p.run.signals import Signals
 
 
-class SignalsTests(SynchronousTestCase):
-    """Signals that would otherwise end the process without a word to the others."""
+class SignalHandlersTests(SynchronousTestCase):
+    """Tests for signals that would otherwise kill the process without a graceful leave."""
 
     @posix_only("Windows has no such signals")
-    def test_restored(self) -> None:
-        """Handlers are there while the service runs, and as before afterwards."""
+    def test_restore_reinstates_the_previous_handlers(self) -> None:
         before = [signal.getsignal(number) for number in (signal.SIGHUP, signal.SIGQUIT)]
         signals = Signals()
         signals.install()
@@ -27,16 +26,14 @@ class SignalsTests(SynchronousTestCase):
         self.assertEqual([signal.getsignal(number) for number in (signal.SIGHUP, signal.SIGQUIT)], before)
 
     @posix_only("Windows has no such signals")
-    def test_leave(self) -> None:
-        """SIGQUIT, and a terminal's hang-up, are what SIGTERM is: the reactor stops the services."""
+    def test_sigquit_is_converted_to_sigterm(self) -> None:
         seen: list[int] = []
         old = signal.signal(signal.SIGTERM, lambda number, frame: seen.append(number))
         self.addCleanup(signal.signal, signal.SIGTERM, old)
         Signals()._leave(signal.SIGQUIT, None)
         self.assertEqual(seen, [signal.SIGTERM])
 
-    def test_end_once(self) -> None:
-        """Who presses Ctrl-C twice, or presses it and sends SIGTERM, stops the reactor once."""
+    def test_only_the_first_shutdown_signal_reaches_the_reactor(self) -> None:
         seen: list[int] = []
         for number in (signal.SIGINT, signal.SIGTERM):
             old = signal.signal(number, lambda number, frame: seen.append(number))
@@ -46,8 +43,8 @@ class SignalsTests(SynchronousTestCase):
             signal.raise_signal(number)
         self.assertEqual(seen, [signal.SIGINT])
 
-    def test_end_once_ignored(self) -> None:
-        """What is ignored, as by a shell for what it starts in the background, stays ignored."""
+    def test_ignored_shutdown_signals_stay_ignored(self) -> None:
+        """A shell ignores SIGINT for background jobs."""
         for number in (signal.SIGINT, signal.SIGTERM):
             self.addCleanup(signal.signal, number, signal.signal(number, signal.SIG_IGN))
         Signals().end_once()
@@ -55,8 +52,7 @@ class SignalsTests(SynchronousTestCase):
         signal.raise_signal(signal.SIGTERM)
 
     @posix_only("Windows has no such signals")
-    def test_early(self) -> None:
-        """A signal that comes while the program is being loaded waits, and is then obeyed."""
+    def test_signal_during_start_up_is_held_and_handled_later(self) -> None:
         self.addCleanup(signal.pthread_sigmask, signal.SIG_SETMASK, signal.pthread_sigmask(signal.SIG_BLOCK, ()))
         self.addCleanup(signal.signal, signal.SIGHUP, signal.signal(signal.SIGHUP, signal.SIG_DFL))
         for number in (signal.SIGINT, signal.SIGTERM):
@@ -72,8 +68,7 @@ class SignalsTests(SynchronousTestCase):
         self.assertEqual(reloads, [1])
 
     @posix_only("Windows has no such signals")
-    def test_user_signal(self) -> None:
-        """SIGUSR1, which some send in place of SIGHUP, reads files again, and ends nothing."""
+    def test_sigusr1_triggers_a_reload(self) -> None:
         self.addCleanup(signal.signal, signal.SIGUSR1, signal.signal(signal.SIGUSR1, signal.SIG_DFL))
         reloads: list[int] = []
         signals = Signals(lambda: reloads.append(1))
@@ -83,8 +78,7 @@ class SignalsTests(SynchronousTestCase):
         self.assertEqual(reloads, [1])
 
     @posix_only("Windows has no such signals")
-    def test_ignored(self) -> None:
-        """What was ignored, as by nohup, stays ignored."""
+    def test_sighup_stays_ignored_under_nohup(self) -> None:
         self.addCleanup(signal.signal, signal.SIGHUP, signal.signal(signal.SIGHUP, signal.SIG_IGN))
         signals = Signals()
         signals.install()
@@ -92,8 +86,7 @@ class SignalsTests(SynchronousTestCase):
         self.assertEqual(signal.getsignal(signal.SIGHUP), signal.SIG_IGN)
 
     @posix_only("Windows has no such signals")
-    def test_ignored_and_reloading(self) -> None:
-        """Where there are files to read again nohup only means that a terminal's hang-up ends nothing."""
+    def test_sighup_reloads_under_nohup_if_there_are_files(self) -> None:
         self.addCleanup(signal.signal, signal.SIGHUP, signal.signal(signal.SIGHUP, signal.SIG_IGN))
         reloads: list[int] = []
         signals = Signals(lambda: reloads.append(1))
@@ -105,11 +98,11 @@ class SignalsTests(SynchronousTestCase):
         self.assertEqual(signal.getsignal(signal.SIGHUP), signal.SIG_IGN)
 
     @posix_only("Windows has no such signals")
-    def test_terminal(self) -> None:
-        """While there is a terminal SIGHUP means to read again; if it is gone, to leave."""
+    def test_sighup_reloads_with_a_terminal_and_leaves_without_one(self) -> None:
         steps: list[str] = []
         signals = Signals(lambda: steps.append("reload"))
-        signals._leave = lambda number, frame: steps.append("leave")  # type: ignore[method-assign]  # it would end us
+        # The real method would end the test
+        signals._leave = lambda number, frame: steps.append("leave")  # type: ignore[method-assign]
         for has_terminal in (True, False):
             self.patch(module.machine, "has_terminal", lambda has=has_terminal: has)
             signals._hung_up(signal.SIGHUP, None)

@@ -1,4 +1,4 @@
-"""Standard input."""
+"""Tests for reading standard input in a thread."""
 
 import os
 import queue
@@ -9,11 +9,11 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.systems import posix_only
 from twisted_p2p.run.stdin import Stdin
 
-PATIENCE = 20.0  # seconds for a thread to answer: what hangs must fail
+PATIENCE = 20.0  # seconds to wait for a thread, so that a hang fails the test
 
 
 class Calls:
-    """A reactor's `callFromThread`, whose calls wait until the test runs them."""
+    """A fake reactor that queues `callFromThread` calls until the test runs them."""
 
     def __init__(self) -> None:
         self.calls: queue.Queue[Callable[[], None]] = queue.Queue()
@@ -25,15 +25,15 @@ class Calls:
         self.calls.get(timeout=PATIENCE)()
 
 
-class StdinTests(SynchronousTestCase):
-    """Standard input, of any kind."""
+class StdinReaderTests(SynchronousTestCase):
+    """Tests for `StdinReader` with pipes, files and terminals."""
 
     def setUp(self) -> None:
         self.reactor = Calls()
         self.chunks: list[bytes] = []
 
     def stdin(self, fd: int) -> Stdin:
-        stdin = Stdin(self.reactor, fd)  # type: ignore[arg-type]  # it needs callFromThread only
+        stdin = Stdin(self.reactor, fd)  # type: ignore[arg-type]  # only callFromThread is used
         stdin.start(self.chunks.append)
         self.addCleanup(stdin.stop)
         return stdin
@@ -43,8 +43,7 @@ class StdinTests(SynchronousTestCase):
         self.addCleanup(os.close, reading)
         return reading, writing
 
-    def test_pipe(self) -> None:
-        """A pipe is read when wanted, chunk by chunk, up to its end."""
+    def test_pipe_is_read_one_chunk_per_request_until_eof(self) -> None:
         reading, writing = self.pipe()
         stdin = self.stdin(reading)
         os.write(writing, b"one\n")
@@ -58,8 +57,7 @@ class StdinTests(SynchronousTestCase):
         self.reactor.run_one()
         self.assertEqual(self.chunks, [b"one\n", b"two\n", b""])
 
-    def test_file(self) -> None:
-        """A file, which no reactor can wait for, is read as well."""
+    def test_regular_file_is_read_in_chunks(self) -> None:
         path = self.mktemp()
         with open(path, "wb") as file:
             file.write(b"x" * 20_000)
@@ -71,16 +69,14 @@ class StdinTests(SynchronousTestCase):
         self.assertEqual(len(b"".join(self.chunks)), 20_000)
         self.assertLess(max(map(len, self.chunks)), 20_000)
 
-    @posix_only("Windows has no such file")
-    def test_null(self) -> None:
-        """A service's /dev/null is at its end at once."""
+    @posix_only("Windows has no /dev/null")
+    def test_dev_null_gives_immediate_eof(self) -> None:
         with open("/dev/null", "rb") as file:
             self.stdin(file.fileno()).want()
             self.reactor.run_one()
         self.assertEqual(self.chunks, [b""])
 
-    def test_unreadable(self) -> None:
-        """A descriptor that can't be read is at its end."""
+    def test_unreadable_descriptor_gives_eof(self) -> None:
         fd = os.open(self.mktemp(), os.O_WRONLY | os.O_CREAT)
         self.addCleanup(os.close, fd)
         self.stdin(fd).want()
@@ -88,8 +84,7 @@ class StdinTests(SynchronousTestCase):
         self.assertEqual(self.chunks, [b""])
 
     @posix_only("a descriptor is never non-blocking on Windows")
-    def test_flags(self) -> None:
-        """The descriptor's flags, which other programs share, stay as they are, and either kind works."""
+    def test_blocking_and_non_blocking_descriptors_work_and_keep_their_mode(self) -> None:
         reading, writing = self.pipe()
         self.addCleanup(os.close, writing)
         for is_blocking in (True, False):
@@ -102,9 +97,9 @@ class StdinTests(SynchronousTestCase):
             self.assertEqual(os.get_blocking(reading), is_blocking)
         self.assertEqual(self.chunks, [b"text\n"] * 2)
 
-    @posix_only("Windows makes no terminals for tests")
-    def test_terminal(self) -> None:
-        """At a terminal, also one that does not control the process, what is typed behind Ctrl-D is read as well."""
+    @posix_only("Windows has no pseudo-terminals")
+    def test_terminal_is_read_after_ctrl_d_until_hangup(self) -> None:
+        """The terminal need not be the controlling terminal."""
         person, terminal = os.openpty()
         self.addCleanup(os.close, terminal)
         stdin = self.stdin(terminal)
@@ -118,9 +113,8 @@ class StdinTests(SynchronousTestCase):
         self.reactor.run_one()
         self.assertEqual(self.chunks[3:], [b""])
 
-    @posix_only("Windows makes no terminals for tests")
-    def test_line_max(self) -> None:
-        """A terminal cuts long lines off, at a length that is known; a pipe cuts none."""
+    @posix_only("Windows has no pseudo-terminals")
+    def test_line_max_matches_terminal_truncation_and_is_none_for_a_pipe(self) -> None:
         person, terminal = os.openpty()
         self.addCleanup(os.close, person)
         self.addCleanup(os.close, terminal)
@@ -138,8 +132,7 @@ class StdinTests(SynchronousTestCase):
         self.addCleanup(os.close, writing)
         self.assertIsNone(self.stdin(reading).line_max)
 
-    def test_stop_waiting(self) -> None:
-        """It stops at once, whether it waits to be wanted or for input."""
+    def test_stop_returns_while_idle_or_waiting_for_input(self) -> None:
         reading, writing = self.pipe()
         self.addCleanup(os.close, writing)
         self.assertEqual(self.stdin(reading).stop(), [])
@@ -148,8 +141,7 @@ class StdinTests(SynchronousTestCase):
         self.assertEqual(stdin.stop(), [])
         self.assertEqual(stdin.stop(), [])
 
-    def test_stop_with_input(self) -> None:
-        """What was said just before the stop is not lost, and given only once."""
+    def test_stop_returns_undelivered_input_exactly_once(self) -> None:
         reading, writing = self.pipe()
         self.addCleanup(os.close, writing)
         stdin = self.stdin(reading)

@@ -1,4 +1,4 @@
-"""An HTTP client in memory: what a site answers, without a socket."""
+"""An in-memory HTTP client for testing resources without a socket."""
 
 import json
 from typing import Any
@@ -14,7 +14,7 @@ from twisted_p2p.web.server import QuietSite
 
 
 def unchunked(body: bytes) -> bytes:
-    """What was written in pieces, each behind its length."""
+    """Decode a body with chunked transfer encoding."""
     whole = b""
     while body:
         size, _, rest = body.partition(b"\r\n")
@@ -24,7 +24,7 @@ def unchunked(body: bytes) -> bytes:
 
 @attrs.frozen
 class Answer:
-    """One response, as far as it has come."""
+    """An HTTP response, which may be incomplete."""
 
     status: int
     headers: dict[str, str]
@@ -43,7 +43,7 @@ class Connection:
     transport: StringTransport
 
     def send(self, method: str, path: str, value: Any = None, **headers: str) -> None:
-        """Ask; a value is sent as JSON."""
+        """Send a request, with `value` as its JSON body."""
         body = b"" if value is None else value if isinstance(value, bytes) else json.dumps(value).encode()
         lines = [f"{method} {path} HTTP/1.1", f"Host: {headers.pop('host', 'p2p')}", f"Content-Length: {len(body)}"]
         if value is not None and "content_type" not in headers:
@@ -53,9 +53,9 @@ class Connection:
 
     @property
     def answer(self) -> Answer:
-        """What has come since the last one was taken; an AssertionError where nothing has."""
+        """The response received since the last access. Raises AssertionError if there is none."""
         data = self.transport.value()
-        assert data, "nothing was answered"
+        assert data, "no response was received"
         self.transport.clear()
         head, _, body = data.partition(b"\r\n\r\n")
         first, *lines = head.decode().split("\r\n")
@@ -63,12 +63,12 @@ class Connection:
         return Answer(int(first.split()[1]), headers, body)
 
     def lose(self) -> None:
-        """The client is gone."""
+        """Simulate a client disconnect."""
         self.protocol.connectionLost(Failure(ConnectionDone()))
 
 
 def connect(root: IResource) -> Connection:
-    """A connection to a site of these resources, which is never idle for too long."""
+    """Return a connection to a site that serves `root`. The connection never times out."""
     protocol: Any = QuietSite(root, Clock()).buildProtocol(None)
     transport = StringTransport()
     protocol.makeConnection(transport)

@@ -1,6 +1,6 @@
-"""Makes the picture of the page, in Chromium, with simulated peers: python -m tests.web.picture docs/page.png
+"""Takes a screenshot of the web page in Chromium, with simulated peers: python -m tests.web.picture docs/page.png
 
-It takes half a minute. Look at the picture: where two peers talk at the same time, one may hide the name of the other.
+It takes half a minute. Check the result, because the labels of simultaneous senders may overlap.
 """
 
 from __future__ import annotations
@@ -14,13 +14,13 @@ from pathlib import Path
 from tests.live.browser import Browser
 
 WARM_UP = 25.0
-"""Seconds until the lists and the curves have something to show."""
+"""Seconds until the lists and charts have data to show."""
 ON_THE_WAY = 0.35
-"""Seconds after which a message is halfway to the farthest peer, as the page shows it."""
+"""Seconds until a message's animation is halfway to the farthest peer."""
 
 
 def main(path: Path) -> None:
-    """Save the picture of a page just after its user has said something."""
+    """Save a screenshot just after the user has sent a message."""
     stage = [sys.executable, "-m", "tests.web.stage", "--peers", "18", "--port", "0", "--pace", "0.4"]
     with subprocess.Popen(stage, stdout=subprocess.PIPE, text=True) as running, tempfile.TemporaryDirectory() as folder:
         try:

@@ -1,4 +1,4 @@
-"""A network to look at on the page: simulated peers that talk in real time, or a crowd of which only the answers are.
+"""Serves the web page for a demo network: either simulated peers in real time, or a large crowd of faked peers.
 
 python -m tests.web.stage --peers 50
 python -m tests.web.stage --crowd 1000
@@ -45,11 +45,11 @@ LINKS = 8
 
 
 class Stage:
-    """Simulated peers, with the time of day.
+    """A simulated network that runs in real time.
 
     Args:
-        pace: messages a second.
-        has_trouble: a peer fails, and another one has a slow disk.
+        pace: Messages per second.
+        has_trouble: Make two peers fail, and give another a slow disk.
     """
 
     def __init__(self, peers: int, pace: float, has_trouble: bool) -> None:
@@ -67,26 +67,26 @@ class Stage:
             self.network.kill(self.nodes[31])
 
     def step(self) -> None:
-        """Go on to now."""
+        """Advance the simulation to the current time."""
         passed = time.time() - self.network.world.now
         if self.chance.random() < passed * self.pace:
             self.say()
         self.network.advance(max(0.0, passed))
 
     def say(self) -> None:
-        """Somebody says something."""
+        """Broadcast a message from a random peer."""
         speaker = self.chance.choice(self.nodes)
         if speaker.peer in {str(entry["peer"]) for entry in self.nodes[0].nodes_in_network}:
             speaker.broadcast(self.chance.choice(SAYINGS.splitlines()))
 
 
 class Known(Overview):
-    """Knows a crowd."""
+    """An overview that includes the faked peers of a `Crowd`."""
 
     crowd: Crowd
 
     def peers(self) -> list[Facts]:
-        """The one that is there, and those that are made up."""
+        """Return the real peer followed by the faked peers."""
         return super().peers() + [
             {
                 "peer": peer,
@@ -103,7 +103,7 @@ class Known(Overview):
 
 
 class Crowd(Stage):
-    """One peer, to which many others are made up: their records, what they answer, and what they say."""
+    """One real peer, with faked records, topology responses and messages for many other peers."""
 
     def __init__(self, peers: int, pace: float) -> None:
         super().__init__(1, pace, has_trouble=False)
@@ -121,7 +121,7 @@ class Crowd(Stage):
         self.encoder, self.seq = Encoder(100_000, 100_000), 0
 
     def make_answers(self) -> dict[str, dict[str, Any]]:
-        """Everybody has some links by chance; those by which all were reached first are the tree."""
+        """Build the topology responses for random links, with a breadth-first spanning tree."""
         near: dict[str, dict[str, int]] = {peer: {} for peer in self.peers}
         for place, peer in enumerate(self.peers):
             for _ in range(LINKS // 2):
@@ -138,7 +138,7 @@ class Crowd(Stage):
             queue = [peer]
             for one in queue:
                 for other in near[one]:
-                    # Not all at once: a real tree is deeper than the shortest ways.
+                    # Limit the fan-out, because a real tree is deeper than a shortest-path tree.
                     if other not in reached and len(tree[one]) < 4:
                         reached[other] = None
                         tree[one].add(other)
@@ -160,11 +160,11 @@ class Crowd(Stage):
         }
 
     def poll(self, *_: Any, **__: Any) -> Deferred[Any]:
-        """All answer at once."""
+        """Return every peer's response immediately."""
         return succeed(SimpleNamespace(replies={peer: Outlined(**self.answers[peer]) for peer in self.peers[1:]}))
 
     def say(self) -> None:
-        """One of those that are made up says something."""
+        """Append a message from a random faked peer to the log."""
         self.seq += 1
         node, speaker = self.nodes[0], self.chance.choice(self.peers[1:])
         message = self.encoder.prepare(self.chance.choice(SAYINGS.splitlines()), time.time())
@@ -175,11 +175,11 @@ class Crowd(Stage):
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--peers", type=int, default=50, help="how many are simulated")
-    parser.add_argument("--crowd", type=int, default=0, help="how many are made up instead")
-    parser.add_argument("--port", type=int, default=8080, help="of the page, on this machine")
-    parser.add_argument("--pace", type=float, default=0.7, help="messages a second")
-    parser.add_argument("--trouble", action="store_true", help="two peers fail, and one is slow")
+    parser.add_argument("--peers", type=int, default=50, help="number of simulated peers")
+    parser.add_argument("--crowd", type=int, default=0, help="number of faked peers to use instead")
+    parser.add_argument("--port", type=int, default=8080, help="local port of the web page")
+    parser.add_argument("--pace", type=float, default=0.7, help="messages per second")
+    parser.add_argument("--trouble", action="store_true", help="make two peers fail, and give another a slow disk")
     options = parser.parse_args()
     from twisted.internet import reactor
 

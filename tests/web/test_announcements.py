@@ -1,4 +1,4 @@
-"""Which announcement of a file name is the current one."""
+"""Tests for selecting the current announcement of a file name."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from twisted_p2p.web.announcements import AnnouncementIndex
 
 
 def current(*announcements: tuple[str, float, str, str]) -> dict[str, str]:
-    """Index announcements of (origin, time, name, a digit of the id). Returns the current digit by name."""
+    """Index announcements of (origin, time, name, a digit of the id), and return the current digit by name."""
     index = AnnouncementIndex("ann")
     for origin, time, name, digit in announcements:
         value = {"file": digit * 64, "name": name}

@@ -1,4 +1,4 @@
-"""The HTTP API of a peer in a network."""
+"""Tests for the HTTP API on an in-memory network."""
 
 import json
 import re
@@ -28,7 +28,7 @@ WEB = Path(api.__file__).parent
 
 
 class ApiCase(SynchronousTestCase):
-    """Three peers that know each other: ann, whom we ask, bob, and one without a nick."""
+    """Base class with three connected peers: ann, who serves the API, bob, and a peer without a nickname."""
 
     config = LAN
 
@@ -53,25 +53,22 @@ class ApiCase(SynchronousTestCase):
 
 
 class StatusTests(ApiCase):
-    """How it is, and who is there."""
+    """Tests for `/api/status` and `/api/peers`."""
 
-    def test_status(self) -> None:
-        """Who asks how it is reads who and where the peer is, and in what network."""
+    def test_status_reports_identity_network_and_readiness(self) -> None:
         status = self.ask("GET", "/api/status").json
         self.assertEqual((status["peer"], status["nick"], status["network"]), (self.ann.peer, "ann", "p2p"))
         self.assertEqual((status["ready"], status["peers"], status["behind"]), (True, 3, 0))
         self.assertEqual(status["neighbours"], 2)
 
-    def test_peers(self) -> None:
-        """The peer itself comes first, then the others with their nicks."""
+    def test_peers_lists_the_local_peer_first_and_includes_nicknames(self) -> None:
         peers = self.ask("GET", "/api/peers").json
         self.assertEqual([peer["peer"] for peer in peers if peer["self"]], [self.ann.peer])
         self.assertTrue(peers[0]["self"])
         self.assertEqual({peer["nick"] for peer in peers}, {"ann", "bob", ""})
         self.assertEqual({peer["state"] for peer in peers}, {"here"})
 
-    def test_gone(self) -> None:
-        """Who has left is shown as gone for an hour, and then no more."""
+    def test_departed_peer_is_listed_for_an_hour(self) -> None:
         self.network.result(self.bob.stopService())
         self.network.advance(1.0)
         (gone,) = [peer for peer in self.ask("GET", "/api/peers").json if peer["state"] != "here"]
@@ -80,81 +77,72 @@ class StatusTests(ApiCase):
         self.assertEqual(len(self.ask("GET", "/api/peers").json), 2)
 
 
-class PageTests(ApiCase):
-    """docs/reference/http-api.md."""
+class ApiDocumentationTests(ApiCase):
+    """Tests for docs/reference/http-api.md and docs/guides/web-ui.md."""
 
-    def test_complete(self) -> None:
-        """The page has every address that there is, and no other; the page of the page has the rest."""
+    def test_documented_routes_match_the_implemented_routes(self) -> None:
         docs = Path(__file__).resolve().parents[2] / "docs"
         text = (docs / "reference/http-api.md").read_text() + (docs / "guides/web-ui.md").read_text()
         named = set(re.findall(r"^\| `(?:GET|POST|DELETE) /api/(\w+)", text, re.MULTILINE))
         self.assertEqual(named, {name.decode() for name in make_api(self.overview, self.owner).listNames()})
 
 
-class SayTests(ApiCase):
-    """Messages and questions."""
+class MessageRouteTests(ApiCase):
+    """Tests for `/api/messages` and `/api/questions`."""
 
-    def test_broadcast(self) -> None:
-        """A message reaches the others, and the answer tells that all have it."""
+    def test_broadcast_is_delivered_and_the_response_counts_receipts(self) -> None:
         heard: list[Any] = []
         self.bob.on_message(lambda message: heard.append((message.topic, message.message)))
         answer = self.ask("POST", "/api/messages", {"value": [1], "topic": "t", "wait": "all"}, wait=5.0)
         self.assertEqual(heard, [("t", [1])])
         self.assertEqual((answer.json["has"], answer.json["of"], answer.json["waiting"]), (2, 2, []))
 
-    def test_one_is_enough(self) -> None:
-        """Whoever waits for one peer is answered though another one is silent; for all: reads who lacks it."""
+    def test_wait_one_ignores_a_frozen_peer_and_wait_all_lists_it(self) -> None:
         self.network.freeze(self.other)
         one = self.ask("POST", "/api/messages", {"value": "x", "wait": "one"}, wait=1.0)
         self.assertEqual(one.json["has"], 1)
         all_of_them = self.ask("POST", "/api/messages", {"value": "y", "wait": "all", "timeout": 2}, wait=3.0)
         self.assertEqual((all_of_them.json["has"], all_of_them.json["waiting"]), (1, [self.other.peer]))
 
-    def test_to_one(self) -> None:
-        """A message for bob reaches bob alone, whether he is named by nick or by id."""
+    def test_direct_message_is_addressed_by_nickname_id_prefix_or_id(self) -> None:
         heard: list[Any] = []
         self.bob.on_direct(lambda said: heard.append(said.message))
         for name in ("bob", self.bob.peer[:8], self.bob.peer):
             self.assertEqual(self.ask("POST", "/api/messages", {"value": name, "to": name}, wait=2.0).status, 200)
         self.assertEqual(heard, ["bob", self.bob.peer[:8], self.bob.peer])
 
-    def test_nobody_takes_it(self) -> None:
-        """Where nobody there listens that is told, and is no fault of the peer that says it."""
+    def test_direct_message_without_a_handler_gets_502_with_advice(self) -> None:
         answer = self.ask("POST", "/api/messages", {"value": 1, "to": "bob"}, wait=2.0)
         self.assertEqual(answer.status, 502)
-        self.assertIn("p2p follow there would show it", answer.json["error"])
+        self.assertIn("Run p2p follow there to receive them", answer.json["error"])
 
-    def test_unknown_name(self) -> None:
-        """A name with a slip is answered by the right one."""
+    def test_unknown_recipient_gets_404_with_a_suggestion(self) -> None:
         answer = self.ask("POST", "/api/messages", {"value": 1, "to": "bop"})
         self.assertEqual(answer.status, 404)
         self.assertEqual(answer.json["error"], 'Nobody is called "bop". Do you mean bob?')
         answer = self.ask("POST", "/api/messages", {"value": 1, "to": "O"})
         self.assertEqual(answer.json["error"], 'Nobody is called "O". Do you mean bob?')
 
-    def test_no_time(self) -> None:
-        """Whoever gives no time, or one that was up before, is told at once who is known to have it."""
+    def test_zero_or_negative_timeout_responds_immediately(self) -> None:
         for timeout in (0, -1):
             answer = self.ask("POST", "/api/messages", {"value": 1, "wait": "all", "timeout": timeout}, wait=0.1)
             self.assertEqual((answer.status, answer.json["of"]), (200, 2))
 
-    def test_ask(self) -> None:
-        """A question to all is answered by who answers that topic; a question to one by that one."""
+    def test_request_to_all_or_one_peer_returns_the_responses(self) -> None:
         self.bob.on_direct(lambda question: question.message + 1, topic="next")
         expected = [{"peer": self.bob.peer, "nick": "bob", "answer": 2}]
         question = {"value": 1, "topic": "next"}
         self.assertEqual(self.ask("POST", "/api/questions", question, wait=6.0).json, expected)
         self.assertEqual(self.ask("POST", "/api/questions", question | {"to": "bob"}, wait=6.0).json, expected)
 
-    def test_no_answer(self) -> None:
-        """Where the peer does not answer this topic, the reason is told, and it is no success."""
+    def test_request_without_a_handler_gets_502(self) -> None:
         answer = self.ask("POST", "/api/questions", {"to": "bob", "topic": "t"}, wait=6.0)
         self.assertEqual(answer.status, 502)
         self.assertIn("error", answer.json)
 
 
-class RefusedTests(ApiCase):
-    """What is no request is answered in a sentence, and changes nothing."""
+class RejectedRequestTests(ApiCase):
+    """An invalid request gets a JSON error and has no effect."""
 
     def refused(self, status: int, *arguments: Any, **headers: str) -> str:
         heard: list[Any] = []
@@ -163,12 +151,11 @@ class RefusedTests(ApiCase):
         self.assertEqual((answer.status, heard), (status, []))
         return str(answer.json["error"])
 
-    def test_form(self) -> None:
-        """A form, which another page could have a browser send, is no message."""
+    def test_non_json_content_type_gets_400(self) -> None:
+        """Another site could make a browser send such a request."""
         self.assertIn("JSON", self.refused(400, "POST", "/api/messages", {"value": 1}, content_type="text/plain"))
 
-    def test_slips(self) -> None:
-        """Bad JSON, a missing or misspelt field, and a value that is not allowed are each named."""
+    def test_invalid_json_fields_or_values_get_400(self) -> None:
         self.refused(400, "POST", "/api/messages", b'{"value":')
         self.assertIn("value", self.refused(400, "POST", "/api/messages", {}))
         self.assertIn("topik", self.refused(400, "POST", "/api/messages", {"value": 1, "topik": "x"}))
@@ -176,8 +163,7 @@ class RefusedTests(ApiCase):
         self.refused(400, "POST", "/api/messages", {"value": 1, "topic": "x" * 65})
         self.refused(400, "GET", "/api/events?after=-1")
 
-    def test_too_big(self) -> None:
-        """What no message can hold is refused: by its size, or before it has come."""
+    def test_oversized_message_or_body_gets_413(self) -> None:
         self.refused(413, "POST", "/api/messages", {"value": "x" * 300_000})
         connection = self.connect()
         connection.send("POST", "/api/messages", b'"' + b"x" * BODY_MAX + b'"')
@@ -186,16 +172,14 @@ class RefusedTests(ApiCase):
         self.assertIn("file", answer.json["error"])
         self.assertTrue(connection.transport.disconnecting)
 
-    def test_head(self) -> None:
-        """HEAD is answered as GET, without a body; nobody can fill the log by it."""
+    def test_head_returns_the_headers_of_get_and_logs_nothing(self) -> None:
         log = logged(self)
         answer = self.ask("HEAD", "/api/status")
         self.assertEqual((answer.status, answer.body, log), (200, b"", []))
         self.assertGreater(int(answer.headers["content-length"]), 100)
         self.assertEqual(self.ask("HEAD", "/api/map", wait=5.0).body, b"")
 
-    def test_head_of_a_stream(self) -> None:
-        """The headers are all there is, and the connection takes the next request."""
+    def test_head_of_a_stream_ends_and_frees_the_connection(self) -> None:
         connection = self.connect()
         connection.send("HEAD", "/api/events")
         self.network.advance(0.1)
@@ -203,20 +187,18 @@ class RefusedTests(ApiCase):
         connection.send("GET", "/api/status")
         self.assertEqual(connection.answer.status, 200)
 
-    def test_nothing(self) -> None:
-        """Where nothing is that is said in JSON, too, whatever the method."""
+    def test_unknown_path_gets_json_404_for_any_method(self) -> None:
         for path in ("/", "/nothing", "/api", "/api/", "/api/nothing", "/api/status/more", "/healthz/more"):
             for method in ("GET", "POST"):
-                self.assertIn(f"nothing at {path}.", self.refused(404, method, path))
+                self.assertIn(f"Not found: {path}.", self.refused(404, method, path))
         self.assertEqual(self.ask("GET", "/api/status/").status, 200)
 
-    def test_method(self) -> None:
-        """What an address does not know is said, with what it knows."""
+    def test_unsupported_method_gets_405_with_the_supported_methods(self) -> None:
         self.assertIn("GET", self.refused(405, "DELETE", "/api/status"))
 
 
 class StreamCase(ApiCase):
-    """Server-sent events."""
+    """Base class for tests of server-sent events."""
 
     def follow(self, path: str = "/api/events", **headers: str) -> Connection:
         connection = self.connect()
@@ -227,7 +209,7 @@ class StreamCase(ApiCase):
         return connection
 
     def events(self, connection: Connection) -> list[dict[str, Any]]:
-        """The events since the last look."""
+        """Return the events received since the last call."""
         data = connection.transport.value().decode()
         connection.transport.clear()
         return [json.loads(line.partition("data: ")[2]) for line in data.splitlines() if "data: " in line]
@@ -243,11 +225,10 @@ class StreamCase(ApiCase):
         return self.events(connection)[1:]
 
 
-class StreamTests(StreamCase):
-    """What comes, to whom, and for how long."""
+class EventStreamTests(StreamCase):
+    """Tests for `/api/events`."""
 
-    def test_live(self) -> None:
-        """Messages and changes come as they happen, until the client is gone."""
+    def test_messages_and_changes_are_streamed_until_the_client_disconnects(self) -> None:
         connection = self.follow()
         self.say(self.bob, "hello")
         (event,) = self.events(connection)
@@ -260,8 +241,7 @@ class StreamTests(StreamCase):
         self.say(self.bob, "again")
         self.assertEqual(self.events(connection), [])
 
-    def test_cursor(self) -> None:
-        """Who comes again with the last cursor misses nothing, and gets nothing twice."""
+    def test_resuming_after_a_cursor_misses_and_repeats_nothing(self) -> None:
         for value in ("a", "b", "c"):
             self.say(self.bob, value)
         first, *_ = self.events_after("?after=0")
@@ -270,16 +250,14 @@ class StreamTests(StreamCase):
         self.assertEqual([event["message"] for event in self.events_after(f"?after={after}")], ["b", "c"])
         self.assertEqual([event["message"] for event in self.events_after("", Last_Event_ID=after)], ["b", "c"])
 
-    def test_topic(self) -> None:
-        """Who follows a topic does not get the others; this peer's own messages come if they are asked for."""
+    def test_topic_and_own_parameters_filter_messages(self) -> None:
         self.say(self.bob, "a", "x")
         self.say(self.bob, "b", "y")
         self.say(self.ann, "c", "y")
         self.assertEqual([event["message"] for event in self.events_after("?after=0&topic=y")], ["b"])
         self.assertEqual([event["message"] for event in self.events_after("?after=0&topic=y&own=1")], ["b", "c"])
 
-    def test_slow(self) -> None:
-        """A client that does not read gets no more for now; then every message, and how many changes it has missed."""
+    def test_slow_client_gets_all_messages_and_a_count_of_dropped_changes(self) -> None:
         connection = self.follow()
         producer = connection.transport.producer
         producer.pauseProducing()
@@ -297,8 +275,7 @@ class StreamTests(StreamCase):
     def joined(self) -> Any:
         return Changed(Kind.JOINED, self.other.peer, "127.0.0.1", 1)
 
-    def test_direct(self) -> None:
-        """What bob says to ann alone reaches whoever follows her; else bob hears that nobody is there."""
+    def test_direct_message_reaches_an_active_client_or_fails_at_the_sender(self) -> None:
         self.ann.on_direct(self.overview.letterbox)
         self.assertRaises(AskError, self.network.result, self.bob.send(self.ann.peer, "psst"))
         connection = self.follow()
@@ -310,22 +287,20 @@ class StreamTests(StreamCase):
         self.assertRaises(AskError, self.network.result, self.bob.send(self.ann.peer, "psst"))
         self.assertEqual(self.events(connection), [])
 
-    def test_harmless(self) -> None:
-        """No control character of a message reaches a terminal that shows the stream."""
+    def test_stream_contains_no_terminal_control_characters(self) -> None:
         connection = self.follow()
         self.say(self.bob, "\x1b]0;x\x07\u202e\x9b")
         self.assertTrue(connection.transport.value().isascii())
         self.assertNotIn(b"\x1b", connection.transport.value())
 
-    def test_end(self) -> None:
-        """The stream ends with the peer."""
+    def test_stream_ends_when_the_peer_stops(self) -> None:
         connection = self.follow()
         self.network.result(self.ann.stopService())
         self.network.advance(1.0)
         self.assertTrue(connection.transport.value().endswith(b"0\r\n\r\n"))
 
-    def test_behind_a_proxy(self) -> None:
-        """Every stream asks proxies to pass events on at once: nginx would collect some kilobytes first."""
+    def test_every_stream_disables_proxy_buffering(self) -> None:
+        """nginx would otherwise buffer several kilobytes."""
         message = self.ask("POST", "/api/messages", {"value": "hello"}, wait=0.1).json["id"]
         fetched = {"file": "0" * 64, "path": self.mktemp()}
         streams = ("GET", "/api/events"), ("GET", f"/api/receipts?id={message}"), ("POST", "/api/fetches", fetched)
@@ -336,12 +311,11 @@ class StreamTests(StreamCase):
             headers = connection.answer.headers
             connection.lose()
             self.assertEqual((headers["content-type"], headers["x-accel-buffering"]), ("text/event-stream", "no"))
-        # A new stream begins by the same function.
+        # Any new stream must use the same helper function.
         sources = [path for path in WEB.glob("**/*.py") if "text/event-stream" in path.read_text()]
         self.assertEqual([path.name for path in sources], ["answers.py"])
 
-    def test_comes_again_from_an_archive(self) -> None:
-        """A browser that comes again sends the same address with the id of the last event: it goes on from there."""
+    def test_last_event_id_overrides_the_starting_position_parameters(self) -> None:
         self.say(self.bob, "a")
         self.say(self.bob, "b")
         first = self.events_after("?after=0")[0]
@@ -351,12 +325,11 @@ class StreamTests(StreamCase):
 
 
 class QuietTopicTests(StreamCase):
-    """A log that keeps little, and a topic about which nothing is said for long."""
+    """Tests with short retention and a topic that is idle for a long time."""
 
     config = attrs.evolve(LAN, retention_count=20)
 
-    def test_quiet_topic(self) -> None:
-        """Who was connected all the time, and comes again, is told of no gap: neither a browser nor p2p follow."""
+    def test_reconnecting_client_of_an_idle_topic_sees_no_gap(self) -> None:
         connection = self.connect()
         connection.send("GET", "/api/events?topic=alarms")
         self.say(self.bob, "fire", "alarms")
@@ -372,11 +345,11 @@ class QuietTopicTests(StreamCase):
         self.assertEqual([event["event"] for event in self.events_after("?topic=alarms&after=1")], ["gap"])
 
 
-class OtherLogTests(StreamCase):
-    """Who comes again to a peer that has another log than before."""
+class DifferentLogTests(StreamCase):
+    """Tests for clients that reconnect to a peer with a different log."""
 
     def restart(self, keeps_log: bool) -> None:
-        """Restart ann, with her log or without it. Bob says something before that, and after it."""
+        """Restart ann, with or without her log. Bob broadcasts once during the outage and once afterwards."""
         self.network.kill(self.ann)
         self.say(self.bob, "away")
         if keeps_log:
@@ -389,7 +362,7 @@ class OtherLogTests(StreamCase):
         self.overview.start()
 
     def told(self, query: str = "", last: str = "") -> tuple[list[Any], str]:
-        """What a client is told that comes again with the last id, but for cursors; and the id that it then has."""
+        """Reconnect with the event id `last`, and return the events other than cursors, and the new event id."""
         connection = self.connect()
         connection.send("GET", f"/api/events{query}", **({"Last_Event_ID": last} if last else {}))
         self.network.advance(0.5)
@@ -398,8 +371,7 @@ class OtherLogTests(StreamCase):
         events = [event for event in self.events(connection) if event["event"] != "cursor"]
         return [event.get("message", event["event"]) for event in events], re.findall("^id: (.*)$", data, re.M)[-1]
 
-    def test_kept(self) -> None:
-        """With its log, a peer goes on where the client was."""
+    def test_peer_restarted_with_its_log_resumes_at_the_clients_position(self) -> None:
         self.say(self.bob, "a")
         told, last = self.told("?after=0")
         self.assertEqual(told, ["a"])
@@ -409,8 +381,7 @@ class OtherLogTests(StreamCase):
         self.assertEqual(self.told(f"?after={last}")[0], told)
         self.assertEqual(self.told("", again)[0], [])
 
-    def test_lost(self) -> None:
-        """Without its log, a peer says so once, and tells what it has heard since its start: nothing comes twice."""
+    def test_peer_restarted_without_its_log_warns_once_and_repeats_nothing(self) -> None:
         for value in range(3):
             self.say(self.bob, value)
         told, last = self.told("?after=0")
@@ -419,7 +390,7 @@ class OtherLogTests(StreamCase):
         self.assertEqual(self.told("?after=0")[0], [0, 1, 2, "away", "back"])
         for query in ("", "?after=0", "?last=100"):
             self.assertEqual(self.told(query, last)[0], ["forgotten", "back"], query)
-        # The connection breaks again while the earlier messages are still to be read.
+        # The connection breaks again before the earlier messages have been read.
         first = EventId.read(self.told("", last)[1])
         assert first is not None
         early = str(attrs.evolve(first, cursor=1))
@@ -427,16 +398,14 @@ class OtherLogTests(StreamCase):
         self.assertEqual(self.told("?after=0", early)[0], ["back", "more"])
         self.assertEqual(self.told("?after=0", str(first))[0], ["more"])
 
-    def test_other_peer(self) -> None:
-        """A client that goes on at another peer, which has been there for long, gets what comes next."""
+    def test_client_that_switches_to_another_peer_is_warned_and_gets_no_old_messages(self) -> None:
         self.say(self.bob, "a")
         _, last = self.told("?after=0")
         self.overview = Overview(self.other, self.network.world.seconds)
         self.overview.start()
         self.assertEqual(self.told("?after=0", last)[0], ["forgotten"])
 
-    def test_cursor_alone(self) -> None:
-        """A program that stores cursors is told when its cursor is beyond the log."""
+    def test_cursor_beyond_the_log_warns_and_malformed_cursor_gets_400(self) -> None:
         self.say(self.bob, "a")
         self.assertEqual(self.told(f"?after={99 << 20}")[0], ["forgotten"])
         for wrong in ("1" * 17, "1" * 39, "-1", "%C2%B2", "1e3"):

@@ -1,4 +1,4 @@
-"""Where the control socket of a peer is, and what is left of it."""
+"""Tests for the location and clean-up of the control socket."""
 
 import os
 import shutil
@@ -17,8 +17,8 @@ from twisted_p2p.web.owner import Owner
 from twisted_p2p.web.running import SOCKET, is_left_over, socket_address
 
 
-class ControlTests(SynchronousTestCase):
-    """One peer of a user who may have more."""
+class ControlSocketTests(SynchronousTestCase):
+    """Tests for `ControlSocket` and its registry entry."""
 
     def setUp(self) -> None:
         self.network = MemoryNetwork()
@@ -38,16 +38,15 @@ class ControlTests(SynchronousTestCase):
         self.successResultOf(stopped)
 
     def data_dir(self) -> Path:
-        """One with a short path, wherever the tests run."""
+        """Create a data directory with a short path, wherever the tests run."""
         folder = Path(tempfile.mkdtemp()).resolve()
         self.addCleanup(shutil.rmtree, folder)
         return folder
 
-    @posix_only("Python has no such sockets on Windows: tests/live/live_windows.py uses a port in their place")
-    def test_data_dir(self) -> None:
-        """The socket is in the data directory, for its owner only, and a link leads there while the peer runs."""
+    @posix_only("Python has no Unix sockets on Windows; tests/live/live_windows.py covers the fallback")
+    def test_socket_is_private_in_the_data_directory_and_registered_until_stop(self) -> None:
         folder = self.data_dir()
-        (folder / SOCKET).touch()  # of a life that was killed
+        (folder / SOCKET).touch()  # left by a killed peer
         control = self.start(folder)
         ((address, _, _, mode, _),) = self.reactor.unixServers
         self.assertEqual((address, mode), (str(folder / SOCKET), 0o600))
@@ -57,44 +56,39 @@ class ControlTests(SynchronousTestCase):
         self.stop(control)
         self.assertEqual([*self.running.iterdir()], [])
 
-    @posix_only("Python has no such sockets on Windows: tests/live/live_windows.py uses a port in their place")
-    def test_ephemeral(self) -> None:
-        """A peer that keeps nothing has its socket among those that run, and leaves nothing there."""
+    @posix_only("Python has no Unix sockets on Windows; tests/live/live_windows.py covers the fallback")
+    def test_ephemeral_peer_keeps_its_socket_in_the_registry_and_cleans_up(self) -> None:
         control = self.start(None)
         self.assertEqual(self.reactor.unixServers[0][0], str(self.running / "p2p-5050" / SOCKET))
         self.stop(control)
         self.assertEqual([*self.running.iterdir()], [])
 
-    @posix_only("not everybody may make links on Windows")
-    def test_left_over(self) -> None:
-        """What a killed peer has left under this name is replaced."""
+    @posix_only("symbolic links need privileges on Windows")
+    def test_stale_registry_entry_is_replaced(self) -> None:
         self.running.mkdir(parents=True)
         (self.running / "p2p-5050").symlink_to(self.data_dir())
         folder = self.data_dir()
         self.start(folder)
         self.assertEqual((self.running / "p2p-5050").resolve(), folder)
 
-    @posix_only("Python has no such sockets on Windows: tests/live/live_windows.py uses a port in their place")
-    def test_no_place(self) -> None:
-        """Without a folder for it the peer runs all the same, and its log says what is missing."""
+    @posix_only("Python has no Unix sockets on Windows; tests/live/live_windows.py covers the fallback")
+    def test_missing_registry_is_tolerated_and_missing_data_directory_is_logged(self) -> None:
         self.running.parent.mkdir()
         self.running.touch()
         self.stop(self.start(self.data_dir()))
         self.assertEqual(len(self.reactor.unixServers), 1)  # its data directory is enough
         self.stop(self.start(Path(self.mktemp()) / ("long" * 40)))
-        self.assertIn("The command p2p can't reach this peer", self.log[-1]["log_format"])
+        self.assertIn("the p2p command cannot reach this peer", self.log[-1]["log_format"])
 
-    @posix_only("Python has no such sockets on Windows: tests/live/live_windows.py uses a port in their place")
-    def test_long_path(self) -> None:
-        """A path that is too long for a socket has a short one."""
+    @posix_only("Python has no Unix sockets on Windows; tests/live/live_windows.py covers the fallback")
+    def test_overlong_socket_path_gets_a_short_equivalent(self) -> None:
         folder = self.data_dir() / ("long" * 40)
         folder.mkdir()
         with socket_address(folder) as address:
             self.assertLess(len(address), 100)
             self.assertEqual(os.path.realpath(os.path.dirname(address)), os.path.realpath(folder))
 
-    def test_young(self) -> None:
-        """A peer that is just being started is not taken for one that is gone."""
+    def test_recent_registry_entry_is_not_stale(self) -> None:
         entry = self.data_dir()
         self.assertFalse(is_left_over(entry))
         os.utime(entry, (0, 0))

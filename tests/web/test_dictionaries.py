@@ -1,4 +1,4 @@
-"""Dictionaries by HTTP."""
+"""Tests for the HTTP routes of shared dictionaries."""
 
 import json
 from typing import Any
@@ -13,8 +13,8 @@ from twisted_p2p.nodes.dictionary.opening import BLANK_MAX
 SCORES = "/api/dictionaries/scores"
 
 
-class DictionaryTests(ApiCase):
-    """Ann is asked, and bob has the dictionary, too."""
+class DictionaryRouteTests(ApiCase):
+    """The requests go to ann; bob also has the dictionary."""
 
     def setUp(self) -> None:
         super().setUp()
@@ -23,8 +23,7 @@ class DictionaryTests(ApiCase):
     def ask(self, method: str, path: str, value: Any = None, wait: float = 1.0, **headers: str) -> Answer:
         return super().ask(method, path, value, wait, **headers)
 
-    def test_one_key(self) -> None:
-        """A key is set, read and deleted, whatever characters it has."""
+    def test_key_with_special_characters_is_set_read_and_deleted(self) -> None:
         for path, key in (("/ann", "ann"), ("/a%2Fb%25", "a/b%"), ("/a/c", "a/c"), ("/caf%C3%A9%20%3F", "café ?")):
             self.assertEqual(self.ask("PUT", SCORES + path, [3, "\u202e"]).status, 200)
             self.assertEqual(dict(self.theirs), {key: [3, "\u202e"]})
@@ -34,21 +33,18 @@ class DictionaryTests(ApiCase):
             for method in ("GET", "DELETE"):
                 self.assertEqual(self.ask(method, SCORES + path).status, 404)
 
-    def test_all(self) -> None:
-        """All keys are one JSON object, also if there are many."""
+    def test_large_dictionary_is_returned_as_one_json_object(self) -> None:
         self.assertEqual(self.ask("GET", SCORES).json, {})
         self.theirs.update({f"key {number:04}": [number] for number in range(1_200)})
         self.network.settle()
         self.assertEqual(self.ask("GET", SCORES, wait=5).json, dict(self.theirs))
         self.assertEqual(self.ask("GET", "/api/dictionaries").json, [{"name": "scores", "keys": 1_200}])
 
-    def test_receipt(self) -> None:
-        """The answer to PUT has the id by which a client finds out who has it."""
+    def test_put_returns_a_message_id_for_receipts(self) -> None:
         message = self.ask("PUT", SCORES + "/ann", 3).json["id"]
         self.assertEqual(self.network.result(self.ann.who_has(message)).complete, True)
 
-    def test_refused(self) -> None:
-        """A mistake is explained in one sentence."""
+    def test_invalid_requests_get_a_status_and_an_explanation(self) -> None:
         for method, path, value, status in (
             ("PUT", SCORES, 3, 400),
             ("DELETE", SCORES, None, 400),
@@ -63,8 +59,7 @@ class DictionaryTests(ApiCase):
             self.assertEqual((method, path[:40], answer.status), (method, path[:40], status))
             self.assertGreater(len(answer.json["error"]), 10)
 
-    def test_watch(self) -> None:
-        """A stream begins with all that there is, and goes on with each change, its own peer's, too."""
+    def test_watch_streams_existing_keys_then_local_and_remote_changes(self) -> None:
         self.theirs["ann"] = 1
         self.network.settle()
         connection = self.connect()

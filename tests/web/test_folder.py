@@ -1,4 +1,4 @@
-"""The user's own pages, beside the page of the peer."""
+"""Tests for serving the user's own pages."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ from twisted_p2p.web.guard import Guard, Guarded
 from twisted_p2p.web.page import WebPage
 
 
-class FolderTests(SynchronousTestCase):
-    """`--web-folder`."""
+class UserPagesTests(SynchronousTestCase):
+    """Tests for `--web-folder`."""
 
     def setUp(self) -> None:
         self.folder = Path(self.mktemp())
@@ -36,13 +36,12 @@ class FolderTests(SynchronousTestCase):
         body = getChildForRequest(Guarded(page.root, Guard()), request).render(request)
         if isinstance(body, bytes):
             request.write(body)
-        # This request keeps all values that a header was given; a real one sends the last.
+        # DummyRequest keeps every value that a header was given; a real request sends only the last.
         told = request.responseHeaders.getAllRawHeaders()
         headers = {name.decode().lower(): values[-1].decode() for name, values in told}
         return Answer(request.responseCode or 200, headers, b"".join(request.written))
 
-    def test_served(self) -> None:
-        """Its files are there, with their types, and may run the scripts that they name or contain."""
+    def test_files_are_served_with_their_types_and_may_run_scripts(self) -> None:
         for path, kind, text in (
             ("", "text/html; charset=utf-8", b"index.html"),
             ("index.html", "text/html; charset=utf-8", b"index.html"),
@@ -57,9 +56,8 @@ class FolderTests(SynchronousTestCase):
             self.assertEqual(answer.headers["cache-control"], "no-cache")
         self.assertIn(b"<!doctype html>", self.ask("/").body)
 
-    @posix_only("Windows has no such pipes")
-    def test_not_served(self) -> None:
-        """Hidden files, lists of files, what is beside the folder, and what is no file are not."""
+    @posix_only("Windows has no FIFOs")
+    def test_hidden_special_and_outside_files_and_listings_get_404(self) -> None:
         if hasattr(os, "mkfifo"):
             os.mkfifo(self.folder / "pipe")
         for path in (
@@ -75,9 +73,8 @@ class FolderTests(SynchronousTestCase):
             "data/x",
         ):
             self.assertEqual(self.ask(f"/own/{path}").status, 404, path)
-        self.assertEqual(self.flushLoggedErrors(), [], "anybody could fill the log by it")
+        self.assertEqual(self.flushLoggedErrors(), [], "clients could flood the log")
 
-    def test_without_slash(self) -> None:
-        """The name of a folder leads into it, also behind a proxy that has another address."""
+    def test_folder_without_trailing_slash_gets_a_relative_redirect(self) -> None:
         self.assertEqual(self.ask("/own").headers["location"], "./own/")
         self.assertEqual(self.ask("/own/sub%20dir").headers["location"], "./sub%20dir/")

@@ -135,7 +135,7 @@ class BatchLimitTests(ApiCase):
 
 
 class StreamLimitTests(StreamCase):
-    """What clients of `GET /api/events` cost."""
+    """Tests for the resources that clients of `GET /api/events` use."""
 
     def test_pause_takes_effect_within_a_batch(self) -> None:
         """A client that stops reading is not sent the rest of the batch, and later gets all of it."""
@@ -154,7 +154,7 @@ class StreamLimitTests(StreamCase):
             connection.protocol.resumeProducing()
 
     def test_clients_with_foreign_ids_cause_few_log_lines(self) -> None:
-        """Each client is told, but the log does not grow with their number."""
+        """Each client is warned, but the log does not grow with their number."""
         events, site = logged(self), QuietSite(make_root(self.overview), Clock())
         for place in [str(EventId(1, 1)), str(1 << 40)] * 50:
             protocol: Any = site.buildProtocol(None)

@@ -1,4 +1,4 @@
-"""What the page is made of, and what it asks for."""
+"""Tests for the web page's files and for the API routes that it uses."""
 
 from __future__ import annotations
 
@@ -26,8 +26,8 @@ from twisted_p2p.web.page import WebPage, read_token
 STATIC = Path(web.__file__).parent / "static"
 
 
-class AskedTests(ApiCase):
-    """What only the page asks for."""
+class PageRouteTests(ApiCase):
+    """Tests for the routes and parameters that only the page uses."""
 
     def events(self, path: str, wait: float = 1.0) -> list[Any]:
         body = self.ask("GET", path, wait=wait).body
@@ -36,8 +36,7 @@ class AskedTests(ApiCase):
     def read(self, line: bytes) -> Any:
         return json.loads(line.removeprefix(b"data: "))
 
-    def test_map(self) -> None:
-        """All links, with both ends."""
+    def test_map_lists_all_peers_and_links(self) -> None:
         connection = self.connect()
         connection.send("GET", "/api/map")
         self.network.advance(1.0)
@@ -45,8 +44,7 @@ class AskedTests(ApiCase):
         self.assertEqual({peer["peer"] for peer in facts["peers"]}, {self.ann.peer, self.bob.peer, self.other.peer})
         self.assertEqual(sorted(sorted(link["ends"]) for link in facts["links"]), [[0, 1], [0, 2], [1, 2]])
 
-    def test_last(self) -> None:
-        """A page that opens gets the newest messages, and those that come."""
+    def test_last_starts_the_stream_with_the_newest_messages(self) -> None:
         for value in range(5):
             self.network.result(self.bob.broadcast(value))
             self.network.advance(0.1)
@@ -55,8 +53,8 @@ class AskedTests(ApiCase):
             self.assertEqual([event["message"] for event in told if event["event"] == "message"], messages)
         self.assertEqual(self.ask("GET", "/api/events?last=-1").status, 400)
 
-    def test_last_of_a_topic(self) -> None:
-        """The newest messages are counted after all that is left out: other topics, own messages, dictionaries."""
+    def test_last_counts_only_messages_that_match_the_filter(self) -> None:
+        """Other topics, own messages and dictionary updates do not count."""
         self.patch(newest, "LOOK", 3)
         prices = self.ann.dictionary("prices")
         for value in range(5):
@@ -78,8 +76,7 @@ class AskedTests(ApiCase):
             told = self.events(f"/api/events?{query}")
             self.assertEqual([event["message"] for event in told if event["event"] == "message"], messages, query)
 
-    def test_last_of_a_long_log(self) -> None:
-        """Only so much of the log is searched: what is older is not told, and what comes next is."""
+    def test_last_omits_messages_beyond_the_search_window(self) -> None:
         self.patch(newest, "LOOK", 3)
         self.patch(newest, "LOOK_MAX", 10)
         for value in range(30):
@@ -94,15 +91,13 @@ class AskedTests(ApiCase):
         told = [self.read(line).get("message") for line in lines if line.startswith(b"data: ")]
         self.assertEqual(told, [None, "new"])
 
-    def test_last_of_several(self) -> None:
-        """Of messages that were sent together, only the newest are told; who comes again there gets the others."""
+    def test_last_can_start_in_the_middle_of_a_bundle(self) -> None:
         self.network.result(self.bob.broadcast_all([1, 2, 3, 4]))
         self.network.advance(1.0)
         told = self.events("/api/events?last=2")
         self.assertEqual([event.get("message") for event in told], [None, 3, 4])
 
-    def test_last_meanwhile(self) -> None:
-        """What comes while the newest messages are searched is told once, behind them."""
+    def test_message_arriving_during_the_search_is_sent_once_and_last(self) -> None:
         for value in range(3):
             self.network.result(self.bob.broadcast(value))
         self.network.advance(1.0)
@@ -114,8 +109,7 @@ class AskedTests(ApiCase):
         told = [self.read(line).get("message") for line in lines if line.startswith(b"data: ")]
         self.assertIn(told, ([None, 1, 2, 3], [None, 2, 3]))
 
-    def test_keep_up_with_a_topic(self) -> None:
-        """What is said about other topics makes nobody miss a message."""
+    def test_most_does_not_count_messages_on_other_topics(self) -> None:
         connection = self.connect()
         connection.send("GET", "/api/events?most=10&topic=readings")
         self.network.advance(0.1)
@@ -129,8 +123,7 @@ class AskedTests(ApiCase):
         events = [self.read(line) for line in lines if line.startswith(b"data: ")]
         self.assertEqual([each["message"] for each in events if each["event"] == "message"], [*range(0, 30, 5)])
 
-    def test_keep_up(self) -> None:
-        """A page that reads too slowly for all that is said goes on with the newest."""
+    def test_most_makes_a_slow_client_skip_to_the_newest_messages(self) -> None:
         connection = self.connect()
         connection.send("GET", "/api/events?most=10")
         self.network.advance(0.1)
@@ -144,8 +137,7 @@ class AskedTests(ApiCase):
         events = [self.read(line) for line in lines if line.startswith(b"data: ")]
         self.assertEqual([each["message"] for each in events if each["event"] == "message"], [0, *range(25, 30)])
 
-    def test_receipt(self) -> None:
-        """It is counted who has a message, until everybody does; each peer is named once."""
+    def test_receipts_stream_lists_each_peer_once_and_ends_when_complete(self) -> None:
         self.network.freeze(self.other)
         message = self.ask("POST", "/api/messages", {"value": "hello"}, wait=0.1).json["id"]
         connection = self.connect()
@@ -162,15 +154,14 @@ class AskedTests(ApiCase):
         named = [peer for event in events for peer in event["new"]]
         self.assertEqual(sorted(named), sorted(node.peer[:12] for node in (self.bob, self.other)))
 
-    def test_no_receipt(self) -> None:
-        """Of a message that this peer has not said nothing is known."""
+    def test_receipts_for_a_malformed_or_unknown_id_give_an_error(self) -> None:
         self.assertEqual(self.ask("GET", "/api/receipts?id=x").status, 400)
         [event] = self.events(f"/api/receipts?id={'0' * 64}")
         self.assertIn("error", event)
 
 
-class FilesTests(SynchronousTestCase):
-    """The files of the page."""
+class StaticFileTests(SynchronousTestCase):
+    """Tests for the page's static files."""
 
     def ask(self, path: str) -> Any:
         page = WebPage(MemoryReactorClock(), Resource())
@@ -178,8 +169,7 @@ class FilesTests(SynchronousTestCase):
         connection.send("GET", path)
         return connection.answer
 
-    def test_served(self) -> None:
-        """The page, and each file that it or another one names, are there, with their types."""
+    def test_every_static_file_is_referenced_and_served_with_its_type(self) -> None:
         kinds = {"js": "text/javascript", "css": "text/css", "svg": "image/svg+xml"}
         self.assertIn(b"<!doctype html>", self.ask("/").body)
         found = {*re.findall(r'"static/([\w.]+)"', (STATIC / "index.html").read_text())}
@@ -191,8 +181,7 @@ class FilesTests(SynchronousTestCase):
             kind = kinds[name.rpartition(".")[2]]
             self.assertEqual((answer.status, answer.headers["content-type"]), (200, f"{kind}; charset=utf-8"))
 
-    def test_nothing_else(self) -> None:
-        """No other file can be had."""
+    def test_unknown_files_and_path_traversal_get_404(self) -> None:
         for path in (
             "/static/",
             "/static/nothing.js",
@@ -202,19 +191,17 @@ class FilesTests(SynchronousTestCase):
         ):
             self.assertEqual(self.ask(path).status, 404, path)
 
-    def test_texts_are_texts(self) -> None:
-        """No script of ours makes markup, or code, of a text."""
+    def test_scripts_never_turn_text_into_markup_or_code(self) -> None:
         for script in STATIC.glob("*.js"):
             text = script.read_text()
             for danger in ("innerHTML", "outerHTML", "insertAdjacentHTML", "document.write", "eval(", "Function("):
                 self.assertNotIn(danger, text, script.name)
 
 
-class PageTests(SynchronousTestCase):
-    """Where the page is served."""
+class WebPageTests(SynchronousTestCase):
+    """Tests for the page's listen address and token."""
 
-    def test_here(self) -> None:
-        """On this machine alone it needs no token, and is found where it is."""
+    def test_loopback_page_needs_no_token(self) -> None:
         reactor = MemoryReactorClock()
         page = WebPage(reactor, Resource(), port=8080)
         page.start()
@@ -222,24 +209,21 @@ class PageTests(SynchronousTestCase):
         [(port, _, _, interface)] = reactor.tcpServers
         self.assertEqual((port, interface, page.token, page.key), (8080, "127.0.0.1", "", ""))
         self.assertTrue(page.address.startswith("http://127.0.0.1:"))
-        self.assertEqual(reactor.getDelayedCalls(), [], "nothing ticks while nobody looks")
+        self.assertEqual(reactor.getDelayedCalls(), [], "an idle page must not run timers")
 
-    def test_elsewhere(self) -> None:
-        """Where others reach it there is always a token, and a new one each time."""
+    def test_non_loopback_page_gets_a_fresh_random_token(self) -> None:
         pages = [
             WebPage(MemoryReactorClock(), Resource(), host) for host in ("0.0.0.0", "::", "192.0.2.1", "a.example")
         ]
         self.assertEqual(len({page.token for page in pages}), 4)
         self.assertTrue(all(len(page.token) >= 32 and page.key == f"#{page.token}" for page in pages))
 
-    def test_address(self) -> None:
-        """Where it is served at all addresses, one is shown at which others find this machine."""
+    def test_url_uses_a_concrete_host_for_a_wildcard_interface(self) -> None:
         page = WebPage(MemoryReactorClock(), Resource(), "0.0.0.0", 8080, find_host=lambda: "192.0.2.7")
         self.assertEqual(page.address, "http://192.0.2.7:8080/")
         self.assertEqual(WebPage(MemoryReactorClock(), Resource(), "::1", 8080).address, "http://[::1]:8080/")
 
-    def test_crowd(self) -> None:
-        """Whoever makes connections without end gets no more than the page has room for."""
+    def test_connections_beyond_the_limit_get_503_until_one_closes(self) -> None:
         reactor = MemoryReactorClock()
         WebPage(reactor, Resource()).start()
         [(_, factory, _, _)] = reactor.tcpServers
@@ -261,8 +245,7 @@ class PageTests(SynchronousTestCase):
         made[0].connectionLost(Failure(ConnectionDone()))
         self.assertEqual(status(), b"200")
 
-    def test_taken(self) -> None:
-        """A port that is taken is told in one sentence, with what to do."""
+    def test_port_in_use_raises_an_error_with_advice(self) -> None:
 
         class Taken(MemoryReactorClock):
             def listenTCP(self, port: int, factory: Any, backlog: int = 50, interface: str = "") -> Any:
@@ -272,22 +255,20 @@ class PageTests(SynchronousTestCase):
         error = self.assertRaises(CannotListen, page.start)
         self.assertEqual(
             str(error),
-            "The page can't be served at 127.0.0.1:8080: Address already in use. Choose another port for it.",
+            "Cannot serve the web page on 127.0.0.1:8080: Address already in use. Choose another port.",
         )
 
 
-class TokenTests(SynchronousTestCase):
-    """The file with a token."""
+class TokenFileTests(SynchronousTestCase):
+    """Tests for `read_token`."""
 
     def file(self, text: str, mode: int = 0o600) -> Path:
         return write_secret(Path(self.mktemp()), text.encode(), mode)
 
-    def test_good(self) -> None:
-        """The first line that is no comment is it."""
+    def test_token_is_the_first_line_that_is_not_a_comment(self) -> None:
         self.assertEqual(read_token(self.file("# ours\n\n  0123456789abcdef \nold\n")), "0123456789abcdef")
 
-    def test_bad(self) -> None:
-        """One that could be guessed, or that others can read, is refused, and not quoted."""
+    def test_weak_or_world_readable_token_is_rejected_without_being_quoted(self) -> None:
         for text in ("", "# nothing", "guess me", "a long line with words", "ü" * 20):
             error = self.assertRaises(AccessError, read_token, self.file(text))
             self.assertIn(machine.MAKE_KEY, str(error))

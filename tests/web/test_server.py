@@ -1,4 +1,4 @@
-"""The web server of a peer, against those who have nothing to ask."""
+"""Tests for the HTTP server with clients that send no valid request."""
 
 from typing import Any
 
@@ -11,11 +11,10 @@ from tests.logs import logged
 from twisted_p2p.web.server import QuietSite
 
 
-class IdleTests(SynchronousTestCase):
-    """Connections on which nothing comes."""
+class NoRequestTests(SynchronousTestCase):
+    """Tests for idle connections and other protocols."""
 
-    def test_idle(self) -> None:
-        """They end after a while, without a line in the log for each."""
+    def test_idle_connection_is_closed_without_logging(self) -> None:
         log = logged(self)
         clock = Clock()
         for data in (b"", b"GET / HTTP/1.1\r\n"):
@@ -28,8 +27,8 @@ class IdleTests(SynchronousTestCase):
             self.assertTrue(transport.disconnecting)
         self.assertEqual(log, [])
 
-    def test_no_http(self) -> None:
-        """A peer that has the port of the page in place of the peer's hears at once that this is HTTP."""
+    def test_non_http_client_gets_400_immediately(self) -> None:
+        """A peer may dial the web port by mistake."""
         for data in (b"\x16\x03\x01\x02\x00", b'{"title":"#HELLO"}\n'):
             protocol: Any = QuietSite(Resource(), Clock()).buildProtocol(None)
             transport = StringTransport()

@@ -1,4 +1,4 @@
-"""The status and administration subcommands of `p2p`. Each queries a peer, prints the result and returns an exit code."""
+"""The status and administration subcommands of `p2p`. Each prints its result and returns an exit code."""
 
 from __future__ import annotations
 

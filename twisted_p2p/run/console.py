@@ -239,7 +239,7 @@ class Console:
         self._backlog.put(str(receipt))
 
     def _not_sent(self, failure: Failure, prepared: list[Prepared]) -> defer.Deferred[None] | None:
-        """Handle a failed broadcast. After a disk error, pause reading and retry until the peer accepts the messages."""
+        """Handle a failed broadcast. After a disk error, pause reading and retry until it succeeds."""
         if failure.check(LogError) and self._source is not None:
             if not self._is_waiting:
                 self._notice(f"Your input will be broadcast later. {failure.value}")

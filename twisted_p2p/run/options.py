@@ -113,7 +113,7 @@ class Options(usage.Options):
             "relay-rate",
             None,
             str(LAN.relay_rate),
-            "Total bandwidth for relaying files between peers behind NAT, in bytes/s (500K, 4M; 0 = unlimited).",
+            "Total bandwidth for relaying traffic between peers behind NAT, in bytes/s (500K, 4M; 0 = unlimited).",
         ],
         [
             "history",

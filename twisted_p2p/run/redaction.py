@@ -48,7 +48,7 @@ def has_secret(word: str) -> bool:
 
 
 def is_credential(word: str) -> bool:
-    """Return whether an argument clearly contains an invitation or a URL with a password, and so is not a name or path."""
+    """Return whether an argument clearly contains an invitation or a URL with a password, unlike a name or path."""
     return _CREDENTIAL.search(word.lower()) is not None
 
 
@@ -78,7 +78,7 @@ def _passwords(words: Sequence[str]) -> Iterator[str]:
 
 
 def _shows(message: str, secret: str) -> bool:
-    """Return whether a message has a long fragment of the secret anywhere, or a short one after a quote or separator."""
+    """Return whether a message has a long fragment of the secret, or a short one after a quote or separator."""
     for fragment in filter(None, (secret, *re.findall(r"\w+", secret))):
         if len(fragment) >= _LONG and fragment in message:
             return True

@@ -247,7 +247,7 @@ class EventStream:
                 self._flush()
 
     def _direct(self, direct: Direct) -> bool:
-        """Send a direct message and return whether it was sent. A slow client misses it, as a disconnected client does."""
+        """Send a direct message and return whether it was sent. A client that reads too slowly misses it."""
         is_wanted = (self._topic is None or is_same(self._topic, direct.topic)) and not self._is_paused
         if is_wanted:
             self._write(direct)

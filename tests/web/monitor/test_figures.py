@@ -1,4 +1,4 @@
-"""The curves of the last hour."""
+"""Tests for the time series of the last hour."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from twisted_p2p.web.monitor.figures import EVERY, KEPT, Figures, count_messages
 from twisted_p2p.web.monitor.map import Map
 
 
-class FiguresTests(SynchronousTestCase):
-    """Three peers in virtual time; the figures are of the first."""
+class ChartSeriesTests(SynchronousTestCase):
+    """Three peers in virtual time; the series belong to the first."""
 
     def setUp(self) -> None:
         self.network = MemoryNetwork()
@@ -28,11 +28,10 @@ class FiguresTests(SynchronousTestCase):
         self.next_step()
 
     def next_step(self) -> None:
-        """Go on to the beginning of the next ten seconds."""
+        """Advance to the start of the next sample interval."""
         self.network.advance(EVERY - self.network.world.seconds() % EVERY + 0.001)
 
-    def test_messages(self) -> None:
-        """Each message counts, also of those that travel together, and all reach the application as ever."""
+    def test_every_message_in_a_bundle_is_counted_and_still_delivered(self) -> None:
         self.others[0].broadcast_all([*range(20)])
         self.next_step()
         self.next_step()
@@ -41,8 +40,7 @@ class FiguresTests(SynchronousTestCase):
         self.assertEqual(self.figures.facts()["messages"][-4:], [2.0, 0.0, 0.1, 0.1])
         self.assertEqual(self.heard, [*range(20), "x"])
 
-    def test_now(self) -> None:
-        """What comes now is in the last value at once, which then goes down slowly."""
+    def test_current_rate_rises_immediately_and_decays_gradually(self) -> None:
         self.others[0].broadcast_all([*range(10)])
         self.network.advance(1)
         self.assertEqual(self.figures.facts()["messages"][-1], 1.0)
@@ -50,15 +48,13 @@ class FiguresTests(SynchronousTestCase):
         self.network.advance(EVERY / 2)
         self.assertAlmostEqual(self.figures.facts()["messages"][-1], 0.5, 1)
 
-    def test_peers(self) -> None:
-        """Who comes and goes is in the curve, also while nobody looks."""
+    def test_peer_count_is_recorded_without_a_client(self) -> None:
         self.network.result(self.others[0].stopService())
         self.next_step()
         self.next_step()
         self.assertEqual(self.figures.facts()["peers"][-4:], [3, 2, 2, 2])
 
-    def test_farthest(self) -> None:
-        """How far the farthest peer is, is known while somebody looks at the network."""
+    def test_latency_is_recorded_only_while_the_map_is_requested(self) -> None:
         self.assertEqual({*self.figures.facts()["farthest"]}, {None})
         self.network.result(self.map.look())
         *before, last = self.figures.facts()["farthest"]
@@ -68,8 +64,7 @@ class FiguresTests(SynchronousTestCase):
         self.next_step()
         self.assertEqual(self.figures.facts()["farthest"][-3:], [last, None, None])
 
-    def test_an_hour(self) -> None:
-        """There is an hour of it, and no more, in lists of one length."""
+    def test_series_are_limited_to_one_hour_and_have_equal_length(self) -> None:
         for _ in range(KEPT + 5):
             self.others[0].broadcast("x")
             self.next_step()
@@ -77,8 +72,7 @@ class FiguresTests(SynchronousTestCase):
         self.assertEqual({len(facts[name]) for name in ("messages", "farthest", "peers", "behind")}, {KEPT})
         self.assertEqual({*facts["messages"]}, {0.1})
 
-    def test_unreadable(self) -> None:
-        """What can't be read counts as one."""
+    def test_undecodable_bundle_counts_as_one_message(self) -> None:
         texts = (b"", b"[1]", b'[{"time":5,"values":[1,2]}]', b"\xff")
         bundles = [Bundle("b" * 64, 1, 1, msgspec.Raw(text)) for text in texts]
         self.assertEqual([*map(count_messages, bundles)], [1, 1, 2, 1])

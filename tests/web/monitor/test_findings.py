@@ -1,4 +1,4 @@
-"""What is told of a peer that is not well, and what Prometheus and scripts read of it."""
+"""Tests for warnings, health checks and metrics."""
 
 import json
 import re
@@ -27,13 +27,13 @@ DOCS = Path(__file__).resolve().parents[3] / "docs" / "operate"
 
 
 class FindingsCase(SynchronousTestCase):
-    """Ann, who is looked after, and bob."""
+    """Base class with two peers: ann, who is monitored, and bob."""
 
     def setUp(self) -> None:
         self.begin()
 
     def begin(self, *keys: bytes) -> None:
-        """Begin a network with these keys."""
+        """Create a network with these keys."""
         self.network = MemoryNetwork()
         self.network.world.access = Access(keys)
         self.ann = self.network.node(about={"nick": "ann"})
@@ -54,7 +54,7 @@ class FindingsCase(SynchronousTestCase):
         return [warning["code"] for warning in self.get("/api/status").json["warnings"]]
 
     def clock(self) -> tuple[bool, str]:
-        """What the doctor says of it."""
+        """Return the result and text of the doctor's clock check."""
         (check,) = [check for check in self.get("/api/doctor").json if check["check"] == "clock"]
         return check["ok"], check["text"]
 
@@ -62,7 +62,7 @@ class FindingsCase(SynchronousTestCase):
         self.network._peers[self.ann].refused.append(Refused("", "192.0.2.1", why))
 
     def metrics(self) -> dict[Any, float]:
-        """As Prometheus reads them: values by name and labels."""
+        """Parse the metrics as Prometheus does, and return the values by name and labels."""
         answer = self.get("/metrics")
         self.assertTrue(answer.headers["content-type"].startswith("text/plain; version=0.0.4"))
         families = text_string_to_metric_families(answer.body.decode())
@@ -74,14 +74,12 @@ class FindingsCase(SynchronousTestCase):
 
 
 class WarningTests(FindingsCase):
-    """Each warning comes when something is wrong, and goes when that is over."""
+    """Each warning appears with its problem and clears afterwards."""
 
-    def test_well(self) -> None:
-        """A peer that is well has no warning."""
+    def test_healthy_peer_has_no_warnings(self) -> None:
         self.assertEqual(self.codes(), [])
 
-    def test_not_joined(self) -> None:
-        """Who can't join is told why, after ten seconds of trying."""
+    def test_failed_join_warns_with_the_cause_after_ten_seconds(self) -> None:
         node = self.network.node(start=False)
         self.overview = Overview(node, self.network.world.seconds)
         self.network.kill(self.ann)
@@ -96,43 +94,39 @@ class WarningTests(FindingsCase):
         self.assertIn("Nobody answers at ", warning["do"])
         self.assertEqual(self.get("/readyz").status, 503)
 
-    def test_cut_off(self) -> None:
-        """Who has lost the others without a farewell is told that they have ended, or that it is cut off."""
+    def test_partitioned_peer_warns_until_the_partition_heals(self) -> None:
         self.network.partition([self.ann], [self.bob])
         self.network.advance(60.0)
         (warning,) = self.get("/api/status").json["warnings"]
         self.assertEqual(warning["code"], "alone")
         self.assertEqual(
-            warning["text"], "The one other that it knew does not answer: it has ended, or this machine is cut off."
+            warning["text"],
+            "The only other known peer is not responding. It has stopped, or this machine has lost connectivity.",
         )
         self.network.heal()
         self.network.advance(60.0)
         self.assertEqual(self.codes(), [])
 
-    def test_others_killed(self) -> None:
-        """Of several it is said how many."""
+    def test_alone_warning_counts_the_unresponsive_peers(self) -> None:
         others = [self.bob, self.network.node()]
         self.network.settle()
         for other in others:
             self.network.kill(other)
         self.network.advance(60.0)
         (warning,) = self.get("/api/status").json["warnings"]
-        self.assertIn("The 2 others that it knew do not answer: they have ended, or ", warning["text"])
+        self.assertIn("None of the 2 other known peers is responding. They have stopped, or ", warning["text"])
 
-    def test_page_knows_all(self) -> None:
-        """The page has words for each warning of another peer."""
+    def test_web_page_handles_every_warning_code(self) -> None:
         page = (Path(findings.__file__).parents[1] / "static" / "reasons.js").read_text()
-        told = page.partition("CAUSES = {")[2].partition("const are")[0]
+        told = page.partition("CAUSES = {")[2].partition("const describePeers")[0]
         self.assertEqual({code for code in CODES if f"  {code}: [" not in told and f'"{code}"' not in told}, set())
 
-    def test_left_alone(self) -> None:
-        """Who is alone since all others have taken leave has nothing to worry about."""
+    def test_no_warning_after_all_other_peers_leave_gracefully(self) -> None:
         self.network.result(self.bob.stopService())
         self.network.advance(60.0)
         self.assertEqual(self.codes(), [])
 
-    def test_moments(self) -> None:
-        """Lost messages, a copied key and a wrong key are told for an hour, and counted for good."""
+    def test_one_off_events_warn_for_an_hour_and_stay_in_the_counters(self) -> None:
         self.ann._Node__parts.told(Gap(self.bob.peer, 1, 1, 2))
         self.ann._Node__parts.told(Fork(self.ann.peer, 1, 1, b"", b""))
         self.refuse(Objection.WRONG_KEY)
@@ -145,8 +139,7 @@ class WarningTests(FindingsCase):
         self.assertEqual((metrics["p2p_gaps_total",], metrics["p2p_forks_total",]), (1, 1))
         self.assertEqual(metrics["p2p_refused_total", ("reason", "wrong_key")], 1)
 
-    def test_key_removed(self) -> None:
-        """A member whose connection was opened with a key that is removed is no stranger; who has only that key is."""
+    def test_retired_key_warns_only_if_the_client_lacks_the_new_key(self) -> None:
         old, new = b"o" * 32, b"n" * 32
         self.begin(old)
         ann, bob = (self.network._peers[node] for node in (self.ann, self.bob))
@@ -161,8 +154,7 @@ class WarningTests(FindingsCase):
         self.network.advance(60.0)
         self.assertIn("wrong-key", self.codes())
 
-    def test_no_key(self) -> None:
-        """Who opens a network that had a key is told at once, and by the doctor, too, until there is a key again."""
+    def test_missing_network_key_warns_until_a_key_is_set(self) -> None:
         core = self.ann.shell.core
         core.lives.had_key = True
         self.network.advance(1.5)
@@ -173,20 +165,18 @@ class WarningTests(FindingsCase):
         self.network.advance(1.5)
         self.assertEqual(self.codes(), [])
 
-    def test_clock(self) -> None:
-        """A clock that differs from those of the others is told, with by how much."""
-        self.assertEqual(self.clock(), (True, "0.00 s from the others'"))
+    def test_clock_offset_warns_with_its_size_and_direction(self) -> None:
+        self.assertEqual(self.clock(), (True, "offset from the neighbours' clocks 0.00 s"))
         for error, how in ((80.0, "80 s ahead of"), (-80.0, "80 s behind")):
             self.network._peers[self.ann].clock_error = error
             self.network.advance(45.0)
             self.assertEqual(self.codes(), ["clock"])
-            self.assertEqual(self.clock(), (False, f"Its clock is {how} those of others."))
+            self.assertEqual(self.clock(), (False, f"This machine's clock is {how} the clocks of other peers."))
         self.network._peers[self.ann].clock_error = 0.0
         self.network.advance(45.0)
         self.assertEqual(self.codes(), [])
 
-    def test_clock_of_one_who_was_away(self) -> None:
-        """Messages that come late, since this peer was away, say nothing of its clock."""
+    def test_messages_delayed_by_a_partition_cause_no_clock_warning(self) -> None:
         self.network.partition([self.ann], [self.bob])
         self.network.advance(60.0)
         self.bob.broadcast("x")
@@ -197,43 +187,38 @@ class WarningTests(FindingsCase):
             self.assertNotIn("clock", self.codes())
         self.assertEqual(self.overview.figures.heard, 1)
 
-    def test_log_failed(self) -> None:
-        """A peer that can't write is told to have a full disk, and not to need the address of another peer."""
+    def test_log_failure_suppresses_the_not_joined_warning(self) -> None:
         shell = self.ann.shell
-        shell.failure = LogError("The disk is full.")  # type: ignore[attr-defined]  # as the one on sockets has it
+        shell.failure = LogError("The disk is full.")  # type: ignore[attr-defined]  # as in the socket shell
         shell.core.belonging.member_since = None
         self.network.advance(12.0)
         self.assertEqual(self.codes(), ["log-failed"])
 
-    def test_hidden(self) -> None:
-        """Who can't connect to this peer is named, as far as they have said so."""
+    def test_unreachable_warning_names_the_peers_whose_dials_failed(self) -> None:
         core = self.ann.shell.core
         core.membership.standing = hidden()
         self.network.advance(12.0)
-        self.assertIn("Nobody outside can connect to ", self.get("/api/status").json["warnings"][0]["text"])
+        self.assertIn("Outside peers cannot connect to ", self.get("/api/status").json["warnings"][0]["text"])
         core.reach.in_vain.update({self.bob.peer: None, "c" * 64: None})
         self.network.advance(1.0)
         (check,) = [check for check in self.get("/api/doctor").json if check["check"] == "reachable"]
-        self.assertTrue(check["text"].startswith(f"{self.bob.peer[:8]} and cccccccc can't connect to "), check)
+        self.assertTrue(check["text"].startswith(f"{self.bob.peer[:8]} and cccccccc cannot connect to "), check)
 
-    def test_doctor(self) -> None:
-        """The doctor has a word on each thing, also where all is well."""
+    def test_doctor_describes_every_passing_check(self) -> None:
         checks = self.get("/api/doctor").json
         self.assertTrue(all(check["ok"] and check["text"] for check in checks), checks)
-        self.assertIn("1 other", checks[0]["text"])
+        self.assertIn("1 other peer", checks[0]["text"])
 
-    def test_stood_still(self) -> None:
-        """A machine that was asleep is not said to be late by minutes, and well."""
+    def test_doctor_reports_a_suspend_as_a_stall_and_not_as_lag(self) -> None:
         self.vitals.lag.add(300.0)
         (check,) = [check for check in self.get("/api/doctor").json if check["check"] == "machine"]
-        self.assertEqual((check["ok"], check["text"][:14]), (True, "it stood still"))
+        self.assertEqual((check["ok"], check["text"][:22]), (True, "the event loop stalled"))
 
 
 class MetricsTests(FindingsCase):
-    """What Prometheus reads."""
+    """Tests for the Prometheus metrics and the health probes."""
 
-    def test_read_back(self) -> None:
-        """Its own parser understands all of it, and the figures are true."""
+    def test_metrics_parse_and_have_correct_values(self) -> None:
         self.network.result(self.ann.broadcast_all(["a", "b"]))
         self.network.result(self.bob.broadcast("c"))
         self.network.advance(1.0)
@@ -246,8 +231,7 @@ class MetricsTests(FindingsCase):
         self.assertEqual(metrics["p2p_relayed_bytes_total",], 0)
         self.assertEqual(metrics["p2p_loop_lag_seconds_bucket", ("le", "+Inf")], metrics["p2p_loop_lag_seconds_count",])
 
-    def test_used(self) -> None:
-        """The alert rules and the dashboard in docs/operate ask for nothing that a peer does not tell."""
+    def test_alerts_and_dashboard_use_only_exported_metrics(self) -> None:
         self.refuse(Objection.DENIED)
         self.vitals.disk.free = 1
         known = {name[0] for name in self.metrics()}
@@ -258,18 +242,16 @@ class MetricsTests(FindingsCase):
         self.assertGreater(len(names), 15)
         self.assertEqual(names - known - {"p2p_links_ended_total"}, set())
 
-    def test_no_names(self) -> None:
-        """Nobody else can make a time series: no peer, topic or address is in them."""
+    def test_labels_contain_no_peer_ids_names_or_addresses(self) -> None:
+        """Remote peers could otherwise create time series."""
         text = self.get("/metrics").body.decode()
         for name in (self.ann.peer, self.bob.peer[:8], "ann", *map(str, self.bob.address)):
             self.assertNotIn(f'"{name}', text)
 
-    def test_probes(self) -> None:
-        """A container is well while it answers, and ready once it is in the network."""
+    def test_joined_peer_passes_both_probes(self) -> None:
         self.assertEqual((self.get("/healthz").status, self.get("/readyz").status), (200, 200))
 
-    def test_comes_back(self) -> None:
-        """Who knows others is ready once it has heard from one, or when there is nobody for half a minute."""
+    def test_peer_without_neighbours_becomes_ready_after_the_grace_period(self) -> None:
         self.network.kill(self.bob)
         self.network.advance(2.0)
         alone = Overview(self.ann, self.network.world.seconds).findings
@@ -280,10 +262,9 @@ class MetricsTests(FindingsCase):
 
 
 class VitalsTests(SynchronousTestCase):
-    """The measurements by themselves."""
+    """Unit tests for the individual measurements."""
 
-    def test_lag(self) -> None:
-        """One long pause is no reason to call a peer busy, a minute of them is."""
+    def test_lag_average_dampens_one_pause_but_tracks_sustained_lag(self) -> None:
         lag = Lag()
         lag.add(10.0)
         self.assertLess(lag.recent, 2.0)
@@ -292,8 +273,7 @@ class VitalsTests(SynchronousTestCase):
         self.assertGreater(lag.recent, 1.0)
         self.assertEqual(lag.counts, [0, 0, 0, 0, 30, 1])
 
-    def test_disk(self) -> None:
-        """It is foretold when a disk is full, once it was watched for a while."""
+    def test_time_until_disk_full_is_estimated_after_enough_observation(self) -> None:
         disk = Disk(None, free=3_600_000)
         for minute in range(61):
             disk.free = 3_600_000 - minute * 30_000
@@ -304,17 +284,15 @@ class VitalsTests(SynchronousTestCase):
                 self.assertEqual(disk.full_in(1_200.0), 6_000.0)
         self.assertEqual(disk.full_in(3_600.0), 3_600.0)
 
-    def test_disk_fills_at_once(self) -> None:
-        """Another program fills the disk, and makes room again: the next look sees either."""
+    def test_sudden_changes_in_free_space_show_in_the_next_sample(self) -> None:
         self.assertEqual(self.low(10**9, 2 * 10**8, 0, 3 * 10**8), [False, True, False])
 
-    def test_small_disk(self) -> None:
-        """A large disk is almost full with less than 100 MB, and a small one with less than a tenth of it."""
+    def test_low_space_threshold_is_100_mb_or_a_tenth_of_a_small_disk(self) -> None:
         self.assertEqual(self.low(10**12, 10**8, 10**8 - 1), [False, True])
         self.assertEqual(self.low(5 * 10**7, 5 * 10**6, 5 * 10**6 - 1), [False, True])
 
     def low(self, total: int, *free: int) -> list[bool]:
-        """Whether a disk of this size is almost full, each second with another free space."""
+        """Return `is_low` for each of the `free` values on a disk of `total` bytes."""
         sizes, disk, found = [*free], Disk(Path()), []
         self.patch(shutil, "disk_usage", lambda _: (total, total - sizes[0], sizes.pop(0)))
         for second in range(len(free)):
@@ -322,8 +300,7 @@ class VitalsTests(SynchronousTestCase):
             found.append(disk.is_low)
         return found
 
-    def test_rate(self) -> None:
-        """A peer that was just started is told how much it says now, and not a mean over a time when it did not run."""
+    def test_rate_is_averaged_only_over_the_time_since_the_start(self) -> None:
         rate = Rate()
         rate.look(0, 100.0)
         self.assertEqual((rate.a_second(10, 101.0), rate.a_second(200, 110.0)), (2.0, 20.0))
@@ -331,14 +308,12 @@ class VitalsTests(SynchronousTestCase):
             rate.look((second - 100) * 20, float(second))
         self.assertEqual(rate.a_second(4_000, 300.0), 20.0)
 
-    def test_clocks(self) -> None:
-        """One peer with a wrong clock does not make all others' wrong."""
+    def test_median_offset_ignores_one_wrong_clock(self) -> None:
         self.assertIsNone(agreed([]))
         self.assertEqual(agreed([0.1, 4000.0, 0.2]), 0.2)
         self.assertEqual((agreed([4000.0, 0.1]), agreed([-4000.0, -0.1])), (0.1, -0.1))
 
-    def test_unreadable(self) -> None:
-        """Messages that can't be read tell no time, and harm nothing."""
+    def test_undecodable_log_entry_has_no_timestamp(self) -> None:
         for messages in (b"[]", b"[1]", b'[{"time":"x"}]'):
             line = bundle_line("b" * 64, 7, 1, "0" * 128, messages)
             self.assertIsNone(time_of(LogEntry(1, ("b" * 64, 7), 1, line)))

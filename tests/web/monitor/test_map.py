@@ -1,4 +1,4 @@
-"""The links of the whole network, as whoever looks gets them."""
+"""Tests for the topology map."""
 
 from __future__ import annotations
 
@@ -25,25 +25,21 @@ def answer(tree: tuple[str, ...] = (), other: tuple[str, ...] = (), trips: tuple
     return Outlined("".join(map(short, tree)), "".join(map(short, other)), [*trips])
 
 
-class JoinTests(SynchronousTestCase):
-    """What the answers of both ends make of a link."""
+class MergeLinksTests(SynchronousTestCase):
+    """Tests for merging the responses of a link's two ends."""
 
-    def test_both(self) -> None:
-        """A link is one of the tree where both ends say so, and takes as long as the quicker end has measured."""
+    def test_tree_link_needs_both_ends_and_uses_the_lower_rtt(self) -> None:
         answers = {A: answer((B,), (C,), (7, -1)), B: answer((A, C), trips=(9, 3)), C: answer((A,), (B,))}
         self.assertEqual(join_links(answers, PEERS), ({(A, B): 7}, {(A, C): -1, (B, C): 3}))
 
-    def test_silent(self) -> None:
-        """Who does not answer has its place by what the others tell."""
+    def test_link_to_a_silent_peer_is_taken_from_the_other_end(self) -> None:
         self.assertEqual(join_links({A: answer((B,), trips=(5,))}, PEERS), ({(A, B): 5}, {}))
 
-    def test_liar(self) -> None:
-        """Nobody is linked with a peer that does not know it, with itself, or with one that does not exist."""
+    def test_unconfirmed_self_and_unknown_links_are_dropped(self) -> None:
         self.assertEqual(join_links({A: answer((B, A, B), (B,)), B: answer()}, PEERS), ({}, {}))
         self.assertEqual(join_links({A: answer(("f" * 64,))}, PEERS), ({}, {}))
 
-    def test_nonsense(self) -> None:
-        """What is not as it has to be is no answer."""
+    def test_malformed_response_is_rejected(self) -> None:
         for wrong in (
             None,
             1,
@@ -61,11 +57,10 @@ class JoinTests(SynchronousTestCase):
         self.assertEqual(decode(b'{"tree": "x", "more": 1}', Outlined), Outlined("x"))
 
 
-class WayTests(SynchronousTestCase):
-    """How a message gets to each peer."""
+class FindPathsTests(SynchronousTestCase):
+    """Tests for the path of a broadcast to each peer."""
 
-    def test_tree(self) -> None:
-        """Along the tree, though another link were shorter; the times of all links on the way add up."""
+    def test_path_follows_the_tree_and_sums_the_rtts(self) -> None:
         ways = find_ways(A, {(A, B): 10, (B, C): 5}, {(A, C): 1})
         self.assertEqual(
             [(ways[peer].through, ways[peer].hops, ways[peer].trip) for peer in (A, B, C)],
@@ -76,8 +71,7 @@ class WayTests(SynchronousTestCase):
             ],
         )
 
-    def test_cut(self) -> None:
-        """Where the tree is cut, another link bridges it; whoever nobody is linked with is not reached."""
+    def test_non_tree_link_bridges_a_cut_and_disconnected_peers_have_no_path(self) -> None:
         ways = find_ways(A, {(A, B): 10, (C, D): 5}, {(B, C): -1})
         self.assertEqual(
             [(peer, way.through, way.hops) for peer, way in ways.items()],
@@ -92,8 +86,8 @@ class WayTests(SynchronousTestCase):
         self.assertEqual({*find_ways(A, {(C, D): 1}, {})}, {A})
 
 
-class MapTests(SynchronousTestCase):
-    """Ten nodes in virtual time; somebody looks at the first."""
+class TopologyMapTests(SynchronousTestCase):
+    """Ten nodes in virtual time; the map belongs to the first."""
 
     def setUp(self) -> None:
         self.network = MemoryNetwork(4)
@@ -116,8 +110,7 @@ class MapTests(SynchronousTestCase):
     def look(self) -> Any:
         return self.network.result(self.map.look())
 
-    def test_all(self) -> None:
-        """The links on which messages travel are a tree of all, and each peer has its way there."""
+    def test_snapshot_has_all_links_a_spanning_tree_and_a_path_to_every_peer(self) -> None:
         picture = self.look()
         everybody = {node.peer for node in self.nodes}
         self.assertEqual({*picture.ways}, everybody)
@@ -128,8 +121,7 @@ class MapTests(SynchronousTestCase):
     def real_links(self) -> list[tuple[str, str]]:
         return [(node.peer, str(other["peer"])) for node in self.nodes for other in node.connections]
 
-    def test_facts(self) -> None:
-        """As JSON, links name their ends by their places in the list of peers, which begins with this one."""
+    def test_json_links_index_a_peer_list_that_starts_with_the_local_peer(self) -> None:
         facts = self.network.result(self.map.look()).facts()
         peers = [peer["peer"] for peer in facts["peers"]]
         self.assertEqual(peers[0], self.nodes[0].peer)
@@ -139,16 +131,14 @@ class MapTests(SynchronousTestCase):
             self.assertEqual(facts["peers"][peer["through"]]["hops"], peer["hops"] - 1)
             self.assertTrue(0 < peer["trip"] < 0.1, peer)
 
-    def test_only_while_somebody_looks(self) -> None:
-        """Nobody is asked, and no timer runs, before somebody looks, or afterwards."""
+    def test_peers_are_polled_only_on_request(self) -> None:
         self.network.advance(60)
         self.assertEqual(self.asked, 0)
         self.look()
         self.network.advance(60)
         self.assertEqual(self.asked, 1)
 
-    def test_shared(self) -> None:
-        """However many look at the same time, and however often, everybody is asked once in a while."""
+    def test_concurrent_and_repeated_requests_share_one_poll(self) -> None:
         looks = [self.map.look() for _ in range(5)]
         gone = looks.pop()
         gone.cancel()
@@ -162,15 +152,13 @@ class MapTests(SynchronousTestCase):
         self.assertIsNot(self.look(), pictures[0])
         self.assertEqual(self.asked, 2)
 
-    def test_frozen(self) -> None:
-        """Who stands still is not waited for long, and keeps its place."""
+    def test_frozen_peer_times_out_but_stays_on_the_map(self) -> None:
         self.network.freeze(self.nodes[5])
         picture = self.look()
         self.assertNotIn(self.nodes[5].peer, picture.answers)
         self.assertIn(self.nodes[5].peer, picture.ways)
 
-    def test_behind(self) -> None:
-        """For how long somebody has been behind is known by whoever keeps looking."""
+    def test_time_behind_accumulates_across_polls(self) -> None:
         behind = self.nodes[3]
         behind.directs._own = {MAP: lambda _: {**behind.outline.answer(), "behind": 5}}  # type: ignore[dict-item]
         self.look()
@@ -180,8 +168,7 @@ class MapTests(SynchronousTestCase):
         self.assertEqual([*picture.behind_for], [behind.peer])
         self.assertTrue(6 <= picture.behind_for[behind.peer] < 7)
 
-    def test_stopped(self) -> None:
-        """A peer that stops says so to whoever waits."""
+    def test_requests_fail_when_the_node_stops(self) -> None:
         look = self.map.look()
         self.nodes[0].stopService()
         self.failureResultOf(look, NotRunning)
@@ -189,11 +176,10 @@ class MapTests(SynchronousTestCase):
         self.failureResultOf(self.map.look(), NotRunning)
 
 
-class LargeTests(SynchronousTestCase):
-    """What a network of thousands costs whoever looks."""
+class LargeNetworkTests(SynchronousTestCase):
+    """Tests for the cost of the map in a large network."""
 
-    def test_slower(self) -> None:
-        """The larger the network, the less often it is asked."""
+    def test_poll_interval_grows_with_the_network(self) -> None:
 
         class Many:
             """A node that knows 2,000 others."""

@@ -268,6 +268,6 @@ class Findings:
             )
 
     def _moment(self, code: str) -> float | None:
-        """Return the seconds since the one-off event with this code, or None if it has not occurred in the last hour."""
+        """Return the seconds since the one-off event with this code, or None if there was none in the last hour."""
         ago = self.vitals.now - self._moments.get(code, float("-inf"))
         return ago if ago < REMEMBERED else None

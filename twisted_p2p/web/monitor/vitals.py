@@ -228,7 +228,7 @@ class Vitals:
 
     @property
     def ahead(self) -> float | None:
-        """Seconds by which the local clock is ahead of the neighbours' clocks, or None if none has reported its time."""
+        """Seconds by which the local clock is ahead of the neighbours' clocks, or None if it is not known yet."""
         return agreed([each.ahead for each in self.state.neighbours.values() if each.ahead is not None])
 
     @property
