@@ -86,7 +86,9 @@ class FileCommandTests(CommandCase):
         words = [str(path) for path in sorted(self.folder.iterdir())]
         self.assertEqual([Path(word).name for word in words], ["a film.mkv", "b", "copies"])
         self.assertEqual(self.run_p2p("share", *words), NO)
-        self.assertEqual([line.split(" (")[0] for line in self.printed().splitlines()[::2]], ["a film.mkv", "b"])
+        self.assertEqual(
+            [line.split(" (")[0] for line in self.printed().splitlines()[::2]], ["Sharing a film.mkv", "Sharing b"]
+        )
         self.assertIn(f"{self.copies} can't be shared: it is no file.", self.err.getvalue())
         self.assertEqual(self.run_p2p("share", *words[:2], "--json"), DONE)
         self.assertEqual([json.loads(line)["name"] for line in self.printed().splitlines()], ["a film.mkv", "b"])

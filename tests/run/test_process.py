@@ -2,8 +2,10 @@
 
 import io
 import os
+import shutil
 import socket
 import sys
+import tempfile
 from pathlib import Path
 from typing import Any
 
@@ -305,8 +307,10 @@ class SupervisorNotificationTests(SynchronousTestCase):
 
     @posix_only("Python has no Unix sockets on Windows")
     def test_utf8_notification_reaches_a_socket_path(self) -> None:
-        path = self.mktemp()
-        taken = self.listen(path, str(Path(path).absolute()))
+        folder = tempfile.mkdtemp()  # `mktemp` gives paths that may be too long for a socket
+        self.addCleanup(shutil.rmtree, folder)
+        path = os.path.join(folder, "notify")
+        taken = self.listen(path, path)
         tell_supervisor("STATUS=Zoë")
         self.assertEqual(taken.recv(100).decode(), "STATUS=Zoë")
 

@@ -31,7 +31,7 @@ def main(path: Path) -> None:
                 time.sleep(WARM_UP)
                 page.run("document.getElementById('text').focus()")
                 page.type("good morning, all")
-                page.wait("document.getElementById('lines').textContent.includes('have it')")
+                page.wait("document.getElementById('lines').textContent.includes('delivered to')")
                 time.sleep(ON_THE_WAY)
                 page.picture(path)
         finally:

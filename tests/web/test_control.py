@@ -23,7 +23,7 @@ class ControlSocketTests(SynchronousTestCase):
     def setUp(self) -> None:
         self.network = MemoryNetwork()
         self.reactor = MemoryReactorClock()
-        self.running = Path(self.mktemp()) / "running"
+        self.running = self.short_folder() / "state" / "running"
         self.log = logged(self)
 
     def start(self, data_dir: Path | None) -> ControlSocket:
@@ -37,15 +37,15 @@ class ControlSocketTests(SynchronousTestCase):
         self.reactor.pump([0, 0, 0])
         self.successResultOf(stopped)
 
-    def data_dir(self) -> Path:
-        """Create a data directory with a short path, wherever the tests run."""
+    def short_folder(self) -> Path:
+        """Create a folder whose path is short enough for a socket, wherever the tests run."""
         folder = Path(tempfile.mkdtemp()).resolve()
         self.addCleanup(shutil.rmtree, folder)
         return folder
 
     @posix_only("Python has no Unix sockets on Windows; tests/live/live_windows.py covers the fallback")
     def test_socket_is_private_in_the_data_directory_and_registered_until_stop(self) -> None:
-        folder = self.data_dir()
+        folder = self.short_folder()
         (folder / SOCKET).touch()  # left by a killed peer
         control = self.start(folder)
         ((address, _, _, mode, _),) = self.reactor.unixServers
@@ -66,8 +66,8 @@ class ControlSocketTests(SynchronousTestCase):
     @posix_only("symbolic links need privileges on Windows")
     def test_stale_registry_entry_is_replaced(self) -> None:
         self.running.mkdir(parents=True)
-        (self.running / "p2p-5050").symlink_to(self.data_dir())
-        folder = self.data_dir()
+        (self.running / "p2p-5050").symlink_to(self.short_folder())
+        folder = self.short_folder()
         self.start(folder)
         self.assertEqual((self.running / "p2p-5050").resolve(), folder)
 
@@ -75,21 +75,21 @@ class ControlSocketTests(SynchronousTestCase):
     def test_missing_registry_is_tolerated_and_missing_data_directory_is_logged(self) -> None:
         self.running.parent.mkdir()
         self.running.touch()
-        self.stop(self.start(self.data_dir()))
+        self.stop(self.start(self.short_folder()))
         self.assertEqual(len(self.reactor.unixServers), 1)  # its data directory is enough
         self.stop(self.start(Path(self.mktemp()) / ("long" * 40)))
         self.assertIn("the p2p command cannot reach this peer", self.log[-1]["log_format"])
 
     @posix_only("Python has no Unix sockets on Windows; tests/live/live_windows.py covers the fallback")
     def test_overlong_socket_path_gets_a_short_equivalent(self) -> None:
-        folder = self.data_dir() / ("long" * 40)
+        folder = self.short_folder() / ("long" * 40)
         folder.mkdir()
         with socket_address(folder) as address:
             self.assertLess(len(address), 100)
             self.assertEqual(os.path.realpath(os.path.dirname(address)), os.path.realpath(folder))
 
     def test_recent_registry_entry_is_not_stale(self) -> None:
-        entry = self.data_dir()
+        entry = self.short_folder()
         self.assertFalse(is_left_over(entry))
         os.utime(entry, (0, 0))
         self.assertTrue(is_left_over(entry))

@@ -1,56 +1,56 @@
-/** The HTTP API of the peer, as this page uses it. */
+/** Client for the peer's HTTP API. */
 
-const PATIENCE = 40_000; // ms without a sign of life, which comes every 15 s: then a stream is taken for dead
-const LATE = 15_000; // ms for an answer: a peer that is stopped takes requests, and never answers
-const KEEP = "p2p-token";
-const HERE = location.origin + location.pathname; // without a password, which the address may have
+const STREAM_IDLE_TIMEOUT = 40_000; // ms until a silent stream is considered dead; keepalives come every 15 s
+const RESPONSE_TIMEOUT = 15_000; // ms; a suspended peer accepts requests but never responds
+const TOKEN_STORAGE_KEY = "p2p-token";
+const BASE_URL = location.origin + location.pathname; // omits any credentials in the page's URL
 
-let ahead = 0;
+let clockOffset = 0;
 
-/** The date at the peer, in seconds since 1970: this browser's clock may be another machine's. */
-export const now = () => Date.now() / 1000 + ahead;
+/** Return the peer's Unix time in seconds. The browser may run on a machine with a different clock. */
+export const now = () => Date.now() / 1000 + clockOffset;
 
-/** An answer that is a refusal: its text says what to do. */
-export class Refused extends Error {
+/** An error response from the peer. The message says what to do. */
+export class ApiError extends Error {
   constructor(status, text) {
     super(text);
     this.status = status;
   }
 }
 
-/** Answers come, but no events: something on the way keeps them. */
-export class HeldBack extends Error {}
+/** Requests succeed but no events arrive, probably because a proxy buffers them. */
+export class EventsBuffered extends Error {}
 
-/** The token stands behind the # of the address, which no browser sends, and stays in this tab. */
+/** Read the token from the URL fragment, which browsers never send, and keep it for this tab. */
 function findToken() {
   const given = decodeURIComponent(location.hash.slice(1).replace(/%(?![0-9a-f]{2})/gi, "%25"));
-  if (given) sessionStorage.setItem(KEEP, given);
-  return given || sessionStorage.getItem(KEEP) || "";
+  if (given) sessionStorage.setItem(TOKEN_STORAGE_KEY, given);
+  return given || sessionStorage.getItem(TOKEN_STORAGE_KEY) || "";
 }
 
 let token = findToken();
 
 export function useToken(text) {
-  token = text.replace(/[^\x21-\x7e]/g, ""); // what is copied may have spaces around it, which can't be seen
-  sessionStorage.setItem(KEEP, token);
+  token = text.replace(/[^\x21-\x7e]/g, ""); // pasted text may include invisible whitespace
+  sessionStorage.setItem(TOKEN_STORAGE_KEY, token);
 }
 
 async function request(path, options = {}) {
   const headers = { ...options.headers };
-  if (token) headers["P2P-Token"] = token; // a proxy in front of the page may want its password in Authorization
-  const answer = await fetch(new URL(`api/${path}`, HERE), { ...options, headers, cache: "no-store" });
-  const date = Date.parse(answer.headers.get("Date")) / 1000;
-  // It has whole seconds: what is less than that is no difference.
-  if (Math.abs(date + 0.5 - now()) > 1.5) ahead = date + 0.5 - Date.now() / 1000;
-  if (answer.ok) return answer;
-  const said = await answer.json().catch(() => ({}));
-  // A proxy answers like this while the peer is down. The peer's own errors have a text.
-  if (!said.error && [502, 503, 504].includes(answer.status)) throw new Error("The proxy can't reach the peer.");
-  throw new Refused(answer.status, said.error ?? `The peer answers with ${answer.status}.`);
+  if (token) headers["P2P-Token"] = token; // a reverse proxy may need Authorization for its own credentials
+  const response = await fetch(new URL(`api/${path}`, BASE_URL), { ...options, headers, cache: "no-store" });
+  const date = Date.parse(response.headers.get("Date")) / 1000;
+  // The Date header has a resolution of one second, so ignore smaller differences.
+  if (Math.abs(date + 0.5 - now()) > 1.5) clockOffset = date + 0.5 - Date.now() / 1000;
+  if (response.ok) return response;
+  const body = await response.json().catch(() => ({}));
+  // A proxy sends these statuses while the peer is down. The peer's own errors have a message.
+  if (!body.error && [502, 503, 504].includes(response.status)) throw new Error("The proxy cannot reach the peer.");
+  throw new ApiError(response.status, body.error ?? `The peer responded with status ${response.status}.`);
 }
 
 export async function get(path, signal) {
-  return (await request(path, { signal: AbortSignal.any([signal, AbortSignal.timeout(LATE)]) })).json();
+  return (await request(path, { signal: AbortSignal.any([signal, AbortSignal.timeout(RESPONSE_TIMEOUT)]) })).json();
 }
 
 export async function post(path, value) {
@@ -59,37 +59,37 @@ export async function post(path, value) {
 }
 
 /**
- * Server-sent events, as lists of {id, data}, until the signal or the peer ends them. The first list is empty, and
- * comes as soon as nothing is missed any more. EventSource can't send the token. Raises HeldBack if nothing comes: the
- * peer tells its place at once.
+ * Yield batches of server-sent events, as lists of {id, data}, until `signal` aborts or the peer ends the stream.
+ * The first batch is empty, and marks the point after which no event is missed. This uses fetch, because EventSource
+ * cannot send the token. Throws EventsBuffered if nothing arrives, since the peer always sends its position at once.
  */
 export async function* events(path, signal) {
   const dead = new AbortController();
   const ends = AbortSignal.any([signal, dead.signal]);
-  let isHeld = false;
-  let watch = setTimeout(() => {
-    isHeld = true;
+  let isBuffered = false;
+  let timer = setTimeout(() => {
+    isBuffered = true;
     dead.abort();
-  }, LATE);
+  }, RESPONSE_TIMEOUT);
   try {
-    const answer = await request(path, { signal: ends });
-    const reader = answer.body.pipeThrough(new TextDecoderStream()).getReader();
+    const response = await request(path, { signal: ends });
+    const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
     yield [];
     let rest = "";
     for (;;) {
       const { done, value } = await reader.read();
       if (done) return;
-      clearTimeout(watch);
-      watch = setTimeout(() => dead.abort(), PATIENCE);
+      clearTimeout(timer);
+      timer = setTimeout(() => dead.abort(), STREAM_IDLE_TIMEOUT);
       const blocks = (rest + value).split("\n\n");
       rest = blocks.pop();
       const found = blocks.map(readEvent).filter(event => event.data !== undefined);
       if (found.length) yield found;
     }
   } catch (error) {
-    throw isHeld ? new HeldBack() : error;
+    throw isBuffered ? new EventsBuffered() : error;
   } finally {
-    clearTimeout(watch);
+    clearTimeout(timer);
     dead.abort();
   }
 }

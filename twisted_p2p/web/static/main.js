@@ -1,90 +1,90 @@
-/** The page of a peer: asks its API while somebody looks, and shows what it says. */
+/** Entry point of the web page: polls the peer's API while the page is visible, and renders the results. */
 
-import { events, get, HeldBack, now, Refused, useToken } from "./api.js";
-import { Curves } from "./curves.js";
-import { Hands } from "./hands.js";
+import { events, get, EventsBuffered, now, ApiError, useToken } from "./api.js";
+import { Charts } from "./charts.js";
+import { GraphInput } from "./input.js";
 import { Network } from "./network.js";
-import { People } from "./people.js";
-import { Picture } from "./picture.js";
-import { needs } from "./reasons.js";
-import { Shared } from "./shared.js";
-import { Talk } from "./talk.js";
+import { PeerList } from "./peers.js";
+import { NetworkGraph } from "./graph.js";
+import { findProblems } from "./reasons.js";
+import { DictionaryPanel } from "./dictionaries.js";
+import { MessagePanel } from "./messages.js";
 import { Waves } from "./waves.js";
-import { make, plural, trip, whole } from "./words.js";
+import { make, plural, formatLatency, formatInteger } from "./words.js";
 
 const find = id => document.getElementById(id);
 const sleep = seconds => new Promise(resolve => setTimeout(resolve, seconds * 1000));
 
 const network = new Network();
-const picture = new Picture(find("picture"), network, new Waves(network));
-const people = new People(find("people"), find("card"), network, choose, say);
-const talk = new Talk(find("talk"), find("lines"), find("say"), network, picture);
-find("to").addEventListener("click", () => say(null));
-const shared = new Shared(find("shared"), find("tab-shared"));
-const curves = new Curves(find("curves"));
-new Hands(picture, choose);
+const graph = new NetworkGraph(find("picture"), network, new Waves(network));
+const peerList = new PeerList(find("people"), find("card"), network, select, setRecipient);
+const messagePanel = new MessagePanel(find("talk"), find("lines"), find("say"), network, graph);
+find("to").addEventListener("click", () => setRecipient(null));
+const dictionaryPanel = new DictionaryPanel(find("shared"), find("tab-shared"));
+const charts = new Charts(find("curves"));
+new GraphInput(graph, select);
 let status = null;
 let isLost = false;
-let isHeld = false; // no events come, though the peer answers
-const HELD = {
-  title: "New messages do not get here",
-  text: "Something between this page and its peer keeps them, such as a proxy: have it pass on answers without a buffer.",
+let isBuffered = false; // requests succeed, but no events arrive
+const BUFFERING_PROBLEM = {
+  title: "New messages are not reaching this page",
+  text: "A proxy between this page and the peer is probably buffering them. Disable its response buffering.",
   isBad: true,
 };
 
-function choose(peer) {
-  picture.chosen = peer;
-  people.describe(peer);
-  picture.wake();
+function select(peer) {
+  graph.selected = peer;
+  peerList.describe(peer);
+  graph.requestFrame();
 }
 
-/** What is typed next is for this peer alone; null: for all. */
-function say(peer) {
-  talk.address(peer);
-  tell();
+/** Address the following messages to `peer` only, or to all peers if it is null. */
+function setRecipient(peer) {
+  messagePanel.address(peer);
+  render();
 }
 
-// --- words
+// --- status display
 
-/** The headline, and beside it what needs a look, with its cause and what helps. */
-function tell() {
-  const entries = isLost ? [] : [...(isHeld ? [HELD] : []), ...needs(network, status, now())];
-  const [look, headline] = judge(entries.length);
-  document.body.className = look;
+/** Render the headline and the list of problems. */
+function render() {
+  const entries = isLost ? [] : [...(isBuffered ? [BUFFERING_PROBLEM] : []), ...findProblems(network, status, now())];
+  const [stateClass, headline] = headlineFor(entries.length);
+  document.body.className = stateClass;
   setText(find("headline"), headline);
   setText(document.querySelector("title"), status ? `${headline} – ${network.me.name}` : headline);
   const items = entries.map(({ title, text, isBad }) =>
     make("li", isBad ? "bad" : "", make("b", "theirs", title), make("small", "", text)),
   );
-  const isNews = find("needs").textContent !== items.map(item => item.textContent).join("");
-  if (isNews) find("needs").replaceChildren(...items);
+  const hasChanged = find("needs").textContent !== items.map(item => item.textContent).join("");
+  if (hasChanged) find("needs").replaceChildren(...items);
   setText(find("summary"), summary());
   const { here, me, rings } = network;
   setText(find("me"), status ? [me.nick, me.id.slice(0, 8), me.address].filter(Boolean).join(" · ") : "");
   find("text").disabled = !status;
-  find("text").placeholder = invite(here.length - 1);
-  const picture = `${plural(here.length, "peer")} in ${plural(rings, "ring")} around this one.`;
-  find("picture").setAttribute("aria-label", `${picture} Arrows go from peer to peer; the tab Peers lists them.`);
+  find("text").placeholder = placeholderFor(here.length - 1);
+  const overview = `${plural(here.length, "peer")} in ${plural(rings, "ring")} around this peer.`;
+  find("picture").setAttribute("aria-label", `${overview} Use the arrow keys to move between peers, or the Peers tab.`);
 }
 
-function invite(others) {
-  if (talk.to) return `Say something to ${talk.to.name}`;
-  if (others < 1) return "Nobody else is here yet";
-  return others > 1 ? `Say something to all ${whole(others)}` : "Say something to the other one";
+function placeholderFor(others) {
+  if (messagePanel.to) return `Send a message to ${messagePanel.to.name}`;
+  if (others < 1) return "There are no other peers yet";
+  return others > 1 ? `Send a message to all ${formatInteger(others)} peers` : "Send a message to the other peer";
 }
 
-function judge(count) {
-  if (isLost) return ["lost", "This peer does not answer"];
-  if (!status) return ["", "Looking …"];
-  return count ? ["look", `${plural(count, "thing needs", "things need")} a look`] : ["well", "All is well"];
+function headlineFor(count) {
+  if (isLost) return ["lost", "This peer is not responding"];
+  if (!status) return ["", "Connecting …"];
+  return count ? ["look", plural(count, "problem")] : ["well", "No problems"];
 }
 
 function summary() {
-  if (isLost) return "It has stopped, or is very busy. This page goes on when it is back.";
+  if (isLost) return "It has stopped or is overloaded. This page will reconnect automatically.";
   if (!status) return "";
   const { here } = network;
   const far = Math.max(...here.map(peer => peer.trip ?? 0));
-  const reach = far && here.length > 1 ? ` What you say is with all in ${trip(far / 2)}.` : "";
+  const reach = far && here.length > 1 ? ` Broadcast latency: ${formatLatency(far / 2)}.` : "";
   return `${plural(here.length, "peer")}.${reach}`;
 }
 
@@ -93,119 +93,119 @@ function setText(element, text) {
 }
 
 function changed() {
-  picture.move();
-  people.show();
-  if (picture.chosen) people.describe(network.peers.get(picture.chosen.id) ?? null);
-  tell();
+  graph.move();
+  peerList.show();
+  if (graph.selected) peerList.describe(network.peers.get(graph.selected.id) ?? null);
+  render();
 }
 
-// --- asking the peer, while somebody looks
+// --- polling, while the page is visible
 
-let looking = new AbortController();
+let controller = new AbortController();
 
-let answered = null;
+let tokenPrompt = null;
 
-/** Ask whoever looks for the token: once, however many requests wait for it. */
-function askToken() {
+/** Prompt the user for the token. Concurrent requests share one prompt. */
+function promptForToken() {
   const dialog = find("ask");
-  answered ??= new Promise(resolve => {
+  tokenPrompt ??= new Promise(resolve => {
     dialog.showModal();
     dialog.addEventListener("close", resolve, { once: true });
   }).then(() => {
     useToken(find("token").value);
-    answered = null;
+    tokenPrompt = null;
   });
-  return answered;
+  return tokenPrompt;
 }
 
-/** Call again and again: `task` returns the seconds until the next time. */
+/** Run `task` repeatedly, with exponential backoff after errors. It returns the seconds until its next run. */
 async function repeat(task) {
-  const { signal } = looking;
-  let patience = 1;
+  const { signal } = controller;
+  let backoff = 1;
   while (!signal.aborted) {
     try {
       const pause = await task(signal);
-      patience = 1;
+      backoff = 1;
       if (isLost) {
         isLost = false;
-        tell();
+        render();
       }
       await sleep(pause);
     } catch (error) {
       if (signal.aborted) return;
-      if (error instanceof Refused && error.status === 401) {
-        await askToken();
+      if (error instanceof ApiError && error.status === 401) {
+        await promptForToken();
         continue;
       }
-      isLost ||= !(error instanceof Refused);
-      tell();
-      await sleep(patience);
-      patience = Math.min(10, patience * 2);
+      isLost ||= !(error instanceof ApiError);
+      render();
+      await sleep(backoff);
+      backoff = Math.min(10, backoff * 2);
     }
   }
 }
 
-async function askStatus(signal) {
+async function pollStatus(signal) {
   status = await get("status", signal);
-  tell();
+  render();
   return 5;
 }
 
-async function askPeers(signal) {
+async function pollPeers(signal) {
   isStale = false;
-  network.know(await get("peers", signal));
+  network.updatePeers(await get("peers", signal));
   changed();
-  return 60; // what peers say of themselves changes without an event
+  return 60; // peer metadata can change without an event
 }
 
-async function askMap(signal) {
+async function pollMap(signal) {
   const map = await get("map", signal);
-  network.link(map);
+  network.updateMap(map);
   changed();
-  curves.show(await get("figures", signal)); // how far the farthest peer is, they know from the map
+  charts.show(await get("figures", signal)); // the latency series depends on a recent map
   return map.every;
 }
 
 let isStale = false;
 
-/** Somebody has come or gone: ask once for all who do so together. */
+/** Reload the peer list after a membership change. Changes in quick succession share one request. */
 async function refresh() {
   if (isStale) return;
   isStale = true;
-  await sleep(Math.max(0.3, network.peers.size / 300)); // the larger the list, the more rarely
-  if (isStale) await askPeers(looking.signal).catch(() => {});
+  await sleep(Math.max(0.3, network.peers.size / 300)); // reload a large list less often
+  if (isStale) await pollPeers(controller.signal).catch(() => {});
 }
 
 async function follow(signal) {
   try {
-    await hear(signal);
+    await readEvents(signal);
   } catch (error) {
-    if (!(error instanceof HeldBack)) throw error;
-    isHeld = true;
-    tell();
+    if (!(error instanceof EventsBuffered)) throw error;
+    isBuffered = true;
+    render();
   }
   return 1;
 }
 
-async function hear(signal) {
-  for await (const news of events("events?own=1&last=100&most=500", signal)) {
-    if (news.length) isHeld = false;
-    else await askPeers(signal);
-    const told = news.map(({ data }) => data);
-    const isSaid = ({ event }) => event === "message" || event === "direct";
-    if (told.some(each => !isSaid(each) && each.event !== "cursor")) refresh();
-    talk.add(told.filter(isSaid));
+async function readEvents(signal) {
+  for await (const batch of events("events?own=1&last=100&most=500", signal)) {
+    if (batch.length) isBuffered = false;
+    else await pollPeers(signal);
+    const payloads = batch.map(({ data }) => data);
+    const isMessage = ({ event }) => event === "message" || event === "direct";
+    if (payloads.some(each => !isMessage(each) && each.event !== "cursor")) refresh();
+    messagePanel.add(payloads.filter(isMessage));
   }
 }
 
-function look() {
-  looking.abort();
+function restartPolling() {
+  controller.abort();
   if (document.hidden) return;
-  looking = new AbortController();
-  for (const task of [askStatus, follow, askMap, signal => shared.ask(signal)]) repeat(task);
+  controller = new AbortController();
+  for (const task of [pollStatus, follow, pollMap, signal => dictionaryPanel.poll(signal)]) repeat(task);
   repeat(async signal => {
     await sleep(60);
-    return signal.aborted ? 0 : askPeers(signal).then(() => 0);
+    return signal.aborted ? 0 : pollPeers(signal).then(() => 0);
   });
 }
 
@@ -219,20 +219,20 @@ function open(tab) {
     other.tabIndex = other === tab ? 0 : -1;
     find(other.getAttribute("aria-controls")).hidden = other !== tab;
   }
-  people.show();
+  peerList.show();
 }
 
 for (const tab of tabs) {
   tab.addEventListener("click", () => open(tab));
   tab.addEventListener("keydown", event => {
     if (event.key !== "ArrowLeft" && event.key !== "ArrowRight") return;
-    const there = tabs.filter(each => !each.hidden);
-    const step = event.key === "ArrowLeft" ? there.length - 1 : 1;
-    const next = there[(there.indexOf(tab) + step) % there.length];
+    const visible = tabs.filter(each => !each.hidden);
+    const step = event.key === "ArrowLeft" ? visible.length - 1 : 1;
+    const next = visible[(visible.indexOf(tab) + step) % visible.length];
     open(next);
     next.focus();
   });
 }
 
-document.addEventListener("visibilitychange", look);
-look();
+document.addEventListener("visibilitychange", restartPolling);
+restartPolling();

@@ -1,146 +1,148 @@
-/** Who is in the network, how messages get to them from here, and where each one stands in the picture. */
+/** The network model: the peers, the broadcast tree from the local peer, and the radial layout. */
 
 import { line } from "./words.js";
 
-const SLOW_AFTER = 30; // s: whoever is behind for a moment only has just been sent something
-const UNTOLD = new Set(["unreachable"]); // it has a sign of its own
+const SLOW_AFTER = 30; // s; being behind for less time is normal after a new message
+const IGNORED_CODES = new Set(["unreachable"]); // shown by its own symbol
 
-/** One peer. `aim` and `out` are where it belongs, `angle` and `far` where it is on its way there. */
+/** One peer. `targetAngle` and `targetRadius` are its layout position; `angle` and `far` animate towards it. */
 class Peer {
   nick = "";
   address = "";
-  state = "here"; // "hidden" behind a router, "look" where something is wrong, "gone" without a word, "left"
+  state = "here"; // or "hidden" (behind NAT), "look" (has a warning), "gone" (failed), "left"
   gone = 0;
-  hops = -1; // links from here; -1: no way is known
+  hops = -1; // from the local peer; -1 if no path is known
   trip = null;
-  up = null; // the peer before it on the way
-  kids = [];
+  parent = null; // in the broadcast tree
+  children = [];
   links = [];
   warnings = [];
   behind = 0;
   behindFor = 0;
-  lit = -Infinity;
+  litAt = -Infinity;
 
   constructor(id) {
     this.id = id;
   }
 
-  /** Anybody may call itself like somebody else: then the id tells them apart. */
+  /** The display name. Nicknames are not unique, so duplicates get an id prefix. */
   get name() {
     if (!this.nick) return this.id.slice(0, 8);
-    return this.hasNamesake ? `${this.nick} ${this.id.slice(0, 4)}` : this.nick;
+    return this.hasDuplicateNick ? `${this.nick} ${this.id.slice(0, 4)}` : this.nick;
   }
 
-  get isHere() {
+  get isOnline() {
     return this.state !== "gone" && this.state !== "left";
   }
 }
 
-/** An angle that is always the same for one peer. */
+/** Derive a stable angle from a peer id. */
 const ownAngle = id => (parseInt(id.slice(0, 8), 16) / 2 ** 32) * 2 * Math.PI;
 
 export class Network {
   peers = new Map();
   me = new Peer("");
   rings = 1;
-  reach = [0, 1]; // how far out each ring is: full ones get more room
+  reach = [0, 1]; // the relative radius of each ring; crowded rings get more space
 
   #map = { peers: [], links: [] };
   #others = new Map();
 
-  /** All that belong into the picture. */
+  /** The peers to draw. */
   shown = [];
 
   get here() {
-    return this.shown.filter(peer => peer.isHere);
+    return this.shown.filter(peer => peer.isOnline);
   }
 
-  /** Take in what `GET /api/peers` says. */
-  know(facts) {
+  /** Apply the response to `GET /api/peers`. */
+  updatePeers(entries) {
     const before = this.peers;
     this.peers = new Map();
-    for (const fact of facts) {
-      const peer = before.get(fact.peer) ?? new Peer(fact.peer);
-      peer.nick = line(fact.nick, 24);
-      peer.address = fact.address;
-      peer.isHidden = !fact.reachable;
-      peer.isNeighbour = fact.neighbour;
-      peer.went = { failed: "gone", left: "left" }[fact.state];
-      peer.gone = fact.gone ?? 0;
+    for (const entry of entries) {
+      const peer = before.get(entry.peer) ?? new Peer(entry.peer);
+      peer.nick = line(entry.nick, 24);
+      peer.address = entry.address;
+      peer.isHidden = !entry.reachable;
+      peer.isNeighbour = entry.neighbour;
+      peer.departure = { failed: "gone", left: "left" }[entry.state];
+      peer.gone = entry.gone ?? 0;
       this.peers.set(peer.id, peer);
       this.#others.delete(peer.id);
-      if (fact.self) this.me = peer;
+      if (entry.self) this.me = peer;
     }
     const nicks = Map.groupBy(this.peers.values(), peer => peer.nick.normalize().toLowerCase());
-    for (const same of nicks.values()) for (const peer of same) peer.hasNamesake = same.length > 1;
-    this.#join();
+    for (const same of nicks.values()) for (const peer of same) peer.hasDuplicateNick = same.length > 1;
+    this.#merge();
   }
 
-  /** Take in what `GET /api/map` says. */
-  link(map) {
+  /** Apply the response to `GET /api/map`. */
+  updateMap(map) {
     this.#map = map;
-    const known = new Set(map.peers.map(fact => fact.peer));
+    const known = new Set(map.peers.map(entry => entry.peer));
     for (const id of this.#others.keys()) {
       if (known.has(id)) continue;
       this.#others.delete(id);
       this.peers.delete(id);
     }
-    this.#join();
+    this.#merge();
   }
 
-  /** Whichever of the two has come last. */
-  #join() {
+  /** Merge the latest peer list and the latest map. */
+  #merge() {
     const map = this.#map;
-    const told = map.peers.map(fact => this.peers.get(fact.peer) ?? this.#meet(fact.peer));
-    for (const peer of this.peers.values()) Object.assign(peer, { hops: -1, up: null, trip: null, links: [] });
-    map.peers.forEach((fact, place) => {
-      const peer = told[place];
-      peer.behind = fact.behind ?? 0;
-      peer.behindFor = fact.behind_for ?? 0;
-      peer.warnings = fact.warnings ?? [];
-      if (fact.hops === undefined) return;
-      if (fact.hops === 0) this.me = peer;
-      peer.hops = fact.hops;
-      peer.trip = fact.trip;
-      peer.up = told[fact.through] ?? null;
+    const mapped = map.peers.map(entry => this.peers.get(entry.peer) ?? this.#addUnlisted(entry.peer));
+    for (const peer of this.peers.values()) Object.assign(peer, { hops: -1, parent: null, trip: null, links: [] });
+    map.peers.forEach((entry, index) => {
+      const peer = mapped[index];
+      peer.behind = entry.behind ?? 0;
+      peer.behindFor = entry.behind_for ?? 0;
+      peer.warnings = entry.warnings ?? [];
+      if (entry.hops === undefined) return;
+      if (entry.hops === 0) this.me = peer;
+      peer.hops = entry.hops;
+      peer.trip = entry.trip;
+      peer.parent = mapped[entry.through] ?? null;
     });
     for (const { ends, tree, trip } of map.links) {
-      const [a, b] = ends.map(place => told[place]);
+      const [a, b] = ends.map(index => mapped[index]);
       a.links.push({ to: b, tree, trip });
       b.links.push({ to: a, tree, trip });
     }
     this.arrange();
   }
 
-  /** A peer that answers, and is not in the list: where peers know only a sample of the others, that is most. */
-  #meet(id) {
+  /** Add a peer that is on the map but not in the list. With --max-known, this applies to most peers. */
+  #addUnlisted(id) {
     const peer = this.#others.get(id) ?? new Peer(id);
     this.#others.set(id, peer);
     this.peers.set(id, peer);
     return peer;
   }
 
-  #judge(peer) {
+  #updateState(peer) {
     const slow = peer.behind > 0 && peer.behindFor > SLOW_AFTER;
-    const isWrong = slow || peer.warnings.some(code => !UNTOLD.has(code));
-    peer.state = peer.went ?? (isWrong ? "look" : peer.isHidden ? "hidden" : "here");
+    const isWrong = slow || peer.warnings.some(code => !IGNORED_CODES.has(code));
+    peer.state = peer.departure ?? (isWrong ? "look" : peer.isHidden ? "hidden" : "here");
   }
 
-  /** Give each peer its place: this one in the middle, the others on rings, behind whom they hear from. */
+  /** Compute the layout: the local peer at the centre, and each other peer on a ring outside its parent. */
   arrange() {
     const { me } = this;
     for (const peer of this.peers.values()) {
-      this.#judge(peer);
-      peer.kids = [];
-      // Of its own neighbours this peer knows at once.
-      if (peer.hops < 0 && peer.isNeighbour) Object.assign(peer, { hops: 1, up: me });
+      this.#updateState(peer);
+      peer.children = [];
+      // Neighbours are known before the next map arrives.
+      if (peer.hops < 0 && peer.isNeighbour) Object.assign(peer, { hops: 1, parent: me });
     }
-    Object.assign(me, { hops: 0, up: null, trip: 0 });
-    const near = [...this.peers.values()].filter(peer => peer.isHere && peer.hops >= 0).sort((a, b) => a.hops - b.hops);
+    Object.assign(me, { hops: 0, parent: null, trip: 0 });
+    const near = [...this.peers.values()]
+      .filter(peer => peer.isOnline && peer.hops >= 0)
+      .sort((a, b) => a.hops - b.hops);
     for (const peer of near) {
       if (peer === me) continue;
-      if (!peer.up?.isHere) peer.up = me; // it has gone since; the next map knows better
-      peer.up.kids.push(peer);
+      if (!peer.parent?.isOnline) peer.parent = me; // the parent has departed; the next map corrects this
+      peer.parent.children.push(peer);
     }
     this.#spaceRings(near);
     this.#spread(near);
@@ -159,40 +161,41 @@ export class Network {
     this.full = full;
   }
 
-  /** Each peer gets as much of the circle as all that are behind it need. */
+  /** Give each peer a sector proportional to the number of leaves in its subtree. */
   #spread(near) {
-    for (const peer of near) peer.kids.sort((a, b) => (a.id < b.id ? -1 : 1));
-    for (const peer of [...near].reverse()) peer.size = peer.kids.reduce((sum, kid) => sum + kid.size, 0) || 1;
-    Object.assign(this.me, { from: 0, aim: 0, out: 0 });
+    for (const peer of near) peer.children.sort((a, b) => (a.id < b.id ? -1 : 1));
+    for (const peer of [...near].reverse()) peer.size = peer.children.reduce((sum, child) => sum + child.size, 0) || 1;
+    Object.assign(this.me, { from: 0, targetAngle: 0, targetRadius: 0 });
     for (const peer of near) {
       let { from } = peer;
-      peer.kids.forEach((kid, place) => {
-        kid.from = from;
-        from += (kid.size / this.me.size) * 2 * Math.PI;
-        kid.aim = (kid.from + from) / 2;
-        const gap = this.reach[kid.hops] - this.reach[kid.hops - 1];
+      peer.children.forEach((child, index) => {
+        child.from = from;
+        from += (child.size / this.me.size) * 2 * Math.PI;
+        child.targetAngle = (child.from + from) / 2;
+        const gap = this.reach[child.hops] - this.reach[child.hops - 1];
         // A crowded ring becomes a band.
-        const inwards = this.full[kid.hops] > 60 ? (((place * 3 + peer.kids.length) % 5) * 0.13 * gap) : 0;
-        kid.out = this.reach[kid.hops] - inwards;
+        const inwards = this.full[child.hops] > 60 ? (((index * 3 + peer.children.length) % 5) * 0.13 * gap) : 0;
+        child.targetRadius = this.reach[child.hops] - inwards;
       });
     }
   }
 
-  /** Who is gone floats outside, and who is here without a known way at the rim. */
+  /** Place departed peers outside the rings, and live peers without a known path on the outermost ring. */
   #placeLoose(peer) {
-    if (!peer.isHere || peer.hops < 0) {
-      peer.aim = peer.angle ?? ownAngle(peer.id);
-      peer.out = peer.isHere ? 1 : 1.09;
+    if (!peer.isOnline || peer.hops < 0) {
+      peer.targetAngle = peer.angle ?? ownAngle(peer.id);
+      peer.targetRadius = peer.isOnline ? 1 : 1.09;
     }
-    peer.angle ??= peer.aim;
-    peer.far ??= peer.out;
+    peer.angle ??= peer.targetAngle;
+    peer.far ??= peer.targetRadius;
   }
 
-  /** Hops along the tree from one peer to each other one: how a message of it gets around. */
+  /** Return the number of tree hops from `origin` to each peer, which is how its broadcasts spread. */
   hopsFrom(origin) {
     const hops = new Map([[origin, 0]]);
     for (const [peer, count] of hops) {
-      for (const next of peer.up ? [peer.up, ...peer.kids] : peer.kids) if (!hops.has(next)) hops.set(next, count + 1);
+      const adjacent = peer.parent ? [peer.parent, ...peer.children] : peer.children;
+      for (const next of adjacent) if (!hops.has(next)) hops.set(next, count + 1);
     }
     return hops;
   }

@@ -1,0 +1,82 @@
+/** The Peers tab, which lists the same data as the graph, and the details card of the selected peer. */
+
+import { now } from "./api.js";
+import { explain, describeState } from "./reasons.js";
+import { make, formatLatency, formatInteger } from "./words.js";
+
+const MAX_ROWS = 200;
+const STATE_ORDER = { gone: 0, look: 1, hidden: 2, here: 2, left: 3 };
+
+function button(text, press) {
+  const made = make("button", "", text);
+  made.type = "button";
+  made.addEventListener("click", press);
+  return made;
+}
+
+export class PeerList {
+  constructor(box, card, network, select, address) {
+    Object.assign(this, { box, card, network, select, address });
+    this.search = make("input");
+    this.search.type = "search";
+    this.search.placeholder = "Search by name, id or address";
+    this.search.setAttribute("aria-label", this.search.placeholder);
+    this.search.addEventListener("input", () => this.show());
+    this.body = make("tbody");
+    const head = make("tr", "", ...["name", "state", "round trip"].map(text => make("th", "", text)));
+    for (const cell of head.children) cell.scope = "col";
+    box.append(this.search, make("table", "", make("thead", "", head), this.body));
+  }
+
+  /** Update the list, if it is visible. */
+  show() {
+    if (this.box.hidden) return;
+    const word = this.search.value.trim().normalize().toLowerCase();
+    const found = [...this.network.peers.values()]
+      .filter(peer => `${peer.nick}\n${peer.id}\n${peer.address}`.normalize().toLowerCase().includes(word))
+      .sort((a, b) => STATE_ORDER[a.state] - STATE_ORDER[b.state] || a.hops - b.hops || a.name.localeCompare(b.name));
+    const focused = document.activeElement?.dataset?.peer;
+    const rows = found.slice(0, MAX_ROWS).map(peer => this.#row(peer));
+    const omitted = found.length - MAX_ROWS;
+    if (omitted > 0) rows.push(make("tr", "", make("td", "", `and ${formatInteger(omitted)} more`)));
+    if (!found.length) rows.push(make("tr", "", make("td", "", "No matching peers.")));
+    this.body.replaceChildren(...rows);
+    if (focused) this.body.querySelector(`[data-peer="${CSS.escape(focused)}"]`)?.focus();
+  }
+
+  #row(peer) {
+    const name = button(peer.name, () => this.select(peer));
+    name.className = "theirs";
+    name.dataset.peer = peer.id;
+    const rtt =
+      peer === this.network.me ? "this peer" : peer.trip == null || !peer.isOnline ? "" : formatLatency(peer.trip);
+    return make("tr", "", make("td", "", name), make("td", "", describeState(peer, now())), make("td", "", rtt));
+  }
+
+  /** Show the details card for `peer`, or hide it if `peer` is null. */
+  describe(peer) {
+    this.card.hidden = !peer;
+    if (!peer) return;
+    const list = make("dl");
+    const add = (name, value) => list.append(make("dt", "", name), make("dd", "", value));
+    add("id", peer.id.slice(0, 16));
+    add("address", peer.address);
+    add("state", peer === this.network.me ? "this peer" : describeState(peer, now()));
+    if (peer.isOnline && peer.hops > 0) {
+      const hops = `${peer.hops} hop${peer.hops > 1 ? "s" : ""}`;
+      add("round trip", peer.trip == null ? hops : `${formatLatency(peer.trip)}, ${hops}`);
+    }
+    if (peer.links.length) add("neighbours", formatInteger(peer.links.length));
+    const close = button("×", () => this.select(null));
+    close.className = "close";
+    close.setAttribute("aria-label", "Close");
+    const why = explain(peer);
+    const content = [make("h2", "theirs", peer.name), close, list, ...(why ? [make("p", "", why)] : [])];
+    const isOther = peer !== this.network.me && peer.isOnline;
+    if (isOther) content.push(button("Send a direct message", () => this.address(peer)));
+    // Preserve the keyboard focus.
+    const focused = [...this.card.children].indexOf(document.activeElement);
+    this.card.replaceChildren(...content);
+    this.card.children[focused]?.focus();
+  }
+}
