@@ -59,6 +59,6 @@ class ArgumentTests(SynchronousTestCase):
         folder = Path(self.mktemp()).absolute()
         (folder / "data").mkdir(parents=True)
         (folder / "p2p-5050").symlink_to(folder / "data")
-        self.patch(client, "_running", lambda *_: [folder / "p2p-5050"])
+        self.patch(client, "_find_running", lambda *_: [folder / "p2p-5050"])
         self.assertEqual(client.find_peer(str(folder / "data"), 5050).folder, folder / "data")
         self.assertRaisesRegex(client.NoPeer, "port 5050, not 5051", client.find_peer, str(folder / "data"), 5051)

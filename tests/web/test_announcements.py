@@ -40,6 +40,6 @@ class AnnouncementIndexTests(SynchronousTestCase):
         self.assertEqual(current(("bob", 2.0, "", "1")), {"": "1"})
 
     def test_overlong_name_is_cut_to_its_end(self) -> None:
-        """A peer cannot make others normalise a huge name."""
+        """A peer cannot make other peers normalise a huge name."""
         (name,) = current(("bob", 1.0, "x" * 200_000 + "/report", "1"))
         self.assertEqual((len(name), name[-7:]), (1_024, "/report"))

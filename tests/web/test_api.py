@@ -1,5 +1,6 @@
 """Tests for the HTTP API on an in-memory network."""
 
+import inspect
 import json
 import re
 from pathlib import Path
@@ -17,6 +18,7 @@ from twisted_p2p.errors import AskError
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.testing import MemoryNetwork
 from twisted_p2p.web import api
+from twisted_p2p.web.answers import begin_events
 from twisted_p2p.web.api import make_api, make_root
 from twisted_p2p.web.eventids import EventId
 from twisted_p2p.web.monitor.overview import Overview
@@ -313,7 +315,7 @@ class EventStreamTests(StreamCase):
             self.assertEqual((headers["content-type"], headers["x-accel-buffering"]), ("text/event-stream", "no"))
         # Any new stream must use the same helper function.
         sources = [path for path in WEB.glob("**/*.py") if "text/event-stream" in path.read_text()]
-        self.assertEqual([path.name for path in sources], ["answers.py"])
+        self.assertEqual(sources, [Path(inspect.getfile(begin_events))])
 
     def test_last_event_id_overrides_the_starting_position_parameters(self) -> None:
         self.say(self.bob, "a")

@@ -249,7 +249,7 @@ def find_peer(data_dir: str | None, port: int | None) -> Peer:
         folder = _resolve("P2P_DATA_DIR", data_dir)
         return Peer(folder, hint=" (P2P_DATA_DIR selected this folder.)")
     # Peers embedded in Python programs are only a fallback, so starting a program does not change the selected peer.
-    running = _running(running_folder, port) or _running(programs_folder, port)
+    running = _find_running(running_folder, port) or _find_running(programs_folder, port)
     if len(running) == 1:
         # Use the folder, which stays the same if the peer restarts on another port. The registry entry does not.
         return Peer(folder_of(running[0]))
@@ -278,7 +278,7 @@ def find_peer(data_dir: str | None, port: int | None) -> Peer:
 
 def _check_port(folder: Path, port: int) -> None:
     """Raise PeerUnavailable if the peer in this data directory is known to listen on another port."""
-    entries = [*_running(running_folder, None), *_running(programs_folder, None)]
+    entries = [*_find_running(running_folder, None), *_find_running(programs_folder, None)]
     ports = [_port_of(entry) for entry in entries if folder_of(entry) == folder.resolve()]
     if ports and port not in ports:
         raise NoPeer(f"The peer in {folder} listens on port {ports[0]}, not {port}. Give either --data-dir or --port.")
@@ -302,7 +302,7 @@ def _is_taken(port: int) -> bool:
     return False
 
 
-def _running(find_folder: Callable[[], Path], port: int | None) -> list[Path]:
+def _find_running(find_folder: Callable[[], Path], port: int | None) -> list[Path]:
     """Return one registry entry per running peer, optionally filtered by port. Remove stale entries.
 
     A peer that was killed and restarted on another port has two entries; the newer entry is used.

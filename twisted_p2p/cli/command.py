@@ -248,7 +248,7 @@ def make_parser(with_run: bool = False) -> _Parser:
     )
     follow.add_argument("--own", action="store_true", help="include this peer's own messages")
     share = add("share", files.share, "share files with all peers, or list the shared files")
-    share.add_argument("file", nargs="*", metavar="FILE")
+    share.add_argument("file", nargs="*", metavar="FILE", help="the files to share")
     share.add_argument("--topic", type=parse_text, help="announce the files in a broadcast on this topic")
     share.add_argument(
         "--wait-all", action="store_true", help="report each finished download; exit when every peer has the files"
@@ -293,7 +293,7 @@ def make_parser(with_run: bool = False) -> _Parser:
         command.add_argument("name", type=parse_text, metavar="NAME", help="the name of the dictionary")
     get.add_argument("key", nargs="?", type=parse_text, metavar="KEY", help="print only the value of this key")
     for command in (put, unset):
-        command.add_argument("key", type=parse_text, metavar="KEY")
+        command.add_argument("key", type=parse_text, metavar="KEY", help="the key in the dictionary")
     put.add_argument(
         "text", nargs="?", type=parse_text, metavar="TEXT", help="the value [default: all of standard input]"
     )
@@ -304,7 +304,11 @@ def make_parser(with_run: bool = False) -> _Parser:
     add("reload", subcommands.reload, "reload the network keys and the allow and deny lists")
     invite = add("invite", subcommands.invite, "print an invitation to join the network, as text and a QR code")
     invite.add_argument(
-        "--days", type=int, default=7, metavar="N", help="days until the invitation expires [default: %(default)d]"
+        "--days",
+        type=int,
+        default=7,
+        metavar="N",
+        help="days until the invitation expires; 0 for never [default: %(default)d]",
     )
     add("leave", subcommands.leave, "leave the network and stop the peer")
     doctor = add("doctor", subcommands.doctor, "diagnose problems and suggest fixes")

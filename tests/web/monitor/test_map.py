@@ -182,7 +182,7 @@ class LargeNetworkTests(SynchronousTestCase):
     def test_poll_interval_grows_with_the_network(self) -> None:
 
         class Many:
-            """A node that knows 2,000 others."""
+            """A node that knows 2,000 peers."""
 
             peer = A
             shell = MemoryNetwork().node().shell
