@@ -55,7 +55,7 @@ class PageRouteTests(ApiCase):
 
     def test_last_counts_only_messages_that_match_the_filter(self) -> None:
         """Other topics, own messages and dictionary updates do not count."""
-        self.patch(newest, "LOOK", 3)
+        self.patch(newest, "INITIAL_WINDOW", 3)
         prices = self.ann.dictionary("prices")
         for value in range(5):
             self.network.result(self.bob.broadcast([value, value + 0.5], "readings"))
@@ -77,8 +77,8 @@ class PageRouteTests(ApiCase):
             self.assertEqual([event["message"] for event in told if event["event"] == "message"], messages, query)
 
     def test_last_omits_messages_beyond_the_search_window(self) -> None:
-        self.patch(newest, "LOOK", 3)
-        self.patch(newest, "LOOK_MAX", 10)
+        self.patch(newest, "INITIAL_WINDOW", 3)
+        self.patch(newest, "MAX_WINDOW", 10)
         for value in range(30):
             self.network.result(self.bob.broadcast(value, "buttons" if value else "readings"))
             self.network.advance(0.1)

@@ -138,7 +138,7 @@ class Options(usage.Options):
             "deny",
             None,
             None,
-            "FILE listing peers to refuse, in the format of --allow. p2p reload re-reads the key, allow and deny files.",
+            "FILE listing peers to refuse, formatted like --allow. p2p reload re-reads the key, allow and deny files.",
         ],
         ["events", None, None, "FILE to append events to, one JSON object per line; - is standard output."],
         [

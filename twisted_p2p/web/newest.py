@@ -12,9 +12,9 @@ from twisted_p2p.nodes.messages import Message
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.reader import MessageReader
 
-LOOK = 1_000
+INITIAL_WINDOW = 1_000
 """The number of log entries in the first search window."""
-LOOK_MAX = 50_000
+MAX_WINDOW = 50_000
 """The largest search window. Searching it takes a few seconds, without blocking the reactor."""
 
 
@@ -37,7 +37,7 @@ async def find_newest(node: Node, read: Callable[[int], MessageReader], count: i
         read: Returns a filtered reader that starts after a given cursor.
         after: Only messages after this cursor are considered.
     """
-    look = LOOK
+    look = INITIAL_WINDOW
     while True:
         log = node.shell.core.log
         first = max(log.first - 1, after >> CURSOR_BITS)
@@ -53,6 +53,6 @@ async def find_newest(node: Node, read: Callable[[int], MessageReader], count: i
             if not items:
                 break
             found.extend(item.cursor for item in items if isinstance(item, Message))
-        if len(found) == count or begin == first or look == LOOK_MAX:
+        if len(found) == count or begin == first or look == MAX_WINDOW:
             return [*found]
-        look = min(10 * look, LOOK_MAX)
+        look = min(10 * look, MAX_WINDOW)
