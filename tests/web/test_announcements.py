@@ -1,4 +1,4 @@
-"""Which announcement of a file name is the current one."""
+"""Tests for selecting the current announcement of a file name."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from twisted_p2p.web.announcements import AnnouncementIndex
 
 
 def current(*announcements: tuple[str, float, str, str]) -> dict[str, str]:
-    """Index announcements of (origin, time, name, a digit of the id). Returns the current digit by name."""
+    """Index announcements of (origin, time, name, a digit of the id), and return the current digit by name."""
     index = AnnouncementIndex("ann")
     for origin, time, name, digit in announcements:
         value = {"file": digit * 64, "name": name}
@@ -40,6 +40,6 @@ class AnnouncementIndexTests(SynchronousTestCase):
         self.assertEqual(current(("bob", 2.0, "", "1")), {"": "1"})
 
     def test_overlong_name_is_cut_to_its_end(self) -> None:
-        """A peer cannot make others normalise a huge name."""
+        """A peer cannot make other peers normalise a huge name."""
         (name,) = current(("bob", 1.0, "x" * 200_000 + "/report", "1"))
         self.assertEqual((len(name), name[-7:]), (1_024, "/report"))
