@@ -1,6 +1,7 @@
-"""A peer-to-peer network on Twisted: each broadcast reaches every peer exactly once, in the order of its sender.
+"""Peer-to-peer messaging on Twisted: each broadcast reaches every peer exactly once, in per-sender order.
 
-`Network` is for plain programs, `AsyncNetwork` for asyncio, `Node` for Twisted. `p2p run` needs no code.
+`Network` is the blocking API, `AsyncNetwork` the asyncio API, and `Node` the Twisted API. `p2p run` starts a peer
+without any code.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from twisted_p2p import compat  # noqa: E402  # other modules may fail to load o
 compat.install()
 
 from twisted_p2p.networks import (  # noqa: E402  # must follow the import hook
-    ending as ending,  # what is registered to run at the end of the process before it runs after it
+    ending as ending,  # imported early: exit handlers that are registered before its own run after it
 )
 
 if TYPE_CHECKING:
@@ -109,7 +110,7 @@ __all__ = [
     "WrongThread",
 ]
 
-# Each name is loaded when it is first asked for: all together take half a second, which the command `p2p` has not.
+# Public names are imported lazily. Importing all of them takes half a second, which is too slow for the `p2p` command.
 _DEFINING_MODULES = {
     "HistoryProgress": "nodes.archive.newcomer",
     "HistoryReader": "nodes.archive.newcomer",
@@ -138,11 +139,11 @@ _DEFINING_MODULES = {
     "Node": "nodes.node",
     "MessageReader": "nodes.reader",
 }
-"""The modules of public names; those that are not listed are errors."""
+"""The module that defines each public name. Unlisted names are in `errors`."""
 
 
 def __getattr__(name: str) -> object:
-    """A public name, or a module of ours."""
+    """Import a public name or a submodule on first access."""
     if name.startswith("_"):
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     if name in __all__:

@@ -1,4 +1,4 @@
-"""python -m twisted_p2p: the command `p2p`."""
+"""Runs the `p2p` command as `python -m twisted_p2p`."""
 
 import sys
 

@@ -1,6 +1,6 @@
-"""All errors that callers can get. `__doc__` of each is the sentence that a user reads.
+"""The exceptions that callers can receive. The `__doc__` of each class is its default message.
 
-It is assigned, because `python -OO` removes docstrings.
+`__doc__` is assigned explicitly, because `python -OO` removes docstrings.
 """
 
 from __future__ import annotations
@@ -9,53 +9,53 @@ from collections.abc import Mapping
 from types import MappingProxyType
 
 FIND_OWN = "Network.running() finds it"
-"""For whoever has lost the name of a peer that runs in their own program, as where a notebook's cell is run again."""
+"""Advice for a user who has lost the reference to a running peer, for example by rerunning a notebook cell."""
 
 
 class P2PError(Exception):
-    __doc__ = "Something went wrong in the peer-to-peer network."
+    __doc__ = "An operation in the peer-to-peer network failed."
 
     def __str__(self) -> str:
         return super().__str__() or (self.__doc__ or "").strip()
 
 
 class BadAddress(P2PError, ValueError):
-    __doc__ = "An address is written HOST:PORT, with a port from 1 to 65535; IPv6 hosts go in brackets: [::1]:5050."
+    __doc__ = "Invalid address. Use HOST:PORT, with a port from 1 to 65535, and put IPv6 hosts in brackets: [::1]:5050."
 
 
 class BadNetworkName(P2PError, ValueError):
-    __doc__ = "A network's name has 1 to 64 printable ASCII characters, and no spaces."
+    __doc__ = "Invalid network name. Use 1 to 64 printable ASCII characters, without spaces."
 
 
 class CannotListen(P2PError):
-    __doc__ = "The port could not be opened; choose another one with --port, or stop the program that has it."
+    __doc__ = "Cannot listen on the port. Choose another one with --port, or stop the program that is using it."
 
 
 class JoinError(P2PError):
-    __doc__ = "The network could not be joined in time; is the genesis node running at that address?"
+    __doc__ = "Joining the network timed out. Check that the genesis node is running at that address."
 
 
 class NotCaughtUp(P2PError, TimeoutError):
-    __doc__ = "This peer has not got all messages of the others in time."
+    __doc__ = "Timed out before this peer had received all messages from the other peers."
 
     unknown: Mapping[str, str] = MappingProxyType({})
     """The members whose state was still unknown: the reason, by peer id."""
 
 
 class LogError(P2PError):
-    __doc__ = "The log can't be read or written; check the disk that its data directory is on."
+    __doc__ = "Cannot read or write the message log. Check the disk of the data directory."
 
 
 class LogDamaged(LogError):
-    __doc__ = "The log is damaged; what can be read of it is kept, and the rest is told as a gap."
+    __doc__ = "The message log is damaged. Its readable entries are kept, and the rest are reported as a gap."
 
 
 class DataDirError(P2PError):
-    __doc__ = "The data directory can't be used; give another one, or check this one."
+    __doc__ = "Cannot use the data directory. Check it, or choose another directory."
 
 
 class AccessError(P2PError, ValueError):
-    __doc__ = "A file that says who may join can't be read; check the file."
+    __doc__ = "Cannot read an access control file (network key, allow list or deny list). Check the file."
 
 
 class MessageTooBig(P2PError, ValueError):
@@ -63,54 +63,54 @@ class MessageTooBig(P2PError, ValueError):
 
     def __init__(self, size: int, limit: int) -> None:
         super().__init__(
-            f"The message takes {size} bytes as JSON; the limit is {limit}."
-            " Offer it as a file, with share, or send it in smaller parts."
+            f"The message is {size} bytes as JSON; the limit is {limit}. Share it as a file with share, or send it in "
+            "smaller parts."
         )
         self.size = size
         self.limit = limit
 
-    # By itself pickle would make it of its text: it is to arrive whole where a process tells it to another.
+    # By default, pickle would call the constructor with the message text, so the error could not cross processes.
     def __reduce__(self) -> tuple[type[MessageTooBig], tuple[int, int], dict[str, object]]:
         return type(self), (self.size, self.limit), self.__dict__
 
 
 class NotJSON(P2PError, TypeError):
-    __doc__ = (
-        "Only what JSON can express may be broadcast: text, finite numbers, booleans, None, lists and dicts of them."
-    )
+    __doc__ = "Only JSON values can be broadcast: strings, finite numbers, booleans, None, and lists and dicts of them."
 
 
 class DictionaryFull(P2PError):
-    __doc__ = "The dictionary has no room for more; deleted keys take some, too. Use one with a new name."
+    __doc__ = "The dictionary is full; deleted keys also take up space. Use a dictionary with a new name."
 
 
 class KeyLocked(P2PError):
-    __doc__ = "A peer has written this key with the last date that there is, so nobody can change it any more."
+    __doc__ = "Cannot update this key: a peer wrote it with the maximum timestamp. Use another key."
 
 
 class PeerAway(P2PError):
-    __doc__ = "That peer can't be reached at the moment; nothing was sent to it."
+    __doc__ = "The peer is currently unreachable; nothing was sent to it."
 
 
 class PeerLost(P2PError):
-    __doc__ = "The link with that peer has broken: it may have got this, or not."
+    __doc__ = "The link to the peer was lost; the message may or may not have been delivered."
 
 
 class NoAnswer(P2PError, TimeoutError):
-    __doc__ = "That peer has not answered in time."
+    __doc__ = "The request timed out."
 
 
 class AskError(P2PError):
-    __doc__ = "That peer has no answer. Raise it where you answer, with a text, and whoever asks reads that."
+    __doc__ = (
+        "The peer could not answer the request. Raise this in a request handler to send an error message to the caller."
+    )
 
 
 class FileError(P2PError):
-    __doc__ = "The file can't be shared, or fetched to that place."
+    __doc__ = "Cannot share the file, or cannot fetch it to that path."
 
 
 class UnknownMessage(P2PError, ValueError):
     __doc__ = (
-        "That is not the id of a message that this peer has broadcast since it started, or its log has dropped it."
+        "Unknown message id: this peer has not broadcast that message since it started, or its log has dropped it."
     )
 
 
@@ -119,4 +119,4 @@ class NotRunning(P2PError, RuntimeError):
 
 
 class WrongThread(P2PError, RuntimeError):
-    __doc__ = "A blocking call was made in the network's own thread, where it would wait for itself for ever."
+    __doc__ = "A blocking call was made from the network's own thread, where it would deadlock."

@@ -1,7 +1,7 @@
 """The keyword arguments that `Node`, `Network` and `AsyncNetwork` share.
 
-To add one: a line in `PeerSettings` with its type and its documentation, and a field in `Settings` with its default and
-what checks it. The constructors, `help`, `inspect.signature` and the page of the API have it then.
+To add an argument, declare its type and documentation in `PeerSettings`, and its default and validation in `Settings`.
+The constructors, `help`, `inspect.signature` and the API reference then pick it up.
 """
 
 from __future__ import annotations
@@ -24,58 +24,60 @@ from twisted_p2p.core.wire import History
 from twisted_p2p.errors import AccessError, BadAddress, BadNetworkName, DataDirError
 from twisted_p2p.store.paths import BadPath, find_data_dir, find_path, unexpanded_path
 
-ALL = "0.0.0.0"  # noqa: S104  # where users ask for it
-"""The host that stands for all IPv4 addresses of this machine, where a peer listens."""
+ALL = "0.0.0.0"  # noqa: S104  # used only at the user's request
+"""The wildcard listen address: all IPv4 interfaces of this machine."""
 _WORDS = ConfigParser.BOOLEAN_STATES
 
 _log = Logger(namespace="p2p")
 
 
 def read_flag(name: str, value: object) -> bool:
-    """Whether something is wanted. A text means what it says, as in a configuration file; none, or an empty one, is no.
+    """Parse a boolean argument. Strings are read as in a configuration file; None and "" are False.
 
     Args:
-        name: of the argument.
+        name: The name of the argument, for error messages.
+
     Raises:
-        TypeError, ValueError: it says neither yes nor no.
+        TypeError, ValueError: The value is not a recognised boolean.
     """
     if value is None or value == "":
         return False
     if isinstance(value, str):
         if value.strip().lower() not in _WORDS:
-            raise ValueError(f"{name} is True or False, or one of the words {', '.join(_WORDS)}, and not {value!r}.")
+            raise ValueError(f"{name} must be True, False or one of the words {', '.join(_WORDS)}, not {value!r}.")
         return _WORDS[value.strip().lower()]
-    # What a calculation gives may be 0 or 1, or a truth value of numpy's.
+    # Accept computed values too: 0, 1 and numpy booleans.
     if isinstance(value, list | tuple | dict | set) or value not in (0, 1):
-        raise TypeError(f"{name} is True or False, and not {value!r}.")
+        raise TypeError(f"{name} must be True or False, not {value!r}.")
     return bool(value)
 
 
 def is_local(interface: str) -> bool:
-    """Whether only programs on this machine can reach a peer that listens there."""
+    """Return whether a peer that listens on `interface` is reachable only from this machine."""
     return interface == "localhost" or (interface != "" and is_this_machine(interface))
 
 
 def check_network(name: object) -> None:
-    """Raises BadNetworkName."""
+    """Raise BadNetworkName unless `name` is a valid network name."""
     if not isinstance(name, str) or not re.fullmatch("[!-~]{1,64}", name):
         raise BadNetworkName()
 
 
 def read_path(name: str, value: object) -> str | None:
-    """Return the absolute path, with `~` expanded: a program may change its folder between two starts of a peer.
+    """Return the absolute path with `~` expanded, as the working directory may change between two starts of a peer.
 
     Args:
-        name: of the argument.
-        value: the path as the program gives it; None: there is none.
+        name: The name of the argument.
+        value: The path as the caller gave it, or None.
+
     Raises:
-        TypeError: this is no path.
-        DataDirError, AccessError: the path of the data directory, or of another file, is invalid or ambiguous.
+        TypeError: The value is not a path.
+        DataDirError, AccessError: The path of the data directory, or of another file, is invalid or ambiguous.
     """
     if value is None:
         return None
     if not isinstance(value, str | bytes | os.PathLike):
-        raise TypeError(f"{name} is a path, as a text or a Path, and not {value!r}.")
+        raise TypeError(f"{name} must be a path (str or Path), not {value!r}.")
     text = os.fsdecode(value)
     find, error_type = (find_data_dir, DataDirError) if name == "data_dir" else (find_path, AccessError)
     if not text:
@@ -96,21 +98,21 @@ def read_path(name: str, value: object) -> str | None:
 
 
 def read_synchronous(value: object) -> str:
-    """When to wait for the disk: "FULL", "NORMAL" or "OFF". Raises ValueError."""
+    """Return the fsync mode: "FULL", "NORMAL" or "OFF". Raises ValueError."""
     if not isinstance(value, str) or value.upper() not in ("FULL", "NORMAL", "OFF"):
         raise ValueError(f"{value!r} is not one of full, normal and off.")
     return value.upper()
 
 
 def check_history(value: Any) -> History | None:
-    """What a newcomer may ask for. Raises TypeError, ValueError."""
+    """Validate the `history` argument. Raises TypeError or ValueError."""
     if value is None:
         return None
     if not isinstance(value, History):
-        raise TypeError(f"history is a History, like History(age=3600) or History(count=1000), and not {value!r}.")
+        raise TypeError(f"history must be a History, such as History(age=3600) or History(count=1000), not {value!r}.")
     for name, number, kinds in (("age", value.age, (int, float)), ("count", value.count, int)):
         if number is not None and (not isinstance(number, kinds) or isinstance(number, bool) or not number >= 0):
-            raise ValueError(f"The {name} of a History is a number from 0 on, and not {number!r}.")
+            raise ValueError(f"The {name} of a History must be a non-negative number, not {number!r}.")
     return value
 
 
@@ -118,35 +120,36 @@ F = TypeVar("F", bound=Callable[..., None])
 
 
 class PeerSettings(TypedDict, total=False):
-    """The keyword arguments, as a program gives them.
+    """The keyword arguments of a peer, as the caller passes them.
 
     Attributes:
-        advertise: the address at which other peers reach this one, if it is not the one on which it listens, for
-            example in a container that listens on "0.0.0.0". It is (host, port) or HOST[:PORT]; the port may be None.
-        lan: others on the local network can reach this peer: it listens on all addresses of this machine, and not only
-            for programs on it. It tells others the address by which it reaches them, also after that has changed. The
-            host "0.0.0.0" means the same.
-        trust_lan: with `lan` and without a network key, also accept unknown peers on the LANs to which this machine is
-            attached at the start, now and in later runs. By default only the LAN of the first meeting is trusted.
-        genesis: this peer may start a new network.
-        join: the addresses through which to join after the start, each (host, port) or HOST:PORT. Until the peer has
-            joined it refuses newcomers, unless it is a genesis. Without addresses, it is alone until `join_network`.
-        network: the name of the network; peers of other networks are refused.
-        config: a profile of settings.
-        data_dir: the folder in which the peer keeps its key, its log and its list of peers, so that it continues after
-            a restart. Without one, it is a new peer at each start, with its log in memory, and the command `p2p` does
-            not find it. In this and the other paths, a leading `~` is the home folder.
-        synchronous: when to wait for the disk. "FULL": each commit waits, and a power failure loses nothing. "NORMAL":
-            a power failure may lose the newest messages, a crash of the process loses nothing. "OFF": a power failure
-            may damage the log.
-        history: which earlier messages to get, from before this peer joined; they are marked `replayed`.
-        plaintext: do not encrypt connections (by default they use TLS 1.3), so that everybody on the way can read them.
-            All peers of a network must have the same value.
-        network_key_file: a file with the network's key: only peers that have the key are admitted. It may have several
-            keys, one per line, of which this peer proves the first. The file must not be readable for everybody.
-        allow_file, deny_file: files with one peer id, IP address or address range (192.0.2.0/24) per line. Only peers
-            in the allow file are admitted, and those in the deny file never are.
-        about: facts about this peer that everybody may know, such as {"nick": "ann"}; see `set_about`.
+        advertise: The address at which other peers reach this peer, if it differs from the listen address, as in a
+            container that listens on "0.0.0.0". Either (host, port) or HOST[:PORT]; the port may be None.
+        lan: Make this peer reachable from the local network, by listening on all interfaces instead of loopback. The
+            peer advertises the local address of its outgoing connections, and follows changes of that address. The host
+            "0.0.0.0" has the same effect.
+        trust_lan: With `lan` and without a network key, also accept unknown peers on the LANs to which this machine is
+            attached at the start, in this run and later ones. By default, only the LAN on which the peer first met
+            another peer is trusted.
+        genesis: Allow this peer to create (bootstrap) a new network.
+        join: The seed addresses through which to join after the start, each (host, port) or HOST:PORT. Until it has
+            joined, a peer that is not a genesis refuses new peers. Without addresses, it is alone until `join_network`
+            is called.
+        network: The name of the network. Peers of other networks are refused.
+        config: The profile of protocol settings.
+        data_dir: The folder that stores the peer's key, log and list of peers, so that it resumes after a restart.
+            Without it, the peer has a new identity at each start, keeps its log in memory, and cannot be found by the
+            `p2p` command. In this and the other paths, a leading `~` is the home folder.
+        synchronous: When to fsync. "FULL": on each commit, so a power failure loses nothing. "NORMAL": a power failure
+            may lose the newest messages, but a process crash loses nothing. "OFF": a power failure may damage the log.
+        history: Which messages to fetch from before this peer joined. They are marked `replayed`.
+        plaintext: Disable encryption (TLS 1.3 by default), so that anyone on the network path can read the traffic. All
+            peers of a network must use the same value.
+        network_key_file: A file with the network key; only peers that have the key are admitted. It may hold several
+            keys, one per line, and this peer authenticates with the first. The file must not be world-readable.
+        allow_file, deny_file: Files with one peer id, IP address or address range (192.0.2.0/24) per line. Only peers
+            in the allow file are admitted, and peers in the deny file are always refused.
+        about: Public metadata about this peer, such as {"nick": "ann"}; see `set_about`.
     """
 
     advertise: tuple[str, int | None] | str | None
@@ -171,7 +174,7 @@ def _read_port(value: object) -> int:
 
 
 def _read_interface(value: object) -> str:
-    """Empty: all interfaces."""
+    """Validate a listen host. The empty string means all interfaces."""
     return "" if value == "" else read_host(value)
 
 
@@ -198,7 +201,8 @@ def _read_plaintext(value: object) -> bool:
 def _read_config(value: object) -> Config:
     if not isinstance(value, Config):
         raise TypeError(
-            f"config is a profile, like twisted_p2p.LAN or attrs.evolve(LAN, retention_age=3600), and not {value!r}."
+            "config must be a profile, such as twisted_p2p.LAN or attrs.evolve(LAN, retention_age=3600), not "
+            f"{value!r}."
         )
     return value
 
@@ -213,15 +217,16 @@ def _check_about(about: Mapping[str, str] | None) -> Mapping[str, str] | None:
 
 @attrs.frozen(kw_only=True)
 class Settings:
-    """The same once they were read and checked, with the address to listen on.
+    """The validated form of `PeerSettings`, together with the listen address.
 
     Attributes:
-        port: 0 for any free one.
-        interface: the address to listen on.
+        port: The listen port; 0 chooses any free port.
+        interface: The address to listen on.
+
     Raises:
-        BadNetworkName, BadAddress: with these nobody could join this peer.
-        DataDirError, AccessError: a path is empty, invalid or ambiguous.
-        TypeError, ValueError: another one is not what it has to be.
+        BadNetworkName, BadAddress: No peer could join with this name or address.
+        DataDirError, AccessError: A path is empty, invalid or ambiguous.
+        TypeError, ValueError: Another argument is invalid.
     """
 
     port: int = attrs.field(default=0, converter=_read_port)
@@ -244,11 +249,11 @@ class Settings:
 
     @classmethod
     def read(cls, given: PeerSettings, *, interface: str, port: int | str = 0) -> Settings:
-        """Read what a program gives to the constructor of a peer, and where that is to listen."""
+        """Validate the keyword arguments and the listen address that were passed to a peer's constructor."""
         for name in given:
             if name not in PeerSettings.__annotations__:
                 known = ", ".join(PeerSettings.__annotations__)
-                raise TypeError(f"There is an unexpected keyword argument {name!r}. A peer takes {known}.")
+                raise TypeError(f"Unexpected keyword argument {name!r}. A peer accepts: {known}.")
         return cls(interface=interface, port=port, **given)
 
     def __attrs_post_init__(self) -> None:
@@ -263,11 +268,13 @@ class Settings:
         try:
             check_reachable(host)
         except BadAddress as error:
-            raise BadAddress(f"{error} Say with advertise where it is.") from None
+            raise BadAddress(
+                f"{error} Set advertise to the address at which other peers can reach this peer."
+            ) from None
 
     @property
     def finds_address(self) -> bool:
-        """Whether the peer finds out by itself at which address others reach it."""
+        """Whether the peer detects its advertised address automatically."""
         return self.advertise is None and self.interface in ("", ALL)
 
     @property
@@ -277,9 +284,10 @@ class Settings:
 
 
 def takes_settings(init: F) -> F:
-    """Spell out the `**settings` of a constructor, for `inspect.signature`, `typing.get_type_hints` and `help`.
+    """Expand the `**settings` of a constructor, for `inspect.signature`, `typing.get_type_hints` and `help`.
 
-    Type checkers read the same from `Unpack[PeerSettings]`. In the docstring it replaces the line on `settings`.
+    Type checkers get the same information from `Unpack[PeerSettings]`. In the docstring, the line for `settings` is
+    replaced by the documentation of each argument.
     """
     function: Any = init
     types = get_type_hints(PeerSettings)
@@ -292,7 +300,7 @@ def takes_settings(init: F) -> F:
         )
     function.__signature__ = signature.replace(parameters=parameters)
     function.__annotations__ = {name: kind for name, kind in init.__annotations__.items() if name != "settings"} | types
-    if init.__doc__ and PeerSettings.__doc__:  # python -OO drops them
+    if init.__doc__ and PeerSettings.__doc__:  # python -OO removes docstrings
         listed = inspect.cleandoc(PeerSettings.__doc__).partition("Attributes:\n")[2]
         function.__doc__ = re.sub(r"(?m)^    settings: .*", lambda _: listed, inspect.cleandoc(init.__doc__))
     return init

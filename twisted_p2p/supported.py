@@ -1,30 +1,30 @@
-"""Says in one sentence where this package does not run. It is loaded first of all, also by old versions of Python."""
+"""Rejects unsupported platforms with a short message. It is imported first, so it must parse on old Python versions."""
 
 import sys
 from importlib.util import find_spec
 
 
 class Unsupported(SystemExit, Exception):
-    """Ends a program with one sentence, and without a traceback, unless the program catches it."""
+    """Unless it is caught, exits the program with a one-line message and no traceback."""
 
 
 def why_not(system: str, implementation: str, version: "tuple[int, int]", has_locks: bool = True) -> str:
-    """What this package would need; "" where all is well.
+    """Return the reason why a platform is unsupported, or "" if it is supported.
 
     Args:
-        system, implementation, version: as `sys` names them.
-        has_locks: the system can lock files, as each POSIX system can, and Windows.
+        system, implementation, version: The values from `sys`.
+        has_locks: Whether the system can lock files, as POSIX systems and Windows can.
     """
     if not has_locks or system in ("emscripten", "wasi", "cygwin", "android", "ios"):
-        return f"twisted_p2p runs on Linux, macOS and Windows, and not on {system}."
+        return f"twisted_p2p requires Linux, macOS or Windows; {system} is not supported."
     if implementation != "cpython" or version < (3, 10):
         name = {"cpython": "CPython", "pypy": "PyPy"}.get(implementation, implementation)
-        return f"twisted_p2p runs on CPython 3.10 and later, and this is {name} {version[0]}.{version[1]}."
+        return f"twisted_p2p requires CPython 3.10 or later, but this is {name} {version[0]}.{version[1]}."
     return ""
 
 
 def check() -> None:
-    """Raises Unsupported."""
+    """Raise UnsupportedPlatform if the package cannot run on this platform."""
     has_locks = sys.platform == "win32" or find_spec("fcntl") is not None
     why = why_not(sys.platform, sys.implementation.name, sys.version_info[:2], has_locks)
     if why:

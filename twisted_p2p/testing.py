@@ -1,18 +1,18 @@
-"""A network in memory, with a clock of its own, so that you can test your application without sockets or waiting.
+"""An in-memory network with a virtual clock, for testing your application without sockets or delays.
 
     from twisted_p2p.testing import MemoryNetwork
 
     network = MemoryNetwork()
-    alice, bob = network.node(), network.node()     # the first is the genesis, the others join through it
-    heard = []
-    bob.on_message(lambda message: heard.append(message.message))
+    alice, bob = network.node(), network.node()     # the first is the genesis; later nodes join through it
+    received = []
+    bob.on_message(lambda message: received.append(message.message))
     network.settle()
     alice.broadcast("hello")
     network.settle()
-    assert heard == ["hello"]
+    assert received == ["hello"]
 
-The nodes and the protocol are the real ones. Only the sockets, the keys and the time are simulated. The same seed and
-the same calls always give the same result.
+The nodes and the protocol are real. Only the sockets, the keys and the time are simulated. The simulation is
+deterministic: the same seed and the same calls always give the same result.
 """
 
 from __future__ import annotations
@@ -37,16 +37,16 @@ class MemoryNetwork:
     """A network of nodes in virtual time.
 
     Args:
-        seed: the same seed gives the same random numbers.
-        config: the settings of all nodes.
-        latency: the shortest and the longest time, in seconds, that data takes from one node to another.
+        seed: The seed of all random numbers.
+        config: The settings of all nodes.
+        latency: The minimum and maximum one-way delay between two nodes, in seconds.
     """
 
     def __init__(self, seed: int = 0, config: Config = LAN, latency: tuple[float, float] = (0.0005, 0.005)) -> None:
         self.world = World(seed, config, network="p2p", latency=latency)
         self._peers: dict[Node, SimPeer] = {}
         self._processes: dict[Node, tuple[Process, dict[str, Any]]] = {}
-        """For each node that was not started again: its process, and its settings."""
+        """The process and settings of each node that has not been replaced by `restart`."""
 
     def node(
         self,
@@ -60,11 +60,11 @@ class MemoryNetwork:
         """Create a node, and start it.
 
         Args:
-            genesis: the node starts a new network. The first node always does.
-            join: the nodes through which it joins; by default the first node.
-            start: False to add callbacks before you call its `startService`.
-            about: the facts that it publishes about itself.
-            history: which of the earlier messages it gets; by default none.
+            genesis: Whether the node creates a new network. The first node always does.
+            join: The nodes through which it joins. The default is the first node.
+            start: Pass False to add callbacks first, and then call the node's `startService`.
+            about: The metadata that it publishes about itself.
+            history: Which earlier messages it fetches. The default is none.
         """
         through = list(join) or list(self._peers)[:1]
         addresses = [] if genesis else [self._peers[other].address for other in through]
@@ -74,21 +74,23 @@ class MemoryNetwork:
         return self._make(peer, start, genesis=genesis or not through, join=addresses, about=about)
 
     def restart(self, node: Node, *, start: bool = True) -> Node:
-        """Start a node again that was killed or has stopped, as a new process does on the same data directory.
+        """Restart a killed or stopped node, like a new process on the same data directory.
 
         Args:
-            start: as for `node`.
+            start: As for `node`.
+
         Returns:
-            The new node. It has the id of the old one, but none of its callbacks. The old one is told nothing more, and
-            does nothing more.
+            The new node. It has the id of the old node, but none of its callbacks. The old node receives no further
+            events, and does nothing more.
+
         Raises:
-            ValueError: the old one is still running, or was started again before.
+            ValueError: The node is still running, or has already been restarted.
         """
         peer = self._peers[node]
         if peer.running or peer.address in self.world.listening:
             raise ValueError("The node is still running. Call kill(node) or node.stopService() first.")
         if node not in self._processes:
-            raise ValueError("The node was started again before. Use the node that this has returned.")
+            raise ValueError("The node has already been restarted. Use the node that restart() returned.")
         process, settings = self._processes.pop(node)
         process.end()
         peer.load()
@@ -109,14 +111,14 @@ class MemoryNetwork:
     # --- time
 
     def advance(self, seconds: float) -> None:
-        """Let this much virtual time pass."""
+        """Advance the virtual clock by `seconds`."""
         self.world.run(seconds)
 
     def settle(self, limit: float = 60.0) -> None:
-        """Let time pass until every running node knows all others and has all messages.
+        """Advance the clock until every running node knows every other node and has received all messages.
 
         Raises:
-            AssertionError: this has not happened within `limit` seconds; the text says what is missing.
+            AssertionError: The network did not converge within `limit` seconds. The message lists what is missing.
         """
         self.world.run(0.05)
         left = settles(self.world, limit)
@@ -124,10 +126,10 @@ class MemoryNetwork:
             raise AssertionError(f"not settled after {limit} s: " + "; ".join(left[:5]))
 
     def result(self, deferred: Deferred[Any] | Coroutine[Any, Any, Any], limit: float = 60.0) -> Any:
-        """Let time pass until `deferred`, or a coroutine, has a result. Return it, or raise the failure.
+        """Advance the clock until a Deferred or coroutine completes. Return its result, or raise its exception.
 
         Raises:
-            AssertionError: there was none within `limit` seconds.
+            AssertionError: There was no result within `limit` seconds.
         """
         if not isinstance(deferred, Deferred):
             deferred = Deferred.fromCoroutine(deferred)
@@ -138,23 +140,23 @@ class MemoryNetwork:
         if failures:
             failures[0].raiseException()
         if not results:
-            raise AssertionError(f"nothing came of it within {limit} s")
+            raise AssertionError(f"no result within {limit} s")
         return results[0]
 
     # --- faults
 
     def kill(self, node: Node) -> None:
-        """Kill a node, as by kill -9: it does not leave properly, and its timers stop."""
+        """Kill a node, as with SIGKILL: it does not leave gracefully, and its timers stop."""
         if node in self._processes:
             self._processes[node][0].clock.is_killed = True
         self._peers[node].kill()
 
     def freeze(self, node: Node) -> None:
-        """Stop a node, as by SIGSTOP, until `thaw`."""
+        """Suspend a node, as with SIGSTOP, until `thaw` is called."""
         self._peers[node].freeze()
 
     def thaw(self, node: Node) -> None:
-        """Let a stopped node continue, as by SIGCONT."""
+        """Resume a suspended node, as with SIGCONT."""
         self._peers[node].thaw()
 
     def partition(self, left: Sequence[Node], right: Sequence[Node]) -> None:
@@ -162,5 +164,5 @@ class MemoryNetwork:
         self.world.partition([self._peers[node] for node in left], [self._peers[node] for node in right])
 
     def heal(self) -> None:
-        """Remove all cuts that `partition` has made."""
+        """Remove all partitions."""
         self.world.heal()

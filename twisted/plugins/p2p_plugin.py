@@ -1,10 +1,10 @@
-"""Makes `twistd p2p` known. Imports nothing of ours before `p2p` is chosen."""
+"""Registers the `twistd p2p` plugin. It imports nothing from twisted_p2p until that subcommand is chosen."""
 
 from twisted.application.service import ServiceMaker
 
 
 class PeerMaker(ServiceMaker):
-    """Takes care of signals from the first moment that is ours."""
+    """A ServiceMaker that sets up signal handling as soon as twistd selects the plugin."""
 
     @property
     def options(self):
@@ -15,4 +15,4 @@ class PeerMaker(ServiceMaker):
         return super().options
 
 
-p2p = PeerMaker("p2p", "twisted_p2p.run.process", "A peer of a network where each broadcast reaches all.", "p2p")
+p2p = PeerMaker("p2p", "twisted_p2p.run.process", "Run a peer of a peer-to-peer messaging network.", "p2p")

@@ -1,1 +1,1 @@
-"""What a peer keeps on disk: its log, its key, and the data directory."""
+"""Persistent storage: the data directory, the identity key, the message log, dictionaries and shared files."""

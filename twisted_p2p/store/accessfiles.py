@@ -1,6 +1,6 @@
-"""The files that say who may join: the network's keys, and lists of peers and addresses.
+"""Reads the access control files: network keys, and allow and deny lists of peers and addresses.
 
-What is wrong with one is an AccessError, one sentence with the file and the line, and never with what a key file holds.
+An invalid file raises an AccessError that names the file and the line, and never quotes the content of a key file.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _log = Logger()
 
 _PEER = re.compile("[0-9a-f]{64}")
 _SHOWN = 80
-"""Characters of a bad line that are shown."""
+"""Maximum number of characters of an invalid line that an error quotes."""
 
 Path = str | os.PathLike[str]
 
@@ -34,20 +34,21 @@ def _full(path: Path | None) -> str | None:
     try:
         return None if path is None else full_path(path)
     except BadPath as error:
-        raise AccessError(f"It can't be read who may join: {error}") from None
+        raise AccessError(f"Cannot read an access control file: {error}") from None
 
 
 @attrs.frozen
 class AccessFiles:
-    """The files that say who may join; None: there is no such file.
+    """The paths of the access control files. None means that a file is not configured.
 
-    They are read again later, when the program may have another folder, so their paths are taken as they are now.
+    The paths are made absolute at once, because the working directory may have changed when the files are reloaded.
 
     Attributes:
-        network_key: a key a line, the first of which we prove with. Not everybody may be able to read it.
-        allow, deny: a peer's id, an address or a range of addresses a line.
+        network_key: One key per line; the peer authenticates with the first. The file must not be world-readable.
+        allow, deny: One peer id, IP address or address range per line.
+
     Raises:
-        AccessError: a path leads nowhere.
+        AccessError: A path cannot be resolved.
     """
 
     network_key: str | None = attrs.field(default=None, converter=_full)
@@ -55,12 +56,10 @@ class AccessFiles:
     deny: str | None = attrs.field(default=None, converter=_full)
 
     def read(self, network: str, known: Sequence[bytes] = ()) -> Access:
-        """The access rules that the files hold now.
+        """Read the current access rules from the files. Raises AccessError.
 
         Args:
-            known: the keys of the network until now, as `Access` has them.
-        Raises:
-            AccessError
+            known: The network keys that were valid until now, in the derived form that `Access` holds.
         """
         secrets = [] if self.network_key is None else read_keys(self.network_key, network, known)
         return Access(
@@ -74,12 +73,11 @@ class AccessFiles:
 
 
 def read_keys(path: Path, network: str = "", known: Sequence[bytes] = ()) -> list[bytes]:
-    """The keys in a file, of which there is at least one.
+    """Return the keys in a file, which must contain at least one. Raises AccessError.
 
     Args:
-        network, known: its name, and its keys until now, from `derive_key`.
-    Raises:
-        AccessError
+        network: The name of the network.
+        known: The keys that were valid until now, from `derive_key`.
     """
     try:
         found = find_keys(_lines(path, is_secret=True))
@@ -87,22 +85,22 @@ def read_keys(path: Path, network: str = "", known: Sequence[bytes] = ()) -> lis
     except BadKey as error:
         raise AccessError(f"{os.fspath(path)}, {error}") from None
     if not found:
-        raise AccessError(f"The network key file {path} has no key in it; {HOW}")
+        raise AccessError(f"The network key file {path} contains no key; {HOW}")
     if len(found) > KEYS_MAX:
         raise AccessError(
-            f"The network key file {path} has {len(found)} keys; it may have {KEYS_MAX}: drop the oldest."
+            f"The network key file {path} contains {len(found)} keys; the limit is {KEYS_MAX}. Remove the oldest."
         )
     for number, key in found:
         if may_be_two(key) and derive_key(key, network) not in known:
             _log.warn(
-                "{place} is taken for one key, and has the length of two: if it is two, put each on a line of its own.",
+                "{place} is read as one key, but is as long as two. If it is two keys, put each on its own line.",
                 place=_place(path, number),
             )
     return [key for _, key in found]
 
 
 def read_list(path: Path) -> PeerList:
-    """The peers, addresses and ranges in a file. Raises AccessError."""
+    """Return the peer ids, addresses and address ranges in a file. Raises AccessError."""
     peers: list[str] = []
     ranges: list[Range] = []
     for number, line in _lines(path):
@@ -117,16 +115,16 @@ def read_list(path: Path) -> PeerList:
         except ValueError:
             shown = ascii(text[:_SHOWN])
             raise AccessError(
-                f"{_place(path, number)}: {shown} is no peer's id (64 hex digits), no IP address, and no range of them "
-                "(like 192.0.2.0/24, without bits below its prefix)."
+                f"{_place(path, number)}: {shown} is not a peer id (64 hex digits), an IP address or an address range "
+                "(such as 192.0.2.0/24, with no host bits set)."
             ) from None
     if not (peers or ranges):
-        _log.warn("{path} names nobody: it is empty, or all of it is a comment.", path=os.fspath(path))
+        _log.warn("{path} lists no peers or addresses: it is empty or contains only comments.", path=os.fspath(path))
     return PeerList.of(peers, ranges)
 
 
 def _range(text: str) -> Range:
-    """The range that a text names. One address is a range, too; an IPv4 address in IPv6's spelling is that IPv4 one."""
+    """Parse an address range or a single address. IPv4-mapped IPv6 addresses are converted to IPv4."""
     found = ipaddress.ip_network(text)
     if isinstance(found, ipaddress.IPv6Network):
         mapped, bits = found.network_address.ipv4_mapped, found.prefixlen - 96
@@ -140,17 +138,17 @@ def _place(path: Path, number: int) -> str:
 
 
 def _lines(path: Path, is_secret: bool = False) -> Iterator[tuple[int, str]]:
-    """Lines with their numbers, without the blanks around them, and not the empty ones."""
+    """Yield the stripped, non-empty lines of a file with their line numbers."""
     try:
         with open(path, "rb") as file:
             if is_secret and (todo := advice(file.fileno(), path)):
-                raise AccessError(f"Others can read the network key file {path}: {todo}")
+                raise AccessError(f"Other users can read the network key file {path}: {todo}")
             data = file.read()
     except OSError as error:
-        # A user may give the key itself in place of its file. The OSError has the path, too.
+        # A user may have passed the key itself instead of a path. The OSError contains it too, so it is not chained.
         shown = redact_text(str(path)) if is_secret else path
-        raise AccessError(f"The file {shown} can't be read: {error.strerror}.") from (None if is_secret else error)
+        raise AccessError(f"Cannot read the file {shown}: {error.strerror}.") from (None if is_secret else error)
     try:
         yield from numbered_lines(data)
     except ValueError as error:
-        raise AccessError(f"The file {path} is no text: {error}.") from None
+        raise AccessError(f"The file {path} is not a text file: {error}.") from None

@@ -17,11 +17,11 @@ _DAMAGE = "not a database", "unsupported file format", "has no column named"
 
 
 class DamagedRow(sqlite3.DatabaseError):
-    """A row that SQLite can read is not the row that was written."""
+    """A row is readable, but its content differs from what was written."""
 
 
 def is_damaged(error: Exception) -> bool:
-    """Whether `error` shows damaged content, as opposed to a full disk, a lock or an I/O error."""
+    """Return whether `error` indicates damaged content, as opposed to a full disk, a lock or an I/O error."""
     if not isinstance(error, sqlite3.Error):
         return False
     return isinstance(error, DamagedRow) or is_damage(error) or any(words in str(error) for words in _DAMAGE)

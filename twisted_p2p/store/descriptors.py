@@ -1,4 +1,4 @@
-"""Finds the files and ports that this process has open, for error messages that say who uses something."""
+"""Inspects the open files and sockets of this process, so that errors can name what holds a lock or a port."""
 
 from __future__ import annotations
 
@@ -9,17 +9,17 @@ import stat
 from collections.abc import Iterator
 
 _FOLDER = "/dev/fd"
-_ANY = ("0.0.0.0", "::")  # noqa: S104  # looked for, not bound
+_ANY = ("0.0.0.0", "::")  # noqa: S104  # only compared, never bound
 
 
 def is_open_twice(descriptor: int) -> bool:
-    """Whether this process has the file of a descriptor open by another one, too."""
+    """Return whether this process also has the file of `descriptor` open through another descriptor."""
     here = os.fstat(descriptor)
     return any(number != descriptor and os.path.samestat(found, here) for number, found in _all())
 
 
 def is_listening(interface: str, port: int) -> bool:
-    """Whether this process itself listens where `interface` and `port` would be."""
+    """Return whether a listening socket of this process conflicts with `interface` and `port`."""
     for number, found in _all():
         if stat.S_ISSOCK(found.st_mode):
             with contextlib.suppress(OSError), socket.socket(fileno=os.dup(number)) as ours:
@@ -32,9 +32,9 @@ def is_listening(interface: str, port: int) -> bool:
 
 
 def _all() -> Iterator[tuple[int, os.stat_result]]:
-    """Each open descriptor, and what it is."""
+    """Yield each open descriptor with its `fstat` result."""
     with contextlib.suppress(OSError):
         for name in os.listdir(_FOLDER):
-            # That of the folder itself is gone by now.
+            # The descriptor that listed the folder is already closed.
             with contextlib.suppress(OSError, ValueError):
                 yield int(name), os.fstat(int(name))

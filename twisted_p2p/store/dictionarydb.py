@@ -1,4 +1,4 @@
-"""Stores the entries of a peer's dictionaries, for its next start."""
+"""Persists the entries of a peer's shared dictionaries across restarts."""
 
 from __future__ import annotations
 
@@ -14,19 +14,19 @@ from twisted_p2p.store.entryrows import STORE_CURSOR, STORE_ENTRY, seal, verify
 from twisted_p2p.store.sidedatabase import KeptDatabase, transaction
 
 Row = tuple[int, str, int, str, bytes]
-"""The part of a key, the key, and of its entry the stamp, the writer and the value as JSON; b"": the key is deleted."""
+"""The key's part, the key, the timestamp, the writer, and the value as JSON. The value b"" is a tombstone."""
 BATCH = 2_000
-"""How many entries are read in one step."""
+"""Number of entries that are read in one step."""
 
 
 @attrs.define(eq=False, repr=False)
 class KeptEntries:
-    """The entries of all dictionaries of one peer, in an SQLite database, which is made when the first one is opened.
+    """The entries of all dictionaries of one peer, in an SQLite database that is created on first use.
 
     Attributes:
-        path: the file of the database; None: it is in memory, as in simulations.
-        is_over: the peer has stopped, and nothing is stored any more.
-        synchronous: "FULL": each commit waits for fsync.
+        path: The database file. None keeps the database in memory, as in simulations.
+        is_closed: The peer has stopped, so nothing more is stored.
+        synchronous: With "FULL", each commit waits for fsync.
     """
 
     path: Path | None = None
@@ -47,16 +47,16 @@ class KeptEntries:
 
     @property
     def losses(self) -> int:
-        """How often the file was found damaged. Rows may be missing then, so all entries have to be stored again."""
+        """How often the file was found damaged. Rows may then be missing, so all entries must be stored again."""
         return self._database.losses
 
     def _running(self) -> KeptDatabase:
         if self.is_over:
-            raise DataDirError(f"{self.path} can't be used (the peer has stopped).")
+            raise DataDirError(f"Cannot use {self.path} (the peer has stopped).")
         return self._database
 
     def names(self) -> list[str]:
-        """The stored dictionaries, including empty ones. This makes no database. Raises DataDirError."""
+        """Return the names of the stored dictionaries, even empty ones. Creates no database. Raises DataDirError."""
         if not self._database.exists:
             return []
 
@@ -66,7 +66,7 @@ class KeptEntries:
         return self._running().run(query)
 
     def cursor(self, name: str) -> int:
-        """How far the peer's log was read for a dictionary: a cursor; 0: not at all. Raises DataDirError."""
+        """Return the log cursor up to which a dictionary is current, or 0 if there is none. Raises DataDirError."""
         return self.log_position(name)[0]
 
     def log_position(self, name: str) -> tuple[int, int]:
@@ -80,10 +80,10 @@ class KeptEntries:
         return self._running().run(query)
 
     def read(self, name: str) -> Iterator[list[Row]]:
-        """Read the verified entries of a dictionary, some at a time, in the order of parts and keys.
+        """Yield the verified entries of a dictionary in batches, ordered by part and key.
 
         Raises:
-            DataDirError: if `losses` has grown, the file was damaged, and another call reads the salvaged entries.
+            DataDirError: If `losses` has grown, the file was damaged, and another call reads the salvaged entries.
         """
         with self._running().use() as database:
             # A damaged name can misdirect the search or end it early. It is then in the row just before or after the
@@ -106,11 +106,11 @@ class KeptEntries:
     def store(
         self, name: str, rows: Sequence[Row], cursor: int, fingerprint: int = 0, removed: Sequence[tuple[int, str]] = ()
     ) -> None:
-        """Store entries, and how far the log was read, together or not at all. Raises DataDirError.
+        """Store entries and the log cursor in one transaction. Raises DataDirError.
 
         Args:
-            fingerprint: identifies the log entry at `cursor`.
-            removed: the part and key of each entry to remove without a tombstone.
+            fingerprint: Identifies the log entry at `cursor`.
+            removed: The part and key of each entry to remove without a tombstone.
         """
         with self._running().use() as database, transaction(database):
             database.executemany(STORE_ENTRY, sorted(seal((name, *row)) for row in rows))
@@ -125,11 +125,11 @@ class KeptEntries:
             database.execute("DELETE FROM cursors WHERE name = ?", (name,))
 
     def close(self) -> None:
-        """Close the database, and store nothing any more."""
+        """Close the database, and refuse further writes."""
         self.is_over = True
         self._database.close()
 
     def handed_over(self) -> KeptEntries:
-        """What is stored, for the next process of a simulated peer. The last one stores nothing any more."""
+        """Return a store with the same content for a simulated peer's next run. This store refuses further writes."""
         self.is_over = True
         return KeptEntries(self.path, database=self._database)

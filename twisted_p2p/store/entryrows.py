@@ -12,7 +12,7 @@ import msgspec
 from twisted_p2p.store.dbsalvage import DamagedDatabase, DamagedRow
 
 VERSION = 2
-# Other peers send a dictionary part after part. In this order SQLite writes each page of the file once.
+# Peers send a dictionary part by part. With this primary key, SQLite writes each page of the file once.
 TABLES = """
 CREATE TABLE IF NOT EXISTS entries (
     name TEXT NOT NULL, part INTEGER NOT NULL, key TEXT NOT NULL,
@@ -72,7 +72,7 @@ def migrate(database: sqlite3.Connection) -> None:
 
 
 def salvage(damaged: DamagedDatabase, database: sqlite3.Connection) -> None:
-    """Copy the intact entries of a damaged file of either format. The log may have the others, so cursors are reset."""
+    """Copy the intact entries of a damaged file of either format. Reset the cursors, as the log may have the rest."""
     database.executemany(STORE_ENTRY, _intact(damaged.rows("SELECT * FROM entries")))
     if damaged.failures:
         database.executemany(STORE_ENTRY, _intact(_search_entries(damaged)))
@@ -88,7 +88,7 @@ def _intact(rows: Iterable[_Columns]) -> Iterator[_Columns]:
 
 
 def _search_entries(damaged: DamagedDatabase) -> Iterator[_Columns]:
-    """Reach the rows behind unreadable pages, by searching for each part of each dictionary from both ends."""
+    """Find the rows after unreadable pages, by searching for each part of each dictionary from both ends."""
     names = {
         name
         for table in ("cursors", "entries")

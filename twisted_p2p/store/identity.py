@@ -1,8 +1,8 @@
-"""The identity of a peer: an Ed25519 key (RFC 8032), from PyNaCl. The public key in hexadecimal is the peer's id.
+"""Peer identity: an Ed25519 key (RFC 8032), from PyNaCl. The peer id is the public key in hexadecimal.
 
-RFC 8032 leaves open by which of two equations a signature is checked, and says nothing of points of small order. So
-implementations differ in signatures that nobody makes but on purpose. Our rule is the strictest; docs/internals/protocol/core.md has
-it. What we take everybody takes.
+RFC 8032 permits both the cofactored and the cofactorless verification equation, and does not address points of small
+order. Implementations therefore disagree about some deliberately crafted signatures. We apply the strictest rule (see
+docs/internals/protocol/core.md), so every implementation accepts the signatures that we accept.
 """
 
 from __future__ import annotations
@@ -23,21 +23,21 @@ from twisted_p2p.core.interfaces import ISigner, IVerifier
 
 _CACHED_KEYS = 10_000
 _ORDER = 2**252 + 27742317777372353535851937790883648493
-"""Of the group that signatures are made in; the curve has eight times as many points."""
+"""The order of the prime-order subgroup. The curve has eight times as many points."""
 _ZERO = (1).to_bytes(32, "little")
-"""The neutral point."""
+"""The neutral element of the group."""
 _EIGHTFOLD_ONLY = bytes.fromhex(
     "03a107bff3ce10be1d70dd18e74bc09967e4d6309ba50d5f1ddc8664125531b8"
     "a9fca4116d542a952caa41dec9999eb49b52b86a5f31ff0ae73838c26ba5bc8a"
     "9f9a11fd3a82d3a549b9fe4d131a04d2c7438477a4c5cefc6ddb67b4dced410c"
 )
-"""A key, and its signature of nothing that is good by the laxer of the two equations alone."""
+"""A public key and its signature of the empty message, which only the cofactored equation accepts."""
 
 
 @implementer(ISigner)
 @attrs.define(eq=False, repr=False)
 class Ed25519Signer:
-    """A private key, in memory; `_key` makes it a given one."""
+    """A private key in memory. It is generated unless `_key` is given."""
 
     _key: SigningKey = attrs.field(factory=SigningKey.generate, repr=False)
     peer: str = attrs.field(init=False)
@@ -47,29 +47,29 @@ class Ed25519Signer:
 
     @classmethod
     def from_seed(cls, seed: bytes) -> Ed25519Signer:
-        """The key of these 32 bytes, which are to be kept secret."""
+        """Return the signer for a secret 32-byte seed."""
         return cls(SigningKey(seed))
 
     @property
     def seed(self) -> bytes:
-        """The 32 bytes that make this key again."""
+        """The secret 32 bytes from which `from_seed` recreates this key."""
         return self._key.encode()
 
     def derive(self, purpose: str) -> bytes:
-        """32 bytes that follow from this key and a purpose; they tell nothing of the key (HMAC, RFC 2104)."""
+        """Derive 32 bytes from this key and `purpose`, without revealing the key (HMAC, RFC 2104)."""
         return hmac.digest(self.seed, f"twisted_p2p {purpose}".encode(), "sha256")
 
     def sign(self, data: bytes) -> str:
-        """Sign `data`; 128 hex digits."""
+        """Return the signature of `data` as 128 hex digits."""
         return self._key.sign(data).signature.hex()
 
     def seal(self, peer: str, data: bytes) -> bytes | None:
-        """Encrypt for `peer`, so that it knows that we have written it; None: that is no key."""
+        """Encrypt and authenticate `data` for `peer`. Return None if `peer` is not a valid key."""
         box = self._box(peer)
         return None if box is None else bytes(box.encrypt(data))
 
     def unseal(self, peer: str, box: bytes) -> bytes | None:
-        """Decrypt what `peer` has sealed for us; None: it has not."""
+        """Decrypt a box that `peer` has sealed for us. Return None if authentication fails."""
         with_peer = self._box(peer)
         try:
             return None if with_peer is None else with_peer.decrypt(box)
@@ -77,7 +77,7 @@ class Ed25519Signer:
             return None
 
     def _box(self, peer: str) -> Box | None:
-        """X25519 with the two peers' own keys."""
+        """Return an X25519 box for the identity keys of the two peers, or None if `peer` is not a valid key."""
         try:
             theirs = VerifyKey(bytes.fromhex(peer)).to_curve25519_public_key()
             return Box(self._key.to_curve25519_private_key(), theirs)
@@ -88,14 +88,14 @@ class Ed25519Signer:
 @implementer(IVerifier)
 @attrs.define(eq=False, repr=False)
 class Ed25519Verifier:
-    """Checks signatures; keeps the keys of peers that it has met, up to a bound."""
+    """Verifies signatures, with a bounded cache of public keys."""
 
     _keys: dict[str, VerifyKey] = attrs.field(factory=dict)
     _is_exact: bool = attrs.field(factory=lambda: not _is_taken(_EIGHTFOLD_ONLY[:32], b"", _EIGHTFOLD_ONLY[32:]))
-    """Whether this libsodium goes by the stricter equation, as it did up to 1.0.18. If not, OpenSSL has a say, too."""
+    """Whether libsodium uses the cofactorless equation, as it did up to 1.0.18. If not, OpenSSL verifies as well."""
 
     def verify(self, peer: str, data: bytes, signature: str) -> bool:
-        """Whether `peer` signed `data`. Text that is no key or no signature has signed nothing."""
+        """Return whether `peer` signed `data`. A malformed key or signature gives False."""
         try:
             key = self._keys.get(peer)
             if key is None:
@@ -110,7 +110,7 @@ class Ed25519Verifier:
         return self._is_exact or is_exact(bytes(key), data, signed)
 
     def is_disputed(self, peer: str, data: bytes, signature: str) -> bool:
-        """Whether a signature that `verify` refuses is good by the laxer equation, small orders and all."""
+        """Return whether a signature that `verify` rejects satisfies the cofactored equation, allowing small orders."""
         try:
             return _is_good_eightfold(bytes.fromhex(peer), data, bytes.fromhex(signature))
         except (CryptoError, ValueError):
@@ -126,7 +126,7 @@ def _is_taken(key: bytes, data: bytes, signature: bytes) -> bool:
 
 
 def is_exact(key: bytes, data: bytes, signature: bytes) -> bool:
-    """Whether a signature is good by the stricter equation, that of OpenSSL: [S]B = R + [k]A."""
+    """Return whether a signature satisfies the stricter, cofactorless equation, as in OpenSSL: [S]B = R + [k]A."""
     try:
         Ed25519PublicKey.from_public_bytes(key).verify(signature, data)
     except InvalidSignature:
@@ -135,7 +135,7 @@ def is_exact(key: bytes, data: bytes, signature: bytes) -> bool:
 
 
 def _is_good_eightfold(key: bytes, data: bytes, signature: bytes) -> bool:
-    """The laxer equation, [8][S]B = [8]R + [8][k]A: whatever is good by any rule is good by this one."""
+    """Check the cofactored equation, [8][S]B = [8]R + [8][k]A, which accepts all that any other rule accepts."""
     point, factor = signature[:32], int.from_bytes(signature[32:], "little")
     if len(signature) != 64 or factor >= _ORDER:
         return False
@@ -151,7 +151,7 @@ def _eightfold(point: bytes) -> bytes:
 
 
 def _times(number: int, point: bytes | None = None) -> bytes:
-    """So many times a point of the group, or its base; libsodium has no result that is neutral."""
+    """Multiply a subgroup point, by default the base point, by `number`. libsodium rejects neutral results."""
     factor = (number % _ORDER).to_bytes(32, "little")
     if not any(factor) or point == _ZERO:
         return _ZERO

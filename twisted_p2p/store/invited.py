@@ -1,4 +1,4 @@
-"""What a peer keeps of the invitation by which it has joined: the network's key, and who has founded the network."""
+"""Persists the invitation with which a peer joined. It contains the network key and identifies the founder."""
 
 from __future__ import annotations
 
@@ -13,12 +13,13 @@ _INVITATION, _FOUNDER = "invitation", "founder.key"
 
 
 class Invited:
-    """The invitation of one peer, and the key of the founder if that is this peer.
+    """A peer's invitation, and the founder key if this peer created the network.
 
     Args:
-        folder: the data directory; None: all is forgotten at the end.
+        folder: The data directory. None keeps everything in memory.
+
     Raises:
-        DataDirError: what was kept can't be read.
+        DataDirError: The stored files cannot be read.
     """
 
     def __init__(self, folder: Path | None) -> None:
@@ -32,7 +33,7 @@ class Invited:
                     if file.exists():
                         self.invitation = read_invitation(file.read_text(encoding="ascii", errors="replace"))
                 except BadAddress as error:
-                    raise DataDirError(f"The file {file} can't be read. {error}") from None
+                    raise DataDirError(f"Cannot read the file {file}. {error}") from None
                 if own.exists():
                     self._own = self._name_of(own)
 
@@ -41,23 +42,21 @@ class Invited:
         try:
             signer = Ed25519Signer.from_seed(bytes.fromhex(file.read_text(encoding="ascii", errors="replace")))
         except ValueError:
-            raise DataDirError(f"The key {file} is damaged: put back a copy of it, or remove it.") from None
+            raise DataDirError(f"The key {file} is damaged. Restore it from a backup, or remove it.") from None
         return bytes.fromhex(signer.peer)[:FOUNDER_BYTES]
 
     def keep(self, invitation: Invitation) -> None:
-        """Store the invitation by which this peer has joined. After a DataDirError it is kept in memory only."""
+        """Store the invitation with which this peer joined. After a DataDirError it is held in memory only."""
         is_new, self.invitation = invitation != self.invitation, invitation
         if is_new and self._folder is not None:
             with ours(self._folder):
                 write_file(self._folder / _INVITATION, f"{invitation.line()}\n", 0o600)
 
     def founder(self, has_begun: bool) -> bytes:
-        """Who has founded the network; b"" if that is not known.
+        """Return the id of the network's founder, or b"" if it is unknown. Raises DataDirError.
 
         Args:
-            has_begun: whether this peer has begun the network. Then it draws the founder's key, once.
-        Raises:
-            DataDirError
+            has_begun: Whether this peer created the network. If so, the first call generates the founder key.
         """
         if self.invitation is not None:
             return self.invitation.founder

@@ -1,7 +1,7 @@
-"""Lists the peers of this user that run on this machine, so that they find each other without an address.
+"""Local discovery: a registry through which one user's peers on one machine find each other without an address.
 
-Each peer has a file there with its address, and keeps it locked. A lock ends with its process, so a file without one is
-what a killed peer has left.
+Each peer writes its address to a file in the registry, and keeps that file locked. A lock ends with its process, so an
+unlocked file is a leftover of a killed peer.
 """
 
 from __future__ import annotations
@@ -18,16 +18,15 @@ from twisted_p2p.store.datadir import folder_name
 from twisted_p2p.system import disk
 
 MOST = 16
-"""How many others are named. Any of them leads to the whole network."""
+"""Maximum number of addresses that a lookup returns. Any one of them is enough to join the network."""
 _LONGEST = 300
-"""Bytes that a file has at most."""
 
 
 class Here:
-    """The list, and the place of one peer in it. Where the list can't be written or read, nobody is in it.
+    """The registry, and one peer's entry in it. An unreadable or unwritable registry behaves as if it were empty.
 
     Args:
-        folder: where the files are; by default in the folder for the state of this user's programs.
+        folder: The folder of the registry. The default is in the user's state directory.
     """
 
     def __init__(self, folder: Path | None = None) -> None:
@@ -36,18 +35,18 @@ class Here:
         self._lock = -1
 
     def _files(self, network: str) -> tuple[Path, str]:
-        """The folder, and how the names of the files for a network begin. Raises OSError, RuntimeError."""
+        """Return the folder and the file name prefix for a network. Raises OSError or RuntimeError."""
         folder = self._folder or user_state_path("twisted-p2p", appauthor=False) / "here"
         if not folder.is_absolute():
             raise FileNotFoundError(folder)
         return folder, folder_name(network, "")
 
     def enter(self, network: str, mark: str, address: tuple[str, int]) -> None:
-        """Put a peer into the list.
+        """Add this peer to the registry.
 
         Args:
-            mark: a word that only peers with the same network key have.
-            address: where programs on this machine reach the peer.
+            mark: A tag that only peers with the same network key share.
+            address: Where programs on this machine can reach the peer.
         """
         with contextlib.suppress(OSError, RuntimeError):
             folder, begin = self._files(network)
@@ -59,9 +58,9 @@ class Here:
             disk.write_at(self._lock, f"{address[0]} {address[1]} {mark}".encode(), 0)
 
     def others(self, network: str, marks: Container[str]) -> list[tuple[str, int]]:
-        """The addresses of the other peers of a network that have one of these marks, the latest first.
+        """Return the addresses of the network's other peers that have one of `marks`, newest first.
 
-        This removes what killed peers have left.
+        This also removes the files of killed peers.
         """
         found = list[tuple[float, str, int]]()
         with contextlib.suppress(OSError, RuntimeError):
@@ -75,21 +74,21 @@ class Here:
         return [(host, port) for _, host, port in sorted(found, reverse=True)[:MOST]]
 
     def leave(self) -> None:
-        """Take the peer off the list."""
+        """Remove this peer from the registry."""
         if self._own is not None:
             with contextlib.suppress(OSError):
                 self._own.unlink()
         self.forsake()
 
     def forsake(self) -> None:
-        """Leave the place in the list to the process that has it: this one is its child, and must not keep the lock."""
+        """Close a forked child's copy of the lock descriptor, and leave the entry to the parent."""
         lock, self._lock, self._own = self._lock, -1, None
         if lock >= 0:
             os.close(lock)
 
 
 def _read(file: Path) -> list[str]:
-    """The host, the port and the mark in a file. Raises OSError if no peer has the file locked."""
+    """Return the host, port and mark in a file. If no peer has it locked, remove it and raise OSError."""
     with file.open("rb") as opened:
         try:
             disk.lock(opened.fileno(), is_shared=True)

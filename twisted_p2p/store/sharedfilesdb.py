@@ -1,4 +1,4 @@
-"""Stores which files a peer offers, for its next start."""
+"""Persists the list of a peer's shared files across restarts."""
 
 from __future__ import annotations
 
@@ -17,9 +17,9 @@ from twisted_p2p.store.offers import FileOnDisk, State
 from twisted_p2p.store.sidedatabase import KeptDatabase
 
 FILES_MAX = 100_000
-"""Offers that are stored at most. If there are more, the oldest are deleted."""
+"""Maximum number of stored offers. Beyond it, the oldest are deleted."""
 LISTS_MAX = 2**28
-"""Bytes of the lists of hashes of all files together: enough for a thousand films. All are in memory."""
+"""Maximum total bytes of piece hashes, which are all held in memory. This is enough for a thousand films."""
 _VERSION = 1
 _TABLE = """
 CREATE TABLE IF NOT EXISTS files (
@@ -68,7 +68,7 @@ def _readable_rows(damaged: DamagedDatabase) -> Iterator[tuple[Any, ...]]:
 
 @attrs.define(eq=False, repr=False)
 class KeptOffers:
-    """The files that a peer offers, in a small SQLite database, which is made when the first file is offered."""
+    """The files that a peer offers, in a small SQLite database that is created when the first file is shared."""
 
     path: Path
     files_max: int = FILES_MAX
@@ -76,7 +76,7 @@ class KeptOffers:
     synchronous: str = attrs.field(default="NORMAL", kw_only=True)
     _database: KeptDatabase = attrs.field(init=False)
     _lists: dict[str, int] = attrs.field(factory=dict)
-    """By file id: how many bytes its list of hashes has, the oldest offer first."""
+    """The size in bytes of each file's hash list, by file id, oldest offer first."""
 
     @_database.default
     def _make_database(self) -> KeptDatabase:
@@ -111,5 +111,4 @@ class KeptOffers:
             self._database.run(lambda database: database.execute("DELETE FROM files WHERE file = ?", (file,)))
 
     def close(self) -> None:
-        """Close the database."""
         self._database.close()

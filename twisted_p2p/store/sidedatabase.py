@@ -1,4 +1,4 @@
-"""A small database of a data directory, beside the log: one has the shared files, one the dictionaries."""
+"""An auxiliary SQLite database next to the message log. One holds the shared files, and one the dictionaries."""
 
 from __future__ import annotations
 
@@ -36,19 +36,19 @@ def transaction(database: sqlite3.Connection) -> Iterator[None]:
 
 @attrs.define(eq=False, repr=False)
 class KeptDatabase:
-    """An SQLite database that only this process uses. It is made when it is first used.
+    """An SQLite database that only this process uses. It is created on first use.
 
-    It may be the only copy of its data. So a damaged file is renamed to `.salvaging`, the next use copies its intact
-    rows into a new file, and then it is kept as `.damaged`. A salvage that is interrupted starts again.
+    It may be the only copy of its data. A damaged file is therefore renamed to `.salvaging`. The next use copies its
+    intact rows into a new file, and renames it to `.damaged`. An interrupted salvage starts again.
 
     Attributes:
-        path: the file; None: it is in memory.
-        tables: SQL statements that make the tables, if they are not there yet.
-        version: the version of the tables.
-        losses: how often the file was found damaged.
-        synchronous: "FULL": each commit waits for fsync. Otherwise a power failure may lose the last commits.
-        migrate: converts the tables of an older version, within a transaction.
-        salvage: copies the intact rows of a damaged database into the new one, within a transaction.
+        path: The database file. None keeps the database in memory.
+        tables: SQL statements that create the tables if they do not exist.
+        version: The schema version.
+        losses: How often the file was found damaged.
+        synchronous: With "FULL", each commit waits for fsync. Otherwise a power failure may lose the last commits.
+        migrate: Converts the tables of an older version, within a transaction.
+        salvage: Copies the intact rows of a damaged database into the new one, within a transaction.
     """
 
     path: Path | None
@@ -62,7 +62,7 @@ class KeptDatabase:
 
     @property
     def exists(self) -> bool:
-        """Whether the database was made already."""
+        """Whether the database has been created."""
         if self._database is not None:
             return True
         return self.path is not None and (self.path.exists() or self._salvaging.exists())
@@ -73,11 +73,11 @@ class KeptDatabase:
 
     @contextlib.contextmanager
     def use(self) -> Iterator[sqlite3.Connection]:
-        """Open the database if need be, and raise a DataDirError for any error of it.
+        """Open the database if necessary, and convert its errors to DataDirError.
 
         Raises:
-            DataDirError: if the file is damaged, `losses` has grown, and the next use has the salvaged rows. Also
-                raised if a newer version of this program has written the file, which then stays as it is.
+            DataDirError: If the file is damaged, `losses` has grown, and the next use sees the salvaged rows. Also
+                raised if a newer version of this program wrote the file, which is then left unchanged.
         """
         try:
             if self._database is None:
@@ -88,7 +88,7 @@ class KeptDatabase:
             if self.path is not None and (is_damaged(error) or isinstance(error, UnicodeDecodeError)):
                 self._set_aside(self.path)
                 raise DataDirError(f"{self.path} is damaged ({error}).") from error
-            raise DataDirError(f"{self.path} can't be used ({error}).") from error
+            raise DataDirError(f"Cannot use {self.path} ({error}).") from error
 
     def run(self, query: Callable[[sqlite3.Connection], T]) -> T:
         """Return the result of `query`. If it finds damage, repeat it on the salvaged rows. Raises DataDirError."""
@@ -121,7 +121,7 @@ class KeptDatabase:
             os.close(os.open(self.path, os.O_RDWR | os.O_CREAT, 0o600))
         database = sqlite3.connect(self.path or ":memory:", isolation_level=None)
         try:
-            # In another locking mode WAL needs shared memory, which some disks lack.
+            # In other locking modes the WAL needs shared memory, which some file systems do not support.
             database.execute("PRAGMA locking_mode = EXCLUSIVE")
             version = database.execute("PRAGMA user_version").fetchone()[0]
             if version > self.version:

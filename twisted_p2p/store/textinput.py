@@ -1,8 +1,8 @@
-"""Text that people save, pipe or type: one rule for encodings and line ends.
+"""Decodes text that users save, pipe or type, with one rule for encodings and line endings.
 
-It is UTF-8, or what a byte order mark at its beginning says: PowerShell 5 writes UTF-16 by `>`. A line ends with a line
-feed, a carriage return, or both. What others would see garbled can't be taken back once it is sent, so a line that is
-no text is refused, with its number and what to do.
+Text is UTF-8 unless it starts with another byte order mark (BOM); PowerShell 5 writes UTF-16 with `>`. A line ends with
+LF, CR or CRLF. A garbled message cannot be recalled once it is sent, so an undecodable line is rejected with its line
+number and advice.
 """
 
 from __future__ import annotations
@@ -22,30 +22,30 @@ _MARKS = (
     (codecs.BOM_UTF16_LE, "utf-16-le"),
     (codecs.BOM_UTF16_BE, "utf-16-be"),
 )
-"""What a text may begin with that is not in UTF-8. The longer ones come first: one begins with a shorter one."""
+"""The BOMs of encodings other than UTF-8. UTF-32 comes first, because its BOM starts with that of UTF-16."""
 MARK = "\ufeff"
-"""In UTF-8 a byte order mark says nothing. It stands before each file of several that were put together."""
+"""The BOM has no meaning in UTF-8. In concatenated files it can appear at the start of any line."""
 LINE_END = re.compile(rb"\r\n|\r|\n")
 _INVALID = "twisted_p2p.invalid"
-"""How a decoder treats what is no text: it makes half a character of it, which no text in UTF-8 has."""
+"""A codec error handler that replaces invalid input with a lone surrogate, which valid UTF-8 never contains."""
 codecs.register_error(_INVALID, lambda error: ("\udcff", error.end))  # type: ignore[attr-defined]
 
 
 def as_typed(word: str) -> str:
-    """A word of the command line as it was typed, also where the locale, as that of cron, knows no letters but a to z.
+    """Decode a command-line argument as UTF-8, even in an ASCII locale such as that of cron.
 
     Raises:
-        UnicodeDecodeError: it is not in UTF-8.
+        UnicodeDecodeError: The argument is not UTF-8.
     """
     try:
         return os.fsencode(word).decode()
     except UnicodeEncodeError:
-        # It does not come from a command line.
+        # The string did not come from a command line.
         return word
 
 
 class Recoder:
-    """Makes UTF-8 of a text that comes in pieces."""
+    """Incrementally converts text to UTF-8, according to its BOM."""
 
     def __init__(self) -> None:
         self._head = b""
@@ -53,11 +53,11 @@ class Recoder:
         self._decoder: codecs.IncrementalDecoder | None = None
 
     def feed(self, data: bytes) -> bytes:
-        """What `data` adds to the text; no data is the end. What is no text in its encoding is none in UTF-8 either."""
+        """Convert the next chunk; b"" marks the end of the input. Invalid input produces invalid UTF-8."""
         is_end = not data
         if not self._is_begun:
             self._head += data
-            # No text in UTF-8 begins like one of the marks, so nobody who types waits for this.
+            # No UTF-8 text starts like one of these BOMs, so buffering never delays interactive input.
             if data and any(mark.startswith(self._head) and mark != self._head for mark, _ in _MARKS):
                 return b""
             data = self._begin()
@@ -67,7 +67,7 @@ class Recoder:
 
     @property
     def is_marked(self) -> bool:
-        """Whether the text itself has said in which encoding it is."""
+        """Whether the text starts with the BOM of UTF-16 or UTF-32."""
         return self._decoder is not None
 
     def _begin(self) -> bytes:
@@ -80,11 +80,11 @@ class Recoder:
 
 
 class Line(NamedTuple):
-    """A line that is not empty.
+    """A non-empty line of input.
 
     Attributes:
-        number: from 1 on.
-        fault: why it can't be used, if so; `text` is then empty.
+        number: The line number, starting at 1.
+        fault: Why the line was rejected, if it was. `text` is then empty.
     """
 
     number: int
@@ -92,15 +92,15 @@ class Line(NamedTuple):
     fault: str = ""
 
 
-FOREIGN = f"not text in UTF-8. Convert the text first{machine.CONVERT_FOREIGN}"
-DAMAGED = "damaged: parts of characters are missing. Save or copy the text once more."
-ZEROS = f"no text: there are zero bytes in it.{machine.SPLIT_ZEROS}"
-UNMARKED = f"in UTF-16, it seems, without a byte order mark. Convert the text first{machine.CONVERT}"
+FOREIGN = f"not valid UTF-8. Convert the text first{machine.CONVERT_FOREIGN}"
+DAMAGED = "damaged: some characters are incomplete. Save or copy the text again."
+ZEROS = f"not text (found zero bytes).{machine.SPLIT_ZEROS}"
+UNMARKED = f"probably UTF-16 without a byte order mark. Convert the text first{machine.CONVERT}"
 TOO_LONG = "longer than {} bytes. Send it in smaller parts."
 
 
 def faults_text(lines: Sequence[Line]) -> Iterator[str]:
-    """A sentence for each kind of fault that some of these lines have: which lines, what is wrong, and what to do."""
+    """Yield one message for each kind of fault among `lines`: the affected lines, the cause, and advice."""
     found = dict[str, list[int]]()
     for line in lines:
         if line.fault:
@@ -111,12 +111,14 @@ def faults_text(lines: Sequence[Line]) -> Iterator[str]:
 
 
 class Lines:
-    """Cuts what is typed or piped in into lines."""
+    """Splits typed or piped input into decoded lines."""
 
     def __init__(self, limit: int | None = None, encoding: str = "utf-8") -> None:
-        """Args:
-        limit: bytes that a line may have; None: any number.
-        encoding: the user's; it is tried where a line is not in UTF-8, and nothing says in which encoding it is.
+        """Start at the beginning of the input.
+
+        Args:
+            limit: The maximum line length in bytes. None means no limit.
+            encoding: The user's encoding. It is tried for lines that are not UTF-8, unless the text has a BOM.
         """
         self._limit = limit
         self._encoding = encoding
@@ -125,10 +127,10 @@ class Lines:
         self._number = 0
         self._skipping = self._after_return = False
         self._unmarked = ""
-        """The encoding of a text without a mark that has zero bytes, as it seems."""
+        """The probable encoding of a text that has zero bytes but no BOM."""
 
     def feed(self, data: bytes) -> list[Line]:
-        """The lines that `data` ends, without the empty ones; no data is the end, and ends the last line."""
+        """Return the non-empty lines that `data` completes. b"" marks the end of the input, and ends the last line."""
         text = self._recoder.feed(data)
         if text:
             is_second_half = self._after_return and text.startswith(b"\n")
@@ -148,7 +150,7 @@ class Lines:
         return lines
 
     def _look_behind(self, second: bytes) -> None:
-        """A first line in UTF-16 may have no zero byte, as in Cyrillic. The end of the line has one then."""
+        """Detect UTF-16LE by the zero byte after the first line ending. A Cyrillic line, for example, has no other."""
         if second[:1] == b"\0" != second[1:2]:
             self._unmarked = "UTF-16LE"
 
@@ -178,14 +180,14 @@ class Lines:
         if self._number == 1:
             self._unmarked = _unmarked_encoding(line) or self._unmarked
         if self._unmarked and line == b"\0":
-            # Half of a carriage return, or of a line feed: no line of its own.
+            # This is the other half of a CR or LF in UTF-16, not a line.
             self._number -= 1
             return []
         return [Line(self._number, "", UNMARKED.format(self._unmarked) if self._unmarked else ZEROS)]
 
 
 def _unmarked_encoding(line: bytes) -> str:
-    """UTF-16 of either kind, if every other byte of a first line is zero; else ""."""
+    """Return "UTF-16BE" or "UTF-16LE" if every second byte of the first line is zero, and otherwise ""."""
     if line and not line[::2].strip(b"\0") and b"\0" not in line[1::2]:
         return "UTF-16BE"
     is_little = len(line) % 2 == 0 and not line[1::2].strip(b"\0") and b"\0" not in line[::2]
@@ -193,13 +195,13 @@ def _unmarked_encoding(line: bytes) -> str:
 
 
 def whole_text(data: bytes, encoding: str = "utf-8") -> str:
-    """A text that has come as a whole, with its line ends as they are.
+    """Decode a complete text, and preserve its line endings.
 
     Args:
-        encoding: as that of `Lines`.
+        encoding: The fallback encoding, as for `InputLineDecoder`.
 
     Raises:
-        ValueError: it is no text; the message says where, and what to do.
+        ValueError: The data is not valid text. The message gives the line and advice.
     """
     lines = Lines(encoding=encoding)
     for fault in faults_text([*lines.feed(data), *lines.feed(b"")]):
@@ -213,17 +215,17 @@ def whole_text(data: bytes, encoding: str = "utf-8") -> str:
 
 
 def numbered_lines(data: bytes) -> Iterator[tuple[int, str]]:
-    """The lines of a whole file, with their numbers from 1 on, without the blanks around them; not the empty ones.
+    """Yield the stripped, non-empty lines of a file, with line numbers starting at 1.
 
-    What is no UTF-8 becomes U+FFFD.
+    Invalid UTF-8 becomes U+FFFD.
 
     Raises:
-        ValueError: it is no text.
+        ValueError: The data contains zero bytes.
     """
     recoder = Recoder()
     text = recoder.feed(data) + recoder.feed(b"")
     if b"\0" in text:
-        raise ValueError("it has zero bytes, as UTF-16 without a byte order mark has; save it as UTF-8")
+        raise ValueError("it contains zero bytes, like UTF-16 without a byte order mark; save it as UTF-8")
     for number, line in enumerate(LINE_END.split(text), 1):
         stripped = line.decode("utf-8", "replace").strip().strip(MARK).strip()
         if stripped:

@@ -1,1 +1,1 @@
-"""The log of a peer: its bundles and positions, on disk or in memory."""
+"""The message log: a peer's bundles and stream positions, on disk or in memory."""

@@ -29,9 +29,9 @@ from twisted_p2p.system import disk
 _log = Logger(namespace="p2p")
 
 INDEX_BYTES, ENTRY_BYTES = 4 * PAGE_BYTES, 200
-"""That the index writes each time that it takes turns over, and for each entry, or so."""
+"""Estimated bytes that the index writes for each batch of turns, and for each entry."""
 _MOST = 2
-"""How many times the size of the write-ahead log may be committed while one runs."""
+"""How many multiples of the WAL size may be committed during one checkpoint, before a commit waits for it."""
 _LOCK_TIMEOUT = 1.0
 """Seconds that the thread waits for a write transaction to end, before it skips the checkpoint."""
 _MAX_GROWTH = 524_288
@@ -42,25 +42,25 @@ _TRANSIENT = ("is locked", "unable to open", "locking protocol")
 
 @attrs.define(eq=False, repr=False)
 class Checkpoints:
-    """Begins one whenever enough was committed.
+    """Starts a background sync and checkpoint whenever enough data has been committed.
 
     Args:
-        path: of the index.
-        journal: the size of its write-ahead log, in bytes. One begins whenever half as much was committed.
+        path: The path of the index.
+        journal: The size of its WAL in bytes. A checkpoint starts whenever half as much has been committed.
 
     Attributes:
-        sound: the first segment that may not be on the disk as a whole.
+        first_unsynced: The number of the first segment that may not be completely on disk.
     """
 
     _path: Path
     _journal: int = JOURNAL_BYTES
     sound: int = 0
     is_possible: bool = True
-    """Whether the file can be opened twice; where processes can share no memory it can't."""
+    """Whether a second connection can open the index. That requires a file system with shared memory."""
     _needs_rewrite: bool = False
-    """Whether a sync has failed, so that the segments from `sound` on must be written again."""
+    """Whether a sync has failed, so that the segments from `first_unsynced` on must be written again."""
     _written: int = 0
-    """Bytes since the last one began, or so."""
+    """Estimated bytes committed since the last checkpoint started."""
     _thread: threading.Thread | None = None
     _error: OSError | sqlite3.Error | None = None
     _lock: threading.Lock = attrs.field(factory=threading.Lock)
@@ -101,18 +101,18 @@ class Checkpoints:
             self._needs_rewrite = False
 
     def committed(self, size: int, synchronous: str) -> None:
-        """So many bytes were written, which the disk may not have yet."""
+        """Record that `size` bytes were written but not synced, and start a checkpoint if one is due."""
         self._written += size
         if self._written < self._journal // 2 or not self.is_possible:
             return
         if self._thread is None or not self._thread.is_alive():
             thread = threading.Thread(target=self._move, args=(synchronous,), name="p2p checkpoint", daemon=True)
-            # Where the system has no thread left, one of the next commits begins it. This one has succeeded.
+            # If no thread can be started, a later commit tries again. This commit has succeeded in any case.
             with contextlib.suppress(RuntimeError, MemoryError):
                 thread.start()
                 self._thread, self._written = thread, 0
         elif self._written >= _MOST * self._journal:
-            # The disk can't keep up: wait for it. The next commit moves the rest.
+            # Backpressure: the disk cannot keep up, so wait for it. The next commit checkpoints the rest.
             self.end()
 
     def _move(self, synchronous: str) -> None:
@@ -148,7 +148,7 @@ class Checkpoints:
         return size
 
     def _sync_segments(self) -> None:
-        """Sync the segments, and advance `sound` if that succeeds. Recovery after a power failure checks the rest."""
+        """Sync the segments, and advance `first_unsynced` on success. Power failure recovery verifies the rest."""
         # `_sync_file` records write errors. Any other error, such as EMFILE, only postpones the work.
         with contextlib.suppress(OSError):
             found = {number: path for number, path in segments_of(self._path).items() if number >= self.sound}
@@ -162,7 +162,7 @@ class Checkpoints:
     def sync_index(self) -> bool:
         """Sync all committed transactions of the index, and return whether that succeeded."""
         try:
-            # What the file itself lacks is there. SQLite has no locks on it, which would end when it is closed here.
+            # The WAL has all that the index file lacks. SQLite holds no locks on it, so closing it here releases none.
             self._sync_file(self._path.with_name(self._path.name + "-wal"))
         except OSError:
             return False
@@ -180,7 +180,7 @@ class Checkpoints:
             os.close(file)
 
     def end(self) -> None:
-        """Wait until the one that runs is done: the file is to be let go."""
+        """Wait for the running checkpoint to finish, as is necessary before the index is closed."""
         if self._thread is not None:
             self._thread.join()
             self._thread = None

@@ -1,4 +1,4 @@
-"""Removes segments of which the log holds nothing any more, or little."""
+"""Compaction: removes the segments that contain little or no live data."""
 
 from __future__ import annotations
 
@@ -10,17 +10,17 @@ from twisted_p2p.store.log.records import is_whole
 from twisted_p2p.store.log.segments import Segments, number_at
 
 SPARE = 4
-"""Files of the usual size that there may be, whatever is held of them."""
+"""The number of segments' worth of dead data that is always tolerated."""
 _MOVED = 1_048_576
-"""Bytes of lines that one turn moves, or so."""
+"""Approximate bytes of lines that one turn moves."""
 
 
 Dropped = tuple[int, int | None, int | None]
-"""An entry that is dropped: its number, the place of its line in the segments, if it is there, and its length."""
+"""An entry to drop: its number, the location of its line if that is in a segment, and the line's length."""
 
 
 def drop(database: sqlite3.Connection, entries: Sequence[Dropped]) -> None:
-    """Drop entries, and note that their files hold less."""
+    """Delete entries, and reduce the live byte counts of their segments."""
     database.executemany("DELETE FROM entries WHERE number = ?", [(number,) for number, _, _ in entries])
     sizes = dict[int, int]()
     for _, place, length in entries:
@@ -32,7 +32,7 @@ def drop(database: sqlite3.Connection, entries: Sequence[Dropped]) -> None:
 
 
 def list_files(database: sqlite3.Connection, numbers: Iterable[int]) -> None:
-    """Tell an index that was mended how much it holds of these files."""
+    """Rebuild the `segments` table of a repaired index, with the live bytes of each of these segments."""
     database.execute("DELETE FROM segments")
     database.execute(
         "INSERT INTO segments SELECT place >> 32, min(number), sum(length) FROM entries"
@@ -46,12 +46,12 @@ def list_files(database: sqlite3.Connection, numbers: Iterable[int]) -> None:
 
 
 def empty_ones(database: sqlite3.Connection, current: int) -> list[int]:
-    """Files before the current one of which nothing is held. The index forgets them, and they can be removed."""
+    """Remove the empty segments before `current` from the index, and return them so that their files can be deleted."""
     found = list[int]()
     for (number,) in database.execute(
         "SELECT number FROM segments WHERE held <= 0 AND number < ?", (current,)
     ).fetchall():
-        # To count is one thing, to remove messages another: nothing may be there.
+        # The `held` counter may be wrong, so look for entries before the file is deleted.
         first, end = _entries_of(database, number)
         wanted = "SELECT sum(length) FROM entries WHERE number >= ? AND number < ? AND place IS NOT NULL"
         (held,) = database.execute(wanted, (first, end)).fetchone()
@@ -64,22 +64,24 @@ def empty_ones(database: sqlite3.Connection, current: int) -> list[int]:
 
 
 def _entries_of(database: sqlite3.Connection, number: int) -> tuple[int, int]:
-    """The first entry whose line may be in a file, and the one behind the last. Another one is written by now."""
+    """Return the half-open range of entry numbers that a segment may contain. A later segment must exist."""
     (first,) = database.execute("SELECT first FROM segments WHERE number = ?", (number,)).fetchone()
     (end,) = database.execute("SELECT min(first) FROM segments WHERE number > ?", (number,)).fetchone()
     return first, end
 
 
 def make_room(database: sqlite3.Connection, files: Segments, file_bytes: int) -> bool:
-    """If the files take more than twice what is held of them, move some lines of the emptiest one into the index.
+    """If the segments take more than twice their live bytes, move some lines of the sparsest one into the index.
 
-    In such a file a few lines are held among many that were dropped: those of others, where one origin has flooded the
-    log, and the newest of streams that rest. Files that were written with a higher limit are larger than others.
+    A sparse segment has a few live lines among many dropped ones: the lines of other origins after one origin has
+    flooded the log, and the newest lines of idle streams. Segments that were written under a higher retention limit are
+    larger than the rest.
 
     Args:
-        file_bytes: from which on a file is not appended to.
+        file_bytes: The size at which a segment is full.
+
     Returns:
-        Whether one was found.
+        Whether a segment needed compaction.
     """
     found = database.execute("SELECT number, held FROM segments WHERE number < ?", (files.number,)).fetchall()
     sizes = {number: files.size_of(number) for number, _ in found}
@@ -103,7 +105,7 @@ def make_room(database: sqlite3.Connection, files: Segments, file_bytes: int) ->
     lines = files.read([(place, length) for _, place, length, _ in moved])
     for row, line in zip(moved, lines, strict=True):
         if not is_whole(line, row[3]):
-            raise sqlite3.DatabaseError("malformed: a line is not what was kept")
+            raise sqlite3.DatabaseError("malformed: a line has a wrong checksum")
         database.execute("UPDATE entries SET line = ?, place = NULL, length = NULL WHERE number = ?", (line, row[0]))
     database.execute(
         "UPDATE segments SET first = ?, held = CASE WHEN ? THEN 0 ELSE held - ? END WHERE number = ?",

@@ -1,4 +1,4 @@
-"""The SQLite file of a log, its index: how it is opened, what it contains, and what its errors mean."""
+"""The SQLite index of a log: its schema, its connection settings, and the translation of its errors."""
 
 from __future__ import annotations
 
@@ -16,17 +16,21 @@ from twisted_p2p.errors import LogDamaged, LogError
 from twisted_p2p.system import disk
 
 BUSY_TIMEOUT = 1.0
-"""For another program to let go of the file, in seconds. It holds up the reactor."""
+"""Seconds to wait for another program to release the file. The wait blocks the reactor."""
 CACHE_KIB = 2_048
-"""Of pages in memory. With eight times as many a commit or a read takes no less CPU: the system has them, too."""
+"""Size of SQLite's page cache. Eight times as much saves no CPU, because the operating system caches the pages too."""
 PAGE_BYTES = 8_192
-"""Of a new file. Bundles of 24 KB take a sixth less CPU than with SQLite's 4,096, small ones alone a tenth more."""
+"""Page size of a new file. Compared with SQLite's 4,096, 24 KB bundles take a sixth less CPU, and single small bundles
+a tenth more.
+"""
 JOURNAL_BYTES = 16_384_000
-"""The size of the write-ahead log from which on a commit moves its pages into the file, and waits for the disk. If the
-write-ahead log had to grow beyond this size, it is cut back to it."""
+"""The size of the write-ahead log (WAL) at which a commit checkpoints it and waits for fsync. A WAL that had to grow
+beyond this size is truncated to it.
+"""
 JOURNAL_LEAST, JOURNAL_PART = 2_048_000, 8
-"""A log that keeps little has a smaller write-ahead log: so many bytes at least, and else this part of what is kept.
-With less, many single turns would fill it."""
+"""A log with a small retention limit has a smaller WAL: the limit divided by JOURNAL_DIVISOR, but at least
+MIN_JOURNAL_BYTES. Many individual turns would fill a smaller WAL.
+"""
 
 _FIRST = """
 CREATE TABLE entries (
@@ -69,33 +73,36 @@ ALTER TABLE state ADD COLUMN turn INTEGER NOT NULL DEFAULT 0;
 ALTER TABLE state ADD COLUMN taken INTEGER NOT NULL DEFAULT 0;
 ALTER TABLE state ADD COLUMN sound INTEGER NOT NULL DEFAULT 0;
 """
-"""Lines are in the segments, and here is where: `place` and `length`. Those of older versions stay in `line`.
-`segments` has the first entry of each file, and about how many bytes of it are held; `state` how far the index has
-taken over the segments, and which is the first file that may not be on the disk."""
+"""Lines are stored in the segments, at `place` and with `length`. Lines from older versions stay in `line`.
+
+The `segments` table has the first entry of each segment and its approximate live bytes. `state` records how far the
+segments are indexed (`turn`, `taken`), and the first segment that may not be synced (`sound`).
+"""
 
 STEPS = (_FIRST, _LOSS_IS_TOLD, _SHARES, _SUMS, _FORGOTTEN, _SEGMENTS)
-"""Step n makes version n + 1 of version n; a new file takes them all."""
+"""Step n migrates version n to version n + 1. A new file runs all steps."""
 
-_DAMAGED = "The log {path} is damaged: move it and the files {name}-* beside it away, and a new one is begun."
+_DAMAGED = "The log {path} is damaged. Move it and the files {name}-* next to it elsewhere to start with an empty log."
 _DAMAGE = "malformed", "decode to UTF-8", "too big", "no such column", "no such table"
-"""What SQLite says of a file in which not everything is as it was written, its description of the tables included."""
+"""Fragments of SQLite's error messages for a corrupt file, including a corrupt schema."""
 _ADVICE = (
-    ("disk is full", "The disk is full: make room for the log {path}, or restart with a lower --retention."),
-    ("readonly database", "The log {path} is read-only: let this program write it, and the folder that it is in."),
-    ("is locked", "Another program holds the log {path}: end that program."),
+    ("disk is full", "The disk is full. Free some space for the log {path}, or restart with a lower --retention."),
+    ("readonly database", "The log {path} is read-only. Give this program write access to the file and its folder."),
+    ("is locked", "Another program has locked the log {path}. Stop that program."),
     *((words, _DAMAGED) for words in _DAMAGE),
     (
         "not a database",
-        "The log {path} is damaged or no log: move it and the files {name}-* beside it away, and a new one is begun.",
+        "The log {path} is damaged or is not a log. Move it and the files {name}-* next to it elsewhere to start "
+        "with an empty log.",
     ),
-    ("disk I/O error", "The log {path} can't be read or written: check the disk that it is on."),
+    ("disk I/O error", "Cannot read or write the log {path}. Check its disk."),
     (
         "unable to open",
-        "The log {path} can't be opened: see that its folder is there, and that this program may use it.",
+        "Cannot open the log {path}. Check that its folder exists and that this program has access to it.",
     ),
 )
 _NO_SHARED_MEMORY = ("unable to open", "disk I/O error", "locking protocol", "readonly database")
-"""What SQLite may say where that is the reason."""
+"""Fragments of the errors that SQLite may report on a file system without shared memory."""
 _WORDS = {
     errno.ENOSPC: "disk is full",
     errno.EDQUOT: "disk is full",
@@ -107,18 +114,18 @@ _WORDS = {
     errno.EIO: "disk I/O error",
     errno.EFBIG: "disk I/O error",
 }
-"""SQLite's words for what the operating system says by number."""
+"""SQLite's error message for each errno, so that both kinds of error get the same advice."""
 
 
 def is_damage(error: Exception) -> bool:
-    """Whether what was read can't be what was written; else the disk, or another program, is in the way."""
+    """Return whether `error` indicates corrupt data, as opposed to a disk failure or another program's lock."""
     return not isinstance(error, OSError) and (
         not isinstance(error, sqlite3.Error) or any(words in str(error) for words in _DAMAGE)
     )
 
 
 def is_disk_full(error: LogError) -> bool:
-    """Whether a lack of space can be the cause. SQLite reports some such failures as I/O errors."""
+    """Return whether a lack of space can be the cause. SQLite reports some such failures as I/O errors."""
     cause = error.__cause__
     if isinstance(cause, OSError):
         return cause.errno in (errno.ENOSPC, errno.EDQUOT)
@@ -126,17 +133,17 @@ def is_disk_full(error: LogError) -> bool:
 
 
 def is_lost(error: LogError) -> bool:
-    """Whether the index can't be used any more, as SQLite says."""
+    """Return whether `error` means that the index is unusable."""
     return isinstance(error, LogDamaged) or "not a database" in str(error.__cause__)
 
 
 @contextlib.contextmanager
 def ours(path: Path) -> Iterator[None]:
-    """Make a LogError of what the database or the operating system complains of; of damage a LogDamaged."""
+    """Convert database and operating system errors to LogError, or to LogDamaged if they indicate corruption."""
     try:
         yield
     except (sqlite3.Error, OSError) as error:
-        text = f"The log {{path}} fails ({error}): check the disk that it is on."
+        text = f"Cannot use the log {{path}} ({error}). Check its disk."
         said = _WORDS.get(error.errno or 0, "") if isinstance(error, OSError) else str(error)
         for words, advice in _ADVICE:
             if words in said:
@@ -145,20 +152,20 @@ def ours(path: Path) -> Iterator[None]:
         kind = LogDamaged if is_damage(error) else LogError
         raise kind(text.replace("{path}", str(path)).replace("{name}", path.name)) from error
     except (TypeError, ValueError, IndexError, OverflowError, msgspec.MsgspecError) as error:
-        # SQLite holds columns to no type: what is damaged may come out as a value of another one.
+        # SQLite does not enforce column types, so a damaged value may be read as another type.
         raise LogDamaged(_DAMAGED.replace("{path}", str(path)).replace("{name}", path.name)) from error
 
 
 def journal_bytes(kept: int) -> int:
-    """The size of the write-ahead log for a log that keeps so many bytes of lines at most."""
+    """Return the WAL size for a log that retains at most `retention_bytes` of lines."""
     return max(JOURNAL_LEAST, min(JOURNAL_BYTES, kept // JOURNAL_PART))
 
 
 def connect(path: Path, journal: int = JOURNAL_BYTES) -> sqlite3.Connection:
-    """Open the file, or make it, and bring it to the present version. What it returns commits nothing by itself.
+    """Open or create the index, and migrate it. The caller manages transactions explicitly.
 
     Args:
-        journal: the size of the write-ahead log, in bytes.
+        journal: The size of the WAL in bytes.
     """
     _make_private(path)
     try:
@@ -166,30 +173,30 @@ def connect(path: Path, journal: int = JOURNAL_BYTES) -> sqlite3.Connection:
     except sqlite3.OperationalError as error:
         if not any(words in str(error) for words in _NO_SHARED_MEMORY):
             raise
-    # Some disks have no memory that processes share, as those of other machines. SQLite says "wal" there all the same,
-    # and fails when the write-ahead log is first used. A process that has the file to itself needs none.
+    # Some file systems, such as network file systems, do not support shared memory. SQLite still reports "wal" there,
+    # and fails at the first use of the WAL. Exclusive locking needs no shared memory.
     return _connect(path, "EXCLUSIVE", journal)
 
 
 def _connect(path: Path, locking: str, journal: int) -> sqlite3.Connection:
     database = sqlite3.connect(path, timeout=BUSY_TIMEOUT, isolation_level=None)
     try:
-        # It counts only if it is said before the file is looked at.
+        # The locking mode only takes effect if it is set before the file is first read.
         database.execute(f"PRAGMA locking_mode = {locking}")
         database.execute(f"PRAGMA page_size = {PAGE_BYTES}")
         migrate(database, path)
         if database.execute("PRAGMA journal_mode = WAL").fetchone()[0] != "wal":
-            raise LogError(f"The log {path} is on a disk that can't be used: give a data directory on a local one.")
+            raise LogError(f"The log {path} is on an unsupported file system. Choose a data directory on a local disk.")
         database.execute("BEGIN IMMEDIATE")
         database.execute("ROLLBACK")
-        # Whatever the log runs with, opening and closing it are lasting: they say whether anything can be missing.
+        # Opening and closing are always fsynced, because they record whether data can be missing.
         wait_for_disk(database, "FULL")
         database.execute("PRAGMA checkpoint_fullfsync = ON")
         database.execute(f"PRAGMA cache_size = -{CACHE_KIB}")
-        # A statement that could be undone alone is noted in a temporary file: a container may have no place for one.
+        # Statement journals would otherwise be temporary files, for which a container may have no writable folder.
         database.execute("PRAGMA temp_store = MEMORY")
         page = database.execute("PRAGMA page_size").fetchone()[0]
-        # Where the file can be opened only once, no thread moves the pages before that.
+        # With exclusive locking there is no background thread to checkpoint earlier.
         by_itself = journal // 2 if locking == "EXCLUSIVE" else journal
         database.execute(f"PRAGMA wal_autocheckpoint = {by_itself // page}")
         database.execute(f"PRAGMA journal_size_limit = {journal}")
@@ -200,49 +207,49 @@ def _connect(path: Path, locking: str, journal: int) -> sqlite3.Connection:
 
 
 def is_exclusive(database: sqlite3.Connection) -> bool:
-    """Whether nobody else can open the file meanwhile."""
+    """Return whether this connection has exclusive access to the file."""
     return bool(database.execute("PRAGMA locking_mode").fetchone()[0] == "exclusive")
 
 
 def wait_for_disk(database: sqlite3.Connection, synchronous: str) -> None:
-    """Have commits wait for the disk, or not. On macOS only `fullfsync` has the disk empty its own cache."""
+    """Set when commits fsync. On macOS, only `fullfsync` makes the disk flush its own cache."""
     database.execute(f"PRAGMA synchronous = {synchronous}")
     database.execute(f"PRAGMA fullfsync = {'ON' if synchronous == 'FULL' else 'OFF'}")
 
 
 def migrate(database: sqlite3.Connection, path: Path, steps: tuple[str, ...] = STEPS) -> None:
-    """Take the steps that the file has not taken yet, each as a whole."""
+    """Apply the outstanding migrations, each in its own transaction."""
     version = database.execute("PRAGMA user_version").fetchone()[0]
     if version > len(steps):
         raise LogError(
-            f"The log {path} was written by a newer version of this program (format {version}, we know {len(steps)}):"
-            " use that version, or another data directory."
+            f"The log {path} was written by a newer version of this program (format {version}; this version supports "
+            f"{len(steps)}). Use that version, or another data directory."
         )
     for number in range(version, len(steps)):
         database.executescript(f"BEGIN IMMEDIATE; {steps[number]} PRAGMA user_version = {number + 1}; COMMIT;")
 
 
 def _make_private(path: Path) -> None:
-    """See that nobody else can read the file; those beside it get the same mode."""
+    """Create the file if necessary, and make it private. SQLite gives its auxiliary files the same mode."""
     try:
         file = disk.open_file(path, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o600)
     except FileExistsError:
-        # SQLite would only say that it can't be opened.
+        # SQLite would only report that it cannot open the file.
         if not os.access(path, os.W_OK):
-            raise OSError(errno.EROFS, "may not be written") from None
+            raise OSError(errno.EROFS, "not writable") from None
         if path.stat().st_mode & 0o077:
-            # On a volume that was restored it may be another user's, who lets our group write it.
+            # On a restored volume the file may belong to another user, and be writable through our group.
             with contextlib.suppress(PermissionError):
                 path.chmod(0o600)
     else:
-        # The umask may have taken away even what the owner needs.
+        # The umask may have removed even the owner's permissions.
         disk.set_mode(file, 0o600)
         os.close(file)
 
 
 def state(database: sqlite3.Connection, columns: str) -> tuple[Any, ...]:
-    """What the log has noted of itself."""
+    """Return columns of the single row in the `state` table."""
     found: tuple[Any, ...] | None = database.execute(f"SELECT {columns} FROM state").fetchone()
     if found is None:
-        raise sqlite3.DatabaseError("malformed: the table of its state is empty")
+        raise sqlite3.DatabaseError("malformed: the state table is empty")
     return found

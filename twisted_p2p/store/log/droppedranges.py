@@ -1,4 +1,4 @@
-"""Stores in the log's file what the log has dropped while it keeps older entries (`store.log.runs`)."""
+"""Persists the ranges of entries that were dropped while older entries remain (see `store.log.runs`)."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from twisted_p2p.core.interfaces import Stream
 from twisted_p2p.store.log.runs import NOBODY, Run
 
 _NOBODY = 0
-"""The id that no stream has."""
+"""The stream id of a range that belongs to no single stream."""
 
 
 def add(
@@ -18,7 +18,7 @@ def add(
     id_of: Callable[[Stream], int],
     name_of: Callable[[int], Stream],
 ) -> None:
-    """These entries were dropped; of each its number, stream and seq, in the order of their numbers."""
+    """Record dropped entries, given as (number, stream, seq) in ascending order, and merge adjacent ranges."""
     runs = list[Run]()
     for number, stream, seq in taken:
         run = Run(number, number, stream, seq)
@@ -41,7 +41,7 @@ def add(
 
 
 def pass_front(database: sqlite3.Connection, first: int) -> int:
-    """Forget those before the first entry there is, and one that begins with it; which one is the first, then."""
+    """Delete the ranges before entry `first`, and any range that starts at it. Return the new first entry number."""
     database.execute("DELETE FROM runs WHERE last < ?", (first,))
     found = database.execute("SELECT first, last FROM runs ORDER BY last LIMIT 1").fetchone()
     if found is None or found[0] > first:
@@ -52,10 +52,10 @@ def pass_front(database: sqlite3.Connection, first: int) -> int:
 
 
 def is_any(database: sqlite3.Connection) -> bool:
-    """Whether there are any."""
+    """Return whether any dropped range is stored."""
     return database.execute("SELECT 1 FROM runs LIMIT 1").fetchone() is not None
 
 
 def forget(database: sqlite3.Connection, stream: int) -> None:
-    """The stream with this id has no name any more."""
+    """Detach the ranges of a forgotten stream from its id."""
     database.execute("UPDATE runs SET stream = ?, seq = first WHERE stream = ?", (_NOBODY, stream))

@@ -1,4 +1,4 @@
-"""What a log in a file drops by age, number and bytes, some of it in each turn."""
+"""Retention for the durable log: drops entries by age, count and size, in bounded steps."""
 
 from __future__ import annotations
 
@@ -19,29 +19,29 @@ from twisted_p2p.store.log.shares import Part
 from twisted_p2p.store.log.streamlog import ROOM
 
 _Bundle = tuple[int, Stream, int, int, int | None]
-"""Its number, stream, seq and length, and its place in the segments."""
+"""A bundle's entry number, stream, seq, length, and location in the segments."""
 _Open = Callable[[], contextlib.AbstractContextManager[sqlite3.Connection]]
 
 
 @attrs.define
 class _Slice:
-    """What one turn may still drop: so many entries, and bytes until no more than `least` are held."""
+    """Limits what one turn drops: at most `entries` entries, and only while the log is larger than `min_size`."""
 
     least: int
     entries: int = SLICE
 
     def is_used_up(self, size: int) -> bool:
-        """Take one entry from it; whether there is none, or only `size` bytes are held."""
+        """Charge one entry, and return whether the budget is exhausted for a log of `size` bytes."""
         self.entries -= 1
         return self.entries < 0 or size <= self.least
 
 
 @attrs.define(eq=False, repr=False)
 class Expiry:
-    """Retention. First what is too old goes, then what those have who take more than their share, then the oldest.
+    """Applies the retention limits to the index.
 
     Args:
-        reading, writing: open the database for one operation.
+        reading, writing: Open the database for one operation.
     """
 
     _holdings: Holdings
@@ -49,12 +49,12 @@ class Expiry:
     _reading: _Open
     _writing: _Open
     has_runs: bool = True
-    """Whether there may be any of `taken`."""
+    """Whether the `runs` table may have rows."""
 
     def expire(self, config: Config, now: float) -> bool:
-        """Drop what retention no longer keeps, but so many at a time only.
+        """Drop a bounded number of entries that exceed the retention limits, and return whether more remain.
 
-        First what is too old, then of those who have more than their share, then the oldest arrivals of all.
+        Entries past the age limit go first, then those of origins that exceed their share, then the oldest of all.
         """
         if self._forgotten.ids and not self.is_full(config):
             with self._writing() as database:
@@ -79,7 +79,7 @@ class Expiry:
         return is_more or (self.is_full(config) and self._expire_spared(config))
 
     def _expire_oldest(self, portion: _Slice, is_due: Callable[[float], bool]) -> bool:
-        """Drop the oldest arrivals as long as they are due; whether some are that this turn may not drop."""
+        """Drop the oldest entries while `is_due` holds. Return whether the budget ran out first."""
         dropped = list[Dropped]()
         is_more = False
         with self._reading() as database:
@@ -103,7 +103,7 @@ class Expiry:
         return is_more
 
     def _expire_shares(self, config: Config, portion: _Slice, payers: list[Part], count: int, size: int) -> bool:
-        """Drop the eldest bundles of those who have more than their share; as `_expire_oldest`."""
+        """Drop the oldest bundles of origins that exceed their share. Return whether the budget ran out first."""
         totals = self._holdings.totals
         dropped, entries = list[Dropped](), list[tuple[int, Stream, int]]()
         is_more = False
@@ -129,13 +129,13 @@ class Expiry:
         return is_more
 
     def _pass_runs(self) -> None:
-        """What was taken before the first entry that is left is gone like all before it."""
+        """Advance the log's first entry number past the dropped ranges at its front."""
         with self._writing() as database:
             self._holdings.totals.first = droppedranges.pass_front(database, self._holdings.totals.first)
             self.has_runs = droppedranges.is_any(database)
 
     def _eldest(self, database: sqlite3.Connection, streams: Iterable[Stream]) -> Generator[_Bundle, None, None]:
-        """The bundles of some streams, in the order of their arrival."""
+        """Yield the bundles of `streams` in order of arrival."""
         wanted = (
             "SELECT number, seq, coalesce(length, length(line)), place FROM entries"
             " WHERE stream = ? AND last = 0 ORDER BY seq"
@@ -149,7 +149,7 @@ class Expiry:
             yield from heapq.merge(*found)
 
     def _pass(self, stream: Stream, number: int, seq: int, length: int | None) -> bool:
-        """Whether an entry goes, since it is not the newest bundle of its stream. The stream then begins after it."""
+        """Account for dropping an entry, and return True. Return False for a stream's newest bundle, which is spared."""
         held = self._holdings.streams[stream]
         if held.floor and held.newest == number:
             return False
@@ -166,7 +166,7 @@ class Expiry:
                 drop(database, entries)
 
     def _expire_spared(self, config: Config) -> bool:
-        """Drop what age has spared, too."""
+        """Drop the newest bundles that were spared earlier. Return whether more must be dropped."""
         with self._writing() as database:
             wanted = (
                 "SELECT number, stream, coalesce(length, length(line)), place FROM entries"
@@ -191,6 +191,6 @@ class Expiry:
 
 
 def _named(rows: Iterable[tuple[int, int, int, int | None]], stream: Stream) -> Iterator[_Bundle]:
-    """Rows of the index, with the stream of which they are."""
+    """Add the stream to each row of the index."""
     for number, seq, length, place in rows:
         yield number, stream, seq, length, place

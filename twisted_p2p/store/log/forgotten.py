@@ -1,4 +1,4 @@
-"""Drops the entries of forgotten streams a part at a time: a stream may have had hundreds of thousands of them."""
+"""Deletes the entries of forgotten streams incrementally, because a stream may have hundreds of thousands."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from twisted_p2p.store.log import droppedranges
 from twisted_p2p.store.log.compaction import Dropped, drop
 
 SLICE = 2_000
-"""Entries that one turn drops at most."""
+"""Maximum number of entries that one turn drops."""
 SLICE_BYTES = 1_048_576
-"""Of what it drops; to drop a big bundle takes longer."""
+"""Maximum bytes that one turn drops. Large bundles take longer to drop."""
 
 
 def forget(database: sqlite3.Connection, id: int) -> None:
-    """Note in the index that the stream with this id is forgotten."""
+    """Mark the stream with this id as forgotten in the index."""
     droppedranges.forget(database, id)
     database.execute("DELETE FROM streams WHERE id = ?", (id,))
     database.execute("INSERT OR IGNORE INTO forgotten VALUES (?)", (id,))
@@ -24,25 +24,25 @@ def forget(database: sqlite3.Connection, id: int) -> None:
 
 @attrs.define(eq=False, repr=False)
 class Forgotten:
-    """The ids of forgotten streams that still have entries in the file. Nobody is told of those entries."""
+    """The ids of forgotten streams that still have entries in the index. Readers never see those entries."""
 
     ids: set[int] = attrs.field(factory=set)
     has_changed: bool = False
     """Whether this turn has changed anything."""
 
     def load(self, database: sqlite3.Connection) -> None:
-        """Read which there are, when the log is opened, or a turn is undone."""
+        """Read the ids from the index, when the log is opened or a turn is rolled back."""
         self.ids = {id for (id,) in database.execute("SELECT id FROM forgotten")}
         self.has_changed = False
 
     def add(self, database: sqlite3.Connection, id: int) -> None:
-        """A stream is forgotten."""
+        """Mark a stream as forgotten."""
         forget(database, id)
         self.ids.add(id)
         self.has_changed = True
 
     def expire(self, database: sqlite3.Connection) -> bool:
-        """Drop some of their entries; whether there are more."""
+        """Drop a bounded number of entries of forgotten streams, and return whether more remain."""
         self.has_changed = True
         dropped, size = list[Dropped](), 0
         for id in sorted(self.ids):

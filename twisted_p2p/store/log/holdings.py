@@ -1,4 +1,4 @@
-"""An overview of the log in memory: what it has of each stream, and in total, now and before this turn."""
+"""An in-memory summary of the log, per stream and in total, with rollback of the current turn."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ from twisted_p2p.core.interfaces import Stream
 from twisted_p2p.store.log.shares import Part, Shares
 
 StreamRow = tuple[str, int, int, int | None, int, int, int, int, int]
-"""Origin and epoch of a stream, and `Held` from `id` on."""
+"""A stream's origin and epoch, followed by the fields of `StreamSummary` from `id` on."""
 
 
 @attrs.define(eq=False, repr=False)
 class Held:
-    """What is held of one stream: all from `floor` up to before `next`, and perhaps more before that, with holes.
+    """What the log holds of one stream: every seq in `range(floor, next)`, and possibly earlier ones with holes.
 
-    `floor` is 0 where nothing is held.
+    `floor` is 0 if the log holds no bundle of the stream.
     """
 
     part: Part
@@ -27,31 +27,30 @@ class Held:
     floor: int = 0
     next: int = 0
     newest: int = 0
-    """The number of the newest bundle."""
+    """The entry number of the newest bundle."""
     count: int = 0
     size: int = 0
-    """Bundles and bytes in the file, with what is before a hole."""
+    """The number and total bytes of the stored bundles, including those before a hole."""
 
     @property
     def has_more(self) -> bool:
-        """Whether there is something before `floor`."""
+        """Whether the log holds bundles before `floor`."""
         return self.count > self.next - self.floor
 
     def row(self, stream: Stream) -> StreamRow:
-        """All of it, with the stream's name."""
+        """Return the summary as a row of the `streams` table."""
         return (
             *(stream[0], stream[1], self.id, self.position),
             *(self.floor, self.next, self.newest, self.count, self.size),
         )
 
     def copy(self) -> Held:
-        """As it is now."""
         return Held(self.part, self.id, self.position, self.floor, self.next, self.newest, self.count, self.size)
 
 
 @attrs.define
 class Totals:
-    """Totals of the whole log; `last` and `first` as IMessageLog has them."""
+    """Totals of the whole log. `last` and `first` are as in IMessageLog."""
 
     last: int = 0
     first: int = 1
@@ -59,13 +58,12 @@ class Totals:
     size: int = 0
 
     def copy(self) -> Totals:
-        """As they are now."""
         return Totals(self.last, self.first, self.count, self.size)
 
 
 @attrs.define(eq=False, repr=False)
 class Holdings:
-    """What is held of all streams. What a turn changes can be undone until it has ended."""
+    """The summaries of all streams. A turn's changes can be undone until it ends."""
 
     totals: Totals = attrs.field(factory=Totals)
     streams: dict[Stream, Held] = attrs.field(factory=dict)
@@ -74,18 +72,19 @@ class Holdings:
     _next_id: int = 1
     _committed: Totals = attrs.field(factory=Totals)
     _before: dict[Stream, Held | None] = attrs.field(factory=dict)
-    """The streams that this turn has touched, as they were."""
+    """The previous state of each stream that this turn has modified."""
 
     def restore(self, totals: Totals, streams: Iterable[StreamRow], used: Iterable[int] = ()) -> None:
-        """Begin with what is in the file; `used`: other ids that are no stream's."""
+        """Load the state that was read from the index. `used` lists further stream ids that must not be reused."""
         self.totals, self._committed = totals, totals.copy()
         for origin, epoch, *held in streams:
             stream = (origin, epoch)
-            self._put(stream, Held(self.shares.enter(stream), *held))  # type: ignore[arg-type]  # position alone may be None
+            # Only position may be None
+            self._put(stream, Held(self.shares.enter(stream), *held))  # type: ignore[arg-type]
         self._next_id = max([0, *self._names, *used]) + 1
 
     def clear(self) -> None:
-        """Forget all, but for the totals of the turns that have ended."""
+        """Discard everything except the committed totals."""
         self.totals = self._committed.copy()
         self.streams.clear()
         self.shares.clear()
@@ -93,15 +92,15 @@ class Holdings:
         self._before.clear()
 
     def reset(self) -> None:
-        """Forget all: the log is closed."""
+        """Discard everything, because the log is closed."""
         self.clear()
         self.totals, self._committed = Totals(), Totals()
 
     def name(self, id: int) -> Stream:
-        """The stream that has this id in the file."""
+        """Return the stream that has this id in the index."""
         found = self._names.get(id)
         if found is None:
-            raise sqlite3.DatabaseError("malformed: an entry is of no stream")
+            raise sqlite3.DatabaseError("malformed: an entry belongs to no stream")
         return found
 
     # --- turns
@@ -112,16 +111,16 @@ class Holdings:
         return bool(self._before) or self.totals != self._committed
 
     def touched(self) -> list[tuple[Stream, Held]]:
-        """The streams that this turn has touched and left."""
+        """Return the streams that this turn has modified and not removed."""
         return [(stream, self.streams[stream]) for stream in self._before if stream in self.streams]
 
     def end_turn(self) -> None:
-        """Keep what this turn has changed."""
+        """Accept the changes of this turn."""
         self._committed = self.totals.copy()
         self._before.clear()
 
     def undo_turn(self) -> None:
-        """Undo what this turn has changed."""
+        """Roll back the changes of this turn."""
         for stream, before in self._before.items():
             if stream in self.streams:
                 self.remove(stream)
@@ -131,10 +130,10 @@ class Holdings:
         self.totals = self._committed.copy()
         self._before.clear()
 
-    # --- what a turn changes
+    # --- changes within a turn
 
     def touch(self, stream: Stream) -> Held:
-        """What is held of a stream, to be changed in this turn."""
+        """Return a stream's summary for modification, and save its previous state for rollback."""
         held = self.streams.get(stream)
         if stream not in self._before:
             self._before[stream] = None if held is None else held.copy()
@@ -145,7 +144,7 @@ class Holdings:
         return held
 
     def take(self, held: Held, size: int) -> None:
-        """One bundle more of a stream, of so many bytes."""
+        """Count a new bundle of `size` bytes."""
         part, totals = held.part, self.totals
         held.count += 1
         held.size += size
@@ -157,7 +156,7 @@ class Holdings:
             self.shares.grew(part)
 
     def lose(self, held: Held, count: int, size: int) -> None:
-        """A stream has so many bundles, and bytes, less."""
+        """Subtract `count` bundles with a total of `size` bytes."""
         held.count -= count
         held.size -= size
         held.part.count -= count
@@ -166,7 +165,6 @@ class Holdings:
         self.totals.size -= size
 
     def remove(self, stream: Stream) -> None:
-        """Forget a stream."""
         held = self.streams.pop(stream)
         del self._names[held.id]
         held.part.count -= held.count
@@ -174,7 +172,7 @@ class Holdings:
         self.shares.leave(stream, held.part)
 
     def _put(self, stream: Stream, held: Held) -> None:
-        """This is what is held of a stream."""
+        """Insert a stream's summary, and add it to its origin's usage."""
         self.streams[stream] = held
         self._names[held.id] = stream
         held.part.count += held.count

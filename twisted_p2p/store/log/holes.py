@@ -1,4 +1,4 @@
-"""Tells holes in the entry numbers that the log has made itself from rows that the index has lost.
+"""Distinguishes intentional holes in the entry numbers from rows that the index has lost.
 
 The log leaves a hole when it withdraws bundles, forgets a stream, or skips numbers after a power failure. A lost write
 leaves one too, and SQLite does not notice: the page is valid, only outdated. The totals are stored on another page, so
@@ -16,7 +16,7 @@ import attrs
 _LOOKAHEAD = 20_000
 """Rows whose holes one successful check covers, so that a reader does not cause a check for each hole."""
 _MAX_VERIFIED = 50_000
-"""Holes that are remembered."""
+"""Maximum number of verified holes that are remembered."""
 _VISIBLE = "stream NOT IN (SELECT id FROM forgotten)"
 
 
@@ -28,11 +28,11 @@ def count_bundles(database: sqlite3.Connection) -> int:
 
 
 def find_holes(database: sqlite3.Connection, first: int, last: int, limit: int = -1) -> Iterator[tuple[int, int]]:
-    """Yield the ranges, as first and last number, that have neither entries nor a run.
+    """Yield the ranges, as first and last number, that have neither entries nor a dropped range.
 
     Args:
-        first, last: the numbers to search.
-        limit: stop after so many rows; -1 means no limit.
+        first, last: The numbers to search.
+        limit: The maximum number of rows to read; -1 means no limit.
     """
     wanted = (
         f"SELECT number, number FROM entries WHERE number >= ?1 AND {_VISIBLE}"
@@ -56,7 +56,7 @@ class HoleVerifier:
     """The first number of each harmless hole, by its last number."""
 
     def is_verified(self, first: int, last: int) -> bool:
-        """Whether these numbers are known to be unused."""
+        """Return whether these numbers are known to be unused."""
         return self._verified.get(last, last + 1) <= first
 
     def verify(self, database: sqlite3.Connection, hole: tuple[int, int], bundles: int) -> None:

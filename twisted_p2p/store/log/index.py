@@ -1,4 +1,4 @@
-"""What the index of a log has of streams, peers, values and totals, beside the entries."""
+"""Reads and writes the index's metadata tables: streams, peers, named values and totals."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _SOME = 32
 
 
 def read_totals(database: sqlite3.Connection) -> tuple[int, int, int, int]:
-    """As `Totals` has them. SQLite holds columns to no type, so this and all that is read here is checked."""
+    """Return the fields of `LogTotals`. SQLite does not enforce column types, so this module validates all reads."""
     return msgspec.convert(state(database, "last, first, count, size"), tuple[int, int, int, int])
 
 
@@ -24,36 +24,35 @@ _Natural = Annotated[int, msgspec.Meta(ge=0, lt=1 << 62)]
 
 
 def read_progress(database: sqlite3.Connection) -> tuple[int, int, int]:
-    """The last turn that the index has, the place behind it in the segments, and the first that may not be on disk."""
+    """Return the last indexed turn, the segment location after it, and the first segment that may not be synced."""
     return msgspec.convert(state(database, "turn, taken, sound"), tuple[_Natural, _Natural, _Natural])
 
 
 def read_streams(database: sqlite3.Connection) -> list[StreamRow]:
-    """All streams."""
     wanted = "SELECT origin, epoch, id, position, floor, next, newest, count, size FROM streams"
     return msgspec.convert(database.execute(wanted).fetchall(), list[StreamRow])
 
 
 def streams_match_totals(database: sqlite3.Connection) -> bool:
-    """Whether the streams add up to the totals. They do not if a write to one of their pages was lost."""
+    """Return whether the streams add up to the totals. They do not if a write to one of their pages was lost."""
     wanted = "SELECT coalesce(sum(count), 0), coalesce(sum(size), 0) FROM streams"
     return bool(database.execute(wanted).fetchone() == state(database, "count, size"))
 
 
 def read_values(database: sqlite3.Connection) -> dict[str, int]:
-    """All numbers, by name."""
+    """Return the named integer values."""
     return msgspec.convert(dict(database.execute("SELECT name, value FROM kept")), dict[str, int])
 
 
 def some_peers(database: sqlite3.Connection) -> dict[str, Peer | None]:
-    """Those peers of which something was heard last: through them all others are found again."""
+    """Return the most recently updated peers. They are enough to rediscover the rest of the network."""
     wanted = "SELECT peer, record, claim, since FROM peers ORDER BY since DESC LIMIT ?"
     rows = msgspec.convert(database.execute(wanted, (_SOME,)).fetchall(), list[tuple[str, bytes, bytes | None, float]])
     return {peer: (record, claim, since) for peer, record, claim, since in rows}
 
 
 def write_streams(database: sqlite3.Connection, streams: Iterable[StreamRow]) -> None:
-    """These are as they are now."""
+    """Insert or replace the rows of these streams."""
     database.executemany(
         "INSERT OR REPLACE INTO streams (origin, epoch, id, position, floor, next, newest, count, size)"
         " VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)",
@@ -62,7 +61,7 @@ def write_streams(database: sqlite3.Connection, streams: Iterable[StreamRow]) ->
 
 
 def write_peers(database: sqlite3.Connection, peers: Mapping[str, Peer | None]) -> None:
-    """What is known of peers; None: nothing any more."""
+    """Store peer records. None deletes a peer."""
     for peer, known in peers.items():
         if known is None:
             database.execute("DELETE FROM peers WHERE peer = ?", (peer,))
@@ -71,7 +70,7 @@ def write_peers(database: sqlite3.Connection, peers: Mapping[str, Peer | None]) 
 
 
 def write_values(database: sqlite3.Connection, values: Mapping[str, int | None]) -> None:
-    """Numbers by name; None: none any more."""
+    """Store named integer values. None deletes a value."""
     for name, value in values.items():
         if value is None:
             database.execute("DELETE FROM kept WHERE name = ?", (name,))
@@ -82,7 +81,7 @@ def write_values(database: sqlite3.Connection, values: Mapping[str, int | None])
 def write_state(
     database: sqlite3.Connection, totals: Sequence[int], turn: int, taken: int, sound: int, is_whole: bool = True
 ) -> None:
-    """The totals after a turn, and as `read_progress` has it; `is_whole` as `Saved` has it."""
+    """Store the totals after a turn, the values that `read_progress` returns, and `Saved.is_whole`."""
     database.execute(
         "UPDATE state SET last = ?, first = ?, count = ?, size = ?, turn = ?, taken = ?, sound = ?, whole = ?",
         (*totals, turn, taken, sound, is_whole),

@@ -1,4 +1,4 @@
-"""Finds entries in the file of a log without reading all of it."""
+"""Searches the index of a log without scanning all entries."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import sqlite3
 
 
 def first_since(database: sqlite3.Connection, oldest: float, first: int, last: int) -> int:
-    """The number, among `first` to `last`, of the first entry that arrived then or later; or one after them all."""
+    """Binary-search `first` to `last` for the first entry that arrived at or after `oldest`; `last + 1` if none did."""
     low, high = first, last + 1
     while low < high:
         middle = (low + high) // 2
@@ -20,9 +20,9 @@ def first_since(database: sqlite3.Connection, oldest: float, first: int, last: i
 
 
 def first_of_newest(database: sqlite3.Connection, count: int, total: int, first: int) -> int:
-    """The number of the first among the newest `count` bundles, of `total` from `first` on.
+    """Return the entry number of the first of the newest `count` bundles, out of `total` bundles from `first` on.
 
-    SQLite counts them, from the end that is nearer.
+    SQLite counts from the nearer end.
     """
     order, others = ("DESC", count - 1) if 2 * count < total else ("ASC", max(0, total - count))
     wanted = (
@@ -34,21 +34,23 @@ def first_of_newest(database: sqlite3.Connection, count: int, total: int, first:
 
 
 def first_seq(database: sqlite3.Connection, stream: int, seq: int) -> tuple[int, int] | None:
-    """The first bundle of a stream that is held, from `seq` on: its seq and its number."""
+    """Return the seq and entry number of a stream's first stored bundle at or after `seq`."""
     wanted = "SELECT seq, number FROM entries WHERE stream = ? AND seq >= ? AND last = 0 ORDER BY seq LIMIT 1"
     found: tuple[int, int] | None = database.execute(wanted, (stream, seq)).fetchone()
     return found
 
 
 def last_seq(database: sqlite3.Connection, stream: int) -> tuple[int, int] | None:
-    """The last bundle of a stream that is held: its seq and its number."""
+    """Return the seq and entry number of a stream's last stored bundle."""
     wanted = "SELECT seq, number FROM entries WHERE stream = ? AND last = 0 ORDER BY seq DESC LIMIT 1"
     found: tuple[int, int] | None = database.execute(wanted, (stream,)).fetchone()
     return found
 
 
 def lowest_seq(database: sqlite3.Connection, stream: int, seqs: range, first: int) -> int:
-    """The lowest of the seqs whose number is not below `first`. The last of them is held, and no lower than that."""
+    """Return the lowest of `seqs` whose entry number is at least `first`. The last of `seqs` must be stored and
+    qualify.
+    """
     low, high = seqs[0], seqs[-1]
     lowest = high
     while low < high:

@@ -1,4 +1,4 @@
-"""The newest long lines of a log in memory: a link that is one or two messages behind is served from here."""
+"""Caches the newest long lines of a log, to serve links that are only one or two messages behind."""
 
 from __future__ import annotations
 
@@ -7,21 +7,22 @@ import attrs
 from twisted_p2p.core.interfaces import Stream
 
 LONG = 8_192
-"""Bytes of a line that is kept here. To read it from the file takes as long as to send it; short ones are read many at
-a time, and by links that are hundreds of them behind."""
+"""Minimum bytes of a cached line. Reading such a line from disk takes as long as sending it. Shorter lines are read in
+bulk, by links that are hundreds of lines behind.
+"""
 MOST = 1_048_576
-"""Bytes of all of them: as much as a link may have waiting, and again as much."""
+"""The size of the cache: twice as much as a link may have queued."""
 
 
 @attrs.define(eq=False, repr=False)
 class Newest:
-    """Lines by stream and seq, as many as there is room for. It does not say which of them are still held."""
+    """A bounded FIFO cache of lines by stream and seq. It may contain lines that the log has already dropped."""
 
     _lines: dict[tuple[Stream, int], bytes] = attrs.field(factory=dict)
     _size: int = 0
 
     def add(self, stream: Stream, seq: int, line: bytes) -> None:
-        """A line was appended; it takes the place of one that was withdrawn."""
+        """Cache an appended line, replacing any withdrawn line with the same seq."""
         if self._lines:
             self._size -= len(self._lines.pop((stream, seq), b""))
         if len(line) < LONG:
@@ -32,7 +33,7 @@ class Newest:
             self._size -= len(self._lines.pop(next(iter(self._lines))))
 
     def read(self, stream: Stream, seq: int, end: int, max_bytes: int) -> list[bytes]:
-        """Lines from `seq` on, up to before `end`, at most `max_bytes` but for the first; none if one is not here."""
+        """Return lines of `range(seq, end)` up to `max_bytes`, but at least one. Return [] on any cache miss."""
         lines: list[bytes] = []
         for each in range(seq, end):
             line = self._lines.get((stream, each))
@@ -45,6 +46,6 @@ class Newest:
         return lines
 
     def clear(self) -> None:
-        """A turn is undone: what it had replaced is held again."""
+        """Empty the cache, because a rollback may have restored lines that the turn had replaced."""
         self._lines.clear()
         self._size = 0

@@ -1,4 +1,4 @@
-"""Brings the index and the segments of a log together when it is opened, and begins new segments."""
+"""Reconciles the index with the segments when a log is opened, and starts new segments."""
 
 from __future__ import annotations
 
@@ -26,12 +26,12 @@ _log = Logger(namespace="p2p")
 
 
 def begin_segment(database: sqlite3.Connection, segments: Segments, turn: int, is_part: bool, is_synced: bool) -> None:
-    """Begin the next file with all that a new index would need. Of the directory some peers are enough.
+    """Start the next segment with a snapshot from which the index can be rebuilt. A few recent peers are enough.
 
     Args:
-        turn: the last one that the index has, with the transaction that is open.
-        is_part: whether that turn counts only once the transaction is committed.
-        is_synced: wait until it is on the disk.
+        turn: The last turn in the index, including the open transaction.
+        is_part: Whether that turn counts only once the transaction is committed.
+        is_synced: Whether to fsync the segment.
     """
     segments.begin_next()
     totals, streams, values = read_totals(database), read_streams(database), read_values(database)
@@ -44,7 +44,7 @@ def begin_segment(database: sqlite3.Connection, segments: Segments, turn: int, i
 
 
 def _is_end_missing(database: sqlite3.Connection, segments: Segments) -> bool:
-    """Whether the newest segment is missing or truncated, so that it may have had turns that the index lacks."""
+    """Return whether the newest segment is missing or truncated, so that turns that the index lacks may be lost."""
     return not segments.reaches(read_progress(database)[1])
 
 
@@ -60,7 +60,7 @@ def check_index(database: sqlite3.Connection, segments: Segments) -> None:
 
 
 def first_open(database: sqlite3.Connection, segments: Segments, boot: str | None, is_synced: bool) -> int | None:
-    """Catch up at the start of a run, before `life.begin`. Arguments and result are those of `_catch_up`."""
+    """Catch up at the start of a run, before `cleanshutdown.mark_open`. See `_catch_up` for the result."""
     if (
         cleanshutdown.has_survived(database, boot)
         and not cleanshutdown.is_clean(database)
@@ -98,19 +98,20 @@ def _warn_end_lost(segments: Segments) -> None:
 
 
 def _catch_up(database: sqlite3.Connection, segments: Segments, has_survived: bool, is_synced: bool) -> int | None:
-    """Bring the index to where the segments are, and have them go on there.
+    """Replay the segments into the index, and position them for appending.
 
     Args:
-        has_survived: whether the machine is known to have been up since the last turn.
-        is_synced: wait until a new segment is on the disk.
+        has_survived: Whether all commits of the previous run are certain to have survived.
+        is_synced: Whether to fsync a new segment.
+
     Returns:
-        How many entries are lost by damage; None where there is none.
+        The number of entries lost to damage, or None if there is no damage.
     """
     turn, _, sound = read_progress(database)
     if turn == 0 and segments_of(segments.path):
-        # This index is a new one. The last turn in the segments may have been the last one, or not.
+        # The index is new, so it cannot show whether the segments end with the last committed turn.
         cleanshutdown.doubt(database)
-    # Entries of the index may point behind the end of a truncated segment, so nothing may be appended to it.
+    # Entries of the index may point beyond the end of a truncated segment, so nothing may be appended to it.
     is_truncated = _is_end_missing(database, segments)
     if not has_survived:
         mend_end(database, segments, sound)
@@ -124,7 +125,7 @@ def _catch_up(database: sqlite3.Connection, segments: Segments, has_survived: bo
 
 
 def _find_strays(database: sqlite3.Connection, segments: Segments) -> None:
-    """Tell the index of files that it has forgotten, and that were not removed after that: they are then."""
+    """Register segment files that the index has released but that were never deleted, so that compaction deletes them."""
     known = {number for (number,) in database.execute("SELECT number FROM segments")}
     found = segments_of(segments.path)
     if any(number < segments.number and number not in known for number in found):

@@ -1,4 +1,4 @@
-"""Reads back what a log holds: from its index and its segments, and from what the index does not know yet."""
+"""The read path of the durable log: combines the index, the segments, and unindexed and uncommitted entries."""
 
 from __future__ import annotations
 
@@ -21,23 +21,23 @@ from twisted_p2p.store.log.uncommitted import Said
 from twisted_p2p.store.log.unindexed import Late, Placed
 
 _PAGE = 10_000
-"""Entries that are read at once."""
+"""Maximum number of entries that are read from the index at once."""
 Open = Callable[[], contextlib.AbstractContextManager[sqlite3.Connection]]
 
 
 _Line = tuple[bytes | None, int | None, int | None, int | None]
-"""A line, or its place in the segments and its length; then its sum."""
+"""The line itself, or else its location in the segments and its length; then its checksum."""
 
 
 @attrs.define
 class _Lines:
-    """Lines that are to be read, up to so many bytes, but one at least."""
+    """Collects lines to read, up to a byte limit but at least one."""
 
     room: int
     lines: list[_Line] = attrs.field(factory=list)
 
     def add(self, line: _Line, has_others: bool) -> bool:
-        """One more; whether there was room for it, or nothing else."""
+        """Add a line if it fits or is the first, and return whether it was added."""
         self.room -= len(line[0]) if line[0] is not None else line[2] or 0
         if has_others and self.room < 0:
             return False
@@ -45,23 +45,23 @@ class _Lines:
         return True
 
     def read(self, segments: Segments) -> list[bytes]:
-        """All of them. What is damaged is never served, or told an application."""
+        """Read the lines and verify their checksums, so that a damaged line never reaches a peer or the application."""
         places = [(place or 0, size or 0) for line, place, size, _ in self.lines if line is None]
         stored, found = iter(segments.read(places)), list[bytes]()
         for line, _, _, known in self.lines:
             found.append(next(stored, b"") if line is None else line)
             if not is_whole(found[-1], known):
-                raise sqlite3.DatabaseError("malformed: a line is not what was kept")
+                raise sqlite3.DatabaseError("malformed: a line has a wrong checksum")
         return found
 
 
 @attrs.define(eq=False, repr=False)
 class Reading:
-    """The part of a log that answers.
+    """Implements the queries of `SqliteLog`.
 
     Args:
-        open: the index for one operation.
-        open_all: likewise, once all is in it.
+        open: Opens the index for one operation.
+        open_all: Does the same, after indexing all pending entries.
     """
 
     _holdings: Holdings
@@ -75,7 +75,7 @@ class Reading:
     _holes: HoleVerifier = attrs.field(factory=HoleVerifier)
 
     def read(self, stream: Stream, seq: int, max_bytes: int) -> Sequence[bytes]:
-        """Lines from `seq` on, up to a hole; none where `seq` is not held."""
+        """Return lines from `seq` up to the next hole, or nothing if `seq` is not stored."""
         held = self._holdings.streams.get(stream)
         if held is None or not held.floor or seq >= held.next or (seq < held.floor and not held.has_more):
             return []
@@ -94,7 +94,7 @@ class Reading:
             return wanted.read(self._segments)
 
     def _bundles(self, database: sqlite3.Connection, stream: int, seq: int) -> Iterator[_Line]:
-        """Bundles of a stream from `seq` on, up to a hole."""
+        """Yield a stream's bundles from `seq` up to the next hole."""
         if self._late.bundle(stream, seq) is None and self._said.bundle(stream, seq) is None:
             wanted = (
                 "SELECT seq, line, place, length, sum FROM entries"
@@ -114,7 +114,7 @@ class Reading:
             seq += 1
 
     def floor(self, stream: Stream, seq: int = 1) -> int:
-        """The first seq held, from there on; 0 where none is."""
+        """Return the first stored seq at or after `seq`, or 0 if there is none."""
         held = self._holdings.streams.get(stream)
         if held is None or not held.floor or seq >= held.next:
             return 0
@@ -125,7 +125,7 @@ class Reading:
         return max(held.floor, seq)
 
     def entries(self, after: int, max_bytes: int) -> Sequence[LogEntry]:
-        """What arrived after that; not more than some thousands at a time."""
+        """Return the entries after number `after`, at most several thousand at a time."""
         start = max(after + 1, self._holdings.totals.first)
         wanted, found = _Lines(max_bytes), list[tuple[int, Stream, int, int, bool]]()
         with self._open() as database:
@@ -142,7 +142,7 @@ class Reading:
     def _entries(
         self, database: sqlite3.Connection, start: int
     ) -> Iterator[tuple[int, int, int, int, bool | int, _Line]]:
-        """Entries from a number on: number, id of the stream, seq, last seq of a gap, whether it is replayed, line."""
+        """Yield entries from `start` on: number, stream id, seq, last seq of a gap, replayed flag and line."""
         late: Sequence[Placed] = () if self._late.is_in else self._late.entries
         said, count = self._said.entries, 0
         begins = late[0][0] if late else said[0][0] if said else None
@@ -168,7 +168,7 @@ class Reading:
         indexed = self._holdings.totals.last if begins is None else begins - 1
         if expected <= indexed:
             self._verify_hole(database, expected, indexed)
-        # The index does not have the newest yet.
+        # The newest entries are not indexed yet.
         for number, stream, seq, last, _, replayed, known, place, size in late[max(0, start - (begins or 0)) :]:
             yield number, stream, seq, last, replayed, (None, place, size, known)
         lines = iter(self._said.lines)
@@ -185,7 +185,7 @@ class Reading:
             self._holes.verify(database, (first, last), self._holdings.totals.count - unindexed)
 
     def oldest(self) -> float | None:
-        """When the first entry arrived that readers can have."""
+        """Return the arrival time of the first entry that is available to readers."""
         wanted = "SELECT arrived FROM entries WHERE number >= ? ORDER BY number LIMIT 1"
         with self._open() as database:
             found = database.execute(wanted, (self._holdings.totals.first,)).fetchone()
@@ -194,7 +194,7 @@ class Reading:
         return next((entry[4] for entry in (*self._late.entries[:1], *self._said.entries[:1])), None)
 
     def history(self, now: float, age: float | None, count: int | None) -> dict[Stream, int]:
-        """The lowest seq of each stream among the newest."""
+        """Return each stream's lowest seq among the newest bundles, limited by `age` and `count`."""
         streams = self._holdings.streams
         if age is None and count is None:
             return {stream: self.floor(stream) for stream, held in streams.items() if held.floor}

@@ -1,7 +1,7 @@
-"""How a turn is written to a segment: a head, what the turn has changed, and its lines as they came.
+"""The record format of a segment: a header, the changes of one turn, and its lines verbatim.
 
-The head has a mark, the length of what follows up to the lines, its sum, and the length of the lines. The mark is in no
-line: it is not UTF-8. So the next record can be found behind one that is damaged.
+The header holds a magic number, the length and checksum of the changes, and the total length of the lines. The magic
+number is invalid UTF-8, so it occurs in no line, and a reader can resynchronise after a damaged record.
 """
 
 from __future__ import annotations
@@ -17,26 +17,27 @@ from twisted_p2p.core.wire import read_bundle
 from twisted_p2p.store.log.holdings import StreamRow
 
 Entry = tuple[int, int, int, int, float, bool, int | None, int | None]
-"""An entry of the log: number, id of its stream, seq, last seq of a gap or 0, when it arrived, whether it is replayed;
-then the sum and the length of its line, None where it is a gap."""
+"""A log entry: number, stream id, seq, last seq of a gap (or 0), arrival time, replayed flag, and the checksum and
+length of its line. The last two are None for a gap.
+"""
 Peer = tuple[bytes, bytes | None, float]
-"""What is kept of a peer: its record, a claim about it, and since when it is so."""
+"""A stored peer: its signed record, a claim about it, and the time of its last change."""
 
 _HEAD = struct.Struct("<4sIII")
 _MARK = b"\xf1p2\xf1"
 
 
 class Turn(msgspec.Struct, array_like=True):
-    """What a turn has changed. All but the entries is as it was after it, so the newest word counts.
+    """The changes of one turn. Streams, peers, values and totals are absolute, so the newest record wins.
 
     Args:
-        number: of the turn; they follow one another.
-        is_part: it counts only if the index has taken it over, too: the turn has changed older entries there.
-        totals: as `Totals` has them.
-        entries: what was appended, in the order of its lines.
-        withdrawn: ids of streams, and from which seq on they were withdrawn.
-        is_all: it says all that there is of streams and values, as the first one in each file does.
-        forgotten: ids of streams.
+        number: The turn number. Turns are numbered consecutively.
+        is_part: The record counts only if the index has committed the turn too, because it changed older entries.
+        totals: The fields of `LogTotals`.
+        entries: The appended entries, in the order of their lines.
+        withdrawn: Stream ids, each with the first withdrawn seq.
+        is_all: The record is a full snapshot of the streams and values, like the first record of each segment.
+        forgotten: The ids of forgotten streams.
     """
 
     number: int
@@ -56,12 +57,12 @@ _decode = msgspec.msgpack.Decoder(Turn).decode
 
 
 def sum_of(line: bytes) -> int:
-    """What is kept with a line, so that nothing else is ever taken for it. A disk may give back other bytes."""
+    """Return the CRC-32 that is stored with a line to detect disk corruption."""
     return zlib.crc32(line)
 
 
 def is_whole(line: Any, known: int | None) -> bool:
-    """Whether a line is what was kept. Without a sum, as in logs of earlier versions, it must be a line."""
+    """Return whether a line matches its checksum. A line from an older version has none, and must parse as a bundle."""
     if not line or not isinstance(line, bytes):
         return False
     if known is not None:
@@ -74,18 +75,18 @@ def is_whole(line: Any, known: int | None) -> bool:
 
 
 def packed(turn: Turn, lines: Sequence[bytes]) -> tuple[bytes, int]:
-    """A record, and where in it the lines begin."""
+    """Return the encoded record, and the offset of its first line."""
     said = _encode(turn)
     head = _HEAD.pack(_MARK, len(said), zlib.crc32(said), sum(map(len, lines)))
     return b"".join((head, said, *lines)), len(head) + len(said)
 
 
 class Record(msgspec.Struct):
-    """A record that was read.
+    """A record that was read from a segment.
 
     Args:
-        begin, end: where its lines are.
-        damaged: the numbers of entries whose lines are not what was written.
+        begin, end: The offsets of its lines.
+        damaged: The numbers of the entries whose lines have a wrong checksum.
     """
 
     turn: Turn
@@ -95,7 +96,7 @@ class Record(msgspec.Struct):
 
 
 def records(data: bytes) -> Iterator[Record | None]:
-    """The records in what was read from a segment. None stands for a place where there is none, with one behind it."""
+    """Yield the records in segment data. None marks a damaged region that is followed by a valid record."""
     at = 0
     while at < len(data):
         found = _record(data, at)
@@ -111,7 +112,7 @@ def records(data: bytes) -> Iterator[Record | None]:
 
 
 def _record(data: bytes, at: int) -> Record | None:
-    """The record there, if what it says is what was written."""
+    """Return the record at offset `at`, or None if it is truncated or its header or changes are invalid."""
     if at + _HEAD.size > len(data):
         return None
     mark, length, known, rest = _HEAD.unpack_from(data, at)

@@ -1,4 +1,4 @@
-"""Puts an index in order that lacks entries: readers are told of them, and streams are served with holes."""
+"""Repairs an index that has lost entries: readers receive gaps for them, and streams are served with holes."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from twisted_p2p.store.log.records import is_whole
 from twisted_p2p.store.log.segments import Segments, number_at, place_of, segments_of
 
 _PAGE = 256
-"""Lines that are read at once."""
+"""Number of lines that are read at once."""
 
 
 def note_lost(database: sqlite3.Connection, begin: int, end: int) -> None:
-    """Readers of the log are told that these are gone; what was out of turn before is among them."""
+    """Record entries `begin` to `end` as a gap for readers, merged with the dropped ranges that overlap it."""
     wanted = "SELECT min(first), max(last) FROM runs WHERE last >= ? AND first <= ?"
     first, last = database.execute(wanted, (begin, end)).fetchone()
     database.execute("DELETE FROM runs WHERE last >= ? AND first <= ?", (begin, end))
@@ -23,7 +23,7 @@ def note_lost(database: sqlite3.Connection, begin: int, end: int) -> None:
 
 
 def drop_strays(database: sqlite3.Connection) -> None:
-    """Drop entries of no stream, and those that retention has taken."""
+    """Delete the entries that belong to no stream, and those that retention has already dropped."""
     database.execute(
         "DELETE FROM entries WHERE stream NOT IN (SELECT id FROM streams UNION SELECT id FROM forgotten)"
         " OR (number < (SELECT first FROM state) AND number NOT IN (SELECT newest FROM streams))"
@@ -31,7 +31,7 @@ def drop_strays(database: sqlite3.Connection) -> None:
 
 
 def recount(database: sqlite3.Connection) -> None:
-    """What there is of each stream now, and from where on there is no hole in it."""
+    """Recompute each stream's counts and its newest contiguous range of seqs, and the totals."""
     database.execute(
         "UPDATE streams SET (count, size) ="
         " (SELECT count(*), coalesce(sum(coalesce(length, length(line))), 0)"
@@ -59,20 +59,20 @@ def recount(database: sqlite3.Connection) -> None:
 
 
 def mend_end(database: sqlite3.Connection, segments: Segments, sound: int) -> int:
-    """After a power failure, take back what the index knows and the segments have lost; how many streams that concerns.
+    """After a power failure, remove indexed entries that the segments have lost. Return the number of affected streams.
 
-    The index and the segments reach the disk each in its time. A stream goes back to where the first line is missing:
-    the peer then gets the rest anew from others.
+    The index and the segments reach the disk independently. Each stream is truncated at its first missing line, and the
+    peer then fetches the rest again from other peers.
 
     Args:
-        sound: all files before this one are on the disk.
+        first_unsynced: All segments before this number are on disk.
     """
     ends = dict[int, int]()
     wanted = (
         "SELECT number, stream, seq, place, length, sum FROM entries WHERE number > ? AND number >="
         " (SELECT min(first) FROM segments WHERE number >= ?) AND place >= ? ORDER BY number LIMIT ?"
     )
-    # A missing file before an existing one is no lost end: retention has removed it, and the index is outdated.
+    # A missing file before an existing one is not a lost end: retention has removed it, and the index is outdated.
     found = segments_of(segments.path)
     after, newest = 0, max(found, default=0)
     while rows := database.execute(wanted, (after, sound, place_of(sound), _PAGE)).fetchall():

@@ -1,4 +1,4 @@
-"""Tells the index of a log of turns that only the segments have: after a crash, or if the index was lost."""
+"""Crash recovery: replays turns from the segments into an index that is outdated or was lost."""
 
 from __future__ import annotations
 
@@ -27,11 +27,11 @@ from twisted_p2p.store.log.unindexed import insert, placed
 
 @attrs.define
 class _Turns:
-    """The turns behind a place.
+    """Reads the committed turns after a location in the segments.
 
     Attributes:
-        number: of the last turn before them, and then of the last one of them.
-        end: the place behind them.
+        number: The number of the last turn that was read; initially the last indexed turn.
+        end: The location after that turn.
     """
 
     segments: Segments
@@ -39,9 +39,9 @@ class _Turns:
     end: int
 
     def read(self) -> Iterator[tuple[Record, int, bool]]:
-        """Each with the place of its lines, and whether something before it can't be read.
+        """Yield each record, the location of its lines, and whether unreadable data precedes it.
 
-        A turn that has changed older entries has been only if the index says so, or if others came after it.
+        A turn that changed older entries counts as committed only if the index has it, or if a later turn follows.
         """
         before, is_hole, parts = self.number, False, list[tuple[Record, int, bool]]()
         for record, place in self.segments.turns(self.end):
@@ -69,10 +69,10 @@ class _Turns:
 
 
 def take_over(database: sqlite3.Connection, segments: Segments) -> int | None:
-    """Tell the index of all turns that it does not know, and have the segments go on behind them.
+    """Replay all unindexed turns into the index, and position the segments for appending after them.
 
     Returns:
-        How many entries are lost by damage; None where there is none.
+        The number of entries lost to damage, or None if there is no damage.
     """
     (number, end, sound), (last, *_) = read_progress(database), read_totals(database)
     turns = _Turns(segments, number, end)
@@ -85,7 +85,7 @@ def take_over(database: sqlite3.Connection, segments: Segments) -> int | None:
             first = turn.entries[0][0] if turn.entries else turn.totals[0] + 1
             if first > last + 1:
                 lost.append((last + 1, first - 1))
-        # What such a turn has dropped is still in the index.
+        # The entries that such a turn dropped are still in the index.
         is_older |= turn.is_part
         _tell(database, record, place)
         lost += [(each, each) for each in sorted(record.damaged)]
@@ -101,7 +101,7 @@ def take_over(database: sqlite3.Connection, segments: Segments) -> int | None:
         list_files(database, segments_of(segments.path))
         database.execute("UPDATE state SET first = ?", (droppedranges.pass_front(database, first),))
         if is_holed:
-            # What a turn has said of this peer itself may be missing.
+            # A lost turn may have contained this peer's own state.
             database.execute("UPDATE state SET whole = 0")
     database.execute("COMMIT")
     segments.go_on_at(turns.end)
@@ -109,7 +109,7 @@ def take_over(database: sqlite3.Connection, segments: Segments) -> int | None:
 
 
 def _tell(database: sqlite3.Connection, record: Record, place: int) -> None:
-    """Tell the index what a turn has changed, with its lines from this place on; all but the totals."""
+    """Apply a turn's changes, except the totals, to the index. Its lines start at `location`."""
     turn = record.turn
     if turn.is_all:
         database.execute("DELETE FROM streams")

@@ -35,7 +35,6 @@ class Reserve:
 
     @property
     def path(self) -> Path:
-        """The path of the file."""
         return self._index.with_name(self._index.name + ".reserve")
 
     @property

@@ -1,4 +1,4 @@
-"""Ranges of entries that a log has dropped while it keeps older ones. Its readers are told of them as gaps."""
+"""Tracks ranges of entries that a log has dropped while older entries remain. Readers receive them as gaps."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ import attrs
 from twisted_p2p.core.interfaces import LogEntry, Stream
 
 NOBODY: Stream = ("", 0)
-"""In the place of a stream, where there were several."""
+"""The placeholder stream of a range that spans several streams."""
 
 
 @attrs.frozen
 class Run:
-    """The entries `first` to `last`: bundles of one stream from `seq` on.
+    """The dropped entries `first` to `last`, which were consecutive bundles of `stream` from `seq` on.
 
-    Where they were of several streams it is a run of NOBODY, whose seqs are the numbers of the entries.
+    A range that spans several streams has the stream NO_STREAM, and uses entry numbers as seqs.
     """
 
     first: int
@@ -26,25 +26,25 @@ class Run:
     seq: int
 
     def joined(self, following: Run) -> Run:
-        """One run of this one and the one behind it. So there are never more runs than entries, and one more."""
+        """Merge this range with the adjacent one after it. Ranges thus outnumber live entries by at most one."""
         is_same = following.stream == self.stream and following.seq - self.seq == following.first - self.first
         stream, seq = (self.stream, self.seq) if is_same else (NOBODY, self.first)
         return Run(self.first, following.last, stream, seq)
 
     def entry(self, after: int) -> LogEntry:
-        """What a reader is told that has had all entries up to that."""
+        """Return the gap entry for a reader that has read up to entry `after`."""
         seq = self.seq + max(0, after + 1 - self.first)
         return LogEntry(self.last, self.stream, seq, None, self.seq + self.last - self.first)
 
 
 @attrs.define(eq=False, repr=False)
 class Runs:
-    """All runs of one log, in memory, in the order of their numbers."""
+    """The dropped ranges of an in-memory log, in ascending order."""
 
     _runs: list[Run] = attrs.field(factory=list)
 
     def add(self, number: int, stream: Stream, seq: int) -> None:
-        """One more entry was dropped."""
+        """Record a dropped entry, and merge it with adjacent ranges."""
         run, begin = Run(number, number, stream, seq), self._place(number)
         end = begin
         if begin > 0 and self._runs[begin - 1].last == number - 1:
@@ -56,12 +56,12 @@ class Runs:
         self._runs[begin:end] = [run]
 
     def after(self, number: int) -> Iterator[Run]:
-        """The runs that end after this entry."""
+        """Yield the ranges that end after entry `number`."""
         for place in range(self._place(number + 1), len(self._runs)):
             yield self._runs[place]
 
     def pass_front(self, first: int) -> int:
-        """Forget those that begin with the first entry there is, or before it; which one is the first, then."""
+        """Remove the ranges that start at or before entry `first`, and return the new first entry number."""
         if not self._runs:
             return first
         end = self._place(first)
@@ -73,12 +73,12 @@ class Runs:
         return first
 
     def cut(self, last: int) -> None:
-        """Forget entries after `last`: they have never been."""
+        """Remove the entries after `last`, which were rolled back."""
         while self._runs and self._runs[-1].last > last:
             run = self._runs.pop()
             if run.first <= last:
                 self._runs.append(attrs.evolve(run, last=last))
 
     def _place(self, number: int) -> int:
-        """Of the first run that ends with this entry, or later."""
+        """Return the index of the first range that ends at or after entry `number`."""
         return bisect_left(self._runs, number, key=lambda run: run.last)

@@ -1,4 +1,4 @@
-"""Makes a new index of a log in which something is damaged, with notes of what is missing."""
+"""Rebuilds the index of a damaged log from its intact data, and records the lost entries as gaps."""
 
 from __future__ import annotations
 
@@ -33,30 +33,30 @@ from twisted_p2p.store.log.unindexed import Placed, placed
 from twisted_p2p.system import disk
 
 _PAGE = 256
-"""Entries that are read at once."""
+"""Number of entries that are read at once."""
 _FAILURES = 100_000
-"""Vain readings, some seconds of them, after which the rest of a stretch that can't be read as a whole is given up."""
+"""Number of failed reads (a few seconds' worth) after which unreadable ranges are no longer bisected."""
 _Row = tuple[int, int, int, int, float, int, bytes | None, int | None, int | None, int | None]
 _COLUMNS = "number, stream, seq, last, arrived, replayed, line, sum, place, length"
 Stretch = tuple[int, int]
-"""The first and the last of some numbers."""
+"""An inclusive range of entry numbers."""
 
 
 def salvage(path: Path) -> int:
-    """Put an index of what is whole of the log in its place; how many numbers of entries are lost.
+    """Replace the index with one that holds all intact data, and return how many entry numbers are lost.
 
-    What it knows of itself, of streams and by name must be whole: a peer that had forgotten how far it had come would
-    hand out all again. The directory may have holes: others tell it again. Entries that the index has lost come from
-    the segments.
+    The state, the streams and the named values must be intact, because a peer that lost its positions would deliver
+    every message again. The directory may be incomplete, because other peers send it again. Entries that the index has
+    lost are recovered from the segments.
 
     Raises:
-        sqlite3.Error, OSError, msgspec.MsgspecError: it can't be done; the log is as it was.
+        sqlite3.Error, OSError, msgspec.MsgspecError: The salvage failed, and the log is unchanged.
     """
     new_path, files = path.with_name(path.name + ".new"), Segments(path)
     _remove(new_path)
     try:
         with contextlib.closing(sqlite3.connect(path, isolation_level=None)) as old:
-            # What is in the write-ahead log comes into the file, which can then be replaced at once.
+            # Checkpoint the WAL into the main file, so that one rename replaces the index atomically.
             old.execute("PRAGMA journal_mode = DELETE")
             with contextlib.closing(connect(new_path)) as new:
                 lost = _copy(old, new, files)
@@ -71,7 +71,7 @@ def salvage(path: Path) -> int:
 
 
 def set_aside(path: Path) -> bool:
-    """If the segments say all that an index needs, put one that can't be used aside; whether that was done."""
+    """Rename an unusable index if the segments have a snapshot to rebuild it from. Return whether it was renamed."""
     for file in reversed(segments_of(path).values()):
         first = next(records(file.read_bytes()), None)
         if first is not None and first.turn.is_all:
@@ -154,7 +154,7 @@ def _refill_holes(new: sqlite3.Connection, files: Segments, reported: int) -> li
     spared = sorted((newest, newest) for _, newest in streams.values() if newest < first)
     holes = [*find_holes(new, first, last)]
     found, known = _from_segments(files, spared + holes, turn)
-    # Recovery from a power failure cuts streams back without a record in the segments. So a bundle may be beyond the
+    # Recovery from a power failure truncates streams without a record in the segments. So a bundle may be beyond the
     # end of its stream, or be there twice; then the later copy counts.
     held = [entry for entry in reversed(found) if entry[1] in streams and (entry[3] or entry[2] < streams[entry[1]][0])]
     _put(new, "entries", [(*entry[:6], None, *entry[6:]) for entry in held])
@@ -165,16 +165,16 @@ def _refill_holes(new: sqlite3.Connection, files: Segments, reported: int) -> li
 
 
 def _from_segments(files: Segments, lost: list[Stretch], newest: int) -> tuple[list[Placed], list[int]]:
-    """Entries that the index has lost, as the segments have them up to the newest turn that it knows.
+    """Recover the entries in the `lost` ranges from the segments, up to turn `newest`.
 
     Returns:
-        Those that may still be held; and the numbers of these and of those that were withdrawn, in order.
+        The entries that may still be live, and the sorted numbers of all entries found, including withdrawn ones.
     """
     found, known = dict[int, Placed](), set[int]()
     for record, place in files.turns(0):
         if record is None or record.turn.number > newest:
             continue
-        # The id of a forgotten stream can be given to another one.
+        # The id of a forgotten stream can be reused for another stream.
         for stream, seq in (*record.turn.withdrawn, *((id, 0) for id in record.turn.forgotten)):
             for number in [number for number, entry in found.items() if entry[1] == stream and entry[2] >= seq]:
                 del found[number]
@@ -186,13 +186,13 @@ def _from_segments(files: Segments, lost: list[Stretch], newest: int) -> tuple[l
 
 
 def _is_among(number: int, stretches: list[Stretch]) -> bool:
-    """Whether a number is in one of these; they are in order."""
+    """Return whether `number` is in one of the sorted ranges."""
     at = bisect_right(stretches, number, key=lambda stretch: stretch[0]) - 1
     return at >= 0 and number <= stretches[at][1]
 
 
 def _without(stretches: Iterable[Stretch], known: list[int]) -> Iterator[Stretch]:
-    """What is left of stretches without some numbers; both are in order."""
+    """Yield the parts of the ranges that remain without the numbers in `known`. Both inputs must be sorted."""
     for begin, end in stretches:
         for number in known[bisect_right(known, begin - 1) : bisect_right(known, end)]:
             if begin < number:
@@ -209,7 +209,7 @@ def _put(new: sqlite3.Connection, table: str, rows: list[Any]) -> None:
 
 
 def _peers(old: sqlite3.Connection) -> list[Any]:
-    """Those before what can't be read, and those behind it."""
+    """Return the readable peers before and after the damage."""
     found = dict[Any, Any]()
     for order in ("ASC", "DESC"):
         with contextlib.suppress(sqlite3.DatabaseError):
@@ -222,7 +222,7 @@ def _peers(old: sqlite3.Connection) -> list[Any]:
 
 
 def _are_entries(rows: list[Any], streams: set[int], files: Segments) -> Iterator[bool]:
-    """Whether these are what was kept."""
+    """Yield for each row whether it is an intact entry of a known stream."""
     found = [_entry(row) for row in rows]
     places = [(row[8] or 0, row[9] or 0) for row in found if row is not None and row[6] is None and not row[3]]
     lines = iter(files.read(places))
@@ -236,7 +236,7 @@ def _are_entries(rows: list[Any], streams: set[int], files: Segments) -> Iterato
 
 def _entry(row: Any) -> _Row | None:
     try:
-        # Text would become bytes there.
+        # msgspec would convert a string in the line column to bytes.
         return msgspec.convert(row, _Row) if isinstance(row[6], bytes | None) else None
     except msgspec.ValidationError:
         return None
@@ -244,10 +244,10 @@ def _entry(row: Any) -> _Row | None:
 
 @attrs.define
 class _Entries:
-    """The entries of a damaged log, by their numbers.
+    """Reads the entries of a damaged index in numerical order.
 
     Attributes:
-        lost: the first and the last number of each stretch that could not be read, in order.
+        lost: The sorted, inclusive ranges of entry numbers that could not be read.
     """
 
     database: sqlite3.Connection
@@ -256,7 +256,7 @@ class _Entries:
     _failures: int = 0
 
     def pages(self) -> Iterator[list[Any]]:
-        """Some at a time. A stretch that can't be read as a whole is halved, until it can be, or is one entry."""
+        """Yield batches of rows. An unreadable range is bisected until it is readable or is a single entry."""
         wanted = f"SELECT {_COLUMNS} FROM entries WHERE number BETWEEN ? AND ? ORDER BY number LIMIT {_PAGE}"
         stretches = [(0, self.last)]
         while stretches:
@@ -278,7 +278,7 @@ class _Entries:
             yield rows
 
     def lose(self, begin: int, end: int) -> None:
-        """These can't be read, or are not what was kept."""
+        """Record a range of entries as unreadable or corrupt."""
         if self.lost and begin <= self.lost[-1][1] + 1:
             begin = min(begin, self.lost.pop()[0])
         self.lost.append((begin, end))

@@ -1,7 +1,7 @@
-"""The lines of a log, written once, in plain files beside the index, which knows where each of them is.
+"""Segments: the append-only files next to the index that hold the lines of a log.
 
-Turns are appended to the last file until it has SEGMENT bytes; then the next one is begun. What was written is never
-changed. A file is removed when the log holds nothing of it any more (`store.log.compaction`).
+Turns are appended to the last segment until it reaches MAX_SEGMENT_BYTES, and then a new segment is started. Written
+data is never modified. A segment is deleted when it has no live entries (`store.log.compaction`).
 """
 
 from __future__ import annotations
@@ -19,44 +19,44 @@ from twisted_p2p.store.log.records import Record, Turn, packed, records
 from twisted_p2p.system import disk
 
 SEGMENT = 8_388_608
-"""Bytes from which on a file is not appended to, in a log that may keep FILES times as much, or more."""
+"""The size at which a segment is full, in a log whose retention limit is at least SEGMENTS_PER_LOG times as large."""
 FILES = 32
 _LEAST = 65_536
 STREAM_BYTES = 512
-"""That a file has for each stream at least: it begins with a word about each, of a quarter of that."""
+"""Minimum segment size per stream. The snapshot at the start of a segment takes about a quarter of that."""
 _BITS = 32
-"""A place in the segments is the number of a file, and in so many bits the offset there."""
+"""A location is a segment number, followed by this many bits for the offset in the segment."""
 _OPEN = 16
-"""Files that are open at most."""
+"""Maximum number of open segment files."""
 _LONGEST = 1 << 28
-"""Bytes of a line; what has more is none."""
+"""A line length above this limit can only result from damage."""
 _SECTOR = 4_096
 _NEAR, _MUCH = 4_096, 1_048_576
-"""Lines with so many bytes between them, or less, are read at once, but no more than so much."""
+"""Lines at most _MAX_READ_GAP bytes apart are fetched in one read, of at most _MAX_READ_BYTES."""
 
 
 def place_of(number: int, offset: int = 0) -> int:
-    """A place in the segments."""
+    """Encode a segment number and an offset as a location."""
     return (number << _BITS) + offset
 
 
 def segment_bytes(kept: int, streams: int) -> int:
-    """From which size on no more is appended to the files of a log.
+    """Return the size at which a segment is full.
 
     Args:
-        kept: bytes of lines that it keeps at most.
-        streams: that it has.
+        retention_bytes: The retention limit of the log.
+        streams: The number of streams in the log.
     """
     return max(min(SEGMENT, max(kept // FILES, _LEAST)), STREAM_BYTES * streams)
 
 
 def number_at(place: int) -> int:
-    """In which file a place is."""
+    """Return the segment number of a location."""
     return place >> _BITS
 
 
 def segments_of(path: Path) -> dict[int, Path]:
-    """All files beside an index that are its segments, in order, by their numbers."""
+    """Return the paths of an index's segments by number, in ascending order."""
     ours = re.compile(re.escape(path.name) + r"-(\d{8})")
     with contextlib.suppress(FileNotFoundError):
         found = {int(match[1]): each for each in path.parent.iterdir() if (match := ours.fullmatch(each.name))}
@@ -66,10 +66,10 @@ def segments_of(path: Path) -> dict[int, Path]:
 
 @attrs.define(eq=False, repr=False)
 class Segments:
-    """All files of one log.
+    """Reads and appends to the segment files of one log.
 
     Attributes:
-        number, size: the file that is written, 0 where there is none yet, and its size.
+        number, size: The number (0 if there is none yet) and size of the segment that is being written.
     """
 
     path: Path
@@ -78,12 +78,12 @@ class Segments:
     _files: dict[int, int] = attrs.field(factory=dict)
 
     def name(self, number: int) -> Path:
-        """What a file is called."""
+        """Return the path of a segment."""
         return self.path.with_name(f"{self.path.name}-{number:08}")
 
     @property
     def end(self) -> int:
-        """The place where the next turn will be."""
+        """The location at which the next turn will be written."""
         return place_of(self.number, self.size)
 
     def _file(self, number: int) -> int:
@@ -97,19 +97,19 @@ class Segments:
     # --- writing
 
     def begin_next(self) -> None:
-        """Write to another file from now on."""
+        """Create the next segment, and append to it from now on."""
         path = self.name(self.number + 1)
         file = disk.open_file(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC, 0o600)
-        # The umask may have taken away even what the owner needs.
+        # The umask may have removed even the owner's permissions.
         disk.set_mode(file, 0o600)
         self.number, self.size = self.number + 1, 0
         self._files[self.number] = file
 
     def append(self, turn: Turn, lines: Sequence[bytes], is_synced: bool) -> int:
-        """Write a turn; the place of its first line. If that fails nothing of it stays.
+        """Append a turn, and return the location of its first line. A failed write is truncated away.
 
         Args:
-            is_synced: wait until it is on the disk.
+            is_synced: Whether to fsync the segment.
         """
         data, begin = packed(turn, lines)
         file, done = self._file(self.number), 0
@@ -126,7 +126,7 @@ class Segments:
         return place
 
     def cut(self, place: int) -> None:
-        """Take back what was written from there on."""
+        """Truncate the current segment at `location`."""
         self.size = place - place_of(self.number)
         with contextlib.suppress(OSError):
             os.ftruncate(self._file(self.number), self.size)
@@ -134,11 +134,11 @@ class Segments:
     # --- reading
 
     def read(self, places: Sequence[tuple[int, int]]) -> list[bytes]:
-        """Lines, of each its place and its length. Of what can't be read comes something else, as after damage."""
+        """Read lines, given as (location, length). An unreadable line yields wrong bytes, which fail their checksum."""
         lines, group, first, end = list[bytes](), list[tuple[int, int]](), 0, 0
         for place, length in places:
             if not 0 <= length <= _LONGEST:
-                place, length = 0, 0  # where nothing is
+                place, length = 0, 0  # an empty read
             if group and not (end <= place <= end + _NEAR and place + length - first <= _MUCH):
                 lines += self._read(first, end, group)
                 group.clear()
@@ -149,7 +149,7 @@ class Segments:
         return lines + self._read(first, end, group)
 
     def _read(self, first: int, end: int, places: Sequence[tuple[int, int]]) -> list[bytes]:
-        """Lines that are near one another, between these places."""
+        """Fetch neighbouring lines between the locations `first` and `end` in one read."""
         if not places:
             return []
         number = number_at(first)
@@ -159,15 +159,15 @@ class Segments:
             if error.errno not in (errno.ENOENT, errno.EIO):
                 raise
             if len(places) > 1:
-                # A sector that can't be read costs what is in it, and nothing else.
+                # Retry line by line, so that a bad sector loses only the lines in it.
                 return [line for each in places for line in self._read(each[0], sum(each), [each])]
             data = b""
         return [data[place - first : place - first + length] for place, length in places]
 
     def turns(self, place: int) -> Iterator[tuple[Record | None, int]]:
-        """The records from a place on, each with the place of its lines; None where something was before the next one.
+        """Yield the records from `location` on, each with the location of its lines. None marks a damaged region.
 
-        A turn that was not written to its end, at the end of all, has never been.
+        A torn write at the very end was never committed, and is skipped.
         """
         waiting: tuple[Record | None, int] | None = None
         for number, path in segments_of(self.path).items():
@@ -182,7 +182,7 @@ class Segments:
             yield waiting
 
     def _rest(self, number: int, offset: int, size: int) -> bytes:
-        """A file from there on, with zeros for sectors that can't be read."""
+        """Read a segment from `offset` on, with zeros in place of unreadable sectors."""
         file, parts, most = self._file(number), list[bytes](), size
         while offset < size:
             try:
@@ -201,7 +201,7 @@ class Segments:
         return b"".join(parts)
 
     def go_on_at(self, place: int) -> None:
-        """Write behind this place from now on; what is there is no turn."""
+        """Continue appending at `location`, and discard all data after it."""
         self.number, self.size = number_at(place), place - place_of(number_at(place))
         found = segments_of(self.path)
         for number in found:
@@ -211,21 +211,21 @@ class Segments:
             self.size = min(self.size, found[self.number].stat().st_size)
             self.cut(self.end)
 
-    # --- the files
+    # --- file management
 
     def size_of(self, number: int) -> int:
-        """Bytes that a file takes; 0 where it is missing."""
+        """Return the size of a segment in bytes, or 0 if it is missing."""
         try:
             return self.name(number).stat().st_size
         except FileNotFoundError:
             return 0
 
     def reaches(self, place: int) -> bool:
-        """Whether the file of a place exists, and is long enough to end there or later."""
+        """Return whether the segment of `location` exists and extends at least to that location."""
         return place_of(number_at(place), self.size_of(number_at(place))) >= place
 
     def sync(self, first: int) -> None:
-        """Wait until all from this file on is on the disk."""
+        """Fsync the segments from number `first` on, and their folder."""
         for number in segments_of(self.path):
             if number >= first:
                 disk.sync(self._file(number))
@@ -244,7 +244,7 @@ class Segments:
         self.sync(first)
 
     def remove(self, number: int) -> None:
-        """Nothing of this file is held any more."""
+        """Delete a segment that has no live entries."""
         file = self._files.pop(number, None)
         if file is not None:
             os.close(file)
@@ -252,7 +252,7 @@ class Segments:
             self.name(number).unlink(missing_ok=True)
 
     def close(self) -> None:
-        """Let go of the files."""
+        """Close all open segment files."""
         for file in self._files.values():
             os.close(file)
         self._files.clear()

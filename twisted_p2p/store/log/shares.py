@@ -1,4 +1,4 @@
-"""The share of each origin in a log. If the log is full, origins with more than their share lose bundles first."""
+"""Per-origin quotas. When the log is full, origins that exceed their share lose bundles first."""
 
 from __future__ import annotations
 
@@ -10,17 +10,17 @@ from twisted_p2p.core.interfaces import Stream
 
 @attrs.define(eq=False, repr=False)
 class Part:
-    """What a log has of one origin: its streams, the number of its bundles, their bytes."""
+    """One origin's usage of the log: its streams, and the number and total bytes of its bundles."""
 
     origin: str
     streams: dict[Stream, None] = attrs.field(factory=dict)
     count: int = 0
     size: int = 0
     has_grown: bool = False
-    """Whether it may be more than a share: whether it has grown since it was last seen to be no more than that."""
+    """Whether the origin may exceed its share, because it has grown since it was last found to be within it."""
 
     def is_over(self, config: Config, is_many: bool = True, is_big: bool = True) -> bool:
-        """Whether it is more than a share of a log that has too many bundles, or too many bytes, or both."""
+        """Return whether the origin exceeds its share of the count limit (`by_count`) or the byte limit (`by_size`)."""
         share = config.retention_share
         return (is_many and self.count > share * config.retention_count) or (
             is_big and self.size > share * config.retention_bytes
@@ -29,13 +29,13 @@ class Part:
 
 @attrs.define(eq=False, repr=False)
 class Shares:
-    """The parts of all origins."""
+    """Tracks the usage of all origins."""
 
     _parts: dict[str, Part] = attrs.field(factory=dict)
     _grown: list[Part] = attrs.field(factory=list)
 
     def enter(self, stream: Stream) -> Part:
-        """From now on a stream belongs to its origin's part; which that is."""
+        """Add a stream to its origin, and return the origin's usage."""
         part = self._parts.get(stream[0])
         if part is None:
             part = self._parts[stream[0]] = Part(stream[0])
@@ -43,18 +43,18 @@ class Shares:
         return part
 
     def leave(self, stream: Stream, part: Part) -> None:
-        """A stream does not belong to its origin's part any more."""
+        """Remove a stream from its origin."""
         del part.streams[stream]
         if not part.streams:
             del self._parts[part.origin]
 
     def grew(self, part: Part) -> None:
-        """To be told of a part that grows while it is not known to."""
+        """Mark an origin for checking by `over_share`. Call this when it grows while `has_grown` is False."""
         part.has_grown = True
         self._grown.append(part)
 
     def payers(self, config: Config) -> list[Part]:
-        """Origins with more than their share, by number or bytes; the one with most bytes comes first."""
+        """Return the origins that exceed their share by count or bytes, largest in bytes first."""
         found = list[Part]()
         for part in self._grown:
             part.has_grown = part.is_over(config)
@@ -64,6 +64,5 @@ class Shares:
         return sorted(found, key=lambda part: (-part.size, part.origin))
 
     def clear(self) -> None:
-        """The log has nothing."""
         self._parts.clear()
         self._grown.clear()

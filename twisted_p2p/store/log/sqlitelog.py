@@ -1,4 +1,4 @@
-"""The durable log: bundles in plain files, and an index of them in SQLite, with positions and the directory."""
+"""The durable log: bundles in segment files, and an SQLite index that also holds positions and the directory."""
 
 from __future__ import annotations
 
@@ -50,33 +50,33 @@ from twisted_p2p.store.log.turns import Turns
 _log = Logger(namespace="p2p")
 
 SPARE_AN_HOUR = 150.0
-"""Seconds for which an entry may stay when it is due, for each whole hour that entries are kept."""
+"""Seconds by which an entry may outlive the age limit, for each whole hour of that limit."""
 
 
-# Its arguments are checked once; to run converters and validators whenever a turn sets something costs too much.
+# Arguments are validated once. Running converters and validators on every assignment in a turn is too slow.
 @implementer(IMessageLog)
 @attrs.define(eq=False, on_setattr=attrs.setters.NO_OP)
 class SqliteLog:
-    """Bundles by stream and seq in files, with retention by age, number and bytes; used in one thread.
+    """Stores bundles by stream and seq on disk, with retention by age, count and size. Not thread-safe.
 
-    A turn is committed by appending it to a segment, a plain file. The index, in SQLite, takes over many turns at once.
-    It also does when a turn changes older entries, as retention does, or if somebody asks for what only it can find;
-    such a turn counts once SQLite has committed it.
+    A turn is committed by appending it to a segment file. The SQLite index is updated for many turns at once. It is
+    also updated when a turn changes older entries, as retention does, or when a query needs a complete index. Such a
+    turn counts only once SQLite has committed it.
 
-    Retention by number and bytes comes with the commit; an origin that has more than its share pays first. Age and
-    shares spare the newest bundle of a stream: without it nobody could prove how far the stream went. Those that are
-    spared by age lie before `first`.
+    The count and size limits are applied at each commit, first to origins that exceed their share. The age limit and
+    the shares spare the newest bundle of each stream, which proves how far the stream has advanced. Bundles that the
+    age limit has spared lie before `first`.
 
-    With NORMAL a commit does not wait for the disk: after a power failure the newest turns may be missing, and `load`
-    says so, until something is committed. With FULL each one waits.
-    With OFF none does, and a power failure may damage the index.
+    With NORMAL, a commit does not fsync: a power failure may lose the newest turns, and `load` reports that possibility
+    until the next commit. With FULL, every commit fsyncs. With OFF, none does, and a power failure may damage the
+    index.
 
     Args:
-        path: of the index; it is made by `load`, and the segments beside it have the same name and a number.
-        config: for the retention.
+        path: The path of the index, which `load` creates. The segments have the same name with a number appended.
+        config: The retention settings.
         synchronous: SQLite's setting: OFF, NORMAL or FULL.
-        boot_id: tells one start of the machine from another.
-        marker: the file by which a restored backup is recognised; None: do not check.
+        boot_id: Returns an id that changes with each boot of the machine.
+        marker: The file by which a restored backup is recognised. None disables the check.
     """
 
     path: Path = attrs.field(converter=Path)
@@ -115,9 +115,9 @@ class SqliteLog:
         )
     )
     _failure: LogError | None = None
-    """Why it can't be committed any more."""
+    """The error that prevents the current turn from being committed."""
     _damage: LogError | None = None
-    """What was found while it was open. No turn is committed before `load` has put in order what is whole."""
+    """Damage that was found while the log was open. No turn is committed until `load` has salvaged the log."""
     _now: float = 0.0
 
     @property
@@ -127,17 +127,17 @@ class SqliteLog:
 
     @property
     def last(self) -> int:
-        """The number of the newest entry there has been."""
+        """The highest entry number that has been assigned."""
         return self._holdings.totals.last
 
     @property
     def first(self) -> int:
-        """The number from which on all entries are held."""
+        """The entry number at which the retained entries start."""
         return self._holdings.totals.first
 
     @property
     def size(self) -> int:
-        """Bytes held."""
+        """The total bytes of the stored lines."""
         return self._holdings.totals.size
 
     def __len__(self) -> int:
@@ -146,7 +146,7 @@ class SqliteLog:
     # --- opening and closing
 
     def load(self) -> Saved:
-        """Open the log, or open it again after a failure: what was not committed is gone.
+        """Open the log, or reopen it after a failure. Uncommitted changes are discarded.
 
         If the disk is full and the log exceeds its limits, this applies the limits first, with the reserved space.
         """
@@ -185,7 +185,7 @@ class SqliteLog:
             self._damage = None
             if not set_aside(self.path):
                 raise
-        _log.warn("The index {path} is damaged, and made anew from the files beside it.", path=str(self.path))
+        _log.warn("The index {path} is damaged. Rebuilding it from the segment files.", path=str(self.path))
         self._is_open = False
         try:
             return self._load()
@@ -200,7 +200,7 @@ class SqliteLog:
             self._repair()
             self._database = connect(self.path, self._journal)
             self._checkpoints.is_possible = not is_exclusive(self._database)
-            read_totals(self._database)  # before anything is noted in a file that is damaged
+            read_totals(self._database)  # detect damage before anything is written to the file
             self._catch_up(self._database)
             if not self._is_open:
                 if self.marker is not None:
@@ -212,14 +212,14 @@ class SqliteLog:
             return self._saved(self._database)
 
     def _repair(self) -> None:
-        """If damage was found, continue with what is whole."""
+        """Salvage the log if damage was found."""
         if self._damage is not None:
             lost = salvage(self.path)
             self._damage = None
             self._say_repaired(lost)
 
     def _say_repaired(self, lost: int) -> None:
-        _log.warn("The log {path} is repaired. Entries lost: {n}.", path=str(self.path), n=lost)
+        _log.warn("The log {path} was repaired. Entries lost: {n}.", path=str(self.path), n=lost)
 
     def _catch_up(self, database: sqlite3.Connection) -> None:
         is_synced = self.synchronous == "FULL"
@@ -238,7 +238,7 @@ class SqliteLog:
             self._segments.sync(self._checkpoints.sound)
 
     def _recover(self, database: sqlite3.Connection) -> None:
-        """Read what is kept in memory."""
+        """Load the in-memory state from the index."""
         self.jumps = read_jumps(read_values(database))
         self._forgotten.load(database)
         self._holdings.restore(Totals(*read_totals(database)), read_streams(database), self._forgotten.ids)
@@ -252,9 +252,9 @@ class SqliteLog:
         )
 
     def close(self) -> None:
-        """Close the files; what was not committed is lost."""
+        """Close the files. Uncommitted changes are discarded."""
         if self._database is not None and self._is_open:
-            # If this fails, the log will be taken for one that was not closed, which is safe.
+            # If this fails, the next run assumes an unclean shutdown, which is safe.
             try:
                 with ours(self.path):
                     self._flush()
@@ -263,7 +263,8 @@ class SqliteLog:
         self._let_go()
         self._holdings.reset()
         self._is_open = False
-        # Else the next life would meet the same damage, and an application that ends of it would never come further.
+        # Otherwise the next run would hit the same damage, and an application that exits on it could never make
+        # progress.
         with contextlib.suppress(LogError), ours(self.path):
             self._repair()
 
@@ -280,7 +281,7 @@ class SqliteLog:
             cleanshutdown.end(self._database)
 
     def _let_go(self) -> None:
-        """Close the files, and forget what was read from them, but for the totals: readers go by `last` meanwhile."""
+        """Close the files, and discard the in-memory state except the totals, because readers still use `last`."""
         if self._database is not None:
             with contextlib.suppress(sqlite3.Error):
                 self._database.rollback()
@@ -300,7 +301,7 @@ class SqliteLog:
 
     @contextlib.contextmanager
     def _open(self) -> Iterator[sqlite3.Connection]:
-        """The index, for one operation; if that fails, the turn fails."""
+        """Provide the index for one operation. If the operation fails, the whole turn fails."""
         if self._failure is not None:
             raise self._failure
         if self._database is None:
@@ -313,8 +314,12 @@ class SqliteLog:
             is_changed = self._turns.is_changed
             self.rollback()
             if isinstance(error, LogDamaged):
-                text = f"The log {self.path} is damaged: what can be read of it is kept, and the rest is told as a gap."
-                # Whoever asks again before it is repaired is to wait, and not to be told the same without end.
+                text = (
+                    f"The log {self.path} is damaged. Its readable entries are kept, and the rest are reported as a "
+                    "gap."
+                )
+                # Raise LogDamaged only once. A reader that retries before the repair must wait, not loop on the same
+                # error.
                 error = LogError(text) if self._damage is not None else LogDamaged(text)
                 self._damage = self._damage or error
             self._failure = error if is_changed else None
@@ -322,14 +327,14 @@ class SqliteLog:
 
     @contextlib.contextmanager
     def _writing(self) -> Iterator[sqlite3.Connection]:
-        """The index in a transaction, after all that was said before. The turn is then committed there."""
+        """Provide the index in a transaction, with all entries indexed. The turn is then committed through SQLite."""
         with self._open() as database:
             self._turns.begin(database, self.synchronous)
             yield database
 
     @contextlib.contextmanager
     def _reading(self) -> Iterator[sqlite3.Connection]:
-        """The index, after it was told of all entries."""
+        """Provide the index, with all entries indexed."""
         late, said = self._turns.late, self._turns.said
         if late.entries and not self._turns.is_changed:
             self._take_over()
@@ -342,7 +347,7 @@ class SqliteLog:
         self._reserve.grow(self.size)
 
     def commit(self) -> None:
-        """Make this turn lasting."""
+        """Commit the current turn."""
         if self._failure is not None:
             failure = self._failure
             self.rollback()
@@ -372,14 +377,14 @@ class SqliteLog:
         self._end_turn()
 
     def rollback(self) -> None:
-        """Undo this turn, also what it has dropped."""
+        """Undo the current turn, including what it has dropped."""
         if self._database is not None:
             try:
                 self._turns.undo(self._database)
                 if self._forgotten.has_changed:
                     self._forgotten.load(self._database)
             except sqlite3.Error:
-                # It cannot be trusted with another turn; `load` opens it again.
+                # The connection is unsafe for another turn. `load` reopens it.
                 self._let_go()
                 return
         self._holdings.undo_turn()
@@ -396,7 +401,7 @@ class SqliteLog:
     # --- bundles
 
     def append(self, stream: Stream, seq: int, line: bytes, now: float, replayed: bool = False) -> int:
-        """Keep `line`."""
+        """Append a bundle, and return its entry number."""
         held = self._holdings.touch(stream)
         if seq < held.next:
             self.withdraw(stream, seq)
@@ -411,7 +416,7 @@ class SqliteLog:
         return held.newest
 
     def skip(self, stream: Stream, first: int, last: int, now: float) -> int:
-        """Keep an entry that says that these were told as a gap."""
+        """Append an entry which records that seqs `first` to `last` were delivered as a gap."""
         return self._add(self._holdings.touch(stream), first, last, None, now, False)
 
     def _add(self, held: Held, seq: int, last: int, line: bytes | None, now: float, replayed: bool) -> int:
@@ -421,7 +426,7 @@ class SqliteLog:
         return self._holdings.totals.last
 
     def withdraw(self, stream: Stream, seq: int) -> None:
-        """Drop bundles that were never sent."""
+        """Drop a stream's bundles from `seq` on, which were never sent."""
         if stream not in self._holdings.streams:
             return
         held = self._holdings.touch(stream)
@@ -439,27 +444,27 @@ class SqliteLog:
                     held.floor = held.floor or last[0]
 
     def read(self, stream: Stream, seq: int, max_bytes: int) -> Sequence[bytes]:
-        """Lines from `seq` on, up to a hole; none where `seq` is not held."""
+        """Return lines from `seq` up to the next hole, or nothing if `seq` is not stored."""
         return self._contents.read(stream, seq, max_bytes)
 
     def floor(self, stream: Stream, seq: int = 1) -> int:
-        """The first seq held, from there on; 0 where none is."""
+        """Return the first stored seq at or after `seq`, or 0 if there is none."""
         return self._contents.floor(stream, seq)
 
     def entries(self, after: int, max_bytes: int) -> Sequence[LogEntry]:
-        """What arrived after that; not more than some thousands at a time."""
+        """Return the entries after number `after`, at most several thousand at a time."""
         return self._contents.entries(after, max_bytes)
 
     def history(self, now: float, age: float | None, count: int | None) -> dict[Stream, int]:
-        """The lowest seq of each stream among the newest."""
+        """Return each stream's lowest seq among the newest bundles, limited by `age` and `count`."""
         return self._contents.history(now, age, count)
 
     # --- retention
 
     def expire(self, now: float) -> bool:
-        """Drop what retention no longer keeps, but so many at a time only; whether there is more.
+        """Drop a bounded number of entries that exceed the retention limits, and return whether more work remains.
 
-        The index has to write for that. So what is kept for hours may stay for a while longer, and goes together.
+        Expiry writes to the index, so with an age limit of hours it is delayed a little and done in batches.
         """
         if not self._forgotten.ids and not self._expiry.is_full(self.config):
             hours = self.config.retention_age // 3600
@@ -469,38 +474,37 @@ class SqliteLog:
         return self._expiry.expire(self.config, now) or self._clear()
 
     def _clear(self) -> bool:
-        """Remove files of which little is held, one at a time; whether there may be more. A turn that has changed
-        something does so when it is committed."""
+        """Compact one sparse segment, and return whether there may be more. A turn with changes compacts at commit."""
         if not self._turns.is_changed:
             self._turns.remove_obsolete(self.synchronous)
-        # Where the end may be missing, the index counts as whole only once a turn has dealt with that.
+        # After a possible loss, the index must not be marked as complete until a turn has recovered from the loss.
         if self._turns.is_changed or not (self._turns.is_clearing and self._is_whole):
             return False
         self._take_over()
         return self._turns.is_clearing
 
     def _drop_spared(self, stream: Stream, held: Held) -> None:
-        """Drop what age has spared of a stream, now that it goes on."""
+        """Drop the bundle that the age limit has spared, now that its stream continues."""
         with self._writing() as database:
             self._drop(database, stream, "number = ?", (held.newest,))
         held.floor = 0
 
     def _drop(self, database: sqlite3.Connection, stream: Stream, which: str, values: tuple[int, ...]) -> None:
-        """Drop entries of a stream, with their part in the totals."""
+        """Drop entries of a stream, and subtract them from the totals."""
         wanted = f"SELECT number, place, coalesce(length, length(line)) FROM entries WHERE {which}"
         entries: list[Dropped] = database.execute(wanted, values).fetchall()
         drop(database, entries)
         sizes = [length for _, _, length in entries if length is not None]
         self._holdings.lose(self._holdings.touch(stream), len(sizes), sum(sizes))
 
-    # --- all else
+    # --- positions, peers and values
 
     def move(self, stream: Stream, position: int) -> None:
-        """Keep a position."""
+        """Store a stream's position."""
         self._holdings.touch(stream).position = position
 
     def forget(self, stream: Stream) -> None:
-        """Drop a stream with its position."""
+        """Drop a stream and its position."""
         if stream not in self._holdings.streams:
             return
         held = self._holdings.touch(stream)
@@ -511,13 +515,13 @@ class SqliteLog:
         self._holdings.remove(stream)
 
     def keep_peer(self, peer: str, record: bytes, claim: bytes | None, since: float) -> None:
-        """Keep what is known of a peer."""
+        """Store a peer's record and the claim about it."""
         self._turns.said.peers[peer] = (record, claim, since)
 
     def forget_peer(self, peer: str) -> None:
-        """Drop what is known of a peer."""
+        """Delete a stored peer."""
         self._turns.said.peers[peer] = None
 
     def keep(self, name: str, value: int | None) -> None:
-        """Keep a number under a name."""
+        """Store a named integer. None deletes it."""
         self._turns.said.values[name] = value

@@ -1,4 +1,4 @@
-"""The log in memory. A peer can send all that it has delivered to others, within the retention."""
+"""The in-memory log, from which a peer can resend any delivered bundle within the retention limits."""
 
 from __future__ import annotations
 
@@ -14,37 +14,37 @@ from twisted_p2p.store.log.runs import NOBODY, Runs
 from twisted_p2p.store.log.shares import Part, Shares
 
 ROOM = 1024
-"""A full log makes room for its so many-th part at once, which is cheaper than for each bundle that comes."""
+"""A full log frees 1/EVICTION_DIVISOR of its limit at once, which is cheaper than evicting for each new bundle."""
 _COMPACT = 1024
 
 
 @attrs.define(eq=False, repr=False)
 class _Lines:
-    """The lines held of one stream; the first has seq `first` and lies at `start`, after slots already given up."""
+    """The stored lines of one stream. The first has seq `first`, and is at index `start`, after the freed slots."""
 
     first: int
     part: Part
     lines: list[bytes] = attrs.field(factory=list)
     numbers: list[int] = attrs.field(factory=list)
-    """Of the entries that they are."""
+    """The entry number of each line."""
     start: int = 0
 
     @property
     def end(self) -> int:
-        """The seq after the last one held."""
+        """The seq after the last stored line."""
         return self.first + len(self.lines) - self.start
 
     def at(self, seq: int) -> bytes | None:
-        """The line of a seq, if it is held."""
+        """Return the line with this seq, or None if it is not stored."""
         return self.lines[seq - self.first + self.start] if self.first <= seq < self.end else None
 
     @property
     def eldest(self) -> int:
-        """The number of the first line."""
+        """The entry number of the first line."""
         return self.numbers[self.start]
 
     def drop_first(self) -> int:
-        """Give up the first line; its size."""
+        """Drop the first line, and return its size."""
         size = len(self.lines[self.start])
         self.lines[self.start] = b""
         self.first += 1
@@ -56,42 +56,42 @@ class _Lines:
 
 
 _Arrival = tuple[float, Stream, int, int, bool]
-"""When, which stream, which seq, up to which seq it is a gap or 0, and whether it is replayed."""
+"""The arrival time, stream, seq, last seq of a gap (or 0), and replayed flag."""
 
 
 @implementer(IMessageLog)
 @attrs.define(eq=False, repr=False)
 class MemoryLog:
-    """Bundles by stream and seq, in order of arrival for retention by age, number and bytes.
+    """Stores bundles by stream and seq in memory, with retention by age, count and size in order of arrival.
 
-    When it is full an origin that has more than its share pays first. Age and shares spare the newest bundle of a
-    stream: without it nobody could prove how far the stream went. After a hole what was held before it is dropped,
-    since a log with a hole can serve neither side of it in order.
+    When the log is full, origins that exceed their share lose bundles first. The age limit and the shares spare the
+    newest bundle of each stream, which proves how far the stream has advanced. A hole in a stream drops the bundles
+    before it, because this log can only serve one contiguous range.
     """
 
     config: Config
     size: int = 0
-    """Bytes held."""
+    """The total bytes of the stored lines."""
     saved: Saved = attrs.field(factory=Saved)
     jumps: Sequence[tuple[int, int]] = attrs.field(default=(), init=False)
     _streams: dict[Stream, _Lines] = attrs.field(factory=dict)
     _arrivals: dict[int, _Arrival] = attrs.field(factory=dict)
-    """By number, in order. Those that are missing among them are in `_runs`."""
+    """The entries by number, in ascending order. Missing numbers are recorded in `_runs`."""
     _runs: Runs = attrs.field(factory=Runs)
     _shares: Shares = attrs.field(factory=Shares)
     _spared: dict[Stream, None] = attrs.field(factory=dict)
-    """Streams of which only the newest bundle is left, in the order in which age would have taken that, too."""
+    """The streams of which only the spared newest bundle is left, oldest first."""
     _count: int = 0
     first: int = 1
     last: int = 0
     _peers: dict[str, tuple[bytes, bytes | None, float]] = attrs.field(factory=dict)
     _new: list[tuple[Stream, int, bool]] = attrs.field(factory=list)
-    """Entries of this turn: which stream, which seq, and whether it is a bundle."""
+    """The entries of this turn: stream, seq, and whether the entry is a bundle."""
     _before: dict[tuple[str, object], object] = attrs.field(factory=dict)
-    """What this turn has replaced; None where there was nothing."""
+    """The previous values of what this turn has changed, or None for new values."""
 
     def load(self) -> Saved:
-        """Nothing to open: the log outlives a core, though not a process."""
+        """Roll back, and return the saved state. The log survives a restart of the core, but not of the process."""
         self.rollback()
         saved = self.saved
         return Saved(dict(saved.positions), [*self._peers.values()], dict(saved.values), saved.is_whole)
@@ -99,7 +99,7 @@ class MemoryLog:
     # --- bundles
 
     def append(self, stream: Stream, seq: int, line: bytes, now: float, replayed: bool = False) -> int:
-        """Keep `line`."""
+        """Append a bundle, and return its entry number."""
         held = self._streams.get(stream)
         if held is None:
             held = self._begin(stream, seq)
@@ -128,7 +128,7 @@ class MemoryLog:
         return held
 
     def skip(self, stream: Stream, first: int, last: int, now: float) -> int:
-        """Keep an entry that says that these were told as a gap."""
+        """Append an entry which records that seqs `first` to `last` were delivered as a gap."""
         return self._add(stream, first, last, now, False)
 
     def _add(self, stream: Stream, seq: int, last: int, now: float, replayed: bool) -> int:
@@ -138,7 +138,7 @@ class MemoryLog:
         return self.last
 
     def withdraw(self, stream: Stream, seq: int) -> None:
-        """Drop bundles that were never sent."""
+        """Drop a stream's bundles from `seq` on, which were never sent."""
         held = self._streams.get(stream)
         while held is not None and held.first < held.end and held.end > seq:
             self._drop_last(stream, held)
@@ -148,7 +148,7 @@ class MemoryLog:
         }
 
     def read(self, stream: Stream, seq: int, max_bytes: int) -> Sequence[bytes]:
-        """Lines from `seq` on; none where `seq` is not held."""
+        """Return lines from `seq` on, or nothing if `seq` is not stored."""
         held = self._streams.get(stream)
         if held is None or not held.first <= seq < held.end:
             return []
@@ -162,12 +162,12 @@ class MemoryLog:
         return held.lines[begin:end]
 
     def floor(self, stream: Stream, seq: int = 1) -> int:
-        """The first seq held, from there on; 0 where none is."""
+        """Return the first stored seq at or after `seq`, or 0 if there is none."""
         held = self._streams.get(stream)
         return max(held.first, seq) if held is not None and seq < held.end else 0
 
     def entries(self, after: int, max_bytes: int) -> Sequence[LogEntry]:
-        """What arrived after that."""
+        """Return the entries after number `after`."""
         found: list[LogEntry] = []
         size = 0
         for entry in self._after(max(after, self.first - 1)):
@@ -185,7 +185,7 @@ class MemoryLog:
         yield from self._between(number, self.last + 1)
 
     def _between(self, after: int, before: int) -> Iterator[LogEntry]:
-        """Entries of which none was dropped."""
+        """Yield the entries strictly between two numbers. The range must contain no dropped entry."""
         for number in range(after + 1, before):
             _, stream, seq, last, replayed = self._arrivals[number]
             if last:
@@ -194,7 +194,7 @@ class MemoryLog:
                 yield LogEntry(number, stream, seq, self._streams[stream].at(seq), 0, replayed)
 
     def history(self, now: float, age: float | None, count: int | None) -> dict[Stream, int]:
-        """The lowest seq of each stream among the newest."""
+        """Return each stream's lowest seq among the newest bundles, limited by `age` and `count`."""
         if age is None and count is None:
             return {stream: held.first for stream, held in self._streams.items()}
         found = dict[Stream, int]()
@@ -211,9 +211,9 @@ class MemoryLog:
         return found
 
     def expire(self, now: float) -> bool:
-        """Drop what retention no longer keeps, all of it at once.
+        """Drop all entries that exceed the retention limits.
 
-        First what is too old, then of origins that have more than their share, then the oldest arrivals of all.
+        Entries past the age limit go first, then those of origins that exceed their share, then the oldest of all.
         """
         oldest = now - self.config.retention_age
         while self._arrivals and self._arrivals[self.first][0] < oldest:
@@ -224,7 +224,7 @@ class MemoryLog:
         return False
 
     def _make_room(self, count: int, size: int) -> None:
-        """Drop until no more than so many bundles and bytes are held."""
+        """Drop bundles until at most `count` bundles and `size` bytes remain."""
         for part in self._shares.payers(self.config):
             while part.is_over(self.config, self._count > count, self.size > size) and self._drop_eldest(part):
                 pass
@@ -245,7 +245,7 @@ class MemoryLog:
                 self._drop_first(stream, held)
 
     def _drop_eldest(self, part: Part) -> bool:
-        """Drop the eldest bundle of an origin, but for the newest of each stream; whether there was any other."""
+        """Drop an origin's oldest bundle, sparing the newest of each stream. Return whether one was dropped."""
         found = [
             (held.eldest, stream)
             for stream in part.streams
@@ -257,7 +257,7 @@ class MemoryLog:
         return bool(found)
 
     def _drop(self, stream: Stream) -> None:
-        """Drop what is held of a stream."""
+        """Drop all bundles of a stream."""
         self._spared.pop(stream, None)
         held = self._streams.get(stream)
         while held is not None and held.first < held.end:
@@ -291,27 +291,27 @@ class MemoryLog:
     def __len__(self) -> int:
         return self._count
 
-    # --- all else
+    # --- positions, peers and values
 
     def move(self, stream: Stream, position: int) -> None:
-        """Keep a position."""
+        """Store a stream's position."""
         self._keep("position", self.saved.positions, stream, position)
 
     def forget(self, stream: Stream) -> None:
-        """Drop a stream with its position."""
+        """Drop a stream and its position."""
         self._drop(stream)
         self._keep("position", self.saved.positions, stream, None)
 
     def keep_peer(self, peer: str, record: bytes, claim: bytes | None, since: float) -> None:
-        """Keep what is known of a peer."""
+        """Store a peer's record and the claim about it."""
         self._keep("peer", self._peers, peer, (record, claim, since))
 
     def forget_peer(self, peer: str) -> None:
-        """Drop what is known of a peer."""
+        """Delete a stored peer."""
         self._keep("peer", self._peers, peer, None)
 
     def keep(self, name: str, value: int | None) -> None:
-        """Keep a number under a name."""
+        """Store a named integer. None deletes it."""
         self._keep("value", self.saved.values, name, value)
 
     def _keep(self, kind: str, kept: dict[Any, Any], key: object, value: object) -> None:
@@ -322,17 +322,17 @@ class MemoryLog:
 
     @property
     def is_changed(self) -> bool:
-        """Whether this turn has said anything."""
+        """Whether this turn has changed anything."""
         return bool(self._new or self._before)
 
     def commit(self) -> None:
-        """Nothing to do: memory does not fail."""
+        """Commit the current turn. This cannot fail."""
         self.saved.is_whole |= self.is_changed
         self._new.clear()
         self._before.clear()
 
     def rollback(self) -> None:
-        """Undo this turn."""
+        """Undo the current turn."""
         last = max(self.last - len(self._new), self.first - 1)
         for number in range(last + 1, self.last + 1):
             self._arrivals.pop(number, None)
@@ -349,7 +349,7 @@ class MemoryLog:
         self.commit()
 
     def close(self) -> None:
-        """Nothing to close."""
+        """Do nothing, because there are no files to close."""
 
 
 def _put(kept: dict[Any, Any], key: object, value: object) -> None:

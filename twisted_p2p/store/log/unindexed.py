@@ -1,4 +1,4 @@
-"""What is in the segments of a log, and not yet in its index: the index takes it over in batches."""
+"""Tracks the turns that are committed to the segments but not yet indexed. The index is updated in batches."""
 
 from __future__ import annotations
 
@@ -12,17 +12,17 @@ from twisted_p2p.store.log.records import Entry, Peer, Turn
 from twisted_p2p.store.log.segments import number_at
 
 BATCH_BYTES = 2_097_152
-"""Of entries that the index takes over at once. Each counts as ENTRY_BYTES more than its line: that is the work."""
+"""The size of one batch. Each entry counts as ENTRY_BYTES more than its line, for the work of indexing it."""
 ENTRY_BYTES = 1_024
 TURN_BYTES = 128
-"""What a turn counts for that has no entry."""
+"""The fixed cost of a turn, which also applies to a turn without entries."""
 
 Placed = tuple[int, int, int, int, float, bool, int | None, int | None, int | None]
-"""An entry, then the place and the length of its line; None where it is a gap."""
+"""An entry whose last two fields are the location and length of its line. Both are None for a gap."""
 
 
 def placed(entries: Iterable[Entry], place: int) -> list[Placed]:
-    """Entries of one turn with the places of their lines. The first line is at `place`, and the others follow."""
+    """Add the line locations to the entries of one turn. The lines are contiguous, and start at `location`."""
     found = list[Placed]()
     for *entry, size in entries:
         found.append((*entry, None if size is None else place, size))  # type: ignore[arg-type]  # all but the last field
@@ -31,7 +31,7 @@ def placed(entries: Iterable[Entry], place: int) -> list[Placed]:
 
 
 def insert(database: sqlite3.Connection, entries: Sequence[Placed]) -> None:
-    """Tell the index of entries, and of which files they are."""
+    """Insert entries into the index, and add their sizes to the live bytes of their segments."""
     database.executemany(
         "INSERT OR REPLACE INTO entries (number, stream, seq, last, arrived, replayed, sum, place, length)"
         " VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)",
@@ -50,11 +50,11 @@ def insert(database: sqlite3.Connection, entries: Sequence[Placed]) -> None:
 
 @attrs.define(eq=False, repr=False)
 class Late:
-    """What turns have said that the index does not know of.
+    """The committed changes that the index does not have yet.
 
     Attributes:
-        entries: in the order of their numbers, of which none is left out.
-        is_in: the index has the entries in the transaction that is open.
+        entries: The entries, with consecutive numbers.
+        is_inserted: Whether the open transaction has inserted the entries into the index.
     """
 
     entries: list[Placed] = attrs.field(factory=list)
@@ -64,10 +64,10 @@ class Late:
     is_in: bool = False
     _size: int = 0
     _bundles: dict[tuple[int, int], Placed] = attrs.field(factory=dict)
-    """By the id of their stream, and seq."""
+    """The bundles by stream id and seq."""
 
     def add(self, turn: Turn, place: int) -> None:
-        """A turn is in the segments, with its lines from this place on."""
+        """Add a turn that was written to a segment, with its lines starting at `location`."""
         entries = placed(turn.entries, place)
         self.entries += entries
         for entry in entries:
@@ -82,26 +82,25 @@ class Late:
 
     @property
     def is_due(self) -> bool:
-        """Whether the index should take it over."""
+        """Whether a full batch is waiting to be indexed."""
         return self._size >= BATCH_BYTES
 
     @property
     def is_any(self) -> bool:
-        """Whether there is anything."""
         return bool(self.entries or self.streams or self.peers or self.values)
 
     def bundle(self, stream: int, seq: int) -> Placed | None:
-        """A bundle that the index does not have."""
+        """Return the entry of an unindexed bundle, or None."""
         return None if self.is_in else self._bundles.get((stream, seq))
 
     def insert(self, database: sqlite3.Connection) -> None:
-        """Tell the index of the entries, in the transaction that is open."""
+        """Insert the entries into the index, within the open transaction."""
         if self.entries and not self.is_in:
             insert(database, self.entries)
             self.is_in = True
 
     def clear(self) -> None:
-        """The index has all, or all is to be read anew."""
+        """Discard everything, because it is indexed or will be replayed from the segments."""
         self.is_in, self._size = False, 0
         for said in (self.entries, self.streams, self.peers, self.values, self._bundles):
             said.clear()
