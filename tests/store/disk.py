@@ -1,4 +1,4 @@
-"""Small disks for tests, where the system lets us mount them."""
+"""Mounts small file systems for disk failure tests, where the system permits it."""
 
 import os
 import subprocess
@@ -7,7 +7,7 @@ from unittest import SkipTest
 
 
 class Disk:
-    """A file system in memory, of so many KiB."""
+    """A tmpfs of `kib` KiB."""
 
     def __init__(self, path: Path, kib: int) -> None:
         self.path = path
@@ -17,19 +17,18 @@ class Disk:
             or os.geteuid() != 0
             or not self._mount("-t", "tmpfs", "-o", f"size={kib}k", "tmpfs")
         ):
-            raise SkipTest("Only root can mount a small disk, and not everywhere.")
+            raise SkipTest("Mounting a tmpfs requires root, and is not possible on every system.")
 
     def _mount(self, *words: str) -> bool:
         command = ["mount", *words, str(self.path.absolute())]
         return subprocess.run(command, capture_output=True, check=False).returncode == 0
 
     def make_read_only(self) -> None:
-        """From now on nothing can be written."""
         if not self._mount("-o", "remount,ro"):
-            raise SkipTest("This system does not make a disk read-only.")
+            raise SkipTest("This system cannot remount a tmpfs read-only.")
 
     def fill(self) -> None:
-        """Leave no room."""
+        """Use up all free space."""
         with open(self.path / "filler", "wb", buffering=0) as filler:
             try:
                 while True:
@@ -38,9 +37,9 @@ class Disk:
                 pass
 
     def make_room(self) -> None:
-        """Remove what filled it."""
+        """Free the space that `fill` used."""
         (self.path / "filler").unlink()
 
     def remove(self) -> None:
-        """Unmount it."""
+        """Unmount the file system."""
         subprocess.run(["umount", "-l", str(self.path.absolute())], capture_output=True, check=False)

@@ -1,4 +1,4 @@
-"""The files that say who may join: what they may hold, and what is said of one that is wrong."""
+"""Tests for the access control files: accepted formats, and the errors for invalid files."""
 
 from __future__ import annotations
 
@@ -19,21 +19,21 @@ SECRET = b"0123456789abcdef" * 4
 
 
 class FileCase(SynchronousTestCase):
-    """What the tests of files have in common."""
+    """Helpers for creating and reading access control files."""
 
     def file(self, data: bytes, mode: int = 0o600) -> Path:
-        """A file with this in it."""
+        """Create a file with this content and mode."""
         return write_secret(Path(self.mktemp()).absolute(), data, mode)
 
     def logged(self, read: object, path: Path) -> str:
-        """What the log has to say while this file is read."""
+        """Return the text that is logged while `read` reads the file."""
         assert callable(read)
         with capturedLogs() as events:
             read(path)
         return "\n".join(map(formatEvent, events))
 
     def check_wrong(self, read: object, path: Path, *words: str, secret: bytes = b"") -> None:
-        """It is refused in one line, with these words and the file's name, and without what it holds."""
+        """Assert a one-line AccessError that contains the path and `words`, but not `secret`."""
         assert callable(read)
         error = self.assertRaises(AccessError, read, path)
         for word in (str(path), *words):
@@ -44,10 +44,10 @@ class FileCase(SynchronousTestCase):
 
 
 class KeyFileTests(FileCase):
-    """A file of keys."""
+    """Network key files."""
 
-    def test_good(self) -> None:
-        """One key a line, the first first; comments, empty lines, line ends and encodings of any kind are nothing."""
+    def test_keys_are_read_in_order_in_any_encoding(self) -> None:
+        """Comments, empty lines and the kind of line ending make no difference."""
         for data, keys in (
             (SECRET, [SECRET]),
             (SECRET + b"\n", [SECRET]),
@@ -61,43 +61,41 @@ class KeyFileTests(FileCase):
         ):
             self.assertEqual(read_keys(self.file(data)), keys)
 
-    def test_wrong(self) -> None:
-        """Keys that are too short or none, too many, or with characters that nobody sees."""
+    def test_invalid_key_file_is_refused_without_quoting_it(self) -> None:
+        """Covers missing, short and too many keys, and non-printable characters."""
         for data, *words in (
             (b"", "no key", machine.MAKE_KEY),
             (b"# only this\n\n", "no key"),
             (b"\n" + b"x" * 15, "line 2", "16 characters", machine.MAKE_KEY),
             (SECRET + b"\x1b", "line 1", "printable ASCII"),
             (SECRET.decode().encode("utf-16-le"), "UTF-16 without a byte order mark"),
-            (b"Our network key, of June\n" + SECRET, "line 1", "several words beside another key"),
+            (b"Our network key, of June\n" + SECRET, "line 1", "several words next to another key"),
             ("geheime Schlüssel sind lang".encode(), "line 1", "printable ASCII"),
             (b"\n".join([SECRET] * (KEYS_MAX + 1)), f"{KEYS_MAX + 1} keys", f"{KEYS_MAX}"),
         ):
             self.check_wrong(read_keys, self.file(data), *words, secret=data.strip()[:12])
 
-    def test_appended_without_a_newline(self) -> None:
-        """A new key that was appended to the line of the old one is refused; at a start one can only be warned."""
+    def test_key_appended_without_newline_is_refused_on_reload(self) -> None:
+        """At the first start the old key is unknown, so only a warning is possible."""
         known = [derive_key(SECRET, "p2p")]
         new = b"5" * 64
         for data in (SECRET + new, new + SECRET):
             path = self.file(data + b"\n")
-            self.check_wrong(lambda path: read_keys(path, "p2p", known), path, "line 1", "each on a line of its own")
+            self.check_wrong(lambda path: read_keys(path, "p2p", known), path, "line 1", "each key on its own line")
             self.assertEqual(read_keys(path, "other", known), [data])
-            self.assertIn(f"{path}, line 1 is taken for one key", self.logged(read_keys, path))
+            self.assertIn(f"{path}, line 1 is read as one key", self.logged(read_keys, path))
         self.assertEqual(read_keys(self.file(SECRET + b"\n" + new), "p2p", known), [SECRET, new])
         self.assertEqual(self.logged(read_keys, self.file(SECRET)), "")
 
-    @posix_only("Windows has access lists in place of modes: test_winrights")
-    def test_readable_by_others(self) -> None:
-        """A key that others can read is no secret; how to make it one is said."""
+    @posix_only("Windows has access lists instead of modes: see test_winrights")
+    def test_world_accessible_key_file_is_refused_with_chmod_advice(self) -> None:
         for mode in (0o604, 0o644, 0o601, 0o777):
             path = self.file(SECRET, mode)
-            self.check_wrong(read_keys, path, "Others can read", f"chmod 600 '{path}'")
+            self.check_wrong(read_keys, path, "Other users can read", f"chmod 600 '{path}'")
         for mode in (0o600, 0o400):
             self.assertEqual(read_keys(self.file(SECRET, mode)), [SECRET])
 
-    def test_unreadable(self) -> None:
-        """A file that is not there, or is none, is said to be so."""
+    def test_missing_file_or_directory_is_refused_with_the_cause(self) -> None:
         missing = Path(self.mktemp()).absolute()
         self.check_wrong(read_keys, missing, "No such file")
         missing.mkdir()
@@ -105,10 +103,10 @@ class KeyFileTests(FileCase):
 
 
 class ListFileTests(FileCase):
-    """A file of peers and addresses."""
+    """Allow and deny lists."""
 
-    def test_good(self) -> None:
-        """Ids, addresses and ranges, of both kinds of IP; a comment may follow."""
+    def test_ids_addresses_and_ranges_are_parsed(self) -> None:
+        """Covers IPv4, IPv6 and trailing comments."""
         path = self.file(
             f"# friends\n{A}\n {B.upper()} # Bob\n\n192.0.2.7\n198.51.100.0/24\n2001:db8::/32 #\n::1\nfe80::1\n"
             "::ffff:203.0.113.0/120\n".encode(),
@@ -138,15 +136,13 @@ class ListFileTests(FileCase):
         ):
             self.assertFalse(found.names(peer, host), (peer, host))
 
-    def test_empty(self) -> None:
-        """A file without anybody in it is a list of nobody, and the log says so."""
+    def test_empty_list_matches_nothing_and_logs_a_warning(self) -> None:
         path = self.file(b"# nobody 192.0.2.1\n")
         self.assertFalse(read_list(path).names(A, "192.0.2.1"))
-        self.assertIn(f"{path} names nobody", self.logged(read_list, path))
+        self.assertIn(f"{path} lists no peers or addresses", self.logged(read_list, path))
         self.assertEqual(self.logged(read_list, self.file(A.encode())), "")
 
-    def test_forms(self) -> None:
-        """However the file was saved, whom it names is in it."""
+    def test_list_is_read_in_any_encoding_and_line_ending(self) -> None:
         text = "# whom we do not want: Zoë\n192.0.2.7\n"
         for data in (
             text.replace("\n", "\r").encode(),
@@ -158,8 +154,8 @@ class ListFileTests(FileCase):
             self.assertTrue(read_list(self.file(data)).names("", "192.0.2.7"), data)
         self.check_wrong(read_list, self.file(text.encode("utf-16-le")), "UTF-16 without a byte order mark")
 
-    def test_wrong(self) -> None:
-        """A line that is nothing of the kind is named by its number, and can't control a terminal."""
+    def test_invalid_line_is_reported_by_number_and_escaped(self) -> None:
+        """The quoted text cannot control a terminal."""
         for line in (b"peer.example", b"192.0.2.7/24", b"192.0.2.256", b"a1" * 31, b"10.0.0.1, ::1"):
             self.check_wrong(read_list, self.file(b"# x\n" + line), "line 2", line.decode(), "64 hex digits")
         error = self.assertRaises(AccessError, read_list, self.file(b"\x1b[2J\xff\r\x85" + b"x" * 500))
@@ -168,18 +164,17 @@ class ListFileTests(FileCase):
 
 
 class AccessFilesTests(FileCase):
-    """What the three files say together."""
+    """The rules that result from the three files together."""
 
-    def test_nothing(self) -> None:
-        """Without any of them everybody is admitted."""
+    def test_without_files_every_peer_is_admitted(self) -> None:
         files = AccessFiles()
         self.assertFalse(files)
         access = files.read("p2p")
         self.assertEqual((access.keys, access.allow, access.is_listed), ((), None, False))
         self.assertTrue(access.may_connect("", "192.0.2.1"))
 
-    def test_all(self) -> None:
-        """Keys are those of this network; an empty allow file admits nobody."""
+    def test_all_three_files_are_applied(self) -> None:
+        """Keys are derived for this network, and an empty allow file admits no peer."""
         files = AccessFiles(self.file(SECRET), self.file(b""), os.fspath(self.file(A.encode())))
         self.assertTrue(files)
         access = files.read("p2p")
@@ -188,8 +183,8 @@ class AccessFilesTests(FileCase):
         self.assertTrue(access.deny.names(A, ""))
         self.assertNotIn(SECRET.decode(), repr(files) + repr(access))
 
-    def test_other_folder(self) -> None:
-        """A program that has changed its folder finds them again; a path that leads nowhere is told at once."""
+    def test_relative_path_survives_change_of_working_directory(self) -> None:
+        """An unresolvable path fails at once."""
         path = self.file(b"192.0.2.1")
         files = AccessFiles(deny=os.path.relpath(path))
         self.addCleanup(os.chdir, os.getcwd())

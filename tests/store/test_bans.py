@@ -1,4 +1,4 @@
-"""The file of bans, and the command that shows it."""
+"""Tests for the ban list, and for the command that shows and edits it."""
 
 from __future__ import annotations
 
@@ -21,24 +21,21 @@ FAR = 4_000_000_000.0
 
 
 class FileCase(SynchronousTestCase):
-    """A data directory."""
+    """Provides a data directory that no peer has open."""
 
     def setUp(self) -> None:
-        """That no peer has open."""
         self.folder = Path(self.mktemp()).absolute()
         DataDir.open(self.folder).close()
         self.file = BansFile(self.folder / "bans")
 
 
-class FileTests(FileCase):
-    """What is written is read."""
+class BansFileTests(FileCase):
+    """Reading and writing the file."""
 
-    def test_none(self) -> None:
-        """Without a file nobody is banned."""
+    def test_missing_file_means_no_bans(self) -> None:
         self.assertEqual(self.file.read(), [])
 
-    def test_add(self) -> None:
-        """One more; a later ban of the same one takes its place, and who has served its time goes out."""
+    def test_add_replaces_same_subject_and_drops_expired_bans(self) -> None:
         self.file.add(Banned(PEER, 1000.5, "flooding"), 0.0, 1000)
         self.file.add(Banned("2001:db8::1", 2000.0, "bad-frame"), 0.0, 1000)
         self.assertEqual(
@@ -46,17 +43,16 @@ class FileTests(FileCase):
         )
         self.file.add(Banned(PEER, 3000.0, "bad-frame"), 2500.0, 1000)
         self.assertEqual(self.file.read(), [Banned(PEER, 3000.0, "bad-frame")])
-        if not IS_WINDOWS:  # which has access lists
+        if not IS_WINDOWS:  # Windows has access lists
             self.assertEqual(self.file.path.stat().st_mode & 0o777, 0o600)
 
-    def test_bounded(self) -> None:
-        """So many are kept: those that last longest, and the new one."""
+    def test_full_list_keeps_new_ban_and_longest_lasting_bans(self) -> None:
         for number in (5.0, 3.0, 4.0, 1.0):
             self.file.add(Banned(f"192.0.2.{number:.0f}", number, "flooding"), 0.0, 3)
         self.assertEqual([ban.until for ban in self.file.read()], [4.0, 5.0, 1.0])
 
-    def test_edited(self) -> None:
-        """A user may take a line out with any editor, which may save the rest in its own way."""
+    def test_file_saved_in_another_encoding_is_read(self) -> None:
+        """A user may remove a line with any editor."""
         ban = Banned("192.0.2.1", FAR, "bad-frame")
         self.file.write([ban])
         text = self.file.path.read_text()
@@ -66,22 +62,19 @@ class FileTests(FileCase):
         self.file.path.write_bytes(text.encode("utf-16-le"))
         self.assertIn("UTF-16", str(self.assertRaises(DataDirError, self.file.read)))
 
-    def test_lift_in_other_words(self) -> None:
-        """Whoever is banned may be named in any spelling."""
+    def test_lift_accepts_any_notation(self) -> None:
         self.file.write([Banned(PEER, FAR, "flooding"), Banned("2001:db8::1", FAR, "bad-frame")])
         self.assertTrue(self.file.lift(PEER.upper()))
         self.assertTrue(self.file.lift("[2001:DB8:0::1]"))
         self.assertEqual(self.file.read(), [])
 
-    def test_lift(self) -> None:
-        """One is taken out, and the others stay."""
+    def test_lift_removes_only_the_given_ban(self) -> None:
         self.file.write([Banned(PEER, FAR, "flooding"), Banned("192.0.2.1", FAR, "bad-frame")])
         self.assertTrue(self.file.lift(PEER))
         self.assertFalse(self.file.lift(PEER))
         self.assertEqual([ban.subject for ban in self.file.read()], ["192.0.2.1"])
 
-    def test_by_hand(self) -> None:
-        """What a user has written: empty lines and comments are skipped, what is no ban is told with its line."""
+    def test_comments_are_skipped_and_invalid_lines_are_reported_by_number(self) -> None:
         self.file.path.write_text(f"# mine\n\n{PEER} 2096-10-02T07:06:40+00:00 manual\n")
         self.assertEqual(self.file.read(), [Banned(PEER, FAR, "manual")])
         last, foreign = f"{PEER} 9999-12-31T23:59:59-14:00 flooding", "é 2096-10-02T07:06:40+00:00 manual"
@@ -91,37 +84,33 @@ class FileTests(FileCase):
             error = self.assertRaises(DataDirError, self.file.read)
             self.assertIn("Line 2 of ", str(error))
 
-    def test_unreadable(self) -> None:
-        """A directory in its place is one clear line."""
+    def test_directory_in_place_of_file_raises_data_dir_error(self) -> None:
         self.file.path.mkdir()
         self.assertRaises(DataDirError, self.file.read)
         self.assertRaises(DataDirError, self.file.add, Banned(PEER, FAR, "flooding"), 0.0, 1000)
 
 
-class CommandTests(FileCase):
-    """python -m twisted_p2p.cli.bans."""
+class BansCommandTests(FileCase):
+    """`python -m twisted_p2p.cli.bans`."""
 
     def run_it(self, *arguments: str) -> tuple[int, str, str]:
-        """Its exit code, and what it writes."""
+        """Run the command, and return its exit code, stdout and stderr."""
         out, err = io.StringIO(), io.StringIO()
         with contextlib.redirect_stdout(out), contextlib.redirect_stderr(err):
             code = main([str(self.folder), *arguments])
         return code, out.getvalue(), err.getvalue()
 
-    def test_show(self) -> None:
-        """Who is banned now, a line each."""
+    def test_command_lists_only_unexpired_bans(self) -> None:
         self.file.write([Banned(PEER, FAR, "flooding"), Banned("192.0.2.1", 5.0, "bad-frame")])
         self.assertEqual(self.run_it(), (0, f"{PEER} 2096-10-02T07:06:40+00:00 flooding\n", ""))
 
-    def test_lift(self) -> None:
-        """Who was not banned is told, and makes the exit code 1."""
+    def test_lifting_a_missing_ban_exits_with_1(self) -> None:
         self.file.write([Banned(PEER, FAR, "flooding")])
         self.assertEqual(self.run_it("--lift", PEER), (0, "", ""))
         self.assertEqual(self.run_it("--lift", PEER), (1, "", f"{PEER} is not banned.\n"))
         self.assertEqual(self.file.read(), [])
 
-    def test_lift_as_typed(self) -> None:
-        """An id in capitals, its first digits, any spelling of an address, and what was copied with a space."""
+    def test_lift_accepts_id_prefix_capitals_whitespace_and_any_address_notation(self) -> None:
         for typed, subject in (
             (PEER.upper(), PEER),
             (PEER[:8], PEER),
@@ -134,16 +123,15 @@ class CommandTests(FileCase):
             self.assertEqual(self.run_it("--lift", typed), (0, "", ""), typed)
             self.assertEqual([ban.subject for ban in self.file.read()], ["192.0.2.70"])
 
-    def test_lift_not_clear(self) -> None:
-        """Too few digits, the beginning of an address, and digits with which two ids begin, lift nothing."""
+    def test_short_or_ambiguous_prefix_lifts_nothing(self) -> None:
+        """Addresses never match by prefix."""
         other = PEER[:8] + "0" * 56
         self.file.write([Banned(subject, FAR, "flooding") for subject in (PEER, other, "192.0.2.7")])
         for typed in (PEER[:3], PEER[:8], "192.0.2", "", " "):
             self.assertEqual(self.run_it("--lift", typed)[0], 1, typed)
         self.assertEqual(len(self.file.read()), 3)
 
-    def test_running(self) -> None:
-        """If the peer runs the user is told how to have it look."""
+    def test_lift_on_running_peer_explains_how_to_reload(self) -> None:
         self.file.write([Banned(PEER, FAR, "flooding")])
         with contextlib.closing(DataDir.open(self.folder)):
             code, out, _ = self.run_it("--lift", PEER)
@@ -151,11 +139,10 @@ class CommandTests(FileCase):
             (code, out), (0, f"The peer is running: it takes this in at once by: kill -HUP {os.getpid()}\n")
         )
 
-    def test_errors(self) -> None:
-        """A folder that is no data directory, and a damaged file: one line each."""
+    def test_damaged_file_and_missing_data_directory_give_one_line_errors(self) -> None:
         self.file.path.write_text("x\n")
         code, _, err = self.run_it()
-        self.assertEqual((code, err), (1, f"Line 1 of {self.file.path} is no ban: take it out, or mend it.\n"))
+        self.assertEqual((code, err), (1, f"Line 1 of {self.file.path} is not a valid ban. Remove or correct it.\n"))
         self.folder = Path(self.mktemp()).absolute()
         code, _, err = self.run_it()
         self.assertEqual((code, err), (1, f"{self.folder} is no data directory: give that of a peer.\n"))

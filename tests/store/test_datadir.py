@@ -1,4 +1,4 @@
-"""The data directory: one peer at a time, its key, its version."""
+"""Tests for the data directory: its lock, its key and its version."""
 
 import contextlib
 import os
@@ -26,35 +26,33 @@ ROOT = Path(__file__).resolve().parents[2]
 NAMES = st.text(st.characters(min_codepoint=33, max_codepoint=126), min_size=1, max_size=64)
 
 
-class Case(SynchronousTestCase):
-    """Data directories."""
+class DataDirCase(SynchronousTestCase):
+    """Helpers for opening data directories."""
 
     def setUp(self) -> None:
-        """Where they are."""
         self.folder = Path(self.mktemp()).absolute()
         self.folder.mkdir(parents=True)
         self.path = self.folder / "deep" / "data"
 
     def opened(self, path: Path | None = None) -> DataDir:
-        """One that is open."""
+        """Open a data directory until the end of the test."""
         found = DataDir.open(path or self.path)
         self.addCleanup(found.close)
         return found
 
     def fails(self, *words: str, path: Path | None = None, call: Callable[[], object] | None = None) -> None:
-        """It does not open, and a DataDirError of one line says why."""
+        """Assert that opening fails with a one-line DataDirError that contains the path and `words`."""
         error = self.assertRaises(DataDirError, call or (lambda: DataDir.open(path or self.path)))
         for word in (str(self.folder), *words):
             self.assertIn(word, str(error))
         self.assertNotIn("\n", str(error))
 
 
-class OpenTests(Case):
-    """What is in it, and what is kept."""
+class OpenTests(DataDirCase):
+    """Creating and reopening a directory."""
 
-    @posix_only("Windows has access lists in place of modes: test_winrights")
-    def test_new(self) -> None:
-        """A new directory is for its owner alone, as is the key, whatever the umask."""
+    @posix_only("Windows has access lists instead of modes: see test_winrights")
+    def test_new_directory_and_key_are_private_under_any_umask(self) -> None:
         for umask in (0o000, 0o277):
             self.addCleanup(os.umask, os.umask(umask))
             path = self.folder / f"{umask}"
@@ -63,8 +61,7 @@ class OpenTests(Case):
             self.assertEqual(sorted(os.listdir(path)), ["key", "lock", "version"])
             self.assertEqual((path / "key").stat().st_mode & 0o777, 0o600)
 
-    def test_same_peer(self) -> None:
-        """Who opens it again is the same peer, and has the same log."""
+    def test_reopened_directory_has_same_identity_and_log(self) -> None:
         first = self.opened()
         log = first.log(LAN)
         log.load()
@@ -79,44 +76,40 @@ class OpenTests(Case):
         self.assertEqual((seqs(log, A, 1), log.path), ([1, 2, 3], self.path / "messages.sqlite"))
         self.assertNotEqual(self.opened(self.folder / "other").signer.peer, first.signer.peer)
 
-    def test_begun(self) -> None:
-        """A directory whose making was interrupted is made to its end."""
+    def test_interrupted_creation_is_completed(self) -> None:
         self.path.mkdir(parents=True)
         for name in ("lock", "version.new", "key.new"):
             (self.path / name).write_text("rubbish")
         self.opened()
         self.assertEqual(sorted(os.listdir(self.path)), ["key", "lock", "version"])
 
-    @posix_only("Windows keeps the places of users' folders in its registry")
-    def test_home(self) -> None:
-        """A tilde is the user's home."""
+    @posix_only("Windows stores the paths of user folders in its registry")
+    def test_tilde_expands_to_home_folder(self) -> None:
         self.addCleanup(os.environ.__setitem__, "HOME", os.environ["HOME"])
         os.environ["HOME"] = str(self.folder)
         self.assertEqual(self.opened(Path("~/data")).path, self.folder / "data")
 
 
-class RefusedTests(Case):
-    """What is wrong, where, and what to do."""
+class UnusableDirectoryTests(DataDirCase):
+    """Errors give the cause, the path and advice."""
 
-    def test_no_path(self) -> None:
-        """What names no folder makes none, here or elsewhere."""
+    def test_empty_or_unresolvable_path_is_refused(self) -> None:
         for path in ("", "~nobody-of-that-name/data"):
             error = self.assertRaises(DataDirError, DataDir.open, path)
-            self.assertIn("The data directory can't be used: ", str(error))
+            self.assertIn("Cannot use the data directory: ", str(error))
 
-    @posix_only("Windows has access lists in place of modes: test_winrights")
-    def test_key_for_others(self) -> None:
-        """A key that others can read is not used, and the user is told how to mend that."""
+    @posix_only("Windows has access lists instead of modes: see test_winrights")
+    def test_world_readable_key_is_refused_with_chmod_advice(self) -> None:
         self.opened().close()
         for mode in (0o604, 0o666):
             (self.path / "key").chmod(mode)
-            self.fails("Others can read the key", f"chmod 600 '{self.path / 'key'}'")
+            self.fails("Other users can read the key", f"chmod 600 '{self.path / 'key'}'")
         (self.path / "key").chmod(0o400)
         self.opened()
 
-    @posix_only("Windows has access lists in place of modes: test_winrights")
-    def test_volume_of_a_group(self) -> None:
-        """A volume whose files are given to a group before each start, as Kubernetes does, is used all the same."""
+    @posix_only("Windows has access lists instead of modes: see test_winrights")
+    def test_group_permissions_on_key_are_revoked_at_each_start(self) -> None:
+        """Kubernetes grants them on a volume before each start."""
         self.opened().close()
         for _ in range(2):
             for path in (self.path, *self.path.iterdir()):
@@ -124,29 +117,25 @@ class RefusedTests(Case):
             self.opened().close()
             self.assertEqual((self.path / "key").stat().st_mode & 0o777, 0o600)
 
-    def test_damaged_key(self) -> None:
-        """A damaged key is no key, and is not replaced."""
+    def test_damaged_key_is_refused_and_not_replaced(self) -> None:
         self.opened().close()
         for text in (b"", b"\n", b"00" * 31, b"00" * 33, b"x" * 64, b"\xff" * 64):
             (self.path / "key").write_bytes(text)
-            self.fails(f"The key {self.path / 'key'} is damaged", "put back a copy")
+            self.fails(f"The key {self.path / 'key'} is damaged", "Restore it from a backup")
             self.assertEqual((self.path / "key").read_bytes(), text)
 
-    def test_file_in_its_place(self) -> None:
-        """A file is no directory, nor is there one in a file."""
+    def test_file_in_place_of_directory_or_parent_is_refused(self) -> None:
         self.path.parent.mkdir()
         self.path.write_text("")
-        self.fails("a file is in its place")
-        self.fails("a file is in its place", path=self.path / "deeper")
+        self.fails("a file is in the way")
+        self.fails("a file is in the way", path=self.path / "deeper")
 
-    def test_other_things(self) -> None:
-        """A directory of something else is left alone."""
+    def test_directory_with_unrelated_files_is_refused(self) -> None:
         self.path.mkdir(parents=True)
         (self.path / "letter.txt").write_text("Dear")
-        self.fails("is no data directory", "letter.txt")
+        self.fails("is not a data directory", "letter.txt")
 
-    def test_read_only_disk(self) -> None:
-        """On a read-only disk it says so."""
+    def test_read_only_disk_is_reported(self) -> None:
         disk = Disk(self.folder / "disk", 256)
         self.addCleanup(disk.remove)
         self.opened(disk.path / "old").close()
@@ -154,8 +143,8 @@ class RefusedTests(Case):
         for name in ("old", "new"):
             self.fails("read-only disk", path=disk.path / name)
 
-    def test_full_disk(self) -> None:
-        """On a full disk it says so, and goes on when there is room; the key is whole or not there."""
+    def test_full_disk_is_reported_and_open_succeeds_once_space_is_freed(self) -> None:
+        """The failed attempt leaves no partial key."""
         disk = Disk(self.folder / "disk", 256)
         self.addCleanup(disk.remove)
         disk.fill()
@@ -163,30 +152,28 @@ class RefusedTests(Case):
         disk.make_room()
         self.opened(disk.path / "data")
 
-    @posix_only("nothing is forked on Windows")
-    def test_not_ours(self) -> None:
-        """A directory of another user is not used, and the error says so."""
+    @posix_only("Windows has no fork")
+    def test_directory_of_another_user_is_refused(self) -> None:
         if os.geteuid() == 0:
             self.path.mkdir(parents=True)
             self.path.chmod(0o700)
             _, error = in_child(lambda: os.setuid(65534), lambda: DataDir.open(self.path))
             self.assertIsInstance(error, DataDirError)
-            self.assertIn(f"The data directory {self.path} may not be used by this program", str(error))
+            self.assertIn(f"Permission denied for the data directory {self.path}", str(error))
 
 
-class LockTests(Case):
-    """One process at a time."""
+class LockTests(DataDirCase):
+    """Only one process can use a directory at a time."""
 
-    def test_twice(self) -> None:
-        """Who has it open himself, as where a notebook's cell is run again, is not sent to look elsewhere."""
+    def test_second_open_in_same_process_names_this_process(self) -> None:
+        """This happens when a notebook cell is run again."""
         first = self.opened()
-        self.fails("in use by another peer of this very program: stop that one first")
+        self.fails("in use by another peer in this process. Stop that peer first")
         first.close()
         first.close()
         self.opened()
 
-    def test_other_process(self) -> None:
-        """Another process is named; when it was killed the directory is free."""
+    def test_error_names_other_process_and_lock_is_freed_when_it_is_killed(self) -> None:
         program = "import sys; from twisted_p2p.store.datadir import DataDir; data = DataDir.open(sys.argv[1]);"
         child = subprocess.Popen(
             [sys.executable, "-c", program + "print('open', flush=True); sys.stdin.read()", str(self.path)],
@@ -203,23 +190,22 @@ class LockTests(Case):
         child.wait()
         self.opened()
 
-    @posix_only("nothing is forked on Windows")
-    def test_left_behind(self) -> None:
-        """Where the process that took it is gone, or is one of another container, that is said."""
+    @posix_only("Windows has no fork")
+    def test_error_explains_lock_holder_that_is_not_running(self) -> None:
+        """The process may have ended, or may be in another container."""
         holder = self.opened()
         number, _ = in_child(os.getpid, holder.say_pid)
-        self.assertIn(f"but process {number}, which took it, does not run here", self.told_another())
+        self.assertIn(f"but process {number}, which locked it, is not running here", self.told_another())
 
     def told_another(self) -> str:
-        """What another program is told."""
+        """Return the error output of another process that tries to open the directory."""
         program = "import sys; from twisted_p2p.store.datadir import DataDir; DataDir.open(sys.argv[1])"
         environment = {**os.environ, "PYTHONPATH": str(ROOT)}
         arguments = [sys.executable, "-c", program, str(self.path)]
         return subprocess.run(arguments, env=environment, capture_output=True, text=True, check=False).stderr
 
-    @posix_only("nothing is forked on Windows")
-    def test_forsaken(self) -> None:
-        """A process that was forked from the one that has it, and lives longer, keeps nobody from it."""
+    @posix_only("Windows has no fork")
+    def test_forked_child_does_not_keep_lock_after_close_after_fork(self) -> None:
         holder = self.opened()
         end, go_on = os.pipe()
         ready, say = os.pipe()
@@ -233,8 +219,8 @@ class LockTests(Case):
             finally:
                 os._exit(0)
         self.assertEqual(os.read(ready, 1), b"x")
-        self.assertIn(f"(process {os.getpid()}): end that one", self.told_another())
-        # As when the process is killed: nothing is unlocked, all is closed.
+        self.assertIn(f"(process {os.getpid()}). Stop that peer", self.told_another())
+        # Imitate a kill, which closes the descriptor without unlocking it.
         os.close(holder._lock)
         holder._lock = -1
         self.opened()
@@ -243,9 +229,8 @@ class LockTests(Case):
         for descriptor in (end, ready, say):
             os.close(descriptor)
 
-    @posix_only("nothing is forked on Windows")
-    def test_daemon(self) -> None:
-        """A process forked after the opening keeps the directory when its parent ends, and is the one named."""
+    @posix_only("Windows has no fork")
+    def test_daemonised_child_keeps_lock_and_is_named_in_error(self) -> None:
         said, say = os.pipe()
         end, go_on = os.pipe()
         parent = os.fork()
@@ -266,7 +251,7 @@ class LockTests(Case):
             daemon = int(answer.readline())
             self.fails(f"(process {daemon})")
             os.kill(daemon, signal.SIGKILL)
-            # Its end of the pipe is closed when it is gone, or is just going.
+            # The pipe reaches EOF when the daemon has exited, or is just exiting.
             self.assertEqual(answer.read(), "")
         os.close(go_on)
         for _ in range(1000):
@@ -277,25 +262,22 @@ class LockTests(Case):
         self.opened()
 
 
-class VersionTests(Case):
-    """Directories of other versions of this program."""
+class VersionTests(DataDirCase):
+    """Directories from other versions of this program."""
 
-    def test_newer(self) -> None:
-        """A directory of a newer version is left alone, and is free for that one."""
+    def test_newer_version_is_refused_and_lock_is_released(self) -> None:
         self.opened().close()
         (self.path / "version").write_text("2\n")
         for _ in range(2):
-            self.fails("is of a newer version of this program (format 2, we know 1)")
+            self.fails("was written by a newer version of this program (format 2; this version supports 1)")
 
-    def test_damaged(self) -> None:
-        """A version that is none is not guessed."""
+    def test_invalid_version_file_is_refused(self) -> None:
         self.opened().close()
         for text in ("", "0", "one", "1.5", "9" * 5000):
             (self.path / "version").write_text(text)
             self.fails(f"The file {self.path / 'version'} is damaged")
 
-    def test_older(self) -> None:
-        """A directory of an older version is brought to the present one, once."""
+    def test_older_version_is_migrated_once(self) -> None:
         peer = self.opened()
         peer.close()
         taken: list[tuple[int, Path]] = []
@@ -307,13 +289,11 @@ class VersionTests(Case):
         self.assertEqual(taken, [(1, self.path), (2, self.path)])
         self.assertEqual((self.path / "version").read_text(), "3\n")
 
-    def test_new_takes_no_steps(self) -> None:
-        """A new directory is of the present version."""
+    def test_new_directory_needs_no_migration(self) -> None:
         DataDir.open(self.path, [lambda folder: self.fail("a step")]).close()
         self.assertEqual((self.path / "version").read_text(), "2\n")
 
-    def test_failed_step(self) -> None:
-        """If a step fails, the directory is free, and what was done is not done again."""
+    def test_failed_migration_releases_lock_and_resumes_at_failed_step(self) -> None:
         self.opened().close()
         taken: list[int] = []
 
@@ -329,12 +309,11 @@ class VersionTests(Case):
         self.assertEqual(taken, [1, 2, 2])
 
 
-class DefaultTests(SynchronousTestCase):
-    """Where it is if the user does not say."""
+class DefaultPathTests(SynchronousTestCase):
+    """The default location of the data directory."""
 
-    @posix_only("Windows keeps the places of users' folders in its registry")
-    def test_place(self) -> None:
-        """It is among the user's state, by network and port."""
+    @posix_only("Windows stores the paths of user folders in its registry")
+    def test_default_is_in_state_directory_by_network_and_port(self) -> None:
         self.addCleanup(os.environ.pop, "XDG_STATE_HOME", None)
         if "XDG_STATE_HOME" in os.environ:
             self.addCleanup(os.environ.__setitem__, "XDG_STATE_HOME", os.environ["XDG_STATE_HOME"])
@@ -344,16 +323,16 @@ class DefaultTests(SynchronousTestCase):
         self.assertEqual(default_data_dir(".", 1).name, "%2e-1")
 
     @given(st.lists(st.tuples(NAMES, st.integers(0, 65535)), min_size=2, max_size=2, unique=True))
-    def test_apart(self, peers: list[tuple[str, int]]) -> None:
-        """Two networks, or ports, never share a directory, and each has one right in that place."""
+    def test_different_networks_or_ports_never_share_a_directory(self, peers: list[tuple[str, int]]) -> None:
+        """Each is a direct child of the state directory."""
         one, two = (default_data_dir(*peer) for peer in peers)
         self.assertNotEqual(str(one).lower(), str(two).lower())
         for path in (one, two):
             self.assertEqual(path.parent, default_data_dir("p2p", 1).parent)
             self.assertLess(len(path.name), 256)
 
-    def test_alike(self) -> None:
-        """Names that look alike are told apart: capitals, what is escaped, and where the name ends."""
+    def test_similar_names_get_different_directories(self) -> None:
+        """Covers letter case, escape sequences, and hyphens before the port."""
         names = [("a", 1), ("A", 1), ("%41", 1), ("a-1", 1), ("a-", 11), ("a-1-1", 1), (".a", 1), ("%2ea", 1)]
         paths = {str(default_data_dir(*peer)).lower() for peer in names}
         self.assertEqual(len(paths), len(names))

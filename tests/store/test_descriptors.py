@@ -1,4 +1,4 @@
-"""Whether what is taken is taken by this very process."""
+"""Tests for inspecting the open descriptors of this process."""
 
 import tempfile
 
@@ -9,11 +9,10 @@ from twisted_p2p.store.descriptors import is_open_twice
 
 
 class DescriptorTests(SynchronousTestCase):
-    """Who finds a port or a directory taken is told when he has it himself."""
+    """Errors about a locked directory use this to detect that the holder is this process."""
 
-    @posix_only("Windows does not tell which files a process has open")
-    def test_files(self) -> None:
-        """A file is open twice, or it is not."""
+    @posix_only("Windows cannot list the open files of a process")
+    def test_is_open_twice_detects_second_descriptor_of_same_file(self) -> None:
         with tempfile.NamedTemporaryFile() as first, tempfile.NamedTemporaryFile() as other:
             self.assertFalse(is_open_twice(first.fileno()))
             with open(first.name, "rb") as second:

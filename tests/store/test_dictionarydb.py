@@ -1,4 +1,4 @@
-"""What a peer stores of its dictionaries, for its next start."""
+"""Tests for persisting dictionary entries."""
 
 import sqlite3
 from pathlib import Path
@@ -9,8 +9,8 @@ from twisted_p2p.errors import DataDirError
 from twisted_p2p.store.dictionarydb import BATCH, KeptEntries
 
 
-class KeptEntriesTests(SynchronousTestCase):
-    """A database in a folder."""
+class DictionaryDatabaseTests(SynchronousTestCase):
+    """A database on disk."""
 
     def setUp(self) -> None:
         folder = Path(self.mktemp())
@@ -20,13 +20,13 @@ class KeptEntriesTests(SynchronousTestCase):
         self.addCleanup(self.kept.close)
 
     def again(self) -> KeptEntries:
-        """As the next process has it."""
+        """Close and reopen the database, as a restart does."""
         self.kept.close()
         self.kept = KeptEntries(self.path)
         return self.kept
 
-    def test_next_start(self) -> None:
-        """Entries come back in the order of parts and keys, each dictionary with its own cursor."""
+    def test_entries_and_cursors_survive_restart(self) -> None:
+        """Entries are ordered by part and key, and each dictionary has its own cursor."""
         rows = [(number // 100, f"{number:05}", number, "a" * 64, b"1") for number in range(BATCH + 1)]
         self.kept.store("d", rows[::-1], 7)
         self.kept.store("d", [(0, "00000", 9, "b" * 64, b"")], 8)
@@ -39,15 +39,13 @@ class KeptEntriesTests(SynchronousTestCase):
         self.assertEqual([*kept.read("e")], [])
         self.assertEqual(kept.names(), ["d", "e"])
 
-    def test_all_or_nothing(self) -> None:
-        """If an entry can't be stored, the others of its batch are not, and neither is the cursor."""
+    def test_failed_store_changes_neither_entries_nor_cursor(self) -> None:
         self.kept.store("d", [], 1)
         with self.assertRaises(DataDirError):
             self.kept.store("d", [(0, "good", 1, "a" * 64, b"1"), (0, "bad", 2**70, "a" * 64, b"1")], 2)
         self.assertEqual(([*self.kept.read("d")], self.kept.cursor("d")), ([], 1))
 
-    def test_damaged(self) -> None:
-        """A file that is no database, or has a damaged cursor, is replaced by one that works."""
+    def test_invalid_file_or_damaged_cursor_is_replaced(self) -> None:
         self.path.write_bytes(b"no database" * 1_000)
         self.assertEqual((self.kept.cursor("d"), self.kept.losses), (0, 1))
         self.kept.store("d", [], 1)
@@ -59,8 +57,7 @@ class KeptEntriesTests(SynchronousTestCase):
         self.addCleanup(kept.close)
         self.assertEqual((kept.cursor("d"), kept.losses), (0, 1))
 
-    def test_newer(self) -> None:
-        """The file of a newer version is left as it is."""
+    def test_file_of_newer_version_is_refused_and_kept(self) -> None:
         with sqlite3.connect(self.path) as database:
             database.execute("PRAGMA user_version = 99")
         database.close()
@@ -68,8 +65,7 @@ class KeptEntriesTests(SynchronousTestCase):
             self.kept.cursor("d")
         self.assertTrue(self.path.exists())
 
-    def test_stopped(self) -> None:
-        """After the end nothing is stored, and the file is not opened again."""
+    def test_store_after_close_fails_and_creates_no_file(self) -> None:
         self.kept.close()
         with self.assertRaises(DataDirError):
             self.kept.store("d", [], 1)

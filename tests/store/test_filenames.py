@@ -1,4 +1,4 @@
-"""Names of files that come from others."""
+"""Tests for sanitising file names received from other peers."""
 
 from __future__ import annotations
 
@@ -12,15 +12,12 @@ from twisted_p2p.store.filenames import NAME_MAX, safe_name
 
 
 class SafeNameTests(SynchronousTestCase):
-    """What is left of them."""
-
-    def test_kept(self) -> None:
-        """Usual names stay as they are, in any language."""
+    def test_ordinary_names_in_any_script_are_unchanged(self) -> None:
         for name in ("film.mkv", "Zoë's film (2).tar.gz", "映画.mkv", "a b", "console.log", "COM10.txt", "x.part"):
             self.assertEqual(safe_name(name, "other"), name)
 
-    def test_harmless(self) -> None:
-        """No name leads out of the folder, is a device, is hidden, or says another ending than it has."""
+    def test_dangerous_names_are_sanitised(self) -> None:
+        """Covers path traversal, devices, hidden files and disguised extensions."""
         for name, safe in (
             ("../../etc/passwd", "passwd"),
             ("/etc/passwd", "passwd"),
@@ -51,8 +48,7 @@ class SafeNameTests(SynchronousTestCase):
         ):
             self.assertEqual(safe_name(name, "other"), safe, repr(name))
 
-    def test_long(self) -> None:
-        """A long name is cut, and keeps its ending."""
+    def test_long_name_is_shortened_and_keeps_its_extension(self) -> None:
         self.assertEqual(safe_name("é" * 500 + ".mkv", "other"), "é" * 98 + ".mkv")
         self.assertEqual(safe_name("a." + "b" * 500, "other"), "a." + "b" * 198)
 
@@ -60,8 +56,7 @@ class SafeNameTests(SynchronousTestCase):
     @example("com1:")
     @example("a/.. /")
     @example(". .con")
-    def test_any(self, name: str) -> None:
-        """Whatever it is called, it is one name in that folder, and stays the same when it is made safe again."""
+    def test_any_name_becomes_one_path_component_and_is_stable(self, name: str) -> None:
         safe = safe_name(name, "other")
         self.assertEqual(os.path.normpath(os.path.join(os.sep, "folder", safe)), os.sep + os.path.join("folder", safe))
         self.assertLessEqual(len(safe.encode()), NAME_MAX)

@@ -1,4 +1,4 @@
-"""Who has a data directory open."""
+"""Tests for acquiring and probing the lock of a data directory."""
 
 import os
 from pathlib import Path
@@ -10,7 +10,7 @@ from twisted_p2p.system import disk
 
 
 class HolderTests(SynchronousTestCase):
-    """A folder with a lock, as a peer has it."""
+    """A folder with a lock file."""
 
     def setUp(self) -> None:
         self.folder = Path(self.mktemp())
@@ -18,13 +18,13 @@ class HolderTests(SynchronousTestCase):
         (self.folder / "lock").write_text("4711\n")
 
     def opened(self) -> int:
-        """The lock, open once more."""
+        """Open another descriptor of the lock file."""
         lock = os.open(self.folder / "lock", os.O_RDWR)
         self.addCleanup(os.close, lock)
         return lock
 
-    def test_holder(self) -> None:
-        """It is named while it has the lock. Of one that was killed only its number is left, and nobody has it."""
+    def test_holder_is_reported_only_while_lock_is_held(self) -> None:
+        """A killed process leaves its pid in the file, but no lock."""
         self.assertEqual(holder_of(self.folder), 0)
         lock = self.opened()
         take(lock)
@@ -32,8 +32,7 @@ class HolderTests(SynchronousTestCase):
         disk.unlock(lock)
         self.assertEqual((holder_of(self.folder), holder_of(self.folder / "missing")), (0, 0))
 
-    def test_looked_at(self) -> None:
-        """A peer starts also where somebody asks at that moment whether it runs."""
+    def test_lock_is_acquired_despite_concurrent_probe(self) -> None:
         looking, lock = self.opened(), self.opened()
         disk.lock(looking, is_shared=True)
         take(lock, wait=lambda _: disk.unlock(looking))

@@ -1,4 +1,4 @@
-"""Who a peer is: only the holder of a key signs for it, and a check never raises."""
+"""Tests for peer identities: only the holder of a key can sign for it, and verification never raises."""
 
 import base64
 from pathlib import Path
@@ -25,7 +25,7 @@ SIGNED_EMPTY = (
 """RFC 8032, section 7.1, test 1: the empty message."""
 
 VECTORS = (
-    # as RFC 8032 signs
+    # an ordinary RFC 8032 signature
     (
         "03a107bff3ce10be1d70dd18e74bc09967e4d6309ba50d5f1ddc8664125531b8",
         "2dd06c2f929bf297d76da7033e4d6ddafd3c8c4d8dbd9f455d184780cf61e7bc"
@@ -49,7 +49,7 @@ VECTORS = (
         False,
         True,
     ),
-    # so it is, in another spelling
+    # the same key in a non-canonical encoding
     (
         "eeffffffffffffffffffffffffffffffffffffffffffffffffffffffffffff7f",
         "2dd06c2f929bf297d76da7033e4d6ddafd3c8c4d8dbd9f455d184780cf61e7bc"
@@ -57,7 +57,7 @@ VECTORS = (
         False,
         True,
     ),
-    # good by the laxer equation only
+    # valid only under the cofactored equation
     (
         "03a107bff3ce10be1d70dd18e74bc09967e4d6309ba50d5f1ddc8664125531b8",
         "a57ff0acbbdd5ca13b71650bf6a0eda9f84d0a3dea7f1013e407bca5644aa120"
@@ -65,7 +65,7 @@ VECTORS = (
         False,
         True,
     ),
-    # the same, by its key
+    # the same, caused by the key
     (
         "b502ff3d92e31d8190b4aa4ea0414005167fad089c4de9dac8a2fc850fed4f58",
         "6871a68f4e5c4e0a739b0a9762b955326501e6c7788c78aecae967c99d94765a"
@@ -73,7 +73,7 @@ VECTORS = (
         False,
         True,
     ),
-    # a key and R outside the group, good by both
+    # the key and R are outside the subgroup; valid under both equations
     (
         "b502ff3d92e31d8190b4aa4ea0414005167fad089c4de9dac8a2fc850fed4f58",
         "b774937d1d00264a511d94f58d4bd4592be6f7cafdf54d2705544fe8a84882c3"
@@ -90,58 +90,53 @@ VECTORS = (
         False,
     ),
 )
-"""Keys, signatures of `p2p` by them, whether they are good, and whether others may say so, as in docs/internals/protocol/core.md."""
+"""Key, signature of `p2p`, whether it is valid, and whether it is disputed. See docs/internals/protocol/core.md."""
 
 
 class IdentityTests(SynchronousTestCase):
-    """Keys, and what is signed with them."""
+    """Signing and verification."""
 
     def setUp(self) -> None:
-        """The key of the RFC's first test."""
+        """Use the key of the RFC's first test."""
         self.signer = Ed25519Signer(SigningKey(bytes.fromhex(SECRET)))
         self.verifier = Ed25519Verifier()
 
-    def test_derive(self) -> None:
-        """A secret stays the same with its key and purpose, and differs from all others."""
+    def test_derived_secret_depends_only_on_key_and_purpose(self) -> None:
         same = Ed25519Signer.from_seed(bytes.fromhex(SECRET))
         self.assertEqual(self.signer.derive("a"), same.derive("a"))
         derived = [self.signer.derive("a"), self.signer.derive("b"), Ed25519Signer().derive("a"), self.signer.seed]
         self.assertEqual([len(each) for each in derived], [32] * 4)
         self.assertEqual(len({*derived}), 4)
 
-    def test_interfaces(self) -> None:
-        """They are what the core asks for."""
+    def test_signer_and_verifier_provide_their_interfaces(self) -> None:
         self.assertTrue(verifyObject(ISigner, self.signer))
         self.assertTrue(verifyObject(IVerifier, self.verifier))
 
-    def test_standard(self) -> None:
-        """Ids and signatures are Ed25519's, in hexadecimal, so that other programs can make and check them."""
+    def test_id_and_signature_match_rfc_8032_in_hexadecimal(self) -> None:
         self.assertEqual(self.signer.peer, PUBLIC)
         self.assertEqual(self.signer.sign(b""), SIGNED_EMPTY)
         self.assertTrue(self.verifier.verify(PUBLIC, b"", SIGNED_EMPTY))
 
-    def test_one_rule(self) -> None:
-        """Where implementations of Ed25519 differ, ours takes what all take, and knows what others would."""
+    def test_edge_cases_follow_strictest_rule_and_disputes_are_recognised(self) -> None:
         for verifier in (Ed25519Verifier(is_exact=True), Ed25519Verifier(is_exact=False)):
             for peer, signature, is_good, is_disputed in VECTORS:
                 self.assertIs(verifier.verify(peer, b"p2p", signature), is_good, signature)
                 if not is_good:
                     self.assertIs(verifier.is_disputed(peer, b"p2p", signature), is_disputed, signature)
 
-    def test_vectors_are_documented(self) -> None:
-        """Who writes a peer in another language finds these signatures in the protocol."""
+    def test_edge_case_vectors_are_in_protocol_specification(self) -> None:
+        """Implementers in other languages need them."""
         page = (Path(__file__).resolve().parents[2] / "docs" / "internals/protocol/core.md").read_text()
         for number, (peer, signature, _, _) in enumerate(VECTORS, 1):
             self.assertIn(f"    {number}  {peer}\n       {signature[:64]}\n       {signature[64:]}\n", page)
 
-    def test_laxer_library(self) -> None:
-        """What only the laxer equation finds good OpenSSL refuses: it has a say where libsodium goes by that one."""
+    def test_openssl_rejects_cofactored_only_signatures(self) -> None:
+        """The verifier relies on this if libsodium uses the cofactored equation."""
         taken = [is_exact(bytes.fromhex(peer), b"p2p", bytes.fromhex(signature)) for peer, signature, _, _ in VECTORS]
         self.assertEqual(taken, [True, True, True, True, False, False, True, False])
         self.assertIs(self.verifier._is_exact, True)
 
-    def test_secret_is_not_shown(self) -> None:
-        """Whoever prints a signer, or logs a failure with all variables, does not print its key."""
+    def test_private_key_is_absent_from_repr_and_captured_variables(self) -> None:
         signer = self.signer
         try:
             raise ValueError(f"{signer} failed")
@@ -153,13 +148,11 @@ class IdentityTests(SynchronousTestCase):
             for form in (SECRET, SECRET.upper(), repr(seed)[2:-1], base64.b64encode(seed).decode()[:-1]):
                 self.assertNotIn(form, text)
 
-    def test_fit_the_wire(self) -> None:
-        """A real id and a real signature are what the wire format allows."""
+    def test_real_id_and_signature_fit_wire_format(self) -> None:
         record = wire.Record(PUBLIC, 1, "alive", "127.0.0.1", 5050, SIGNED_EMPTY)
         self.assertEqual(wire.decode(wire.encode(wire.Disconnect(record))), wire.Disconnect(record))
 
-    def test_every_peer_is_another(self) -> None:
-        """Two peers that just start are two, and neither signs for the other."""
+    def test_new_signers_have_distinct_identities(self) -> None:
         one, two = Ed25519Signer(), Ed25519Signer()
         self.assertNotEqual(one.peer, two.peer)
         signature = one.sign(b"hello")
@@ -168,8 +161,7 @@ class IdentityTests(SynchronousTestCase):
 
     @settings(max_examples=30)
     @given(st.binary(max_size=100), st.data())
-    def test_any_change(self, text: bytes, data: st.DataObject) -> None:
-        """With a bit changed in what was signed, the signature or the id, it was not signed."""
+    def test_flipped_bit_in_id_data_or_signature_fails_verification(self, text: bytes, data: st.DataObject) -> None:
         signer, verifier = Ed25519Signer(), Ed25519Verifier()
         parts = [bytes.fromhex(signer.peer), text, bytes.fromhex(signer.sign(text))]
         self.assertTrue(verifier.verify(parts[0].hex(), parts[1], parts[2].hex()))
@@ -180,30 +172,27 @@ class IdentityTests(SynchronousTestCase):
         parts[which] = bytes(changed)
         self.assertFalse(verifier.verify(parts[0].hex(), parts[1], parts[2].hex()))
 
-    def test_seed(self) -> None:
-        """The seed of a key makes the same peer again."""
+    def test_seed_recreates_same_identity(self) -> None:
         signer = Ed25519Signer()
         again = Ed25519Signer.from_seed(signer.seed)
         self.assertEqual((again.peer, again.sign(b"x"), len(signer.seed)), (signer.peer, signer.sign(b"x"), 32))
         self.assertRaises(ValueError, Ed25519Signer.from_seed, b"short")
 
     @given(st.text(max_size=140), st.text(max_size=140))
-    def test_nonsense(self, peer: str, signature: str) -> None:
-        """Text that is no id, or no signature, has signed nothing; nothing is raised."""
+    def test_malformed_id_or_signature_is_rejected_without_exception(self, peer: str, signature: str) -> None:
         verifier = Ed25519Verifier()
         self.assertIs(verifier.verify(peer, b"", signature), False)
         self.assertIs(verifier.verify(PUBLIC, b"", signature), False)
         self.assertIs(verifier.verify(peer, b"", SIGNED_EMPTY), False)
         self.assertIs(verifier.is_disputed(peer, b"", signature), False)
 
-    def test_no_keys(self) -> None:
-        """Ids that are no good keys have signed nothing: whoever could take them could sign for anybody."""
+    def test_small_order_and_invalid_keys_verify_nothing(self) -> None:
+        """Anyone could forge signatures for such ids."""
         for peer in ("00" * 32, "01" + "00" * 31, "ff" * 32, "ec" + "ff" * 30 + "7f"):
             for signature in ("00" * 64, "01" + "00" * 63, peer + "00" * 32):
                 self.assertFalse(self.verifier.verify(peer, b"", signature), (peer, signature))
 
-    def test_many_peers(self) -> None:
-        """Having met very many peers it still tells their signatures, and has not kept all their keys."""
+    def test_key_cache_is_bounded(self) -> None:
         signer = Ed25519Signer()
         signature = signer.sign(b"x")
         keys: dict[str, Any] = self.verifier._keys
@@ -214,17 +203,16 @@ class IdentityTests(SynchronousTestCase):
         self.assertTrue(self.verifier.verify(signer.peer, b"x", signature))
         self.assertLessEqual(most, 10_000)
 
-    def test_not_like_the_simulators(self) -> None:
-        """The cheap signatures of simulated worlds are none here."""
+    def test_simulator_signatures_are_rejected(self) -> None:
         puppet = Puppet(0x10)
         self.assertFalse(self.verifier.verify(puppet.peer, b"x", puppet.signer.sign(b"x")))
 
 
 class SealTests(SynchronousTestCase):
-    """What is for one peer alone, though others pass it on."""
+    """End-to-end encryption of messages that other peers relay."""
 
-    def test_seal(self) -> None:
-        """Only that peer reads it, and only as the writer's; each time it looks different."""
+    def test_only_recipient_can_unseal_and_only_with_true_sender(self) -> None:
+        """Each box is also different, and tampering is detected."""
         alice, bob, eve = Ed25519Signer(), Ed25519Signer(), Ed25519Signer()
         box = alice.seal(bob.peer, b"hello")
         assert box is not None
@@ -240,8 +228,7 @@ class SealTests(SynchronousTestCase):
         ):
             self.assertIsNone(reader.unseal(writer.peer, data))
 
-    def test_no_key(self) -> None:
-        """Nothing is sealed for an id that is no key, or one with which everybody could read it."""
+    def test_invalid_or_small_order_key_cannot_seal_or_unseal(self) -> None:
         for peer in ("00" * 32, "01" + "00" * 31, "ff" * 32, "ec" + "ff" * 30 + "7f", "5"):
             self.assertIsNone(Ed25519Signer().seal(peer, b"hello"), peer)
             self.assertIsNone(Ed25519Signer().unseal(peer, b"x" * 60), peer)

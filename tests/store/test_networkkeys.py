@@ -1,4 +1,4 @@
-"""Which lines of a file are keys of a network."""
+"""Tests for parsing network key files."""
 
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -10,15 +10,12 @@ PHRASE = "correct horse battery staple"
 
 
 def found(*lines: str) -> list[str]:
-    """The keys among these lines."""
+    """Return the keys among these lines."""
     return [key.decode() for _, key in find_keys(enumerate(lines, 1))]
 
 
-class FindTests(SynchronousTestCase):
-    """The lines of a key file."""
-
-    def test_keys(self) -> None:
-        """Whatever has 16 printable characters may be a key; quotes and comments around it are not part of it."""
+class FindKeysTests(SynchronousTestCase):
+    def test_any_16_printable_characters_are_a_key_without_quotes_or_comment(self) -> None:
         for line, key in (
             (KEY, KEY),
             (KEY * 2, KEY * 2),
@@ -35,16 +32,15 @@ class FindTests(SynchronousTestCase):
             self.assertEqual(found("# ours", line), [key])
         self.assertEqual(found(PHRASE, "another one of several words"), [PHRASE, "another one of several words"])
 
-    def test_known_to_strangers(self) -> None:
-        """What anybody could guess is refused by its line, whatever else is in the file."""
+    def test_guessable_lines_are_refused_with_line_number(self) -> None:
         for line, words in (
             ("-----BEGIN PRIVATE KEY-----", "PEM"),
             ("-----BEGIN OPENSSH PRIVATE KEY-----", "PEM"),
-            ("$ openssl rand -hex 32", "a command is no network key"),
-            ("openssl rand -hex 32", "a command is no network key"),
-            ("bash: openssl: command not found", "a command is no network key"),
-            ("; the key of our network", "put # before a comment"),
-            ("// the key of our network", "put # before a comment"),
+            ("$ openssl rand -hex 32", "a command is not a network key"),
+            ("openssl rand -hex 32", "a command is not a network key"),
+            ("bash: openssl: command not found", "a command is not a network key"),
+            ("; the key of our network", "start a comment with #"),
+            ("// the key of our network", "start a comment with #"),
             (r"{\rtf1\ansi\ansicpg1252\cocoartf2709", "plain text"),
             ("<!DOCTYPE html><title>Not found</title>", "web page"),
         ):
@@ -53,25 +49,23 @@ class FindTests(SynchronousTestCase):
                 self.assertIn("line 1: ", str(error))
                 self.assertIn(words, str(error))
 
-    def test_title(self) -> None:
-        """A title above a key is refused; a key of several words beside one of a single word is put in quotes."""
+    def test_phrase_next_to_single_word_key_must_be_quoted(self) -> None:
+        """An unquoted phrase is probably a title."""
         error = self.assertRaises(BadKey, found, KEY, "Network key of the office")
-        self.assertIn("line 2: several words beside another key", str(error))
+        self.assertIn("line 2: a line of several words next to another key", str(error))
         self.assertEqual(found(f'"{PHRASE}"', KEY), [PHRASE, KEY])
 
-    def test_wrong(self) -> None:
-        """What is too short, in quotes too, or can't be seen, is refused without being shown."""
+    def test_short_or_non_ascii_key_is_refused_without_quoting_it(self) -> None:
         for line, words in (("x" * 15, "16 characters"), (f'"{"x" * 15}"', "16 characters"), (f"{KEY}é", "ASCII")):
             error = self.assertRaises(BadKey, found, line)
             self.assertIn(words, str(error))
             self.assertNotIn(line.strip('"'), str(error))
 
 
-class WholeTests(SynchronousTestCase):
-    """Keys that were valid, and what has become of their lines."""
+class ConcatenatedKeyTests(SynchronousTestCase):
+    """Lines that contain a previously valid key."""
 
-    def test_joined(self) -> None:
-        """A key that goes on behind, or begins before, one that was valid is refused; that one itself is not."""
+    def test_known_key_with_prefix_or_suffix_is_refused(self) -> None:
         known = [derive_key(KEY.encode(), "p2p")]
         for key in (f"{KEY}{PHRASE}", f"{PHRASE}{KEY}"):
             self.assertRaises(BadKey, check_whole, [(1, key.encode())], "p2p", known)

@@ -1,4 +1,4 @@
-"""Files that are offered."""
+"""Tests for shared files on disk and in memory."""
 
 from __future__ import annotations
 
@@ -15,31 +15,29 @@ from twisted_p2p.store.offers import BytesInMemory, FileOnDisk, State, hash_file
 
 
 def hashed(path: object) -> FileOnDisk:
-    """Share a file, step by step."""
-    steps = hash_file(path)  # type: ignore[arg-type]  # some tests give what is no path
+    """Run `hash_file` to completion."""
+    steps = hash_file(path)  # type: ignore[arg-type]  # some tests pass invalid paths
     while True:
         try:
             next(steps)
         except StopIteration as end:
-            return end.value  # type: ignore[no-any-return]  # it is typed as what the generator returns
+            return end.value  # type: ignore[no-any-return]  # StopIteration.value is untyped
 
 
 class OfferTests(SynchronousTestCase):
-    """A file of two pieces and a half."""
+    """A file of two and a half pieces."""
 
     def setUp(self) -> None:
         self.path = Path(self.mktemp())
         self.data = os.urandom(5 * PIECE // 2)
         self.path.write_bytes(self.data)
 
-    def test_read(self) -> None:
-        """All of it can be had, and it has the id that the same bytes have in memory."""
+    def test_file_is_readable_and_has_same_manifest_as_bytes_in_memory(self) -> None:
         offer = hashed(self.path)
         self.assertEqual(offer.read(PIECE - 5, 10), self.data[PIECE - 5 : PIECE + 5])
         self.assertEqual((offer.held, offer.manifest), (0b111, BytesInMemory.of(self.data).manifest))
 
-    def test_changed(self) -> None:
-        """Of a file that was written to, replaced by another one or removed, nothing is given any more."""
+    def test_modified_replaced_or_removed_file_is_not_served(self) -> None:
         offers = hashed(self.path)
         os.utime(self.path, ns=(0, 1_000))
         self.assertIsNone(offers.read(0, 10))
@@ -53,31 +51,28 @@ class OfferTests(SynchronousTestCase):
         self.path.unlink()
         self.assertIsNone(offers.read(0, 10))
 
-    def test_proven(self) -> None:
-        """A file with another number on its disk is given, but read again before it counts as known."""
+    def test_changed_inode_still_matches_but_does_not_prove_unchanged(self) -> None:
         state = attrs.evolve(State.of(str(self.path)), changed=5)
         other = attrs.evolve(state, inode=state.inode + 1)
         self.assertEqual((state.fits(other), state.proves(other), state.proves(state)), (True, False, True))
 
-    def test_changing(self) -> None:
-        """A file that is still being written is refused."""
+    def test_file_that_changes_during_hashing_is_refused(self) -> None:
         steps = hash_file(self.path)
         next(steps)
         with self.path.open("ab") as file:
             file.write(b"more")
-        with self.assertRaisesRegex(FileError, "has changed while it was read"):
+        with self.assertRaisesRegex(FileError, "changed while it was being read"):
             for _ in steps:
                 pass
 
-    @posix_only("Windows has neither such pipes nor such devices")
-    def test_refused(self) -> None:
-        """What is no plain file, or not there, is refused with the reason, and nobody waits for a pipe."""
+    @posix_only("Windows has no such pipes or devices")
+    def test_special_or_missing_file_is_refused_without_blocking(self) -> None:
         pipe = self.mktemp()
         os.mkfifo(pipe)
         for path, why in (
-            (pipe, "it is no file"),
-            (self.path.parent, "it is no file"),
-            ("/dev/zero", "it is no file"),
+            (pipe, "it is not a regular file"),
+            (self.path.parent, "it is not a regular file"),
+            ("/dev/zero", "it is not a regular file"),
             (self.mktemp(), "No such file"),
             ("", "the name of a file"),
         ):

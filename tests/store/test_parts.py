@@ -1,4 +1,4 @@
-"""Files that are being fetched."""
+"""Tests for resumable downloads into `.part` files."""
 
 from __future__ import annotations
 
@@ -40,8 +40,7 @@ class PartFileTests(SynchronousTestCase):
             begin, length = self.manifest.extent(number)
             part.write(number, self.data[begin : begin + length])
 
-    def test_whole(self) -> None:
-        """The file has its name once all pieces are there, and nothing else is left."""
+    def test_finish_renames_complete_file_and_leaves_nothing_else(self) -> None:
         part = self.open()
         self.assertEqual(part.held, 0)
         self.write(part, 2, 0)
@@ -52,8 +51,7 @@ class PartFileTests(SynchronousTestCase):
         self.assertEqual(os.listdir(self.folder), ["film.mkv"])
         self.assertEqual(self.path.read_bytes(), self.data)
 
-    def test_resumed(self) -> None:
-        """What an earlier process has left counts, but for pieces that are not whole."""
+    def test_resume_keeps_only_complete_pieces(self) -> None:
         part = self.open()
         self.write(part, 0, 2)
         part.close()
@@ -66,16 +64,16 @@ class PartFileTests(SynchronousTestCase):
         part.finish()
         self.assertEqual(self.path.read_bytes(), self.data)
 
-    def test_killed_at_the_end(self) -> None:
-        """One that was whole, and had not got its name yet, gets it."""
+    def test_complete_part_file_without_trailer_is_finished(self) -> None:
+        """A process was killed just before the rename."""
         self.part.write_bytes(self.data)
         part = self.open()
         self.assertEqual(part.held, 0b111)
         part.finish()
         self.assertEqual(self.path.read_bytes(), self.data)
 
-    def test_others(self) -> None:
-        """What somebody else has written there stays as it is, also with the same size: the part has another name."""
+    def test_unrelated_part_file_is_untouched_and_another_name_is_used(self) -> None:
+        """This holds even if it has the same size."""
         for content in (b"diary", bytes(len(self.data))):
             self.part.write_bytes(content)
             part = self.open()
@@ -85,14 +83,14 @@ class PartFileTests(SynchronousTestCase):
             self.assertEqual(len(os.listdir(self.folder)), 2)
             self.path.unlink()
 
-    def test_newer_version(self) -> None:
-        """What is left of another file, of which the fetch was interrupted, makes room; not while that is fetched."""
+    def test_abandoned_download_of_another_file_is_replaced(self) -> None:
+        """An active download is not replaced."""
         older = PartFile(str(self.path), BytesInMemory.of(b"x" * 5 * PIECE).manifest)
         self.addCleanup(older.close)
         for _ in older.begin():
             pass
         older.write(1, b"x" * PIECE)
-        self.assertRaisesRegex(FileError, "is being fetched already", self.open)
+        self.assertRaisesRegex(FileError, "is already being fetched", self.open)
         older.close()
         part = self.open()
         self.assertEqual((part.held, os.listdir(self.folder)), (0, ["film.mkv.part"]))
@@ -100,15 +98,14 @@ class PartFileTests(SynchronousTestCase):
         part.finish()
         self.assertEqual(self.path.read_bytes(), self.data)
 
-    def test_no_locks(self) -> None:
-        """On a disk without locks nothing is fetched twice at a time either; what others may be at is left alone."""
+    def test_without_locks_duplicate_fetch_is_refused_and_other_download_is_untouched(self) -> None:
 
         def lock(file: int, is_shared: bool = False) -> None:
             raise OSError(errno.ENOLCK, os.strerror(errno.ENOLCK))
 
         self.patch(disk, "lock", lock)
         first = self.open()
-        self.assertRaisesRegex(FileError, "is being fetched already", self.open)
+        self.assertRaisesRegex(FileError, "is already being fetched", self.open)
         self.write(first, 0)
         first.close()
         self.assertEqual(self.open().held, 1)
@@ -121,9 +118,8 @@ class PartFileTests(SynchronousTestCase):
         part.finish()
         self.assertEqual(sorted(os.listdir(self.folder)), ["film.mkv", "film.mkv.part"])
 
-    def test_files_of_one_user(self) -> None:
-        """Where all files belong to one user, as on FAT or a NAS, they are fetched, and fetched on; else a stranger's
-        part is left alone."""
+    def test_part_file_of_another_user_is_refused_unless_disk_has_one_owner(self) -> None:
+        """On FAT or a NAS, all files have the same owner."""
         part = self.open()
         self.write(part, 0)
         part.close()
@@ -135,8 +131,8 @@ class PartFileTests(SynchronousTestCase):
         _open_here.clear()
         self.assertRaisesRegex(FileError, "belongs to another user", self.open)
 
-    def test_mounted_by_itself(self) -> None:
-        """A file that can't be replaced, as one that is mounted into a container, is written to."""
+    def test_irreplaceable_file_is_overwritten_in_place(self) -> None:
+        """An example is a file that is bind-mounted into a container."""
         self.path.write_bytes(b"x" * 3 * PIECE)
         inode = self.path.stat().st_ino
         part = self.open(may_replace=True)
@@ -150,17 +146,16 @@ class PartFileTests(SynchronousTestCase):
         self.assertEqual((self.path.read_bytes(), self.path.stat().st_ino), (self.data, inode))
         self.assertEqual(os.listdir(self.folder), ["film.mkv"])
 
-    @posix_only("not everybody may make links on Windows")
-    def test_links(self) -> None:
-        """A link in the place of the part leads nowhere else."""
+    @posix_only("creating symbolic links requires a privilege on Windows")
+    def test_symlink_in_place_of_part_file_is_not_followed(self) -> None:
         target = self.folder / "target"
         target.write_bytes(b"")
         self.part.symlink_to(target)
         self.assertRaises(FileError, self.open)
         self.assertEqual(target.read_bytes(), b"")
 
-    def test_there_already(self) -> None:
-        """Nothing is replaced, unless that was asked for; also not what comes meanwhile."""
+    def test_existing_destination_is_replaced_only_on_request(self) -> None:
+        """This includes a file that appears during the download."""
         part = self.open()
         self.write(part, 0, 1, 2)
         self.path.write_bytes(b"mine")
@@ -172,14 +167,12 @@ class PartFileTests(SynchronousTestCase):
         part.finish()
         self.assertEqual(self.path.read_bytes(), self.data)
 
-    def test_twice(self) -> None:
-        """Two can't fetch into one file at the same time."""
+    def test_concurrent_fetch_to_same_path_is_refused(self) -> None:
         self.open()
-        with self.assertRaisesRegex(FileError, "is being fetched already"):
+        with self.assertRaisesRegex(FileError, "is already being fetched"):
             self.open()
 
-    def test_long_name(self) -> None:
-        """A name may be as long as the disk takes, though the ending has no room there."""
+    def test_name_of_maximum_length_can_be_fetched_and_resumed(self) -> None:
         for name in ("x" * 251 + ".mkv", "ü" * 127):
             self.path = self.folder / name
             part = self.open()
@@ -193,16 +186,14 @@ class PartFileTests(SynchronousTestCase):
             self.path.unlink()
         self.assertEqual(os.listdir(self.folder), [])
 
-    def test_no_room(self) -> None:
-        """What the disk has no room for is not begun: else nobody could write any more."""
+    def test_file_larger_than_free_space_is_refused_before_writing(self) -> None:
         size = 2**44
         self.manifest = Manifest(size, bytes(HASH * count_of(size)))
-        with self.assertRaisesRegex(FileError, "The disk is too full: .*film.mkv needs 17,592,186 MB, and there are"):
+        with self.assertRaisesRegex(FileError, "Not enough disk space: .*film.mkv needs 17,592,186 MB, but only"):
             self.open()
         self.assertEqual(os.listdir(self.folder), [])
 
-    def test_no_folder(self) -> None:
-        """What is wrong with the place is said."""
+    def test_missing_folder_is_reported(self) -> None:
         self.path = self.folder / "none" / "film.mkv"
-        with self.assertRaisesRegex(FileError, "there is no such folder"):
+        with self.assertRaisesRegex(FileError, "the folder does not exist"):
             self.open()

@@ -1,4 +1,4 @@
-"""What the paths that a user gives lead to."""
+"""Tests for resolving the paths that users give."""
 
 import os
 from pathlib import Path
@@ -11,7 +11,7 @@ from twisted_p2p.store.paths import BadPath, full_path
 
 
 class FullPathTests(SynchronousTestCase):
-    """One rule, wherever a path is given."""
+    """All entry points resolve paths by this rule."""
 
     def set_home(self, home: str | None) -> None:
         old = os.environ.pop("HOME", None)
@@ -22,9 +22,8 @@ class FullPathTests(SynchronousTestCase):
         if home is not None:
             os.environ["HOME"] = home
 
-    @posix_only("these are paths of POSIX")
-    def test_full(self) -> None:
-        """It is seen from the present folder, and a tilde is the user's home."""
+    @posix_only("these are POSIX paths")
+    def test_path_is_made_absolute_and_tilde_is_expanded(self) -> None:
         self.set_home("/home/me")
         here = os.getcwd()
         for given, path in (
@@ -38,18 +37,18 @@ class FullPathTests(SynchronousTestCase):
         ):
             self.assertEqual(full_path(given), path)
 
-    def test_nowhere(self) -> None:
-        """What leads nowhere is refused: no folder named ~ is made."""
+    def test_unresolvable_path_is_refused(self) -> None:
+        """Otherwise a folder named `~name` would be created."""
         for given, why in (
-            ("", "is needed"),
+            ("", "the path is empty"),
             ("a\0", "null character"),
             ("~nobody-of-that-name/a", "there is no user 'nobody-of-that-name'"),
         ):
             self.assertIn(why, str(self.assertRaises(BadPath, full_path, given)))
 
-    @posix_only("nothing is forked on Windows")
-    def test_no_home(self) -> None:
-        """Who has no home, as in many containers, is told to give a path that needs none."""
+    @posix_only("Windows has no fork")
+    def test_tilde_without_home_folder_is_refused(self) -> None:
+        """Many containers have no home folder."""
         if os.geteuid() != 0:
             raise SkipTest("only root can become a user without a name")
         self.set_home(None)

@@ -1,4 +1,4 @@
-"""Files that a peer offers, from one life to the next."""
+"""Tests for persisting shared files across restarts."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ from twisted_p2p.store.offers import FileOnDisk
 from twisted_p2p.store.sharedfilesdb import KeptOffers
 
 
-class KeptOffersTests(SynchronousTestCase):
-    """Three files, and a data directory."""
+class SharedFilesDatabaseTests(SynchronousTestCase):
+    """Three files and a data directory."""
 
     def setUp(self) -> None:
         self.folder = Path(self.mktemp())
@@ -32,15 +32,15 @@ class KeptOffersTests(SynchronousTestCase):
         return hashed(path)
 
     def names(self) -> list[str]:
-        """Those that the next life finds."""
+        """Return the names of the offers that a restarted peer finds."""
         self.kept.close()
         later = KeptOffers(self.path)
         found = [offer.name for offer in later.read()]
         later.close()
         return found
 
-    def test_kept(self) -> None:
-        """Each comes back as it was, whatever it is called; what was removed does not. Nobody else can read them."""
+    def test_offers_survive_restart_unless_removed(self) -> None:
+        """Undecodable names are preserved, and the database is private."""
         self.assertEqual(self.kept.read(), [])
         self.assertFalse(self.path.exists())
         odd = hashed(os.fsencode(self.folder / "1") + b"\xff") if self.write_odd() else self.offer("odd")
@@ -54,12 +54,12 @@ class KeptOffersTests(SynchronousTestCase):
             attrs.evolve(each, state=attrs.evolve(each.state, inode=0)) for each in (self.files[1], odd, self.files[0])
         ]
         self.assertEqual(found, expected)
-        if not IS_WINDOWS:  # which has access lists
+        if not IS_WINDOWS:  # Windows has access lists
             self.assertEqual(self.path.stat().st_mode & 0o777, 0o600)
 
     def write_odd(self) -> bool:
-        """Whether this disk takes a name that is no text."""
-        if IS_WINDOWS:  # where names are text
+        """Create a file with an undecodable name, and return whether the file system allowed it."""
+        if IS_WINDOWS:  # Windows names are always Unicode
             return False
         try:
             Path(os.fsdecode(os.fsencode(self.folder / "1") + b"\xff")).write_text("odd")
@@ -67,16 +67,14 @@ class KeptOffersTests(SynchronousTestCase):
             return False
         return True
 
-    def test_full(self) -> None:
-        """The eldest are forgotten where there are too many, or their lists take too much."""
+    def test_oldest_offers_are_dropped_beyond_count_or_size_limit(self) -> None:
         for bound in ({"files_max": 2}, {"lists_max": 64}):
             self.kept = KeptOffers(self.path, **bound)
             for offer in self.files:
                 self.kept.add(offer)
             self.assertEqual(self.names(), ["1", "2"])
 
-    def test_damaged(self) -> None:
-        """A file that is no database is replaced, and a damaged row is dropped."""
+    def test_invalid_file_is_replaced_and_damaged_row_is_dropped(self) -> None:
         self.path.write_bytes(b"no table" * 1_000)
         self.assertEqual(self.kept.read(), [])
         self.kept.add(self.files[0])
@@ -87,15 +85,13 @@ class KeptOffersTests(SynchronousTestCase):
         database.close()
         self.assertEqual(self.names(), ["1"])
 
-    def test_far_future(self) -> None:
-        """A date that the table can't hold does no harm to the others."""
+    def test_out_of_range_mtime_fails_without_affecting_other_offers(self) -> None:
         self.kept.add(self.files[0])
         state = attrs.evolve(self.files[1].state, modified=2**63)
         self.assertRaises(DataDirError, self.kept.add, attrs.evolve(self.files[1], state=state))
         self.assertEqual(self.names(), ["0"])
 
-    def test_newer(self) -> None:
-        """What a newer version has written stays as it is."""
+    def test_file_of_newer_version_is_refused_and_kept(self) -> None:
         with sqlite3.connect(self.path) as database:
             database.execute("PRAGMA user_version = 99")
         database.close()

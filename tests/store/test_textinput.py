@@ -1,4 +1,4 @@
-"""Text as people save, pipe and type it."""
+"""Tests for decoding text that users save, pipe or type."""
 
 import os
 from itertools import pairwise
@@ -15,11 +15,10 @@ TEXT = "Grüße, 漢字 🙂\r\nPreis: 10 €\r\n"
 MARKED = ("utf-8-sig", "utf-16", "utf-32")
 
 
-class RecoderTests(SynchronousTestCase):
-    """Text that comes in pieces."""
+class TranscoderTests(SynchronousTestCase):
+    """Incremental conversion to UTF-8."""
 
-    def test_marks(self) -> None:
-        """What a byte order mark says is believed; the text is the same in all encodings."""
+    def test_bom_selects_the_encoding(self) -> None:
         for data in (
             *(TEXT.encode(name) for name in MARKED[1:]),
             b"\xfe\xff" + TEXT.encode("utf-16-be"),
@@ -28,13 +27,12 @@ class RecoderTests(SynchronousTestCase):
             recoder = Recoder()
             self.assertEqual((recoder.feed(data) + recoder.feed(b"")).decode(), TEXT)
 
-    def test_at_once(self) -> None:
-        """What is typed is there at once, if it is only one character."""
+    def test_single_typed_character_is_not_buffered(self) -> None:
         self.assertEqual(Recoder().feed(b"a"), b"a")
         self.assertEqual(Recoder().feed(b"\n"), b"\n")
 
-    def test_no_text(self) -> None:
-        """Bytes without a mark are left alone; half a character at the end is no text in UTF-8 either."""
+    def test_invalid_input_stays_invalid(self) -> None:
+        """Bytes without a BOM pass unchanged, and a truncated character becomes invalid UTF-8."""
         recoder = Recoder()
         self.assertEqual(recoder.feed(b"a\xff\xfe\0") + recoder.feed(b""), b"a\xff\xfe\0")
         recoder = Recoder()
@@ -46,9 +44,8 @@ class RecoderTests(SynchronousTestCase):
 
     @settings(deadline=None)
     @given(st.sampled_from(MARKED), st.text(max_size=20), st.lists(st.integers(0, 90)))
-    def test_any_cut(self, encoding: str, text: str, cuts: list[int]) -> None:
-        """However the bytes are cut, it is the same text."""
-        assume(text[:1] != "\0")  # UTF-16 would then begin as UTF-32 does
+    def test_text_is_independent_of_chunk_boundaries(self, encoding: str, text: str, cuts: list[int]) -> None:
+        assume(text[:1] != "\0")  # UTF-16 would then start with the BOM of UTF-32
         data = text.encode(encoding)
         edges = sorted({0, len(data), *(cut for cut in cuts if cut < len(data))})
         recoder = Recoder()
@@ -57,50 +54,46 @@ class RecoderTests(SynchronousTestCase):
         self.assertEqual(found.decode("utf-8-sig") if encoding == "utf-8-sig" else found.decode(), text)
 
 
-class TypedTests(SynchronousTestCase):
-    """Words of a command line."""
+class ArgumentTests(SynchronousTestCase):
+    """Command-line arguments."""
 
-    @posix_only("Windows gives words as Unicode")
-    def test_locale(self) -> None:
-        """Python reads them as the locale says; what was typed is UTF-8."""
+    @posix_only("Windows passes arguments as Unicode")
+    def test_argument_is_decoded_as_utf8_in_any_locale(self) -> None:
         self.assertEqual(as_typed(os.fsdecode("zoë".encode())), "zoë")
         self.assertRaises(UnicodeDecodeError, as_typed, os.fsdecode(b"zo\xeb"))
 
 
-class FileTests(SynchronousTestCase):
-    """The lines of a file."""
+class NumberedLinesTests(SynchronousTestCase):
+    """The lines of a complete file."""
 
-    def test_line_ends(self) -> None:
-        """All three ends of a line count as one each, and a mark before each of two joined files as nothing."""
+    def test_all_line_endings_count_once_and_inner_boms_are_stripped(self) -> None:
         expected = [(1, "a"), (3, "b"), (4, "c")]
         for end in ("\n", "\r\n", "\r"):
             text = end.join(["\ufeff a\xa0", "", "\ufeffb", "c\t"])
             for encoding in ("utf-8", "utf-16"):
                 self.assertEqual([*numbered_lines(text.encode(encoding))], expected)
 
-    def test_no_text(self) -> None:
-        """UTF-16 without its mark is named; a single foreign letter is only marked."""
+    def test_utf16_without_bom_is_refused_and_invalid_byte_is_replaced(self) -> None:
         self.assertIn("UTF-16", str(self.assertRaises(ValueError, list, numbered_lines("a\n".encode("utf-16-le")))))
         self.assertEqual([*numbered_lines(b"\xe4\nb")], [(1, "\ufffd"), (2, "b")])
 
 
 def cut(data: bytes, limit: int | None = None, encoding: str = "utf-8") -> list[Line]:
-    """The lines of what has come at once."""
+    """Return the lines of input that arrives in one chunk."""
     lines = Lines(limit, encoding)
     return [*(lines.feed(data) if data else []), *lines.feed(b"")]
 
 
 def said(data: bytes, encoding: str = "utf-8") -> tuple[list[str], list[str]]:
-    """The lines that can be sent, and what is told of the others."""
+    """Return the valid lines, and the error messages for the invalid lines."""
     lines = cut(data, encoding=encoding)
     return [line.text for line in lines if not line.fault], [*faults_text(lines)]
 
 
-class LinesTests(SynchronousTestCase):
-    """What is typed or piped in, line by line."""
+class InputLineDecoderTests(SynchronousTestCase):
+    """Typed or piped input, line by line."""
 
-    def test_lines(self) -> None:
-        """Each line is a text, whatever its end; empty ones are counted only."""
+    def test_lines_are_split_at_any_ending_and_empty_lines_are_only_counted(self) -> None:
         lines = Lines()
         self.assertEqual(lines.feed(b"one\ntw"), [Line(1, "one")])
         self.assertEqual(lines.feed(b"o\r"), [Line(2, "two")])
@@ -109,46 +102,42 @@ class LinesTests(SynchronousTestCase):
         self.assertEqual(lines.feed(b""), [Line(6, "last")])
         self.assertEqual(lines.feed(b""), [])
 
-    def test_encodings(self) -> None:
-        """Text that says in which encoding it is, or is in the user's own, arrives as it was written."""
+    def test_text_with_bom_or_in_user_encoding_is_decoded(self) -> None:
         text = "Grüße\r\n10 €\r\n"
         for data in (text.encode("utf-16"), text.encode("utf-8-sig"), text.replace("\r\n", "\r").encode()):
             self.assertEqual(said(data), (["Grüße", "10 €"], []))
         self.assertEqual(said("10 €\n".encode("cp1252"), "cp1252"), (["10 €"], []))
 
-    def test_foreign(self) -> None:
-        """Lines in another encoding are named, and the others arrive."""
+    def test_lines_in_unknown_encoding_are_reported_and_the_rest_pass(self) -> None:
         found, [told] = said("Hallo\n\nGrüße\nfür\nalle\n".encode("cp1252"))
         self.assertEqual(found, ["Hallo", "alle"])
-        self.assertTrue(told.startswith("line 3 and 1 more are not text in UTF-8."), told)
+        self.assertTrue(told.startswith("line 3 and 1 more are not valid UTF-8."), told)
         self.assertTrue(told.endswith(machine.CONVERT_FOREIGN), told)
 
-    def test_unmarked(self) -> None:
-        """UTF-16 without its mark is named in any script, and nothing of it gets through."""
+    def test_utf16_without_bom_is_rejected_in_any_script(self) -> None:
         for encoding in ("UTF-16LE", "UTF-16BE"):
             for end in ("\n", "\r\n", "\r"):
                 found, [told] = said(f"one{end}two{end}three".encode(encoding))
-                self.assertEqual((found, told.partition(" in UTF-16")[0]), ([], "line 1 and 2 more are"))
+                self.assertEqual((found, told.partition(" probably UTF-16")[0]), ([], "line 1 and 2 more are"))
                 self.assertTrue(told.endswith(machine.CONVERT.format(encoding)), told)
         found, told = said("漢字\r\n漢\r\n".encode("utf-16-le"))
-        self.assertEqual((found, told[0].partition(" in ")[0]), ([], "line 1 and 1 more are"))
+        self.assertEqual((found, told[0].partition(" probably ")[0]), ([], "line 1 and 1 more are"))
 
-    def test_zeros(self) -> None:
-        """Zero bytes in a text, as after a crash or of find -print0, are no matter of encodings."""
+    def test_zero_bytes_are_not_reported_as_an_encoding_problem(self) -> None:
+        """They come from a crash or from `find -print0`, for example."""
         found, [told] = said(b"one\n\0\0\0two\nthree\n")
         self.assertEqual(found, ["one", "three"])
-        self.assertTrue(told.startswith("line 2 is no text: there are zero bytes in it."), told)
+        self.assertTrue(told.startswith("line 2 is not text (found zero bytes)."), told)
         self.assertNotIn("WINDOWS", told)
         for data in (b"./a\0./b\0", b"a\0b\n"):
             self.assertIn("zero bytes", said(data)[1][0])
 
-    def test_damaged(self) -> None:
-        """Half a character in a text with a mark is no other encoding, also where the user's own takes any byte."""
+    def test_truncated_character_after_bom_is_reported_as_damage(self) -> None:
+        """The fallback encoding is not tried, although it accepts any byte."""
         found, [told] = said("one\ntwo€".encode("utf-16")[:-1], "latin-1")
         self.assertEqual((found, told.partition(":")[0]), (["one"], "line 2 is damaged"))
 
-    def test_too_long(self) -> None:
-        """A line over the limit is told once, however it arrives, and the next one counts."""
+    def test_overlong_line_is_reported_once_and_next_line_is_read(self) -> None:
         lines = Lines(10)
         first, second = lines.feed(b"0123456789\n01234567890\n")
         self.assertEqual((first, second.number), (Line(1, "0123456789"), 2))
@@ -161,9 +150,8 @@ class LinesTests(SynchronousTestCase):
 
     @settings(deadline=None)
     @given(st.binary(max_size=60).map(lambda data: data.replace(b"x", b"\n")), st.lists(st.integers(0, 60)))
-    def test_any_cut(self, data: bytes, cuts: list[int]) -> None:
-        """However the bytes are cut, they are the same lines."""
-        # Whoever types does not wait until the second line shows that the first is in UTF-16.
+    def test_lines_are_independent_of_chunk_boundaries(self, data: bytes, cuts: list[int]) -> None:
+        # Interactive input cannot wait for the second line to reveal that the first is UTF-16.
         assume(b"\n\0" not in data and b"\r\0" not in data)
         edges = sorted({0, len(data), *(place for place in cuts if place < len(data))})
         lines = Lines(10)
@@ -171,19 +159,17 @@ class LinesTests(SynchronousTestCase):
         self.assertEqual([*found, *lines.feed(b"")], cut(data, 10))
 
 
-class WholeTests(SynchronousTestCase):
-    """What is piped in as one text."""
+class DecodeTextTests(SynchronousTestCase):
+    """Input that is sent as one text."""
 
-    def test_text(self) -> None:
-        """Its line ends stay, whatever its encoding is."""
+    def test_line_endings_are_preserved_in_any_encoding(self) -> None:
         for encoding in MARKED:
             self.assertEqual(whole_text(TEXT.encode(encoding)), TEXT)
         self.assertEqual(whole_text("10 €\r\n".encode("cp1252"), "cp1252"), "10 €\r\n")
 
-    def test_no_text(self) -> None:
-        """What is wrong is told by its line."""
+    def test_invalid_text_is_reported_with_line_number(self) -> None:
         for data, told in (
             ("a\nfür".encode("cp1252"), "line 2 is not"),
-            ("a\n".encode("utf-16-le"), "line 1 is in UTF-16"),
+            ("a\n".encode("utf-16-le"), "line 1 is probably UTF-16"),
         ):
             self.assertIn(told, str(self.assertRaises(ValueError, whole_text, data)))

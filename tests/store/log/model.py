@@ -1,4 +1,4 @@
-"""A log as its words have it, slowly, and what may happen to one."""
+"""A naive reference model of the message log, and Hypothesis strategies for operations on it."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ lives = given(
     st.sampled_from([0.0, 0.3, 0.5, 0.5, 1.0]),
     st.integers(0, 200),
 )
-"""Turns, and the bounds of the log: bundles, bytes, share of one origin, and bytes in one answer."""
+"""Generates turns, the log's limits (count, bytes, share of one origin), and the byte limit of one read."""
 
 
 @attrs.define(eq=False)
@@ -66,7 +66,7 @@ class Row:
 
 @attrs.define(eq=False)
 class Lost:
-    """Entries that were dropped while elder ones stayed, as readers are told of them."""
+    """A range of entries that were dropped while older entries remained, as readers see it."""
 
     first: int
     last: int
@@ -76,7 +76,7 @@ class Lost:
 
 @attrs.define(eq=False)
 class Kept:
-    """All that the log is to know."""
+    """The complete state of the model."""
 
     rows: list[Row] = attrs.field(factory=list)
     lost: list[Lost] = attrs.field(factory=list)
@@ -88,11 +88,11 @@ class Kept:
 
 
 class NaiveLog:
-    """The log.
+    """The reference model.
 
     Args:
-        is_durable: what is before a hole stays, and readers are not told of what is withdrawn or forgotten; a roll-back
-            undoes droppings, too; number and bytes are seen to at the commit.
+        is_durable: Model the durable log. It keeps bundles before a hole, reports no gaps for withdrawn or forgotten
+            bundles, undoes drops on rollback, and applies the count and size limits at commit.
     """
 
     def __init__(self, config: Config, is_durable: bool) -> None:
@@ -100,10 +100,9 @@ class NaiveLog:
         self.kept, self.before = Kept(), Kept()
         self.now = 0.0
 
-    # --- what is said to it
+    # --- writing
 
     def append(self, stream: Stream, seq: int, line: bytes, now: float, replayed: bool = False) -> int:
-        """Keep `line`."""
         mine = self.held(stream)
         if mine and (mine[-1].seq + 1 != seq or mine[-1].number < self.kept.first):
             for row in mine:
@@ -117,7 +116,6 @@ class NaiveLog:
         return number
 
     def skip(self, stream: Stream, first: int, last: int, now: float) -> int:
-        """Keep a gap."""
         self._add(stream, first, last, None, now, False)
         return self.kept.last
 
@@ -127,7 +125,7 @@ class NaiveLog:
         self.kept.rows.append(Row(self.kept.last, now, stream, seq, last, line, replayed, line is not None))
 
     def withdraw(self, stream: Stream, seq: int) -> None:
-        """As if they had never been."""
+        """Remove the bundles as if they had never been appended."""
         gone = [row for row in self.kept.rows if row.stream == stream and row.seq >= seq]
         for row in gone:
             row.stream, row.line, row.is_held = NOBODY, None, False
@@ -135,7 +133,6 @@ class NaiveLog:
             self.kept.rows = [row for row in self.kept.rows if row not in gone]
 
     def forget(self, stream: Stream) -> None:
-        """Drop a stream."""
         self.kept.positions.pop(stream, None)
         if self.is_durable:
             self.kept.rows = [row for row in self.kept.rows if row.stream != stream]
@@ -146,25 +143,21 @@ class NaiveLog:
             self._lose(row)
 
     def move(self, stream: Stream, position: int) -> None:
-        """Keep a position."""
         self.kept.positions[stream] = position
 
     def keep_peer(self, peer: str, record: bytes, claim: bytes | None, since: float) -> None:
-        """Keep a peer."""
         self.kept.peers[peer] = (record, claim, since)
 
     def forget_peer(self, peer: str) -> None:
-        """Drop a peer."""
         self.kept.peers.pop(peer, None)
 
     def keep(self, name: str, value: int | None) -> None:
-        """Keep a number."""
         self.kept.values.pop(name, None)
         if value is not None:
             self.kept.values[name] = value
 
     def expire(self, now: float) -> None:
-        """Drop what retention no longer keeps."""
+        """Drop what exceeds the retention limits."""
         while self.rest and self.rest[0].now < now - self.config.retention_age:
             self._pass(self.rest[0])
         origins = {row.stream[0] for row in self.kept.rows if row.line is not None}
@@ -179,7 +172,7 @@ class NaiveLog:
         self._pass_lost()
 
     def _pass(self, row: Row) -> None:
-        """Readers are not told of it any more, and it is dropped, if it is not the newest of its stream."""
+        """Hide a row from readers, and drop it unless it is the newest of its stream."""
         self.kept.first = row.number + 1
         if not self._is_newest(row):
             self._lose(row)
@@ -188,7 +181,7 @@ class NaiveLog:
         return row.is_held and row is self.held(row.stream)[-1]
 
     def _lose(self, row: Row) -> None:
-        """Drop what a row holds."""
+        """Drop a row's line, and record the gap."""
         if row.number >= self.kept.first and row.line is not None:
             self.kept.rows = [other for other in self.kept.rows if other is not row]
             lost = self.kept.lost
@@ -203,26 +196,25 @@ class NaiveLog:
         row.line, row.is_held = None, False
 
     def _pass_lost(self) -> None:
-        """What has nothing before it is no part of the log."""
+        """Remove the dropped ranges at the front of the log."""
         while self.kept.lost and self.kept.lost[0].first <= self.kept.first:
             self.kept.first = max(self.kept.first, self.kept.lost.pop(0).last + 1)
 
     @property
     def rest(self) -> list[Row]:
-        """What readers can have."""
+        """The rows that are visible to readers."""
         return [row for row in self.kept.rows if row.number >= self.kept.first]
 
     def lines_of(self, origin: str) -> list[bytes]:
-        """What is there of an origin."""
         return [row.line for row in self.kept.rows if row.stream[0] == origin and row.line is not None]
 
     def eldest(self, origin: str) -> list[Row]:
-        """What it can pay with: none is the newest of its stream."""
+        """Return the rows of an origin that may be dropped: all but the newest of each stream."""
         mine = [row for row in self.kept.rows if row.stream[0] == origin and row.line is not None]
         return [row for row in mine if not self._is_newest(row)]
 
     def pays(self, origin: str) -> bool:
-        """Whether it has more than its share, and the log too much of that."""
+        """Return whether an origin exceeds its share of a limit that the log exceeds, and has rows to drop."""
         mine, config = self.lines_of(origin), self.config
         share, size = config.retention_share, sum(map(len, mine))
         is_over = (len(self.lines) > config.retention_count and len(mine) > share * config.retention_count) or (
@@ -231,13 +223,11 @@ class NaiveLog:
         return is_over and bool(self.eldest(origin))
 
     def commit(self) -> None:
-        """The end of a turn."""
         if self.is_durable and self.is_full:
             self.expire(self.now)
         self.before = copy.deepcopy(self.kept)
 
     def rollback(self) -> None:
-        """The end of a turn that has not been."""
         if not self.is_durable:
             rows = [row for row in self.kept.rows if row.number <= self.before.last]
             last = max(self.before.last, self.kept.first - 1)
@@ -245,29 +235,26 @@ class NaiveLog:
             self.before = attrs.evolve(self.before, rows=rows, lost=lost, first=self.kept.first, last=last)
         self.kept = copy.deepcopy(self.before)
 
-    # --- what it says
+    # --- reading
 
     def held(self, stream: Stream) -> list[Row]:
-        """What can be served of a stream."""
+        """Return the rows of a stream that can be served."""
         return [row for row in self.kept.rows if row.stream == stream and row.is_held]
 
     @property
     def lines(self) -> list[bytes]:
-        """All lines."""
         return [row.line for row in self.kept.rows if row.line is not None]
 
     @property
     def size(self) -> int:
-        """Bytes held."""
         return sum(map(len, self.lines))
 
     @property
     def is_full(self) -> bool:
-        """Whether it holds more than it may."""
+        """Whether the log exceeds its count or size limit."""
         return len(self.lines) > self.config.retention_count or self.size > self.config.retention_bytes
 
     def read(self, stream: Stream, seq: int, max_bytes: int) -> list[bytes]:
-        """Lines from `seq` on."""
         mine = {row.seq: row.line or b"" for row in self.held(stream)}
         end = seq
         while end in mine:
@@ -275,11 +262,10 @@ class NaiveLog:
         return _first_of([mine[at] for at in range(seq, end)], max_bytes)
 
     def floor(self, stream: Stream, seq: int = 1) -> int:
-        """The first seq held from there on."""
+        """Return the first stored seq at or after `seq`, or 0."""
         return min((row.seq for row in self.held(stream) if row.seq >= seq), default=0)
 
     def entries(self, after: int, max_bytes: int) -> list[LogEntry]:
-        """All that arrived after that."""
         found = [
             LogEntry(row.number, row.stream, row.seq, row.line, row.last, row.replayed)
             for row in self.rest
@@ -294,7 +280,7 @@ class NaiveLog:
         return found[: len(_first_of([entry.line or b"" for entry in found], max_bytes))]
 
     def history(self, now: float, age: float | None, count: int | None) -> dict[Stream, int]:
-        """The lowest seqs among the newest bundles."""
+        """Return each stream's lowest seq among the newest bundles."""
         if age is None and count is None:
             return {stream: self.floor(stream) for stream in STREAMS if self.floor(stream)}
         rows = [row for row in self.kept.rows if row.is_held and row.number >= self.kept.first]
@@ -305,7 +291,7 @@ class NaiveLog:
 
 
 def _first_of(lines: list[bytes], max_bytes: int) -> list[bytes]:
-    """Lines up to so many bytes, but one at least."""
+    """Return the leading lines up to `max_bytes`, but at least one."""
     count = 0
     while count < len(lines) and (count == 0 or sum(map(len, lines[: count + 1])) <= max_bytes):
         count += 1

@@ -1,4 +1,4 @@
-"""Bringing to the disk what was committed."""
+"""Tests for syncing and checkpointing in the background."""
 
 import sqlite3
 import threading
@@ -22,24 +22,23 @@ MIB = 2**20
 
 
 class SlowThread(threading.Thread):
-    """One that is at work until somebody waits for it."""
+    """A fake thread that stays alive until it is joined."""
 
     waited = 0
 
     def is_alive(self) -> bool:
-        """Whether it is."""
         return not self.waited
 
     def join(self, timeout: float | None = None) -> None:
-        """Count who waits."""
+        """Count the calls."""
         self.waited += 1
 
 
 class CheckpointTests(SynchronousTestCase):
-    """Commits leave it to a thread."""
+    """Commits leave syncing to a background thread."""
 
     def setUp(self) -> None:
-        """A log, and in which threads something has waited for the disk."""
+        """Open a log, and record the threads that call fsync."""
         self.path = Path(self.mktemp())
         self.log = SqliteLog(self.path, LAN)
         self.log.load()
@@ -54,13 +53,12 @@ class CheckpointTests(SynchronousTestCase):
         self.patch(disk, "sync", noted)
 
     def write(self, first: int, last: int) -> None:
-        """Commit so many lines of a MiB, one by one."""
+        """Commit the seqs `first` to `last`, as lines of 1 MiB, one per turn."""
         for seq in range(first, last + 1):
             self.log.append(A, seq, bytes([seq]) * MIB, 0.0)
             self.log.commit()
 
-    def test_compat(self) -> None:
-        """What was committed is soon on the disk, though no commit has waited for it, and reads as before."""
+    def test_background_thread_syncs_commits_without_blocking_them(self) -> None:
         self.write(1, 7)
         self.assertEqual(self.threads, [])
         self.write(8, 9)
@@ -71,9 +69,8 @@ class CheckpointTests(SynchronousTestCase):
         self.assertGreater(self.log._checkpoints.sound, 1)
         self.assertEqual([line[0] for line in self.log.read(A, 1, 100 * MIB)], [*range(1, 21)])
 
-    def test_small(self) -> None:
-        """A log that keeps little has a small write-ahead log, however much is written. By default it has a large one,
-        so that few commits wait for the disk."""
+    def test_wal_size_follows_retention_limit(self) -> None:
+        """The default is a large WAL, so that few commits wait for the disk."""
         log = SqliteLog(Path(self.mktemp()), attrs.evolve(LAN, retention_bytes=1_000_000))
         log.load()
         self.addCleanup(log.close)
@@ -83,12 +80,11 @@ class CheckpointTests(SynchronousTestCase):
             log.commit()
             sizes.append(journal.stat().st_size)
         self.assertEqual(log.read(A, 600, MIB), [bytes(20_000)])
-        # While the thread moves pages on a slow disk, up to twice as much comes.
+        # While the thread checkpoints on a slow disk, up to twice the WAL size can be committed.
         self.assertLess(max(sizes), 4 * JOURNAL_LEAST)
         self.assertEqual(journal_bytes(LAN.retention_bytes), JOURNAL_BYTES)
 
-    def test_off(self) -> None:
-        """Who wants no commit to wait for the disk wants no thread to do it, either."""
+    def test_synchronous_off_disables_background_fsync(self) -> None:
         self.log.synchronous = "OFF"
         self.write(1, 9)
         self.log._checkpoints.end()
@@ -138,8 +134,7 @@ class CheckpointTests(SynchronousTestCase):
         count = 20_000
         self.assertEqual(self.checkpoint(), [True])
 
-    def test_slow_disk(self) -> None:
-        """Commits go on meanwhile, but not without a bound: then they wait for the disk."""
+    def test_commit_waits_once_slow_checkpoint_falls_too_far_behind(self) -> None:
         checkpoints = Checkpoints(self.path)
         checkpoints._thread = slow = SlowThread()
         for _ in range(3):
@@ -148,8 +143,7 @@ class CheckpointTests(SynchronousTestCase):
         checkpoints.committed(JOURNAL_BYTES // 2, "NORMAL")
         self.assertEqual(slow.waited, 1)
 
-    def test_no_thread(self) -> None:
-        """Where the system has no thread left the commit succeeds all the same, and a later one begins it."""
+    def test_commit_succeeds_if_thread_cannot_start_and_later_commit_retries(self) -> None:
 
         def refuse(thread: threading.Thread) -> None:
             raise RuntimeError("can't start new thread")
@@ -162,9 +156,8 @@ class CheckpointTests(SynchronousTestCase):
         self.log._checkpoints.end()
         self.assertEqual((len(self.log), set(self.threads)), (10, {"p2p checkpoint"}))
 
-    @posix_only("Windows does not rename what SQLite has open")
-    def test_exclusive(self) -> None:
-        """Where the file can be opened only once no thread tries it."""
+    @posix_only("Windows cannot rename a file that SQLite has open")
+    def test_exclusive_locking_starts_no_thread(self) -> None:
         self.path.with_name(self.path.name + "-shm").unlink()
         self.log.close()
         self.path.with_name(self.path.name + "-shm").mkdir()

@@ -1,4 +1,4 @@
-"""Files go when little of them is held."""
+"""Tests for removing segments that have little live data."""
 
 from pathlib import Path
 from unittest.mock import patch
@@ -15,29 +15,28 @@ from twisted_p2p.store.log.sqlitelog import SqliteLog
 SEGMENT = 20_000
 
 
-class ClearingTests(Case):
-    """Small files."""
+class CompactionTests(Case):
+    """A log with small segments."""
 
     def setUp(self) -> None:
-        """They are begun each 20 kB."""
+        """Start a new segment every 20 kB."""
         super().setUp()
-        for name, value in (("segments.SEGMENT", SEGMENT), ("late.BATCH_BYTES", 5_000)):
+        for name, value in (("segments.SEGMENT", SEGMENT), ("unindexed.BATCH_BYTES", 5_000)):
             patched = patch(f"twisted_p2p.store.log.{name}", value)
             patched.start()
             self.addCleanup(patched.stop)
 
     def numbers(self) -> list[int]:
-        """The files there are."""
+        """Return the numbers of the existing segments."""
         return [*segments_of(self.path)]
 
     def expire(self, log: SqliteLog) -> None:
-        """Drop what is old."""
+        """Expire all entries by age."""
         while log.expire(1e9):
             log.commit()
         log.commit()
 
-    def test_in_order(self) -> None:
-        """In a full log the oldest file goes when its last line does, and nothing is written a second time."""
+    def test_oldest_segment_is_removed_with_its_last_line_without_copying(self) -> None:
         log = self.opened(attrs.evolve(LAN, retention_count=100))
         for seq in range(1, 1001, 10):
             filled(log, A, seq, seq + 9, size=1_000)
@@ -48,8 +47,7 @@ class ClearingTests(Case):
             self.assertEqual(database.execute("SELECT count(line) FROM entries").fetchone(), (0,))
         self.assertEqual(seqs(log, A, 901), [*range(901, 1001)])
 
-    def test_few_are_left(self) -> None:
-        """What rests among much that was dropped moves to the index, so that the files can go."""
+    def test_idle_lines_move_to_index_so_sparse_segments_can_be_removed(self) -> None:
         log = self.opened()
         streams = [(f"{number:064x}", 1) for number in range(40)]
         for number, stream in enumerate(streams):
@@ -67,21 +65,20 @@ class ClearingTests(Case):
             log = self.opened()
 
     def lowered(self) -> SqliteLog:
-        """A log that has larger files than its limit wants."""
+        """Return a log whose segments were written under a higher retention limit."""
         with patch("twisted_p2p.store.log.segments.SEGMENT", 20 * SEGMENT):
             filled(filled(self.opened(), B, 1, 1), A, 1, 700, size=1_000).close()
         self.assertEqual(self.numbers()[:2], [1, 2])
         return self.opened(attrs.evolve(LAN, retention_bytes=100_000))
 
     def clear(self, log: SqliteLog) -> None:
-        """Some minutes pass."""
+        """Run several rounds of periodic expiry."""
         for _ in range(3):
             while log.expire(0.0):
                 log.commit()
             log.commit()
 
-    def test_lower_limit(self) -> None:
-        """With a lower limit than before, large files of which little is held go, though nobody says anything more."""
+    def test_lower_limit_compacts_large_segments_of_an_idle_log(self) -> None:
         log = self.lowered()
         self.clear(log)
         size = sum(path.stat().st_size for path in segments_of(self.path).values())
@@ -89,8 +86,7 @@ class ClearingTests(Case):
         self.assertNotIn(1, self.numbers())
         self.assertEqual((seqs(log, B, 1), seqs(log, A, 700)), ([1], [700]))
 
-    def test_killed_before_removal(self) -> None:
-        """A file that the index has forgotten, and that is still there, goes in the next life."""
+    def test_segment_left_by_kill_before_removal_is_removed_after_restart(self) -> None:
         log = filled(self.opened(attrs.evolve(LAN, retention_count=10)), B, 1, 1)
         with patch.object(Segments, "remove"):
             filled(log, A, 1, 100, size=1_000)
@@ -102,8 +98,8 @@ class ClearingTests(Case):
         self.assertLess(len(self.numbers()), 4)
         self.assertEqual([*log.entries(0, MUCH)], before)
 
-    def test_compat_and_synced(self) -> None:
-        """A file is removed only after the lines that were moved out of it are on the disk; else it stays."""
+    def test_segment_is_removed_only_after_index_is_synced(self) -> None:
+        """The index holds the only other copy of the moved lines."""
         calls = list[str]()
         sync, remove = Checkpoints.sync_index, Segments.remove
 
@@ -129,8 +125,8 @@ class ClearingTests(Case):
         self.assertNotIn(1, self.numbers())
         self.assertEqual((seqs(log, B, 1), seqs(log, A, 700)), ([1], [700]))
 
-    def test_power_failure(self) -> None:
-        """Where the disk has of the index only what was waited for, no line is lost that was moved there."""
+    def test_moved_lines_survive_power_failure(self) -> None:
+        """Only the synced state of the index survives here."""
         on_disk = dict[Path, bytes]()
 
         def synced(checkpoints: Checkpoints) -> bool:
@@ -149,8 +145,7 @@ class ClearingTests(Case):
         log = self.opened(log.config, boot_id=lambda: "another start")
         self.assertEqual((seqs(log, B, 1), seqs(log, A, 700)), ([1], [700]))
 
-    def test_rolled_back(self) -> None:
-        """A turn that begins a file and is undone leaves none."""
+    def test_rollback_removes_segment_that_the_turn_started(self) -> None:
         log = filled(self.opened(), A, 1, 15, size=1_000)
         log.withdraw(A, 15)
         filled(log, A, 15, 15, size=1_000)
@@ -162,8 +157,7 @@ class ClearingTests(Case):
         self.assertEqual((self.numbers(), log.entries(16, MUCH)), (before, []))
         self.assertEqual(filled(log, C, 1, 1).last, 17)
 
-    def test_counted_wrong(self) -> None:
-        """A file of which something is held stays, whatever the index has counted."""
+    def test_segment_with_live_entries_is_kept_despite_wrong_counter(self) -> None:
         log = filled(self.opened(), A, 1, 100, size=1_000)
         log.history(0.0, None, 1)
         log.commit()

@@ -1,4 +1,4 @@
-"""The file of the durable log: its versions."""
+"""Tests for the schema migrations and page settings of the log's index."""
 
 import contextlib
 import sqlite3
@@ -17,14 +17,14 @@ from twisted_p2p.store.log.database import JOURNAL_BYTES, PAGE_BYTES, STEPS, con
 from twisted_p2p.store.log.sqlitelog import SqliteLog
 
 LINE = bundle_line(*A, 7, "0" * 128, b"[]")
-"""Without a sum beside it, a line must at least be one."""
+"""A valid bundle, because a line without a checksum must parse as one."""
 
 
 class VersionTests(SynchronousTestCase):
-    """Files of other versions of this program."""
+    """Files from other versions of this program."""
 
     def setUp(self) -> None:
-        """A file in its first version, with something in it."""
+        """Create a version 1 file with one entry."""
         self.path = Path(self.mktemp()).absolute()
         self.database = sqlite3.connect(self.path, isolation_level=None)
         self.addCleanup(self.database.close)
@@ -40,12 +40,11 @@ class VersionTests(SynchronousTestCase):
         )
 
     def version(self) -> int:
-        """What the file says."""
+        """Return the schema version of the file."""
         found: int = self.database.execute("PRAGMA user_version").fetchone()[0]
         return found
 
-    def test_older(self) -> None:
-        """A log of an older version is brought to the present one, with all that is in it."""
+    def test_version_1_is_migrated_with_all_data(self) -> None:
         log = SqliteLog(self.path, LAN)
         saved = log.load()
         self.addCleanup(log.close)
@@ -55,8 +54,8 @@ class VersionTests(SynchronousTestCase):
         log.commit()
         self.assertEqual(self.version(), len(STEPS))
 
-    def test_without_shares(self) -> None:
-        """A log of the version before there were shares knows how much each origin has, with what is before a hole."""
+    def test_migration_computes_usage_of_each_origin(self) -> None:
+        """Bundles before a hole count too."""
         self.database.executescript(
             f"""
             BEGIN; {STEPS[1]} PRAGMA user_version = 2; COMMIT;
@@ -77,17 +76,15 @@ class VersionTests(SynchronousTestCase):
         self.assertEqual(log.entries(0, MUCH)[1], LogEntry(6, B, 1, None, 1))
         self.assertEqual(self.version(), len(STEPS))
 
-    def test_newer(self) -> None:
-        """A log of a newer version is left alone, and the user is told."""
+    def test_newer_version_is_refused_and_unchanged(self) -> None:
         self.database.execute(f"PRAGMA user_version = {len(STEPS) + 1}")
         before = self.path.read_bytes()
         error = self.assertRaises(LogError, SqliteLog(self.path, LAN).load)
         self.assertIn(f"{self.path} was written by a newer version", str(error))
-        self.assertIn(f"(format {len(STEPS) + 1}, we know {len(STEPS)})", str(error))
+        self.assertIn(f"(format {len(STEPS) + 1}; this version supports {len(STEPS)})", str(error))
         self.assertEqual(self.path.read_bytes(), before)
 
-    def test_failed_step(self) -> None:
-        """A step that fails is as if it had not been begun; those before it are done."""
+    def test_failed_migration_step_is_rolled_back_and_earlier_steps_remain(self) -> None:
         steps = (*STEPS, "CREATE TABLE more (x); INSERT INTO missing VALUES (1);")
         self.assertRaises(sqlite3.Error, migrate, self.database, self.path, steps)
         self.database.execute("ROLLBACK")
@@ -95,34 +92,30 @@ class VersionTests(SynchronousTestCase):
         found = self.database.execute("SELECT count(*) FROM sqlite_master WHERE name = 'more'").fetchone()
         self.assertEqual(found[0], 0)
 
-    def test_boot_id(self) -> None:
-        """A start of the machine has one name, where the system gives it any."""
+    def test_boot_id_is_stable(self) -> None:
         self.assertEqual(kernel_boot_id(), kernel_boot_id())
 
 
 class PageTests(SynchronousTestCase):
-    """Pages, and how many of them wait to be moved into the file."""
+    """The page size, the cache size and the checkpoint threshold."""
 
     def check(self, path: Path, page: int) -> None:
-        """The file has such pages, and as many bytes wait as ever."""
+        """Assert the page size, and that the checkpoint threshold in bytes does not depend on it."""
         with contextlib.closing(connect(path)) as database:
             found = [database.execute(f"PRAGMA {name}").fetchone()[0] for name in ("page_size", "wal_autocheckpoint")]
         self.assertEqual(found, [page, JOURNAL_BYTES // page])
 
-    def test_new(self) -> None:
-        """A new file has ours, also when it is opened again."""
+    def test_new_file_keeps_configured_page_size_when_reopened(self) -> None:
         path = Path(self.mktemp())
         self.check(path, PAGE_BYTES)
         self.check(path, PAGE_BYTES)
 
-    def test_cache(self) -> None:
-        """What was written lately is held in memory up to 2 MiB, and no more."""
+    def test_page_cache_is_limited_to_2_mib(self) -> None:
         with contextlib.closing(connect(Path(self.mktemp()))) as database:
             (kib,) = database.execute("PRAGMA cache_size").fetchone()
         self.assertEqual(kib, -2048)
 
-    def test_older(self) -> None:
-        """One that was made with others keeps them."""
+    def test_older_file_keeps_its_page_size(self) -> None:
         path = Path(self.mktemp())
         with contextlib.closing(sqlite3.connect(path, isolation_level=None)) as database:
             database.execute("PRAGMA page_size = 4096")

@@ -1,4 +1,4 @@
-"""What a durable log holds, as it is kept in memory."""
+"""Tests for the in-memory summary of the durable log."""
 
 import sqlite3
 from typing import Any
@@ -11,8 +11,8 @@ A, B = ("a" * 64, 1), ("b" * 64, 2)
 A_AGAIN = ("a" * 64, 3)
 
 
-class HoldingsTests(SynchronousTestCase):
-    """Two bundles of one stream, of a turn that has ended."""
+class LogSummaryTests(SynchronousTestCase):
+    """Starts with two committed bundles of one stream."""
 
     def setUp(self) -> None:
         self.holdings = Holdings()
@@ -20,7 +20,7 @@ class HoldingsTests(SynchronousTestCase):
         self.holdings.end_turn()
 
     def take(self, stream: tuple[str, int], *sizes: int) -> None:
-        """Bundles of these sizes come."""
+        """Add bundles of these sizes."""
         for size in sizes:
             held = self.holdings.touch(stream)
             held.next += 1
@@ -28,7 +28,7 @@ class HoldingsTests(SynchronousTestCase):
             self.holdings.totals.last += 1
 
     def state(self) -> tuple[Any, ...]:
-        """All of it."""
+        """Return a snapshot of the streams, the origins and the totals."""
         streams = {
             stream: (held.id, held.position, held.floor, held.next, held.newest, held.count, held.size)
             for stream, held in self.holdings.streams.items()
@@ -36,21 +36,18 @@ class HoldingsTests(SynchronousTestCase):
         parts = {held.part.origin: (held.part.count, held.part.size) for held in self.holdings.streams.values()}
         return streams, parts, self.holdings.totals.copy()
 
-    def test_taken(self) -> None:
-        """Each bundle counts for its stream, its origin and the log."""
+    def test_added_bundle_counts_for_stream_origin_and_totals(self) -> None:
         self.take(A_AGAIN, 5)
         streams, parts, totals = self.state()
         self.assertEqual({stream: held[-2:] for stream, held in streams.items()}, {A: (2, 30), A_AGAIN: (1, 5)})
         self.assertEqual(parts, {A[0]: (3, 35)})
         self.assertEqual(totals, Totals(last=3, count=3, size=35))
 
-    def test_lost(self) -> None:
-        """So does what is dropped."""
+    def test_dropped_bundle_is_subtracted_from_origin_and_totals(self) -> None:
         self.holdings.lose(self.holdings.touch(A), 1, 10)
         self.assertEqual(self.state()[1:], ({A[0]: (1, 20)}, Totals(last=2, count=1, size=20)))
 
-    def test_undone(self) -> None:
-        """A turn is undone as a whole: what grew, what shrank, what is new, and what was removed."""
+    def test_undo_restores_grown_shrunk_new_and_removed_streams(self) -> None:
         self.take(B, 7)
         self.holdings.end_turn()
         before = self.state()
@@ -65,8 +62,7 @@ class HoldingsTests(SynchronousTestCase):
         self.assertFalse(self.holdings.is_changed)
         self.assertEqual(self.holdings.name(self.holdings.streams[B].id), B)
 
-    def test_touched(self) -> None:
-        """A turn writes what it has touched, but for what it has removed."""
+    def test_touched_lists_modified_streams_but_not_removed_ones(self) -> None:
         self.take(A, 1)
         self.take(B, 1)
         self.holdings.remove(B)
@@ -74,15 +70,13 @@ class HoldingsTests(SynchronousTestCase):
         self.holdings.end_turn()
         self.assertEqual(self.holdings.touched(), [])
 
-    def test_cleared(self) -> None:
-        """After a failure the streams are unknown, and the totals those of the turns that have ended."""
+    def test_clear_keeps_only_committed_totals(self) -> None:
         self.take(A, 1)
         self.holdings.clear()
         self.assertEqual(self.state(), ({}, {}, Totals(last=2, count=2, size=30)))
         self.assertFalse(self.holdings.is_changed)
 
-    def test_restored(self) -> None:
-        """What the file says is held, and a new stream gets an id that none has."""
+    def test_restore_loads_state_and_new_stream_gets_unused_id(self) -> None:
         streams, _, totals = self.state()
         self.holdings.clear()
         self.holdings.restore(totals, [(*stream, *held) for stream, held in streams.items()])
@@ -90,6 +84,5 @@ class HoldingsTests(SynchronousTestCase):
         self.assertFalse(self.holdings.is_changed)
         self.assertNotIn(self.holdings.touch(B).id, [held[0] for held in streams.values()])
 
-    def test_unknown_name(self) -> None:
-        """An entry in the file that is of no stream is damage."""
+    def test_unknown_stream_id_raises_database_error(self) -> None:
         self.assertRaises(sqlite3.DatabaseError, self.holdings.name, 99)

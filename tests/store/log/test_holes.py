@@ -79,7 +79,7 @@ class HoleTests(ReplayCase):
             log.close()
 
     def test_repair_restores_nothing_that_was_removed_on_purpose(self) -> None:
-        """Withdrawn bundles and forgotten streams stay away, also if another stream has the forgotten one's id."""
+        """This covers withdrawn bundles and forgotten streams, even if a new stream has reused the forgotten id."""
         log = filled(filled(self.next()[0], A, 1, 5), B, 1, 3)
         log.withdraw(A, 5)
         log.forget(B)

@@ -1,4 +1,4 @@
-"""Both logs: what they keep, for how long, and what they serve."""
+"""Tests for both message logs: reading, retention and transactions."""
 
 from pathlib import Path
 from typing import Any
@@ -19,7 +19,7 @@ MUCH = 1 << 30
 
 
 def filled(log: Any, stream: Stream, first: int, last: int, now: float = 0.0, size: int = 10) -> Any:
-    """A log with such bundles in it, too, a turn for each."""
+    """Append the seqs `first` to `last`, one per turn, and return the log."""
     for seq in range(first, last + 1):
         log.append(stream, seq, f"{seq}".encode().rjust(size, b"."), now)
         log.commit()
@@ -27,36 +27,34 @@ def filled(log: Any, stream: Stream, first: int, last: int, now: float = 0.0, si
 
 
 def seqs(log: Any, stream: Stream, seq: int, max_bytes: int = MUCH) -> list[int]:
-    """What is read from there on."""
+    """Return the seqs that the log serves from `seq` on."""
     return [int(line.strip(b".")) for line in log.read(stream, seq, max_bytes)]
 
 
 def told(log: Any, after: int = 0, max_bytes: int = MUCH) -> list[tuple[int, int]]:
-    """(number, seq) of the entries after that."""
+    """Return (number, seq) of the entries after number `after`."""
     return [(entry.number, entry.seq) for entry in log.entries(after, max_bytes)]
 
 
 class LogSuite:
-    """What every log does."""
+    """Tests that every IMessageLog implementation must pass."""
 
     is_durable: bool
 
     def make(self, config: Config = LAN) -> Any:
-        """A new log that is open."""
+        """Return a new, open log."""
         raise NotImplementedError
 
     def again(self, log: Any) -> tuple[Any, Saved]:
-        """The same log in the next life of its holder."""
+        """Restart the log, and return it with its saved state."""
         raise NotImplementedError
 
     # --- reading
 
-    def test_interface(self) -> None:
-        """It is a message log like any other."""
+    def test_log_provides_message_log_interface(self) -> None:
         self.assertTrue(verifyObject(IMessageLog, self.make()))
 
-    def test_from_anywhere(self) -> None:
-        """A stream is served from any seq that is held, in order, and not beyond."""
+    def test_read_serves_stream_in_order_from_any_stored_seq(self) -> None:
         log = filled(self.make(), A, 1, 5)
         self.assertEqual(seqs(log, A, 1), [1, 2, 3, 4, 5])
         self.assertEqual(seqs(log, A, 4), [4, 5])
@@ -65,24 +63,21 @@ class LogSuite:
         self.assertEqual(seqs(log, B, 1), [])
         self.assertEqual((log.floor(A), log.floor(B)), (1, 0))
 
-    def test_bounded(self) -> None:
-        """So many bytes at a time are served, but one bundle at least, however long it is."""
+    def test_read_respects_byte_limit_but_returns_at_least_one_bundle(self) -> None:
         log = filled(self.make(), A, 1, 5, size=10)
         self.assertEqual(seqs(log, A, 1, 30), [1, 2, 3])
         self.assertEqual(seqs(log, A, 1, 29), [1, 2])
         self.assertEqual(seqs(log, A, 2, 1), [2])
         self.assertEqual(seqs(log, A, 2, 0), [2])
 
-    def test_in_the_turn(self) -> None:
-        """What a turn has appended can be read back in that turn."""
+    def test_uncommitted_bundles_are_readable_within_their_turn(self) -> None:
         log = self.make()
         self.assertEqual([log.append(A, seq, b"%d" % seq, 0.0) for seq in (1, 2)], [1, 2])
         self.assertEqual((log.floor(A), seqs(log, A, 1), told(log)), (1, [1, 2], [(1, 1), (2, 2)]))
         log.append(A, 3, b"3", 0.0)
         self.assertEqual((seqs(log, A, 2), log.history(0.0, None, 1)), ([2, 3], {A: 3}))
 
-    def test_streams_apart(self) -> None:
-        """One stream's bundles are not another's, nor those of the same peer's other epoch."""
+    def test_streams_of_other_origins_and_epochs_are_separate(self) -> None:
         log = filled(self.make(), A, 1, 2)
         filled(log, (A[0], 2), 1, 1)
         filled(log, B, 7, 8)
@@ -91,8 +86,8 @@ class LogSuite:
         self.assertEqual(seqs(log, B, 7), [7, 8])
         self.assertEqual(log.floor(B), 7)
 
-    def test_after_a_gap(self) -> None:
-        """A stream that goes on after a gap is served up to there, if that is still held, and from there on."""
+    def test_read_stops_at_hole_and_resumes_after_it(self) -> None:
+        """Only the durable log keeps the bundles before the hole."""
         log = filled(self.make(), A, 1, 3)
         filled(log, A, 10, 12)
         before = [1, 2, 3] if self.is_durable else []
@@ -103,8 +98,7 @@ class LogSuite:
         self.assertEqual(seqs(log, A, 10), [10, 11, 12])
         self.assertEqual((len(log), log.size), (6, 60) if self.is_durable else (3, 30))
 
-    def test_many(self) -> None:
-        """A long stream of which the old part was dropped, again and again, serves what it holds."""
+    def test_long_stream_serves_retained_bundles_after_repeated_expiry(self) -> None:
         log = self.make(attrs.evolve(LAN, retention_count=100))
         filled(log, A, 1, 5000)
         self.assertEqual(seqs(log, A, log.floor(A)), list(range(4901, 5001)))
@@ -113,8 +107,7 @@ class LogSuite:
 
     # --- entries
 
-    def test_entries(self) -> None:
-        """Entries of all streams come in the order of their arrival, from any number on, so many bytes at a time."""
+    def test_entries_are_in_arrival_order_and_respect_cursor_and_byte_limit(self) -> None:
         log = self.make()
         log.append(A, 1, b"a1", 1.0)
         log.append(B, 1, b"b1", 1.0, replayed=True)
@@ -130,16 +123,15 @@ class LogSuite:
         self.assertEqual((told(log, 2), told(log, 4), told(log, 99)), ([(3, 2), (4, 6)], [], []))
         self.assertEqual((told(log, 1, 3), told(log, 1, 0)), ([(2, 1), (3, 2)], [(2, 1)]))
 
-    def test_gap_keeps_the_stream(self) -> None:
-        """What is before a gap is served, in memory until the stream goes on after it."""
+    def test_bundles_before_gap_are_still_served(self) -> None:
+        """The memory log drops them once the stream continues."""
         log = filled(self.make(), A, 1, 3)
         log.skip(A, 4, 9, 0.0)
         self.assertEqual((log.floor(A), seqs(log, A, 1)), (1, [1, 2, 3]))
         filled(log, A, 10, 10)
         self.assertEqual((log.floor(A), seqs(log, A, 1)), (1, [1, 2, 3]) if self.is_durable else (10, []))
 
-    def test_withdrawn(self) -> None:
-        """What was withdrawn is held no more, nor told to readers; its numbers are not used again."""
+    def test_withdrawn_bundles_disappear_and_their_numbers_are_not_reused(self) -> None:
         log = filled(filled(self.make(), A, 1, 3), B, 1, 1)
         log.withdraw(A, 2)
         log.commit()
@@ -151,16 +143,14 @@ class LogSuite:
         self.assertEqual((log.floor(A), told(log), log.last), (0, [(4, 1)], 5))
         self.assertEqual(filled(log, A, 1, 1).last, 6)
 
-    def test_withdrawn_newest(self) -> None:
-        """The numbers of the newest entries are not used again, when they are withdrawn, nor in the next life."""
+    def test_numbers_of_withdrawn_newest_entries_are_not_reused_after_restart(self) -> None:
         log = filled(self.make(), A, 1, 3)
         log.withdraw(A, 2)
         log.commit()
         log, _ = self.again(log)
         self.assertEqual((log.last, log.append(A, 2, b"2", 0.0)), (3, 4))
 
-    def test_withdrawn_none_of_the_spared(self) -> None:
-        """Withdrawing what is not there leaves alone what age has spared."""
+    def test_withdrawing_absent_seq_keeps_spared_bundle(self) -> None:
         log = filled(self.make(attrs.evolve(LAN, retention_count=2)), A, 1, 3)
         log.expire(1e9)
         log.withdraw(A, 4)
@@ -169,12 +159,11 @@ class LogSuite:
         filled(log, A, 4, 4, 1e9)
         self.assertEqual((log.floor(A), len(log)), (4, 1))
 
-    def test_history(self) -> None:
-        """History begins where a stream is among the newest, by age or by number."""
+    def test_history_starts_at_lowest_seq_within_age_and_count(self) -> None:
         log = self.make()
         for now, stream, seq in [(0, A, 1), (10, B, 1), (20, A, 2), (30, A, 4), (40, B, 2), (50, A, 5)]:
             filled(log, stream, seq, seq, float(now))
-        # In memory nothing is held that is before a hole.
+        # The memory log keeps nothing before a hole.
         self.assertEqual(log.history(50.0, None, None), {A: 1 if self.is_durable else 4, B: 1})
         self.assertEqual(log.history(50.0, 40.0, None), {A: 2 if self.is_durable else 4, B: 1})
         self.assertEqual(log.history(50.0, 39.0, None), {A: 2 if self.is_durable else 4, B: 2})
@@ -186,8 +175,7 @@ class LogSuite:
         self.assertEqual(log.history(50.0, 15.0, 99), {A: 5, B: 2})
         self.assertEqual(log.history(50.0, 99.0, 0), {})
 
-    def test_history_after_withdrawal(self) -> None:
-        """What was withdrawn does not end history."""
+    def test_withdrawn_bundle_does_not_cut_history_short(self) -> None:
         log = filled(filled(self.make(), A, 1, 2, 100.0), B, 1, 1, 100.0)
         log.withdraw(B, 1)
         log.commit()
@@ -195,8 +183,7 @@ class LogSuite:
 
     # --- retention
 
-    def test_age(self) -> None:
-        """A bundle is kept for so many seconds from its arrival."""
+    def test_bundle_expires_after_retention_age(self) -> None:
         log = self.make(attrs.evolve(LAN, retention_age=100.0))
         for seq, now in [(1, 0.0), (2, 50.0), (3, 90.0)]:
             filled(log, A, seq, seq, now)
@@ -205,8 +192,8 @@ class LogSuite:
         self.assertFalse(log.expire(100.1))
         self.assertEqual((log.floor(A), log.first), (2, 2))
 
-    def test_newest_spared(self) -> None:
-        """The newest bundle of a stream is kept, however old: it proves how far the stream went. The next ends that."""
+    def test_newest_bundle_is_spared_until_stream_continues(self) -> None:
+        """It proves how far the stream has advanced."""
         log = filled(self.make(), A, 1, 3)
         log.expire(1e9)
         self.assertEqual((log.floor(A), seqs(log, A, 3), len(log)), (3, [3], 1))
@@ -214,8 +201,7 @@ class LogSuite:
         filled(log, A, 4, 4, 1e9)
         self.assertEqual((log.floor(A), seqs(log, A, 4), len(log)), (4, [4], 1))
 
-    def test_spared_are_bounded(self) -> None:
-        """But not beyond number and bytes; the one that has been kept longest goes first."""
+    def test_spared_bundles_are_dropped_oldest_first_when_log_is_full(self) -> None:
         log = self.make(attrs.evolve(LAN, retention_count=3))
         filled(log, A, 1, 1)
         filled(log, B, 1, 1)
@@ -225,8 +211,7 @@ class LogSuite:
         filled(log, (A[0], 9), 1, 1, 1e9)
         self.assertEqual((log.floor(A), log.floor(B), log.floor(C), len(log)), (0, 1, 3, 3))
 
-    def test_forgotten(self) -> None:
-        """A stream is forgotten, spared or not, and may begin anew."""
+    def test_forget_drops_spared_bundles_and_stream_can_restart(self) -> None:
         log = filled(filled(self.make(), A, 1, 3), B, 1, 2)
         log.expire(1e9)
         log.forget(A)
@@ -238,15 +223,13 @@ class LogSuite:
         filled(log, A, 7, 8)
         self.assertEqual(log.floor(A), 7)
 
-    def test_after_all_is_gone(self) -> None:
-        """A stream of which nothing is held any more goes on where it was."""
+    def test_forgotten_stream_continues_at_its_next_seq(self) -> None:
         log = filled(self.make(), A, 1, 3)
         log.forget(A)
         filled(log, A, 4, 5, 1e9)
         self.assertEqual((log.floor(A), seqs(log, A, 4)), (4, [4, 5]))
 
-    def test_count(self) -> None:
-        """Of all streams together so many are kept: the oldest arrivals go first."""
+    def test_count_limit_drops_oldest_arrivals_across_streams(self) -> None:
         log = self.make(attrs.evolve(LAN, retention_count=4, retention_share=1.0))
         filled(log, A, 1, 2)
         filled(log, B, 1, 2)
@@ -255,16 +238,14 @@ class LogSuite:
         filled(log, B, 3, 5)
         self.assertEqual((log.floor(A), log.floor(B), len(log)), (3, 3, 4))
 
-    def test_bytes(self) -> None:
-        """Of all streams together so many bytes are kept."""
+    def test_byte_limit_applies_across_streams(self) -> None:
         log = self.make(attrs.evolve(LAN, retention_bytes=100))
         filled(log, A, 1, 5, size=20)
         self.assertEqual((log.floor(A), log.size), (1, 100))
         filled(log, B, 1, 1, size=30)
         self.assertEqual((log.floor(A), log.floor(B), log.size), (3, 1, 90))
 
-    def test_one_too_big(self) -> None:
-        """A bundle longer than the whole log pushes out the others, and itself."""
+    def test_bundle_larger_than_byte_limit_evicts_everything_including_itself(self) -> None:
         log = self.make(attrs.evolve(LAN, retention_bytes=100))
         filled(log, A, 1, 3)
         filled(log, A, 4, 4, size=101)
@@ -275,8 +256,7 @@ class LogSuite:
 
     # --- shares
 
-    def test_flood(self) -> None:
-        """Of a full log an origin that has more than half pays first, eldest first; the others keep all."""
+    def test_flooding_origin_loses_its_oldest_bundles_and_other_origins_keep_all(self) -> None:
         log = filled(self.make(attrs.evolve(LAN, retention_count=8)), A, 1, 3)
         filled(log, B, 1, 4)
         self.assertEqual((log.floor(A), log.floor(B), len(log)), (1, 1, 7))
@@ -288,23 +268,21 @@ class LogSuite:
         self.assertEqual((log.floor(A), log.floor(B), len(log)), (1, 46, 8))
         self.assertEqual((seqs(log, A, 1), seqs(log, B, 46)), ([1, 2, 3], [46, 47, 48, 49, 50]))
 
-    def test_share(self) -> None:
-        """Who has no more than its share pays as all do, by age of arrival."""
+    def test_origins_within_their_share_lose_bundles_in_arrival_order(self) -> None:
         log = filled(self.make(attrs.evolve(LAN, retention_count=8)), A, 1, 4)
         filled(log, B, 1, 4)
         filled(log, C, 1, 1)
         self.assertEqual((log.floor(A), log.floor(B), log.floor(C), len(log)), (2, 1, 1, 8))
 
-    def test_share_of_bytes(self) -> None:
-        """The share is of bytes, too, where it is by them that the log is full."""
+    def test_share_applies_to_bytes_when_byte_limit_is_exceeded(self) -> None:
         log = filled(self.make(attrs.evolve(LAN, retention_bytes=100)), A, 1, 5)
         filled(log, B, 1, 1, size=60)
         self.assertEqual((log.floor(A), log.floor(B), log.size), (2, 1, 100))
         filled(log, B, 2, 2, size=20)
         self.assertEqual((log.floor(A), log.floor(B), log.size), (2, 2, 60))
 
-    def test_streams_share(self) -> None:
-        """The streams of an origin are counted together, and pay in the order of their arrival, but for the newest."""
+    def test_streams_of_one_origin_have_a_common_share(self) -> None:
+        """They lose bundles in order of arrival, but each keeps its newest."""
         streams = [(B[0], epoch) for epoch in (3, 1, 2)]
         log = filled(self.make(attrs.evolve(LAN, retention_count=8)), A, 1, 3)
         for stream in streams:
@@ -317,8 +295,8 @@ class LogSuite:
         filled(log, streams[0], 6, 9)
         self.assertEqual(([log.floor(stream) for stream in (A, *streams)], len(log)), ([1, 7, 2, 2], 8))
 
-    def test_only_newest(self) -> None:
-        """Where an origin has nothing but the newest of each stream, all pay, and the newest last."""
+    def test_origin_with_only_newest_bundles_falls_back_to_arrival_order(self) -> None:
+        """The newest bundles of streams are dropped last."""
         log = filled(self.make(attrs.evolve(LAN, retention_count=4)), A, 1, 2)
         for epoch in (1, 2, 3):
             filled(log, (B[0], epoch), 1, 1)
@@ -326,8 +304,7 @@ class LogSuite:
         filled(log, (B[0], 4), 1, 1)
         self.assertEqual((log.floor(A), log.floor(B), len(log)), (0, 1, 4))
 
-    def test_readers_are_told(self) -> None:
-        """Who reads the entries is told what of which stream was taken, as far as it has not had it."""
+    def test_reader_gets_gap_for_unread_bundles_dropped_by_share(self) -> None:
         log = filled(self.make(attrs.evolve(LAN, retention_count=6)), A, 1, 1)
         filled(log, B, 1, 3)
         filled(log, A, 2, 2)
@@ -342,8 +319,7 @@ class LogSuite:
         self.assertEqual([attrs.evolve(entry, line=entry.line.strip(b".")) for entry in log.entries(7, MUCH)], held)
         self.assertEqual((log.first, log.last), (1, 11))
 
-    def test_readers_of_many(self) -> None:
-        """Where those that were taken are of several streams, nobody remembers which, but that they were so many."""
+    def test_gap_across_several_streams_has_a_count_but_no_stream(self) -> None:
         log = filled(self.make(attrs.evolve(LAN, retention_count=5)), A, 1, 1)
         for seq in (1, 2, 3, 4):
             filled(log, B, seq, seq)
@@ -352,8 +328,7 @@ class LogSuite:
         self.assertEqual(log.entries(3, MUCH)[0], LogEntry(5, ("", 0), 4, None, 5))
         self.assertEqual(told(log, 5), [(6, 3), (7, 3), (8, 4), (9, 4)])
 
-    def test_taken_first(self) -> None:
-        """What was taken before the eldest entry that is left is gone like all before it."""
+    def test_bundles_dropped_at_front_advance_first_instead_of_leaving_gap(self) -> None:
         log = filled(self.make(attrs.evolve(LAN, retention_count=4)), B, 1, 4)
         filled(log, A, 1, 1)
         self.assertEqual((log.first, log.entries(0, MUCH)[0].number), (2, 2))
@@ -361,8 +336,7 @@ class LogSuite:
         filled(log, B, 5, 9, 1e5)
         self.assertEqual((log.first, [entry.number for entry in log.entries(0, MUCH)]), (9, [9, 10, 11]))
 
-    def test_history_of_what_is_left(self) -> None:
-        """History begins with what is left of a flood."""
+    def test_history_starts_at_bundles_retained_after_flood(self) -> None:
         log = filled(self.make(attrs.evolve(LAN, retention_count=6)), A, 1, 2, 10.0)
         filled(log, B, 1, 20, 20.0)
         filled(log, A, 3, 3, 30.0)
@@ -371,8 +345,7 @@ class LogSuite:
         self.assertEqual(log.history(30.0, 25.0, None), {A: 1, B: 18})
         self.assertEqual(log.history(30.0, None, 3), {A: 3, B: 19})
 
-    def test_shares_in_the_next_life(self) -> None:
-        """Who has how much is known in the next life, too, and after a turn that is rolled back."""
+    def test_usage_of_origins_survives_restart_and_rollback(self) -> None:
         log = filled(self.make(attrs.evolve(LAN, retention_count=8)), A, 1, 3)
         filled(log, B, 1, 5)
         log, _ = self.again(log)
@@ -384,10 +357,9 @@ class LogSuite:
         log, _ = self.again(log)
         self.assertEqual(log.entries(3, MUCH)[0], LogEntry(5, B, 1, None, 2))
 
-    # --- turns and lives
+    # --- transactions and restarts
 
-    def test_kept(self) -> None:
-        """Positions, peers and numbers are there in the next life, as they were kept last."""
+    def test_latest_positions_peers_and_values_survive_restart(self) -> None:
         log = filled(self.make(), A, 1, 2)
         log.move(A, 3)
         log.move(B, 7)
@@ -413,8 +385,7 @@ class LogSuite:
         saved = self.again(log)[1]
         self.assertEqual((saved.positions, saved.values), ({B: 7}, {}))
 
-    def test_uncommitted(self) -> None:
-        """What was not committed is not there in the next life."""
+    def test_uncommitted_changes_are_lost_on_restart(self) -> None:
         log = filled(self.make(), A, 1, 2)
         log.move(A, 3)
         log.commit()
@@ -426,8 +397,7 @@ class LogSuite:
         self.assertEqual((saved.positions, saved.peers, saved.values), ({A: 3}, [], {}))
         self.assertEqual((seqs(log, A, 1), log.last, len(log), log.size), ([1, 2], 2, 2, 20))
 
-    def test_rolled_back(self) -> None:
-        """A turn that is rolled back has not been; the next one may say the same again."""
+    def test_rolled_back_turn_leaves_no_trace_and_can_be_repeated(self) -> None:
         log = filled(self.make(), A, 1, 2)
         log.move(A, 3)
         log.commit()
@@ -447,8 +417,7 @@ class LogSuite:
         saved = self.again(log)[1]
         self.assertEqual((saved.positions, saved.peers, saved.values), ({A: 3}, [], {}))
 
-    def test_rolled_back_when_full(self) -> None:
-        """Of a turn that is rolled back nothing stays, also when it was too much for the log."""
+    def test_rolled_back_turn_that_overfilled_log_leaves_nothing(self) -> None:
         log = self.make(attrs.evolve(LAN, retention_count=1))
         log.append(A, 1, b"a", 0.0)
         log.append(B, 1, b"b", 0.0)
@@ -456,7 +425,7 @@ class LogSuite:
         self.assertEqual((log.floor(A), log.floor(B), len(log), log.size), (0, 0, 0, 0))
 
     def like_the_model(self, turns: list[Any], count: int, size: int, share: float, max_bytes: int) -> None:
-        """Play turns to the log and to a slow one, and compare what they say."""
+        """Apply the turns to the log and to the reference model, and compare all query results."""
         bounds = {"retention_count": count, "retention_bytes": size, "retention_share": share}
         config = attrs.evolve(LAN, retention_age=60.0, **bounds)
         log, model = self.make(config), NaiveLog(config, self.is_durable)
@@ -495,7 +464,7 @@ class LogSuite:
                 self.assertEqual(log.history(now, age, newest), model.history(now, age, newest))
 
     def say(self, operation: Any, log: Any, model: NaiveLog, nexts: dict[Stream, int], now: float) -> float:
-        """Say one thing to both; what time it is then."""
+        """Apply one operation to the log and the model, and return the new time."""
         name, *words = operation
         if name == "append":
             stream, hole, length, pause, replayed = words
@@ -525,38 +494,36 @@ class LogSuite:
 
 
 class MemoryLogTests(LogSuite, SynchronousTestCase):
-    """The log in memory."""
+    """The in-memory log."""
 
     is_durable = False
 
     def make(self, config: Config = LAN) -> Any:
-        """A log."""
         return MemoryLog(config)
 
     def again(self, log: Any) -> tuple[Any, Saved]:
-        """It outlives its holder as long as the process lives."""
+        """Reload the same object, which survives for as long as the process does."""
         log.close()
         return log, log.load()
 
     @lives
-    def test_like_the_model(self, turns: list[Any], count: int, size: int, share: float, max_bytes: int) -> None:
-        """Whatever happens to it: it holds, serves and drops just what its words say."""
+    def test_random_operations_match_reference_model(
+        self, turns: list[Any], count: int, size: int, share: float, max_bytes: int
+    ) -> None:
         self.like_the_model(turns, count, size, share, max_bytes)
 
 
 class SqliteLogTests(LogSuite, SynchronousTestCase):
-    """The log in a file."""
+    """The durable log."""
 
     is_durable = True
     made = 0
 
     def setUp(self) -> None:
-        """A folder for its files."""
         self.folder = Path(self.mktemp())
         self.folder.mkdir(parents=True)
 
     def make(self, config: Config = LAN) -> Any:
-        """A log in a new file."""
         self.made += 1
         log = SqliteLog(self.folder / f"{self.made}.sqlite", config, "OFF")
         log.load()
@@ -564,14 +531,13 @@ class SqliteLogTests(LogSuite, SynchronousTestCase):
         return log
 
     def again(self, log: Any) -> tuple[Any, Saved]:
-        """The process of the log ends, and another one opens it."""
+        """Close the log, and open its files with a new object."""
         log.close()
         log = SqliteLog(log.path, log.config, "OFF")
         self.addCleanup(log.close)
         return log, log.load()
 
-    def test_rolled_back_replacement(self) -> None:
-        """A long bundle that was replaced in a turn that is undone is served as it was."""
+    def test_rollback_restores_replaced_cached_line(self) -> None:
         log = filled(self.make(), A, 1, 3, size=20_000)
         log.withdraw(A, 3)
         log.append(A, 3, bytes(20_000), 0.0)
@@ -580,15 +546,17 @@ class SqliteLogTests(LogSuite, SynchronousTestCase):
         self.assertEqual(seqs(log, A, 2), [2, 3])
 
     @lives
-    def test_like_the_model(self, turns: list[Any], count: int, size: int, share: float, max_bytes: int) -> None:
-        """Whatever happens to it: it holds, serves and drops just what its words say."""
-        # Lines from 10 bytes on count as long: the newest of them are in memory, too.
+    def test_random_operations_match_reference_model(
+        self, turns: list[Any], count: int, size: int, share: float, max_bytes: int
+    ) -> None:
+        # Cache lines of 10 bytes or more, so that the cache of recent lines is exercised.
         with patch.multiple("twisted_p2p.store.log.newest", LONG=10, MOST=60):
             self.like_the_model(turns, count, size, share, max_bytes)
 
     @lives
-    def test_small_batches(self, turns: list[Any], count: int, size: int, share: float, max_bytes: int) -> None:
-        """So it is where the index takes over a few turns at a time, and a file has some of them."""
+    def test_random_operations_match_model_with_small_batches_and_segments(
+        self, turns: list[Any], count: int, size: int, share: float, max_bytes: int
+    ) -> None:
         with (
             patch.multiple("twisted_p2p.store.log.unindexed", BATCH_BYTES=300, ENTRY_BYTES=20, TURN_BYTES=20),
             patch("twisted_p2p.store.log.segments.SEGMENT", 1000),
@@ -597,8 +565,10 @@ class SqliteLogTests(LogSuite, SynchronousTestCase):
             self.like_the_model(turns, count, size, share, max_bytes)
 
     @lives
-    def test_killed(self, turns: list[Any], count: int, size: int, share: float, max_bytes: int) -> None:
-        """So it is where each life ends by kill -9, whatever of a turn is in the files by then."""
+    def test_random_operations_match_model_when_every_run_is_killed(
+        self, turns: list[Any], count: int, size: int, share: float, max_bytes: int
+    ) -> None:
+        """The files may contain any part of the interrupted turn."""
 
         def again(log: SqliteLog) -> tuple[Any, Saved]:
             log._turns._began = None

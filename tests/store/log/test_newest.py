@@ -1,4 +1,4 @@
-"""The newest long lines in memory."""
+"""Tests for the cache of recent long lines."""
 
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -8,11 +8,8 @@ A, B = ("a" * 64, 1), ("b" * 64, 1)
 MUCH = 1 << 30
 
 
-class NewestTests(SynchronousTestCase):
-    """What is kept, and what is not."""
-
-    def test_bounded(self) -> None:
-        """Those that came first go first, and all together never take more than their room."""
+class RecentLineCacheTests(SynchronousTestCase):
+    def test_oldest_lines_are_evicted_at_size_limit(self) -> None:
         held, size = Newest(), MOST // 8
         for seq in range(1, 100):
             held.add(A, seq, bytes([seq]) * size)
@@ -24,16 +21,14 @@ class NewestTests(SynchronousTestCase):
         held.add(B, 2, bytes(MOST))
         self.assertEqual(len(held.read(B, 2, 3, 1)), 1)
 
-    def test_short(self) -> None:
-        """Short ones are not kept; where one is among those that are asked for, all have to come from the file."""
+    def test_short_line_is_not_cached_and_makes_whole_read_miss(self) -> None:
         held = Newest()
         for seq, size in enumerate((LONG, LONG - 1, LONG, LONG), 1):
             held.add(A, seq, bytes(size))
         self.assertEqual([len(held.read(A, seq, 5, MUCH)) for seq in (1, 2, 3, 4)], [0, 0, 2, 1])
         self.assertEqual(len(held.read(A, 3, 5, LONG)), 1)
 
-    def test_again(self) -> None:
-        """A number that is given once more has the newer line, and room is counted once."""
+    def test_reused_seq_replaces_line_and_counts_its_size_once(self) -> None:
         held = Newest()
         for _ in range(20):
             held.add(A, 1, b"old".ljust(MOST // 2))
@@ -41,8 +36,7 @@ class NewestTests(SynchronousTestCase):
         held.add(A, 2, bytes(MOST // 2))
         self.assertEqual([line[:3] for line in held.read(A, 1, 3, MUCH)], [b"new", bytes(3)])
 
-    def test_replaced_by_a_short_one(self) -> None:
-        """Where a short line takes the place of a long one, the long one is gone."""
+    def test_short_replacement_evicts_long_line(self) -> None:
         held = Newest()
         held.add(A, 1, bytes(LONG))
         held.add(A, 1, b"short")

@@ -18,7 +18,7 @@ class LostEndTests(ReplayCase):
     """The newest segment has lost turns that the index does not have."""
 
     def assert_cursor_is_safe(self, log: SqliteLog, cursor: int) -> None:
-        """A reader that has had the lost entries gets all new ones, also after a restart."""
+        """Assert that a reader that had read the lost entries gets all new entries, even after a restart."""
         filled(log, A, 101, 103)
         for _ in range(2):
             self.assertEqual([seq for _, seq in told(log, cursor)], [101, 102, 103])
@@ -113,4 +113,4 @@ class RemovalTests(ReplayCase):
         log = self.fail_after_removal("OFF")
         self.assertEqual([entry.seq for entry in log.entries(0, MUCH)], [*range(log.first, 56)])
         self.assertLessEqual(log.first, self.first)
-        self.assertIn("is repaired", texts(self.events)[0])
+        self.assertIn("was repaired", texts(self.events)[0])

@@ -82,7 +82,7 @@ class FullDiskTests(ReplayCase):
         self.assertFalse(self.next("another start")[1].is_whole)
 
     def test_restarts_with_the_same_limit_keep_the_reserve(self) -> None:
-        """A peer that is restarted in vain drops nothing, and can still recover with a lower limit."""
+        """Each failed restart drops nothing, and the peer can still recover with a lower limit."""
         self.log.close()
         self.disk.fill()
         for _ in range(3):

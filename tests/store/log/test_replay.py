@@ -1,4 +1,4 @@
-"""What a log finds after a crash, a power failure or damage: turns that only the segments have, or only the index."""
+"""Tests for recovery after a crash, a power failure or damage, when the segments and the index disagree."""
 
 import os
 import shutil
@@ -19,29 +19,27 @@ from twisted_p2p.system import disk
 
 
 class ReplayCase(Case):
-    """A log is left as by kill -9, and something happens to its files."""
+    """Helpers for killing a log and tampering with its files."""
 
     def left(self, log: SqliteLog) -> None:
-        """Its process is killed."""
+        """Abandon a log as SIGKILL would."""
         log._turns._began = None
         log._let_go()
 
     def next(self, boot: str | None = "one start") -> tuple[SqliteLog, Saved]:
-        """The next life."""
+        """Open the log as the next run does, with this boot id."""
         log = SqliteLog(self.path, LAN, boot_id=lambda: boot)
         self.addCleanup(log.close)
         return log, log.load()
 
     def segments(self) -> list[Path]:
-        """The files with lines."""
         return [*segments_of(self.path).values()]
 
     def segment(self, number: int = 1) -> Path:
-        """A file with lines."""
         return segments_of(self.path)[number]
 
     def spoil(self, words: bytes, back: int = 0, size: int = 1) -> None:
-        """Change what is before or at these words in the first segment."""
+        """Corrupt `size` bytes of the first segment, starting `back` bytes before the given content."""
         data = bytearray(self.segment().read_bytes())
         at = data.index(words) - back
         data[at : at + size] = bytes(each ^ 0x41 for each in data[at : at + size])
@@ -49,10 +47,10 @@ class ReplayCase(Case):
 
 
 class CrashTests(ReplayCase):
-    """The index is behind."""
+    """After a process crash, the index lags behind the segments."""
 
-    def test_batches(self) -> None:
-        """The index is told of many turns at once. Until then only the segment grows, by less than 1 KiB a message."""
+    def test_unindexed_turns_are_replayed_after_kill(self) -> None:
+        """Until a batch is due, only the segment grows, by less than 1 KiB per message."""
         log = self.opened(boot_id=lambda: "one start")
         wal = self.path.with_name(self.path.name + "-wal")
         before, size = wal.read_bytes(), self.segment().stat().st_size
@@ -63,8 +61,7 @@ class CrashTests(ReplayCase):
         log, saved = self.next()
         self.assertEqual((seqs(log, A, 1), saved.is_whole, log.last), ([*range(1, 101)], True, 100))
 
-    def test_long_lines(self) -> None:
-        """A long line is written once, whatever the turn has changed before."""
+    def test_long_line_is_written_once_even_if_turn_changes_older_entries(self) -> None:
         log = filled(self.opened(), A, 1, 3)
         log.withdraw(A, 3)
         log.append(A, 3, bytes(1_000_000), 0.0)
@@ -73,8 +70,7 @@ class CrashTests(ReplayCase):
         sizes = {path.name: path.stat().st_size for path in self.folder.iterdir()}
         self.assertLess(sum(sizes.values()), 1_500_000)
 
-    def test_torn(self) -> None:
-        """A turn that was not written to its end has never been."""
+    def test_torn_last_turn_is_discarded(self) -> None:
         log = filled(self.opened(boot_id=lambda: "one start"), A, 1, 3)
         self.left(log)
         whole = {path: path.read_bytes() for path in self.folder.iterdir()}
@@ -86,8 +82,7 @@ class CrashTests(ReplayCase):
             self.assertEqual(seqs(filled(log, A, 3, 4), A, 1), [1, 2, 3, 4])
             self.left(log)
 
-    def test_not_in_the_index(self) -> None:
-        """A turn that has changed older entries has never been, if the index was not told of it."""
+    def test_turn_that_changed_older_entries_is_discarded_unless_index_committed_it(self) -> None:
         log = filled(self.opened(boot_id=lambda: "one start"), A, 1, 5)
         log.withdraw(A, 4)
         log.append(A, 4, b"other", 0.0)
@@ -100,8 +95,7 @@ class CrashTests(ReplayCase):
         log, saved = self.next()
         self.assertEqual((seqs(log, A, 1), saved.is_whole), ([1, 2, 3, 4, 5, 6], True))
 
-    def test_killed_at_any_time(self) -> None:
-        """What a process has told is there after kill -9, whenever that comes."""
+    def test_acknowledged_turns_survive_kill_at_any_time(self) -> None:
         told_last = 0
         for count in (1, 40, 130, 260, 400):
             command = [sys.executable, "-c", KILLED, str(self.path)]
@@ -161,8 +155,8 @@ while True:
 """
 
 
-class PowerTests(ReplayCase):
-    """The machine went down: what was written last is on the disk, or not, here and there."""
+class PowerFailureTests(ReplayCase):
+    """After a power failure, any subset of the latest writes may be on disk."""
 
     def filled(self) -> SqliteLog:
         log = self.opened(boot_id=lambda: "one start")
@@ -172,8 +166,8 @@ class PowerTests(ReplayCase):
             log.commit()
         return log
 
-    def test_index_is_ahead(self) -> None:
-        """Where the index has lines that are lost, their stream goes back to there: the peer gets them again."""
+    def test_stream_is_truncated_where_segment_lost_indexed_lines(self) -> None:
+        """The peer then fetches them again."""
         log = filled(self.filled(), B, 1, 3)
         log.history(0.0, None, 1)
         log.commit()
@@ -191,17 +185,15 @@ class PowerTests(ReplayCase):
         log, saved = self.next("another start")
         self.assertEqual((seqs(log, A, 1), saved.is_whole), ([*range(1, 211)], True))
 
-    def test_segment_is_ahead(self) -> None:
-        """Where the end of the segment is lost, all before it is there."""
+    def test_turns_before_lost_end_of_segment_survive(self) -> None:
         self.left(self.filled())
         data = self.segment().read_bytes()
         self.segment().write_bytes(data[: data.index(b"200\xf1")] + bytes(5_000))
         log, saved = self.next("another start")
         self.assertEqual((saved.positions, saved.is_whole, seqs(log, A, 1)), ({A: 200}, False, [*range(1, 200)]))
 
-    def test_index_is_behind(self) -> None:
-        """Where the index does not know what was withdrawn and forgotten, that does not come back; nor does what was
-        dropped, but for the next turn."""
+    def test_outdated_index_does_not_revive_withdrawn_or_forgotten_bundles(self) -> None:
+        """Expired bundles return only until the next turn."""
         config = attrs.evolve(LAN, retention_count=60)
         log = self.opened(config, boot_id=lambda: "one start")
         filled(filled(log, B, 1, 10), A, 1, 50)
@@ -227,8 +219,8 @@ class PowerTests(ReplayCase):
         self.assertEqual((len(log), log.size, log.floor(A)), (60, 600, 71))
         self.assertEqual(seqs(log, A, 71), [*range(71, 131)])
 
-    def test_segment_is_gone(self) -> None:
-        """A new file may not be in its folder yet, though the index knows of it."""
+    def test_missing_newest_segment_is_treated_as_lost_end(self) -> None:
+        """A new file may not have reached its folder, although the index lists it."""
         with patch("twisted_p2p.store.log.segments.SEGMENT", 10_000):
             log = self.filled()
             log.history(0.0, None, 1)
@@ -245,10 +237,9 @@ class PowerTests(ReplayCase):
 
 
 class DamageTests(ReplayCase):
-    """A disk gives back something else, before the index was told."""
+    """The disk returns wrong data for turns that are not indexed yet."""
 
-    def test_line(self) -> None:
-        """A line costs itself."""
+    def test_damaged_line_loses_only_that_entry(self) -> None:
         log = self.opened(boot_id=lambda: "one start")
         filled(log, A, 1, 9, size=20)
         self.left(log)
@@ -260,8 +251,7 @@ class DamageTests(ReplayCase):
         )
         self.assertEqual((seqs(log, A, 1), seqs(log, A, 6)), ([1, 2, 3, 4], [6, 7, 8, 9]))
 
-    def test_unreadable_sector(self) -> None:
-        """So does a sector that the disk can't read at all."""
+    def test_unreadable_sector_loses_only_its_entries(self) -> None:
         log = self.opened(boot_id=lambda: "one start")
         filled(log, A, 1, 90, size=1_000)
         self.left(log)
@@ -279,8 +269,7 @@ class DamageTests(ReplayCase):
         lines = [entry.line for entry in log.entries(0, MUCH) if entry.line]
         self.assertEqual(len(lines), len(log))
 
-    def test_turn(self) -> None:
-        """A turn of which nothing can be read costs itself, too; the peer does not trust what it knows of itself."""
+    def test_damaged_record_loses_only_its_turn_and_marks_log_incomplete(self) -> None:
         log = self.opened(boot_id=lambda: "one start")
         for seq in range(1, 10):
             log.append(A, seq, b"%d" % seq, 0.0)
@@ -297,8 +286,7 @@ class DamageTests(ReplayCase):
         log, saved = self.next()
         self.assertEqual((saved.is_whole, seqs(log, A, 6)), (True, [6, 7, 8, 9, 10]))
 
-    def test_older_index(self) -> None:
-        """With an older copy of the index beside the segments all is there, and the peer does not trust its end."""
+    def test_older_copy_of_index_is_caught_up_from_segments(self) -> None:
         log = filled(self.opened(boot_id=lambda: "one start"), A, 1, 20)
         log.close()
         shutil.copy(self.path, self.folder / "copy")

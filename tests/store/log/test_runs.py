@@ -1,4 +1,4 @@
-"""Runs of entries that were dropped, as readers are told of them."""
+"""Tests for the ranges of dropped entries that readers receive as gaps."""
 
 from itertools import pairwise
 
@@ -13,37 +13,34 @@ A: Stream = ("a" * 64, 1)
 B: Stream = ("b" * 64, 1)
 
 
-class RunsTests(SynchronousTestCase):
-    """Entries are dropped in any order."""
+class DroppedRangeTests(SynchronousTestCase):
+    """Entries may be dropped in any order."""
 
     def found(self, *numbers: tuple[int, Stream, int]) -> list[Run]:
-        """What is told of these entries."""
+        """Return the ranges that result from dropping these entries."""
         runs = Runs()
         for number in numbers:
             runs.add(*number)
         return [*runs.after(0)]
 
-    def test_joined(self) -> None:
-        """Neighbours of one stream are one run, whichever was dropped first."""
+    def test_adjacent_entries_of_one_stream_merge_in_any_order(self) -> None:
         self.assertEqual(self.found((3, A, 7), (4, A, 8), (2, A, 6)), [Run(2, 4, A, 6)])
         self.assertEqual(self.found((2, A, 6), (4, A, 8), (3, A, 7)), [Run(2, 4, A, 6)])
         self.assertEqual(self.found((2, A, 6), (4, A, 7)), [Run(2, 2, A, 6), Run(4, 4, A, 7)])
 
-    def test_mixed(self) -> None:
-        """Neighbours of several streams, or with a hole between, are a run of nobody."""
+    def test_adjacent_entries_of_several_streams_or_with_hole_merge_without_stream(self) -> None:
         self.assertEqual(self.found((2, A, 6), (3, B, 1)), [Run(2, 3, NOBODY, 2)])
         self.assertEqual(self.found((2, A, 6), (3, A, 8)), [Run(2, 3, NOBODY, 2)])
         self.assertEqual(self.found((2, A, 6), (3, B, 1), (4, B, 2), (1, A, 5)), [Run(1, 4, NOBODY, 1)])
 
-    def test_entry(self) -> None:
-        """A reader is told of what it has not had."""
+    def test_gap_entry_covers_only_unread_part_of_range(self) -> None:
         for run, seq in ((Run(3, 5, A, 7), 7), (Run(3, 5, NOBODY, 3), 3)):
             found = [run.entry(after) for after in (0, 2, 3, 4)]
             self.assertEqual(found, [LogEntry(5, run.stream, seq + n, None, seq + 2) for n in (0, 0, 1, 2)])
 
     @given(st.sets(st.integers(1, 40), max_size=40).flatmap(lambda s: st.permutations(sorted(s))), st.integers(0, 45))
-    def test_any_order(self, numbers: list[int], place: int) -> None:
-        """The runs are just the numbers that were dropped, as few as can be, behind any number and up to any."""
+    def test_ranges_are_minimal_and_cover_exactly_the_dropped_numbers(self, numbers: list[int], place: int) -> None:
+        """This also holds after trimming and truncating."""
         runs = Runs()
         for number in numbers:
             runs.add(number, A, number)

@@ -1,4 +1,4 @@
-"""What is left of a damaged log, and that a peer goes on with it."""
+"""Tests for salvaging a damaged log, and for continuing to use it."""
 
 import contextlib
 import sqlite3
@@ -20,7 +20,7 @@ COUNT = 3_000
 
 
 class DamageCase(SynchronousTestCase):
-    """A log with 3,000 bundles of A, a few of B, and peers, of which a part went bad."""
+    """Provides a log with 3,000 bundles of A, a few of B, and peers, for the tests to damage."""
 
     def setUp(self) -> None:
         self.path = Path(self.mktemp()).absolute()
@@ -41,7 +41,7 @@ class DamageCase(SynchronousTestCase):
         return log
 
     def spoil(self, where: Callable[[bytes], bool], number: int = 0) -> None:
-        """Write nonsense over a page of the index."""
+        """Overwrite a page of the index with garbage."""
         whole = self.path.read_bytes()
         size = int.from_bytes(whole[16:18], "big")
         starts = [start for start in range(size, len(whole), size) if where(whole[start : start + size])]
@@ -50,7 +50,7 @@ class DamageCase(SynchronousTestCase):
             out.write(b"\x55" * size)
 
     def spoil_line(self, seq: int, size: int = 3) -> None:
-        """Change some bytes of a line of A, wherever it is."""
+        """Corrupt some bytes of a line of A, in whichever file holds it."""
         for path in [self.path, *segments_of(self.path).values()]:
             found = path.read_bytes().find(f"{seq}".encode().rjust(1_000, b"."))
             if found >= 0:
@@ -67,7 +67,7 @@ class DamageCase(SynchronousTestCase):
         return found
 
     def assert_repaired(self, most: int) -> None:
-        """The damage is told once, nothing is committed with it, and then all is there but a few, which are a run."""
+        """Assert that damage raises LogDamaged and blocks commits, and that reloading leaves one small gap."""
         log = self.opened()
         self.assertRaises(LogDamaged, self.read_all, log)
         log.append(B, 4, b"lost", 1.0)
@@ -81,7 +81,7 @@ class DamageCase(SynchronousTestCase):
         lost = gap.last - gap.seq + 1
         self.assertLessEqual(lost, most)
         self.assertEqual((len(found) - 1 + lost, len(log)), (COUNT + 3, COUNT + 3 - lost))
-        # What is before the damage is served, and what is behind it; and the stream goes on.
+        # The bundles before and after the damage are served, and the stream continues.
         first, last = gap.seq - 3, gap.last - 3
         self.assertEqual((log.floor(A), log.floor(A, first)), (1, last + 1))
         self.assertEqual((seqs(log, A, 1), log.read(A, last, MUCH)), ([*range(1, first)], []))
@@ -96,29 +96,24 @@ class DamageCase(SynchronousTestCase):
         log.commit()
 
 
-class SegmentTests(DamageCase):
-    """The damage is where the lines are."""
-
-    def test_line(self) -> None:
-        """It costs the line that it hits."""
+class DamagedSegmentTests(DamageCase):
+    def test_damaged_line_loses_only_that_entry(self) -> None:
         self.spoil_line(1_500)
         self.assert_repaired(most=1)
 
-    def test_sector(self) -> None:
-        """A whole sector of nonsense costs the lines that have a part in it."""
+    def test_damaged_sector_loses_only_overlapping_lines(self) -> None:
         self.spoil_line(1_500, 4_096)
         self.assert_repaired(most=6)
 
-    def test_ends_of_it(self) -> None:
-        """An application that ends of the damage finds the rest at its next start."""
+    def test_close_repairs_damage_for_next_start(self) -> None:
+        """The application may exit because of the error."""
         self.spoil_line(1_500)
         log = self.opened()
         self.assertRaises(LogDamaged, self.read_all, log)
         log.close()
         self.assertEqual(len(self.read_all(self.opened())), COUNT + 3)
 
-    def test_newest(self) -> None:
-        """Where the newest of a stream is lost, the rest of it is served, and it goes on all the same."""
+    def test_stream_is_served_and_continues_after_losing_its_newest_bundle(self) -> None:
         self.spoil_line(COUNT)
         log = self.opened()
         self.assertRaises(LogDamaged, log.read, A, COUNT, MUCH)
@@ -126,8 +121,8 @@ class SegmentTests(DamageCase):
         self.assertEqual((log.floor(A), log.floor(A, COUNT), seqs(log, A, COUNT - 1)), (1, 0, [COUNT - 1]))
         self.assert_goes_on(log)
 
-    def test_lost_file(self) -> None:
-        """A missing file costs what was in it. The log finds that out when it is opened, so no reader fails."""
+    def test_missing_segment_is_detected_at_open_and_loses_only_its_entries(self) -> None:
+        """No reader gets an error."""
         Segments(self.path).remove(1)
         log = self.opened()
         self.assertEqual((self.read_all(log), len(log), log.first), ([], 0, COUNT + 4))
@@ -135,15 +130,14 @@ class SegmentTests(DamageCase):
         self.assert_goes_on(log)
 
 
-class IndexTests(DamageCase):
-    """The damage is in the index, and the lines are whole."""
+class DamagedIndexTests(DamageCase):
+    """The index is damaged, but the segments are intact."""
 
     def entries_page(self, page: bytes) -> bool:
-        """Whether it has entries."""
+        """Return whether a page belongs to the `entries` table."""
         return page[0] == 0x0D and int.from_bytes(page[3:5], "big") > 80 and b"record" not in page
 
-    def test_entries(self) -> None:
-        """What a page of entries said is read from the segments again: nothing is lost."""
+    def test_damaged_entries_page_is_recovered_from_segments(self) -> None:
         self.spoil(self.entries_page, number=10)
         log = self.opened()
         self.assertRaises(LogDamaged, self.read_all, log)
@@ -153,8 +147,7 @@ class IndexTests(DamageCase):
         self.assertEqual((seqs(log, A, 1), len(log)), ([*range(1, COUNT + 1)], COUNT + 3))
         self.assert_goes_on(log)
 
-    def test_not_what_was_dropped(self) -> None:
-        """What was withdrawn, or taken by retention, does not come back with the rest."""
+    def test_salvage_does_not_revive_withdrawn_or_expired_bundles(self) -> None:
         log = self.opened()
         log.withdraw(A, COUNT - 9)
         filled(log, A, COUNT - 9, COUNT - 5, 2e9, size=1_000)
@@ -169,11 +162,10 @@ class IndexTests(DamageCase):
         self.assertEqual(self.read_all(log), before)
 
     def assert_anew(self, saved: Saved) -> None:
-        """All is there, and the peer does not trust it that nothing was behind that."""
+        """Assert that all state was recovered, and that the end is flagged as possibly missing."""
         self.assertEqual((saved.positions, saved.values, saved.is_whole), ({A: COUNT + 1}, {"epoch": 7}, False))
 
-    def test_positions(self) -> None:
-        """Where it can't be read how far streams had come, the index is made anew from the segments."""
+    def test_damaged_streams_page_rebuilds_index_from_segments(self) -> None:
         self.spoil(lambda page: page[0] == 0x0D and B[0].encode() in page)
         log = self.opened()
         self.assert_anew(self.saved)
@@ -181,8 +173,7 @@ class IndexTests(DamageCase):
         self.assertEqual(log.last, COUNT + 3 + JUMP)
         self.assert_goes_on(log)
 
-    def test_header(self) -> None:
-        """So it is where the index is no database any more, or is gone."""
+    def test_overwritten_or_missing_index_is_rebuilt_from_segments(self) -> None:
         for change in (lambda: self.path.write_bytes(b"nonsense" * 2_000), self.path.unlink):
             change()
             log = self.opened()
@@ -191,8 +182,8 @@ class IndexTests(DamageCase):
             log.close()
 
 
-class EarlierTests(DamageCase):
-    """A log of an earlier version has its lines in the index."""
+class DamagedOlderFormatTests(DamageCase):
+    """A log of an earlier version stores its lines in the index."""
 
     def setUp(self) -> None:
         super().setUp()
@@ -211,24 +202,25 @@ class EarlierTests(DamageCase):
         files.close()
 
     def lines_page(self, page: bytes) -> bool:
-        """Whether it has lines."""
+        """Return whether a page contains lines."""
         return page[0] == 0x0D and page.count(b".") > 2_000
 
-    def test_tree(self) -> None:
-        """A page of the tree is nonsense, as SQLite notices."""
+    def test_corrupt_btree_page_loses_only_its_lines(self) -> None:
+        """SQLite detects this damage."""
         self.spoil(self.lines_page, number=50)
         self.assert_repaired(most=40)
 
-    def test_text(self) -> None:
-        """Some bytes of a line are others, as SQLite does not notice."""
+    def test_corrupt_line_loses_only_that_entry(self) -> None:
+        """Only the checksum detects this damage."""
         self.spoil_line(1_500)
         self.assert_repaired(most=1)
 
-    def test_positions(self) -> None:
-        """Where it can't be read how far streams had come, nothing is made up: the user is told what to do."""
+    def test_unreadable_positions_fail_with_advice_and_leave_log_unchanged(self) -> None:
         self.spoil(lambda page: page[0] == 0x0D and B[0].encode() in page)
         before = self.path.stat().st_size
         for _ in range(2):
-            self.assertIn("move it and the files temp-* beside it away", str(self.assertRaises(LogError, self.opened)))
+            self.assertIn(
+                "Move it and the files temp-* next to it elsewhere", str(self.assertRaises(LogError, self.opened))
+            )
         self.assertEqual(self.path.stat().st_size, before)
         self.assertEqual([path.name for path in self.path.parent.iterdir() if ".new" in path.name], [])

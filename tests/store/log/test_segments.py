@@ -1,4 +1,4 @@
-"""The files in which lines are written once."""
+"""Tests for the append-only segment files and their record format."""
 
 from pathlib import Path
 from typing import Any
@@ -14,18 +14,18 @@ from twisted_p2p.system import disk
 
 
 def turn_of(number: int, *lines: bytes, is_part: bool = False) -> Turn:
-    """A turn that has appended these lines to one stream."""
+    """Return a turn that appends these lines to one stream."""
     entries = [(at, 1, at, 0, 1.5, False, sum_of(line), len(line)) for at, line in enumerate(lines, 1)]
     return Turn(number, is_part, (len(lines), 1, len(lines), 9), entries, [(*A, 1, 2, 1, 2, 1, 1, 9)], {}, {"epoch": 7})
 
 
 def numbers_in(data: bytes) -> list[int | None]:
-    """The numbers of the turns that are found there."""
+    """Return the turn numbers of the records in `data`, with None for a damaged region."""
     return [None if record is None else record.turn.number for record in records(data)]
 
 
 class RecordTests(SynchronousTestCase):
-    """What is read of a file is what was written, or nothing."""
+    """The parser never returns a record that was not written."""
 
     def setUp(self) -> None:
         self.parts = [
@@ -34,8 +34,7 @@ class RecordTests(SynchronousTestCase):
         ]
         self.whole = b"".join(self.parts)
 
-    def test_read(self) -> None:
-        """A turn comes out as it went in, with the place of its lines."""
+    def test_record_round_trips_with_offsets_of_its_lines(self) -> None:
         [first, second, _] = records(self.whole)
         assert first is not None and second is not None
         expected: Any = turn_of(1, b"one", b"line 1")
@@ -43,14 +42,12 @@ class RecordTests(SynchronousTestCase):
         self.assertEqual((first.turn.values, first.turn.totals, first.damaged), ({"epoch": 7}, (2, 1, 2, 9), set()))
         self.assertEqual(self.whole[second.begin : second.end], b"oneline 2")
 
-    def test_cut(self) -> None:
-        """Of a file that ends anywhere all turns are read that are there to their end."""
+    def test_truncated_data_yields_exactly_the_complete_records(self) -> None:
         for end in range(len(self.whole)):
             found = numbers_in(self.whole[:end])
             self.assertEqual(found, [1, 2, 3][: sum(end >= len(b"".join(self.parts[:n])) for n in (1, 2, 3))])
 
-    def test_damaged(self) -> None:
-        """A byte that is another one costs its line, or its turn; those behind it are found."""
+    def test_corrupt_byte_loses_only_its_line_or_turn(self) -> None:
         begin, end = len(self.parts[0]), len(self.parts[0] + self.parts[1])
         for at in range(begin, end):
             spoilt = bytearray(self.whole)
@@ -62,15 +59,12 @@ class RecordTests(SynchronousTestCase):
                 self.assertEqual([record.damaged for record in found], [set(), {1 if at < end - 6 else 2}, set()])
 
     @given(st.binary(max_size=300))
-    def test_nonsense(self, data: bytes) -> None:
-        """Whatever is in a file, no turn is found that was not written, and those behind it are."""
+    def test_parser_resynchronises_after_arbitrary_garbage(self, data: bytes) -> None:
         self.assertEqual(numbers_in(data + self.whole)[-3:], [1, 2, 3])
         self.assertLessEqual(len(numbers_in(data + self.whole)), 4)
 
 
-class SegmentsTests(SynchronousTestCase):
-    """Files that are appended to."""
-
+class SegmentFilesTests(SynchronousTestCase):
     def setUp(self) -> None:
         folder = Path(self.mktemp())
         folder.mkdir(parents=True)
@@ -78,8 +72,7 @@ class SegmentsTests(SynchronousTestCase):
         self.addCleanup(self.files.close)
         self.files.begin_next()
 
-    def test_lines(self) -> None:
-        """Lines are read back by their places, near ones together, from any files, in any order."""
+    def test_lines_are_read_by_location_across_segments_in_any_order(self) -> None:
         places = []
         for number in range(1, 30):
             if number % 10 == 0:
@@ -92,8 +85,7 @@ class SegmentsTests(SynchronousTestCase):
         found = self.files.read([each[:2] for each in places])
         self.assertEqual([line == each[2] for line, each in zip(found, places, strict=True)].count(False), 10)
 
-    def test_failed(self) -> None:
-        """Of a turn that could not be written nothing stays, and the next one takes its place."""
+    def test_failed_append_is_truncated_and_next_turn_replaces_it(self) -> None:
         self.files.append(turn_of(1, b"1"), [b"1"], False)
         end = self.files.end
 
@@ -110,15 +102,13 @@ class SegmentsTests(SynchronousTestCase):
         self.files.append(turn_of(2, b"two"), [b"two"], False)
         self.assertEqual([found[0] and found[0].turn.number for found in self.files.turns(0)], [1, 2])
 
-    def test_written_in_pieces(self) -> None:
-        """Where the system takes a part at a time the rest follows."""
+    def test_short_writes_are_continued(self) -> None:
         write = disk.write_at
         self.patch(disk, "write_at", lambda file, data, begin: write(file, data[:7], begin))
         place = self.files.append(turn_of(1, b"a line"), [b"a line"], False)
         self.assertEqual(self.files.read([(place, 6)]), [b"a line"])
 
-    def test_others(self) -> None:
-        """Files with other names are not of this log."""
+    def test_files_with_similar_names_are_not_segments(self) -> None:
         for name in ("log-wal", "log-1", "log-000000012", "logs-00000002", "log-00000003"):
             (self.files.path.parent / name).touch()
         self.assertEqual([*segments_of(self.files.path)], [1, 3])

@@ -1,4 +1,4 @@
-"""Who has more than its share of a log."""
+"""Tests for finding the origins that exceed their share of a log."""
 
 import attrs
 from twisted.trial.unittest import SynchronousTestCase
@@ -10,14 +10,11 @@ CONFIG = attrs.evolve(LAN, retention_count=10, retention_bytes=100)
 
 
 class SharesTests(SynchronousTestCase):
-    """Parts of several origins."""
-
     def setUp(self) -> None:
-        """Nobody has anything."""
         self.shares = Shares()
 
     def grow(self, origin: str, count: int, size: int) -> Part:
-        """An origin has so much more."""
+        """Add `count` bundles and `size` bytes to an origin's usage."""
         part = self.shares.enter((origin, 1))
         part.count += count
         part.size += size
@@ -26,11 +23,10 @@ class SharesTests(SynchronousTestCase):
         return part
 
     def payers(self) -> list[str]:
-        """Whose parts are to pay."""
+        """Return the origins that exceed their share."""
         return [part.origin for part in self.shares.payers(CONFIG)]
 
-    def test_bound(self) -> None:
-        """A half is still a share, by number and by bytes; one more is not."""
+    def test_exactly_half_by_count_or_bytes_is_within_share(self) -> None:
         self.grow("a", 5, 0)
         self.grow("b", 1, 50)
         self.assertEqual(self.payers(), [])
@@ -41,8 +37,7 @@ class SharesTests(SynchronousTestCase):
         self.grow("a", -1, 0)
         self.assertEqual(self.payers(), ["b"])
 
-    def test_by_what_it_is_full(self) -> None:
-        """Who has many bundles does not pay where there are too many bytes, nor the other way round."""
+    def test_share_applies_only_to_the_limit_that_is_exceeded(self) -> None:
         many, big = self.grow("a", 6, 0), self.grow("b", 1, 60)
         found = [
             [part.is_over(CONFIG, *full) for full in ((True, False), (False, True), (False, False))]
@@ -50,8 +45,7 @@ class SharesTests(SynchronousTestCase):
         ]
         self.assertEqual(found, [[True, False, False], [False, True, False]])
 
-    def test_of_all_streams(self) -> None:
-        """The streams of an origin have one part, until it has none left."""
+    def test_streams_of_an_origin_have_one_usage_until_the_last_is_removed(self) -> None:
         one, two = self.shares.enter(("a", 1)), self.shares.enter(("a", 2))
         self.assertIs(one, two)
         self.shares.leave(("a", 1), one)
@@ -60,8 +54,7 @@ class SharesTests(SynchronousTestCase):
             self.shares.leave(("a", epoch), one)
         self.assertIsNot(self.shares.enter(("a", 1)), one)
 
-    def test_looked_at_once(self) -> None:
-        """Who has no more than its share is not looked at again before it has grown."""
+    def test_origin_within_share_is_not_rechecked_until_it_grows(self) -> None:
         parts = [self.grow(name, 1, 1) for name in "abc"]
         self.grow("d", 9, 9)
         self.assertEqual((self.payers(), self.payers()), (["d"], ["d"]))

@@ -1,4 +1,4 @@
-"""The durable log: what it keeps through crashes, and what it says when its disk fails."""
+"""Tests for the durable log: crash safety, retention, and errors when its disk fails."""
 
 import contextlib
 import os
@@ -40,30 +40,29 @@ log = SqliteLog(sys.argv[1], LAN)
 
 
 class Case(SynchronousTestCase):
-    """Logs in files."""
+    """Helpers for logs in a temporary folder."""
 
     def setUp(self) -> None:
-        """A folder for them."""
         self.folder = Path(self.mktemp()).absolute()
         self.folder.mkdir(parents=True)
         self.path = self.folder / "messages.sqlite"
 
     def opened(self, config: Config = LAN, path: Path | None = None, **settings: Any) -> SqliteLog:
-        """A log, open."""
+        """Open a log until the end of the test."""
         log = SqliteLog(path or self.path, config, **settings)
         log.load()
         self.addCleanup(log.close)
         return log
 
     def fails(self, call: Callable[..., object], *words: str) -> None:
-        """The call raises a LogError of one line that names the file, and has these words."""
+        """Assert that `call` raises a one-line LogError that contains the path and `words`."""
         error = self.assertRaises(LogError, call)
         for word in (str(self.folder), *words):
             self.assertIn(word, str(error))
         self.assertNotIn("\n", str(error))
 
     def run_program(self, text: str) -> str:
-        """Run a program of its own; what it prints."""
+        """Run Python code in a subprocess, and return its output."""
         environment = {**os.environ, "PYTHONPATH": str(ROOT)}
         command = [sys.executable, "-c", PROGRAM + text, str(self.path)]
         done = subprocess.run(command, capture_output=True, text=True, env=environment, check=False, timeout=60)
@@ -72,11 +71,10 @@ class Case(SynchronousTestCase):
 
 
 class FileTests(Case):
-    """The file, and who may read it."""
+    """Creating and closing the files, and their permissions."""
 
-    @posix_only("Windows has access lists in place of modes: test_winrights")
-    def test_made_by_load(self) -> None:
-        """Only opening a log makes its file, and for its owner alone, whatever the umask."""
+    @posix_only("Windows has access lists instead of modes: see test_winrights")
+    def test_load_creates_private_files_under_any_umask(self) -> None:
         log = SqliteLog(self.path, LAN)
         self.assertEqual(os.listdir(self.folder), [])
         self.fails(lambda: log.entries(0, 1), "is not open")
@@ -86,16 +84,15 @@ class FileTests(Case):
             files = [path for path in self.folder.iterdir() if path.name.startswith(f"{umask}")]
             self.assertEqual([path.stat().st_mode & 0o777 for path in files], [0o600] * 4)
 
-    @posix_only("Windows has access lists in place of modes: test_winrights")
-    def test_made_private(self) -> None:
-        """A file that others could read is taken from them."""
+    @posix_only("Windows has access lists instead of modes: see test_winrights")
+    def test_world_readable_index_is_made_private(self) -> None:
         self.opened().close()
         self.path.chmod(0o644)
         self.opened()
         self.assertEqual(self.path.stat().st_mode & 0o777, 0o600)
 
-    def test_closed(self) -> None:
-        """After it is closed an index and a segment are left. It answers no more; closing it again does no harm."""
+    def test_close_leaves_index_and_segment_and_refuses_further_use(self) -> None:
+        """A second close is harmless."""
         log = filled(self.opened(), A, 1, 2)
         log.close()
         log.close()
@@ -103,21 +100,18 @@ class FileTests(Case):
         self.fails(lambda: log.entries(0, 1), "is not open")
         self.fails(lambda: filled(log, A, 3, 3), "is not open")
 
-    def test_never_opened(self) -> None:
-        """A log that was not opened can be closed."""
+    def test_closing_unopened_log_creates_nothing(self) -> None:
         SqliteLog(self.path, LAN).close()
         self.assertEqual(os.listdir(self.folder), [])
 
-    def test_bad_setting(self) -> None:
-        """Only what SQLite knows can be said of how it waits for the disk."""
+    def test_invalid_synchronous_setting_is_refused(self) -> None:
         self.assertRaises(ValueError, SqliteLog, self.path, LAN, "SOMETIMES")
 
 
 class CrashTests(Case):
-    """What a process leaves that is killed."""
+    """The state after a process is killed or a log is reopened."""
 
-    def test_killed(self) -> None:
-        """All that was committed is there after kill -9, and nothing of the turn that was not, written or not."""
+    def test_kill_keeps_committed_turns_and_discards_uncommitted_turn(self) -> None:
         for last_words in ("", "; assert seqs(log, A, 1) == [1, 2, 3, 4]"):
             self.run_program(
                 "log.load(); filled(log, A, len(seqs(log, A, 1)) + 1, 3); log.move(A, 4); log.commit();"
@@ -130,8 +124,7 @@ class CrashTests(Case):
             self.assertEqual((seqs(log, A, 1), log.floor(B), len(log), log.last), ([1, 2, 3], 0, 3, 3))
             log.close()
 
-    def test_numbers_after_dropping(self) -> None:
-        """The numbers of entries that retention took are not used again in the next life."""
+    def test_numbers_of_expired_entries_are_not_reused_after_restart(self) -> None:
         config = attrs.evolve(LAN, retention_bytes=100)
         log = filled(filled(self.opened(config), A, 1, 3), A, 4, 4, size=101)
         self.assertEqual((len(log), log.last), (0, 4))
@@ -139,8 +132,7 @@ class CrashTests(Case):
         log = self.opened(config)
         self.assertEqual((log.first, log.append(A, 5, b"5", 0.0)), (5, 5))
 
-    def test_loaded_again(self) -> None:
-        """Opening an open log anew undoes what was not committed, and is no new life."""
+    def test_reloading_open_log_discards_uncommitted_turn_without_jump(self) -> None:
         log = self.opened(boot_id=lambda: None)
         filled(log, A, 1, 2)
         log.append(A, 3, b"3", 0.0)
@@ -149,9 +141,9 @@ class CrashTests(Case):
         self.assertEqual((saved.is_whole, seqs(log, A, 1), log.last), (True, [1, 2], 2))
         self.assertEqual(filled(log, A, 3, 3).last, 3)
 
-    @posix_only("Windows does not rename what SQLite has open")
-    def test_not_loaded_again(self) -> None:
-        """While it can't be opened anew it knows how far it was: who begins to read then is not to begin at 0."""
+    @posix_only("Windows cannot rename a file that SQLite has open")
+    def test_failed_reload_keeps_first_and_last(self) -> None:
+        """A reader that starts meanwhile must not start at 0."""
         log = filled(self.opened(Config(retention_count=2)), A, 1, 3)
         log.append(A, 4, b"4", 0.0)
         self.path.rename(self.folder / "elsewhere")
@@ -167,11 +159,11 @@ class CrashTests(Case):
         self.assertEqual((log.last, log.first), (0, 1))
 
 
-class LossTests(Case):
-    """Whether the end can be missing."""
+class LossDetectionTests(Case):
+    """Detecting whether the end of the log may be missing."""
 
     def survivor(self, boot: str | None, synchronous: str = "NORMAL", clean: bool = False) -> SqliteLog:
-        """A log of three entries, as the next start of the machine finds its files; they were five once."""
+        """Return a copy of a log with three entries, as found after a reboot. Unless `clean`, two more were lost."""
         log = filled(self.opened(boot_id=lambda: boot, synchronous=synchronous), A, 1, 3)
         if clean:
             log.close()
@@ -183,8 +175,7 @@ class LossTests(Case):
             filled(log, A, 4, 5)
         return SqliteLog(there / self.path.name, LAN, boot_id=lambda: "another start")
 
-    def test_other_start(self) -> None:
-        """After another start of the machine the end may be missing; what comes then has numbers that no entry had."""
+    def test_reboot_without_clean_shutdown_flags_loss_and_skips_numbers(self) -> None:
         log = self.survivor("one start")
         self.assertFalse(log.load().is_whole)
         self.assertEqual((seqs(log, A, 1), log.last), ([1, 2, 3], 3 + JUMP))
@@ -194,15 +185,13 @@ class LossTests(Case):
         self.assertEqual([seq for _, seq in told(log)], [1, 2, 3, 4, 5])
         log.close()
 
-    def test_same_start(self) -> None:
-        """Who was killed while the machine went on has lost nothing."""
+    def test_kill_without_reboot_loses_nothing(self) -> None:
         log = self.survivor("another start")
         self.assertTrue(log.load().is_whole)
         self.assertEqual(log.last, 3)
         log.close()
 
-    def test_unknown_start(self) -> None:
-        """Where the system does not tell of its starts, only who has closed the log has lost nothing."""
+    def test_without_boot_id_only_clean_shutdown_counts_as_complete(self) -> None:
         log = self.survivor(None)
         log.boot_id = lambda: None
         self.assertFalse(log.load().is_whole)
@@ -211,21 +200,18 @@ class LossTests(Case):
         self.assertTrue(log.load().is_whole)
         log.close()
 
-    def test_closed(self) -> None:
-        """A log that was closed before the machine went down is whole."""
+    def test_clean_shutdown_before_reboot_is_complete(self) -> None:
         log = self.survivor("one start", clean=True)
         self.assertTrue(log.load().is_whole)
         self.assertEqual(log.last, 3)
         log.close()
 
-    def test_full(self) -> None:
-        """A log that waited for the disk at each commit is whole."""
+    def test_synchronous_full_is_complete_after_reboot(self) -> None:
         log = self.survivor("one start", "FULL")
         self.assertTrue(log.load().is_whole)
         log.close()
 
-    def test_told_until_something_is_written(self) -> None:
-        """A loss is told again to the next life, if this one ends before it has written anything."""
+    def test_possible_loss_is_reported_until_a_turn_is_committed(self) -> None:
         log = self.survivor("one start")
         self.assertFalse(log.load().is_whole)
         self.assertFalse(log.expire(0.0))
@@ -241,16 +227,14 @@ class LossTests(Case):
         self.assertTrue(log.load().is_whole)
         log.close()
 
-    def test_new(self) -> None:
-        """A new log is whole."""
+    def test_new_log_is_complete(self) -> None:
         self.assertTrue(SqliteLog(self.path, LAN).load().is_whole)
 
 
 class RetentionTests(Case):
-    """Dropping in slices."""
+    """Retention drops a bounded amount in each turn."""
 
-    def test_slices(self) -> None:
-        """So many entries are dropped at a time; what is asked for meanwhile is what is left."""
+    def test_expiry_drops_bounded_batches_and_queries_see_the_remainder(self) -> None:
         log = self.opened()
         for seq in range(1, 2 * SLICE + 11):
             log.append(A, seq, b"x", 0.0)
@@ -264,8 +248,7 @@ class RetentionTests(Case):
         log.rollback()
         self.assertEqual((log.floor(A), log.first, len(log)), (SLICE + 1, SLICE + 1, SLICE + 10))
 
-    def test_forgotten_in_slices(self) -> None:
-        """A long stream that is forgotten is gone at once for everybody, and leaves the file in slices."""
+    def test_forgotten_stream_is_hidden_at_once_and_deleted_in_batches(self) -> None:
         log = filled(filled(self.opened(), B, 1, 1), (B[0], 2), 1, 1)
         for seq in range(1, 2 * SLICE + 11):
             log.append(A, seq, b"x", 0.0)
@@ -285,7 +268,7 @@ class RetentionTests(Case):
         log.commit()
         self.assertEqual((len(log), log.floor(A), rows()), (3, 0, whole))
         self.assertEqual(told(log), [(1, 1), (2, 1), (2 * SLICE + 13, 2)])
-        # A stream that begins meanwhile has nothing to do with it, in this life or the next.
+        # Streams that start meanwhile are unaffected, before and after a restart.
         filled(log, A, 1, 1)
         log.close()
         log = self.opened()
@@ -298,8 +281,7 @@ class RetentionTests(Case):
         log.commit()
         self.assertEqual((rows(), len(log), seqs(log, A, 1)), (5, 5, [1]))
 
-    def test_room(self) -> None:
-        """A log that is full makes room for some bundles at once, not for each one that comes."""
+    def test_full_log_frees_room_for_several_bundles_at_once(self) -> None:
         log = self.opened(attrs.evolve(LAN, retention_count=4 * ROOM))
         seq, held = 4 * ROOM, list[int]()
         filled(log, A, 1, seq)
@@ -309,8 +291,7 @@ class RetentionTests(Case):
             held.append(4 * ROOM - len(log))
         self.assertEqual(held, [4, 3, 2, 1, 0, 4, 3])
 
-    def test_slices_of_big_bundles(self) -> None:
-        """Of big bundles fewer are dropped at a time, by age and by size."""
+    def test_expiry_batches_are_limited_by_bytes(self) -> None:
         line = bytes(SLICE_BYTES // 8)
         log = self.opened(attrs.evolve(LAN, retention_bytes=20 * len(line)))
         for seq in range(1, 21):
@@ -326,8 +307,7 @@ class RetentionTests(Case):
         self.assertFalse(log.expire(0.0))
         self.assertEqual((log.floor(A), len(log)), (19, 2))
 
-    def test_just_a_slice(self) -> None:
-        """There is no more to drop where the rest is not due."""
+    def test_expiry_of_exactly_one_batch_reports_no_more_work(self) -> None:
         log = self.opened(attrs.evolve(LAN, retention_age=10.0))
         for seq in range(1, SLICE + 11):
             log.append(A, seq, b"x", 0.0 if seq <= SLICE else 100.0)
@@ -335,8 +315,7 @@ class RetentionTests(Case):
         self.assertFalse(log.expire(50.0))
         self.assertEqual(log.floor(A), SLICE + 1)
 
-    def test_slices_of_a_share(self) -> None:
-        """Of who has too much so many bundles are dropped at a time, too; the next life goes on with it."""
+    def test_share_is_enforced_in_batches_and_continues_after_restart(self) -> None:
         log = filled(self.opened(), A, 1, 3)
         for seq in range(1, 2 * SLICE + 101):
             log.append(B, seq, b"x", 0.0)
@@ -358,8 +337,7 @@ class RetentionTests(Case):
         self.assertEqual((log.floor(A), log.floor(B), len(log)), (1, 2 * SLICE + 4, 100))
         self.assertEqual(log.entries(3, MUCH)[0], LogEntry(2 * SLICE + 6, B, 1, None, 2 * SLICE + 3))
 
-    def test_share_of_big_bundles(self) -> None:
-        """Of big bundles fewer are dropped at a time."""
+    def test_share_batches_are_limited_by_bytes(self) -> None:
         line = bytes(SLICE_BYTES // 8)
         log = filled(self.opened(), A, 1, 3)
         for seq in range(1, 21):
@@ -369,15 +347,13 @@ class RetentionTests(Case):
         self.assertTrue(log.expire(0.0))
         self.assertEqual((log.floor(A), log.floor(B)), (1, 9))
 
-    def test_before_a_hole_pays(self) -> None:
-        """What an origin has before a hole counts and pays."""
+    def test_bundles_before_hole_count_towards_share_and_are_dropped(self) -> None:
         log = filled(self.opened(attrs.evolve(LAN, retention_count=6)), A, 1, 2)
         filled(filled(log, B, 1, 3), B, 10, 11)
         self.assertEqual((log.floor(B), told(log)), (2, [(1, 1), (2, 2), (3, 1), (4, 2), (5, 3), (6, 10), (7, 11)]))
         self.assertEqual((log.entries(2, MUCH)[0], len(log)), (LogEntry(3, B, 1, None, 1), 6))
 
-    def test_shares_after_a_kill(self) -> None:
-        """Who has how much, and what was taken, is known after kill -9, as it was committed."""
+    def test_committed_usage_and_dropped_ranges_survive_kill(self) -> None:
         self.run_program(
             "import attrs; log.config = attrs.evolve(LAN, retention_count=8); log.load()\n"
             "filled(filled(log, A, 1, 3), B, 1, 9); log.append(B, 10, b'10', 0.0)\n"
@@ -389,8 +365,7 @@ class RetentionTests(Case):
         filled(log, B, 10, 10)
         self.assertEqual((log.floor(A), log.floor(B), len(log)), (1, 6, 8))
 
-    def test_taken_of_a_forgotten_stream(self) -> None:
-        """What was taken of a stream that is forgotten is told without its name."""
+    def test_gap_of_forgotten_stream_is_reported_without_stream(self) -> None:
         log = filled(self.opened(attrs.evolve(LAN, retention_count=4)), A, 1, 1)
         filled(filled(log, B, 1, 6), A, 2, 2)
         self.assertEqual(log.entries(1, MUCH)[0], LogEntry(5, B, 1, None, 4))
@@ -398,8 +373,7 @@ class RetentionTests(Case):
         log.commit()
         self.assertEqual([*log.entries(1, MUCH)], [LogEntry(5, ("", 0), 2, None, 5), LogEntry(8, A, 2, b".........2")])
 
-    def test_spared_in_the_next_life(self) -> None:
-        """What age has spared is served in the next life, and makes place there, too."""
+    def test_spared_bundles_are_served_and_can_be_dropped_after_restart(self) -> None:
         config = attrs.evolve(LAN, retention_count=2)
         log = filled(filled(self.opened(config), A, 1, 1), B, 1, 1)
         log.expire(1e9)
@@ -410,14 +384,12 @@ class RetentionTests(Case):
         filled(log, B, 2, 3, 1e9)
         self.assertEqual((log.floor(A), log.floor(B), len(log)), (1, 3, 2))
 
-    def test_before_a_hole(self) -> None:
-        """What was held before a hole is there until retention takes it."""
+    def test_bundles_before_hole_are_kept_until_retention_drops_them(self) -> None:
         log = filled(filled(self.opened(attrs.evolve(LAN, retention_count=4)), A, 1, 3), A, 10, 11)
         self.assertEqual(log.entries(0, MUCH)[0].line, b".........2")
         self.assertEqual((log.floor(A), told(log)), (2, [(2, 2), (3, 3), (4, 10), (5, 11)]))
 
-    def test_going_back(self) -> None:
-        """What is appended below what is held takes its place."""
+    def test_appending_lower_seq_replaces_later_bundles(self) -> None:
         log = filled(self.opened(), A, 1, 5)
         filled(log, A, 3, 3)
         self.assertEqual((seqs(log, A, 1), told(log)), ([1, 2, 3], [(1, 1), (2, 2), (6, 3)]))
@@ -426,25 +398,24 @@ class RetentionTests(Case):
         self.assertEqual(seqs(log, B, 5), [5])
 
 
-class FailureTests(Case):
-    """What it says when the disk fails, and that it goes on afterwards."""
+class DiskFailureTests(Case):
+    """The errors when the disk fails, and recovery afterwards."""
 
     def damaged(self, file: Path, first: int) -> None:
-        """Write nonsense over a file, from there on."""
+        """Overwrite a file with garbage from offset `first` on."""
         with open(file, "r+b") as out:
             out.seek(first)
             out.write(b"\x5a" * (file.stat().st_size - first))
 
     def assert_as_before(self, log: SqliteLog) -> None:
-        """It holds A 1 to 3, and goes on."""
+        """Assert that the log holds seqs 1 to 3 of A, and accepts further turns."""
         self.assertEqual((seqs(log, A, 1), log.floor(B), len(log), log.size, log.last), ([1, 2, 3], 0, 3, 30, 3))
         log.commit()
         self.assertEqual(filled(log, A, 4, 4).last, 4)
         log.close()
         self.assertEqual(seqs(self.opened(path=log.path), A, 1), [1, 2, 3, 4])
 
-    def test_disk_full(self) -> None:
-        """On a full disk the turn is undone, and said again when there is room."""
+    def test_full_disk_rolls_back_turn_and_log_continues_once_space_is_freed(self) -> None:
         disk = Disk(self.folder / "disk", 1024)
         self.addCleanup(disk.remove)
         log = filled(self.opened(path=disk.path / "log"), A, 1, 3)
@@ -456,8 +427,7 @@ class FailureTests(Case):
         disk.make_room()
         self.assert_as_before(log)
 
-    def test_full_while_reading(self) -> None:
-        """If the index can't take a turn when it is asked, it can't be committed either, whatever is said after."""
+    def test_index_failure_during_query_fails_the_rest_of_the_turn(self) -> None:
         log = filled(self.opened(), A, 1, 3)
         assert log._database is not None
         pages = log._database.execute("PRAGMA page_count").fetchone()[0]
@@ -471,8 +441,7 @@ class FailureTests(Case):
         log._database.execute(f"PRAGMA max_page_count = {2**30}")
         self.assert_as_before(log)
 
-    def test_failed_and_rolled_back(self) -> None:
-        """After a failed reading a roll-back ends the turn, too."""
+    def test_rollback_clears_failure_of_query(self) -> None:
         log = filled(self.opened(), A, 1, 3)
         assert log._database is not None
         log._database.execute("PRAGMA query_only = ON")
@@ -483,8 +452,7 @@ class FailureTests(Case):
         self.assert_as_before(log)
 
     @posix_only("Windows has no such limit")
-    def test_write_error(self) -> None:
-        """Where the system lets a process write no more, the turn is undone, and what was committed stays."""
+    def test_file_size_limit_rolls_back_turn_and_keeps_committed_data(self) -> None:
         said = self.run_program(
             "signal.signal(signal.SIGXFSZ, signal.SIG_IGN); log.load(); filled(log, A, 1, 3)\n"
             "resource.setrlimit(resource.RLIMIT_FSIZE, (65536, resource.getrlimit(resource.RLIMIT_FSIZE)[1]))\n"
@@ -498,7 +466,7 @@ class FailureTests(Case):
         self.assertEqual(
             said.splitlines(),
             [
-                f"The log {self.path} can't be read or written: check the disk that it is on.",
+                f"Cannot read or write the log {self.path}. Check its disk.",
                 "[1, 2, 3] 3",
                 "[1, 2, 3, 4] 4",
             ],
@@ -506,8 +474,8 @@ class FailureTests(Case):
         self.assertEqual(seqs(self.opened(), A, 1), [1, 2, 3, 4])
 
     @posix_only("Windows has no such limit")
-    def test_no_place_for_temporary_files(self) -> None:
-        """A turn with much in it needs no temporary file: a container may have no folder for one."""
+    def test_large_turn_needs_no_temporary_file(self) -> None:
+        """A container may have no writable folder for one."""
         said = self.run_program(
             "log.load(); filled(log, A, 1, 3); free = os.dup(0); os.close(free)\n"
             "resource.setrlimit(resource.RLIMIT_NOFILE, (free, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))\n"
@@ -516,8 +484,7 @@ class FailureTests(Case):
         )
         self.assertEqual(said, "12 13\n")
 
-    def test_read_only(self) -> None:
-        """On a read-only disk it says so, with a log there or without."""
+    def test_read_only_disk_is_reported_for_existing_and_new_log(self) -> None:
         disk = Disk(self.folder / "disk", 1024)
         self.addCleanup(disk.remove)
         filled(self.opened(path=disk.path / "log"), A, 1, 3).close()
@@ -525,79 +492,74 @@ class FailureTests(Case):
         for name in ("log", "new"):
             self.fails(SqliteLog(disk.path / name, LAN).load, "is read-only")
 
-    def test_locked(self) -> None:
-        """While another program holds the index, turns are kept. One that needs it is undone after a second."""
+    def test_locked_index_fails_only_turns_that_need_it(self) -> None:
+        """Such a turn is rolled back after the busy timeout."""
         log = filled(self.opened(), A, 1, 3)
         other = sqlite3.connect(self.path, isolation_level=None)
         self.addCleanup(other.close)
         other.execute("BEGIN EXCLUSIVE")
         filled(log, A, 4, 5)
-        self.fails(lambda: log.withdraw(A, 4), "Another program holds")
+        self.fails(lambda: log.withdraw(A, 4), "Another program has locked")
         log.rollback()
         other.execute("ROLLBACK")
         log.withdraw(A, 4)
         log.commit()
         self.assertEqual((seqs(log, A, 1), log.last), ([1, 2, 3], 5))
 
-    def test_locked_at_the_start(self) -> None:
-        """If another program holds the log, it does not open, until that program lets go."""
+    def test_load_fails_until_other_program_releases_lock(self) -> None:
         filled(self.opened(), A, 1, 3).close()
         other = sqlite3.connect(self.path, isolation_level=None)
         self.addCleanup(other.close)
         other.execute("BEGIN EXCLUSIVE")
         log = SqliteLog(self.path, LAN)
-        self.fails(log.load, "Another program holds")
+        self.fails(log.load, "Another program has locked")
         other.execute("ROLLBACK")
         log.load()
         self.assert_as_before(log)
 
-    def test_no_shared_memory(self) -> None:
-        """On a disk without memory that processes share, as many of other machines are, it works, from the start on."""
+    def test_log_works_on_file_system_without_shared_memory(self) -> None:
+        """Many network file systems lack it."""
         for path in (self.path, self.folder / "older"):
             if path != self.path:
                 filled(self.opened(path=path), A, 1, 3).close()
-            # In its place nothing can be mapped.
+            # A directory with this name prevents SQLite from mapping shared memory.
             path.with_name(path.name + "-shm").mkdir()
             log = self.opened(path=path)
             if path == self.path:
                 filled(log, A, 1, 3)
             self.assert_as_before(log)
 
-    def test_no_folder(self) -> None:
-        """Without its folder it says so."""
-        self.fails(SqliteLog(self.folder / "no" / "log", LAN).load, "can't be opened")
+    def test_missing_folder_is_reported(self) -> None:
+        self.fails(SqliteLog(self.folder / "no" / "log", LAN).load, "Cannot open")
 
-    def test_a_folder(self) -> None:
-        """A folder is no log."""
-        self.fails(SqliteLog(self.folder, LAN).load, "can't be opened")
+    def test_folder_in_place_of_log_is_reported(self) -> None:
+        self.fails(SqliteLog(self.folder, LAN).load, "Cannot open")
 
-    def test_no_database(self) -> None:
-        """A file that is something else is told from a log, and left alone."""
+    def test_unrelated_file_is_refused_and_unchanged(self) -> None:
         self.path.write_text("This is a diary. " * 1000)
-        self.fails(SqliteLog(self.path, LAN).load, "is damaged or no log")
+        self.fails(SqliteLog(self.path, LAN).load, "is damaged or is not a log")
         self.assertTrue(self.path.read_text().startswith("This is a diary."))
 
-    def test_damaged(self) -> None:
-        """A damaged index is an error, each time, if there are no segments from which it could be made anew."""
+    def test_damaged_index_without_segments_fails_at_every_load(self) -> None:
         filled(self.opened(), A, 1, 500, size=100).close()
         Segments(self.path).remove(1)
         self.damaged(self.path, 4096)
         for _ in range(2):
-            self.fails(SqliteLog(self.path, LAN).load, "is damaged", "move it")
+            self.fails(SqliteLog(self.path, LAN).load, "is damaged", "Move it")
 
-    def test_damaged_tables(self) -> None:
-        """So is one whose tables are not described as they were, if it can't be mended, or with too great a length."""
+    def test_damaged_schema_fails_unless_it_can_be_salvaged(self) -> None:
+        """An oversized length also counts as damage."""
         filled(self.opened(), A, 1, 5).close()
         Segments(self.path).remove(1)
         whole = self.path.read_bytes()
         self.path.write_bytes(whole.replace(b"floor INTEGER", b"xloor INTEGER"))
-        self.fails(SqliteLog(self.path, LAN).load, "is damaged", "move it")
+        self.fails(SqliteLog(self.path, LAN).load, "is damaged", "Move it")
         self.path.write_bytes(whole.replace(b"boot TEXT", b"xoot TEXT"))
         self.assertTrue(self.opened().load().is_whole)
         self.assertTrue(is_damage(sqlite3.DataError("string or blob too big")))
 
-    def test_damaged_values(self) -> None:
-        """So is a value of another type, which SQLite does not mind, and text that is none."""
+    def test_value_of_wrong_type_or_invalid_utf8_is_damage(self) -> None:
+        """SQLite itself accepts both."""
         changes = (
             "UPDATE streams SET floor = 'x'",
             "UPDATE streams SET origin = CAST(x'ff' AS TEXT)",
@@ -613,10 +575,10 @@ class FailureTests(Case):
                 database.execute(change)
                 database.commit()
             for _ in range(2):
-                self.fails(SqliteLog(path, LAN).load, "is damaged", "move it")
+                self.fails(SqliteLog(path, LAN).load, "is damaged", "Move it")
 
-    def test_damaged_peer(self) -> None:
-        """What is no record of a peer is left out: others tell it again."""
+    def test_damaged_peer_row_is_skipped(self) -> None:
+        """Other peers send the record again."""
         log = filled(self.opened(), A, 1, 5)
         log.keep_peer("p", b"record", None, 1.0)
         log.commit()
@@ -629,8 +591,7 @@ class FailureTests(Case):
         self.assertEqual(log.load().peers, [(b"record", None, 1.0)])
         self.assertEqual(seqs(log, A, 1), [1, 2, 3, 4, 5])
 
-    def test_damaged_entry(self) -> None:
-        """A value of another type that is met later is damage, too."""
+    def test_entry_of_wrong_type_is_reported_when_read(self) -> None:
         log = filled(self.opened(), A, 1, 5)
         log.close()
         with contextlib.closing(sqlite3.connect(self.path)) as database:
@@ -640,8 +601,7 @@ class FailureTests(Case):
         self.fails(lambda: log.read(A, 1, MUCH), "is damaged")
         self.fails(lambda: log.entries(0, MUCH), "is damaged")
 
-    def test_damaged_beneath(self) -> None:
-        """Damage that is met later is an error when it is met, each time; what is not concerned goes on."""
+    def test_damaged_segment_fails_every_affected_read_but_no_other(self) -> None:
         filled(self.opened(), A, 1, 500, size=100).close()
         with open(Segments(self.path).name(1), "r+b") as out:
             out.seek(out.read().index(b".250") // 4096 * 4096)
@@ -651,8 +611,7 @@ class FailureTests(Case):
             self.fails(lambda: log.read(A, 1, MUCH), "is damaged")
         self.assertEqual(seqs(log, A, 1, 1), [1])
 
-    def test_nameless(self) -> None:
-        """An entry of a stream that is not there is damage."""
+    def test_entry_of_unknown_stream_is_damage(self) -> None:
         filled(self.opened(), A, 1, 3).close()
         with sqlite3.connect(self.path) as database:
             database.execute("UPDATE streams SET id = id + 1")
@@ -661,8 +620,7 @@ class FailureTests(Case):
         for call in (lambda: log.entries(0, MUCH), lambda: log.expire(1e9), lambda: log.history(0.0, None, 5)):
             self.fails(call, "is damaged")
 
-    def test_no_state(self) -> None:
-        """A log whose own notes are gone is damaged."""
+    def test_empty_state_table_is_damage(self) -> None:
         self.opened().close()
         Segments(self.path).remove(1)
         with sqlite3.connect(self.path) as database:

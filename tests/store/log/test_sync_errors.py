@@ -46,7 +46,7 @@ class SyncErrorTests(ReplayCase):
         """The next commit raises LogError and is undone. Reopening writes the unsynced segment again."""
         self.sync_with_error("sync", errno.EIO)
         self.log.append(A, 4, b"4", 0.0)
-        self.fails(self.log.commit, "check the disk")
+        self.fails(self.log.commit, "Check its disk")
         written = self.record_writes()
         self.log.load()
         self.assertEqual((written, len(self.log)), ([self.segment().read_bytes()], 3))
@@ -88,7 +88,7 @@ class SyncErrorTests(ReplayCase):
 
         self.patch(Checkpoints, "_checkpoint", fail)
         self.log._checkpoints._move("NORMAL")
-        self.fails(self.log.commit, "check the disk")
+        self.fails(self.log.commit, "Check its disk")
 
     def test_lack_of_descriptors_only_postpones_the_sync(self) -> None:
         """A peer that has no file descriptor left keeps running."""

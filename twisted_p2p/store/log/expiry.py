@@ -149,7 +149,7 @@ class Expiry:
             yield from heapq.merge(*found)
 
     def _pass(self, stream: Stream, number: int, seq: int, length: int | None) -> bool:
-        """Account for dropping an entry, and return True. Return False for a stream's newest bundle, which is spared."""
+        """Account for dropping an entry, and return True. Spare a stream's newest bundle, and return False."""
         held = self._holdings.streams[stream]
         if held.floor and held.newest == number:
             return False

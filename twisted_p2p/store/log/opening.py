@@ -125,7 +125,7 @@ def _catch_up(database: sqlite3.Connection, segments: Segments, has_survived: bo
 
 
 def _find_strays(database: sqlite3.Connection, segments: Segments) -> None:
-    """Register segment files that the index has released but that were never deleted, so that compaction deletes them."""
+    """Register released segments whose files were never deleted, so that compaction deletes them."""
     known = {number for (number,) in database.execute("SELECT number FROM segments")}
     found = segments_of(segments.path)
     if any(number < segments.number and number not in known for number in found):

@@ -1,4 +1,4 @@
-"""Commits turns: each is written to the segments, and many at once are told to the index."""
+"""The write path of the durable log: appends each turn to the segments, and updates the index in batches."""
 
 from __future__ import annotations
 
@@ -23,13 +23,13 @@ from twisted_p2p.store.log.unindexed import Late, insert, placed
 
 @attrs.define(eq=False, repr=False)
 class Turns:
-    """The turn that goes on, and those that only the segments have.
+    """Commits the current turn, and tracks the committed turns that are not indexed yet.
 
     Attributes:
-        said: what this turn has said.
-        late: what the index does not know yet.
-        last: the number of the last turn that was committed.
-        is_clearing: whether files may go if the index takes over once more.
+        uncommitted: The writes of the current turn.
+        unindexed: The committed writes that the index does not have yet.
+        last: The number of the last committed turn.
+        may_compact: Whether another index update may free more segments.
     """
 
     _holdings: Holdings
@@ -41,7 +41,7 @@ class Turns:
     last: int = 0
     is_clearing: bool = True
     _began: int | None = None
-    """Where this turn begins in the segments, if a part of it is there."""
+    """The location at which this turn starts in the segments, if part of it has been written."""
     _obsolete: dict[int, int] = attrs.field(factory=dict)
     """The sizes of segments that the index no longer refers to, by their numbers. They are removed in batches."""
 
@@ -51,7 +51,7 @@ class Turns:
         return self.said.is_any or self._holdings.is_changed or self._forgotten.has_changed
 
     def write(self, synchronous: str) -> None:
-        """Commit this turn, which has changed nothing that the index has."""
+        """Commit this turn by appending it to a segment. The turn must not have changed any indexed entry."""
         turn = self.said.turn(self.last + 1, False, self._holdings.totals, self._streams())
         size = sum(map(len, self.said.lines))
         self.late.add(turn, self._append(turn, synchronous))
@@ -59,7 +59,7 @@ class Turns:
         self._checkpoints.committed(size, synchronous)
 
     def begin(self, database: sqlite3.Connection, synchronous: str) -> None:
-        """Begin a transaction in the index, if there is none, and tell it of all entries there are."""
+        """Begin a transaction in the index unless one is open, and insert all pending entries."""
         self._begin_transaction(database)
         if self.said.entries:
             self._write_part(database, (), synchronous)
@@ -73,11 +73,11 @@ class Turns:
     def take_over(
         self, database: sqlite3.Connection, kept: int, synchronous: str, *, compact: bool = True, is_whole: bool = True
     ) -> None:
-        """Bring the index to the end of this turn, if it has changed anything, or else to the end of the last one.
+        """Bring the index up to date, including the current turn if it has changed anything, and commit.
 
         Args:
-            kept: bytes of lines that the log keeps at most.
-            compact: move lines out of a mostly empty segment, which takes disk space before it frees any.
+            retention_bytes: The retention limit of the log.
+            compact: Whether to move lines out of a sparse segment, which takes disk space before it frees any.
             is_whole: False if the next start must still report that the end of the log may be missing.
         """
         self._begin_transaction(database)
@@ -98,7 +98,7 @@ class Turns:
         if self._segments.size >= file_bytes:
             self._note_begin()
             begin_segment(database, self._segments, number, is_changed, synchronous == "FULL")
-            # Else the next one would be as full from its beginning, and so on without end.
+            # If the snapshot alone fills a segment, further updates would start new segments without end.
             is_clearing |= self._segments.size < file_bytes
         database.execute("COMMIT")
         self._checkpoints.resume()
@@ -130,7 +130,7 @@ class Turns:
             self._began = self._segments.end
 
     def _write_part(self, database: sqlite3.Connection, streams: Sequence[StreamRow], synchronous: str) -> None:
-        """Write what this turn has said since the last part of it, and tell the index of its entries."""
+        """Append the part of this turn that has not been written yet, and insert its entries into the index."""
         self._note_begin()
         turn = self.said.turn(self.last + 1, True, self._holdings.totals, streams)
         insert(database, placed(turn.entries, self._append(turn, synchronous)))
@@ -140,7 +140,7 @@ class Turns:
         return self._segments.append(turn, self.said.lines, synchronous == "FULL")
 
     def undo(self, database: sqlite3.Connection) -> None:
-        """Take back what the segments and the index have of this turn."""
+        """Roll back what this turn has written to the segments and the index."""
         self._cut()
         self.late.is_in = False
         if database.in_transaction:
@@ -154,7 +154,7 @@ class Turns:
                 self._segments.go_on_at(began)
 
     def let_go(self) -> None:
-        """The log is closed, or opened anew."""
+        """Discard the current turn and all cached state, because the log is being closed or reopened."""
         self._cut()
         self._segments.close()
         self._segments.number = 0
