@@ -1,6 +1,6 @@
-"""Asks pip-audit whether what is installed is known to have holes: exit code 1 if so.
+"""Runs pip-audit on the installed packages, and exits with 1 if any has a known vulnerability.
 
-Where no database of holes can be reached nothing is audited, which is said, and is no failure.
+If no vulnerability database is reachable, this prints a notice and succeeds.
 """
 
 from __future__ import annotations
@@ -11,41 +11,41 @@ import sys
 
 COMMAND = ("-m", "pip_audit", "--format", "json", "--progress-spinner", "off", "--skip-editable")
 ACCEPTED: dict[str, str] = {}
-"""Ids of holes that do not concern us, each with the reason."""
+"""The ids of vulnerabilities that do not affect this project, each with the reason."""
 TIMEOUT = 300
 
 
 def judge(report: str) -> tuple[list[str], int]:
-    """(the holes that are found and not accepted, how many packages were audited), from pip-audit's report."""
+    """Return the unaccepted vulnerabilities in pip-audit's report, and the number of audited packages."""
     try:
         packages = json.loads(report)["dependencies"]
     except (ValueError, KeyError, TypeError):
         return [], 0
     audited = [package for package in packages if "vulns" in package]
-    holes = [
-        f"{package['name']} {package['version']}: {hole['id']}, mended in {', '.join(hole['fix_versions']) or 'none'}"
+    vulnerabilities = [
+        f"{package['name']} {package['version']}: {vuln['id']}, fixed in {', '.join(vuln['fix_versions']) or 'none'}"
         for package in audited
-        for hole in package["vulns"]
-        if ACCEPTED.keys().isdisjoint([hole["id"], *hole.get("aliases", ())])
+        for vuln in package["vulns"]
+        if ACCEPTED.keys().isdisjoint([vuln["id"], *vuln.get("aliases", ())])
     ]
-    return holes, len(audited)
+    return vulnerabilities, len(audited)
 
 
 def main() -> int:
-    """The exit code."""
+    """Run the audit, and return the exit code."""
     try:
         done = subprocess.run([sys.executable, *COMMAND], capture_output=True, text=True, timeout=TIMEOUT)
         report = done.stdout
     except subprocess.TimeoutExpired:
         report = ""
-    holes, audited = judge(report)
-    for hole in holes:
-        print(f"pip-audit: {hole}")
+    vulnerabilities, audited = judge(report)
+    for vuln in vulnerabilities:
+        print(f"pip-audit: {vuln}")
     if not audited:
-        print("pip-audit: NOTHING WAS AUDITED, no database of holes could be reached from here.")
+        print("pip-audit: NOTHING WAS AUDITED, because no vulnerability database was reachable.")
     else:
-        print(f"pip-audit: {audited} packages audited, {len(holes)} holes.")
-    return 1 if holes else 0
+        print(f"pip-audit: {audited} packages audited, {len(vulnerabilities)} vulnerabilities.")
+    return 1 if vulnerabilities else 0
 
 
 if __name__ == "__main__":

@@ -1,11 +1,11 @@
-"""The oldest releases that setup.cfg allows of what we need to run: `pip install $(python .ci/lowest.py)`."""
+"""Prints the oldest runtime dependencies that setup.cfg allows: `pip install $(python .ci/lowest.py)`."""
 
 import configparser
 from pathlib import Path
 
 
 def lowest() -> list[str]:
-    """Each lower bound as the very version."""
+    """Return each requirement pinned to its lower bound."""
     config = configparser.ConfigParser()
     config.read(Path(__file__).parents[1] / "setup.cfg")
     return [line.replace(">=", "==") for line in config["options"]["install_requires"].split()]

@@ -1,9 +1,9 @@
-"""Tests. `test_*.py` run under trial and pytest alike; `live/live_*.py` and `sim/long_*.py` under pytest only."""
+"""Tests. `test_*.py` run under both trial and pytest; `live/live_*.py` and `sim/long_*.py` only under pytest."""
 
 import os
 import sys
 
-if {"pytest", "unittest"} & sys.modules.keys():  # not in peers that tests and benchmarks start: it takes 6 MiB
+if {"pytest", "unittest"} & sys.modules.keys():  # skipped in peers started by tests and benchmarks, to save 6 MiB
     from tests.seeding.seed import pin_hash_seed
 
     pin_hash_seed()  # before the slow imports, because it may restart the interpreter

@@ -1,4 +1,4 @@
-"""What every run of pytest has: the option for full sizes, programs that start quickly, and seeds in failures."""
+"""pytest configuration: the --full option, a shared bytecode cache, and seeds in failure reports."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ from tests.seeding.seed import reproduction_hint
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--full", action="store_true", help="play networks and faults in full size")
+    parser.addoption("--full", action="store_true", help="run network and fault tests at full size")
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Tell the tests their size, and let programs start quickly.
+    """Set the test size, and speed up subprocesses.
 
-    Where Python is told to write no bytecode beside the sources, each program that a test starts compiles Twisted anew,
-    for two seconds. Those programs share a folder for it, which goes with the run.
+    If writing bytecode is disabled, each subprocess spends two seconds compiling Twisted. Subprocesses therefore share
+    a temporary bytecode cache, which is removed after the run.
     """
     scale.is_full = bool(config.getoption("full"))
     if os.environ.pop("PYTHONDONTWRITEBYTECODE", "") and "PYTHONPYCACHEPREFIX" not in os.environ:

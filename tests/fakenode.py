@@ -1,4 +1,4 @@
-"""A node that is none: no socket is opened by a `Network` on it."""
+"""A fake `Node`, for testing `Network` without sockets."""
 
 import queue
 import threading
@@ -21,11 +21,11 @@ from twisted_p2p.nodes.reader import LogWaiters, MessageReader
 from twisted_p2p.store.log.streamlog import MemoryLog
 
 A = "a" * 64
-PATIENCE = 20.0  # seconds for a thread to answer: what hangs must fail
+PATIENCE = 20.0  # seconds to wait for a thread, so that a hang fails the test
 
 
 def threaded(peer: Any) -> ThreadedPeer:
-    """What a `Network` or an `AsyncNetwork` hides."""
+    """Return the private ThreadedPeer of a `Network` or an `AsyncNetwork`."""
     found = getattr(peer, f"_{type(peer).__name__}__peer")
     assert isinstance(found, ThreadedPeer)
     return found
@@ -36,7 +36,7 @@ def message(value: Any, seq: int = 1) -> Message:
 
 
 class FakeNode:
-    """A node in the test's hands; its methods are called in the reactor's thread."""
+    """A node that the test controls. Its methods are called in the reactor thread."""
 
     peer = A
     error: Exception | None = None
@@ -59,14 +59,14 @@ class FakeNode:
         self.directs = self.shell = self
         self.log = MemoryLog(LAN)
         self.core, self.clock = self, reactor
-        self.waiters = LogWaiters(self)  # type: ignore[arg-type]  # all that it needs of a shell
+        self.waiters = LogWaiters(self)  # type: ignore[arg-type]  # has all the shell attributes that LogWaiters uses
 
     def messages(self, after: "int | None", own: bool, topic: "str | None" = None) -> MessageReader:
         assert threading.current_thread() is self.thread
         return MessageReader(self.waiters, self.peer, after, own, topic)
 
     def keep(self, *values: Any) -> None:
-        """Keep a bundle of these, as if it had arrived."""
+        """Append a bundle of these values to the log, as if it had been received."""
         seq = self.log.last + 1
         encoder = Encoder(1000, 1000)
         groups = encoder.groups(encoder.prepare(value, 0.0) for value in values)
@@ -75,7 +75,7 @@ class FakeNode:
         self.waiters.wake()
 
     def answer_by(self, respond: Any) -> None:
-        """Nobody asks."""
+        """Ignore the handler, because a fake node receives no requests."""
 
     def on_messages(self, callback: Any) -> None:
         self.heard = callback
@@ -90,7 +90,7 @@ class FakeNode:
         self.changes.append(callback)
 
     def change(self, changed: Changed) -> None:
-        """Something has changed."""
+        """Call the `on_change` callbacks."""
         for callback in self.changes:
             callback(changed)
 
@@ -162,18 +162,18 @@ class NetworkCase(SynchronousTestCase):
         return self.nodes[-1]
 
     def in_reactor(self, call: Callable[[], Any]) -> Any:
-        """What a call in the reactor's thread returns or raises."""
+        """Run `call` in the reactor thread, and return its result or raise its exception."""
         return self.life.thread.do(call).result(PATIENCE)
 
     @property
     def life(self) -> NodeThread:
-        """The node and its threads."""
+        """The running node and its threads."""
         life = threaded(self.peer).life
         assert life is not None
         return life
 
     def in_thread(self, call: Callable[[], Any]) -> "queue.Queue[Any]":
-        """What a call in another thread returns or raises, once it does."""
+        """Run `call` in a new thread, and return a queue that receives its result or P2PError."""
         results: queue.Queue[Any] = queue.Queue()
 
         def run() -> None:
@@ -186,7 +186,7 @@ class NetworkCase(SynchronousTestCase):
         return results
 
     def heard(self) -> "queue.Queue[Any]":
-        """What the callbacks get."""
+        """Return a queue that receives the value of each message."""
         results: queue.Queue[Any] = queue.Queue()
         self.peer.on_message(lambda message: results.put(message.message))
         return results

@@ -1,4 +1,4 @@
-"""Calls in a process that is forked from the test's own."""
+"""Runs calls in a forked child of the test process."""
 
 import os
 import pickle
@@ -6,11 +6,11 @@ import signal
 from collections.abc import Callable
 from typing import Any
 
-PATIENCE = 20  # seconds for a call to end: what hangs must fail
+PATIENCE = 20  # seconds, so that a hanging call fails the test
 
 
 def in_child(*calls: Callable[[], Any]) -> list[Any]:
-    """What each call gives or raises in one child; what hangs there, or ends it, is a failure here."""
+    """Run the calls in one child, and return the result or exception of each. Fail if the child hangs or dies."""
     there, back = os.pipe()
     child = os.fork()
     if child == 0:
@@ -20,7 +20,7 @@ def in_child(*calls: Callable[[], Any]) -> list[Any]:
             for call in calls:
                 try:
                     results.append(call())
-                except BaseException as error:  # noqa: BLE001  # whatever it is, the test wants to see it
+                except BaseException as error:  # noqa: BLE001  # every exception is returned to the test
                     results.append(error)
             os.write(back, pickle.dumps(results))
         finally:
@@ -29,6 +29,6 @@ def in_child(*calls: Callable[[], Any]) -> list[Any]:
     with open(there, "rb") as said:
         told = said.read()
     os.waitpid(child, 0)
-    assert told, "the child hangs, or has died"
-    results = pickle.loads(told)  # noqa: S301  # of our own child
+    assert told, "the child hung or died"
+    results = pickle.loads(told)  # noqa: S301  # written by our own child
     return results

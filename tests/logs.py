@@ -1,4 +1,4 @@
-"""What is logged during a test."""
+"""Captures log events during a test."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 
 def logged(test: SynchronousTestCase) -> list[Any]:
-    """What is logged from now on, until the test ends."""
+    """Return a list that receives all log events until the test ends."""
     events: list[Any] = []
     globalLogPublisher.addObserver(events.append)
     test.addCleanup(globalLogPublisher.removeObserver, events.append)
@@ -17,5 +17,5 @@ def logged(test: SynchronousTestCase) -> list[Any]:
 
 
 def texts(events: list[Any]) -> list[str]:
-    """Log events as a user reads them."""
+    """Format log events as a user would see them."""
     return [event["log_format"].format(**event) for event in events if event.get("log_format")]

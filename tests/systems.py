@@ -1,4 +1,4 @@
-"""For tests that some operating systems can't run, and what they do differently where they can."""
+"""Helpers for tests that are skipped, or behave differently, on some operating systems."""
 
 from __future__ import annotations
 
@@ -17,22 +17,22 @@ IS_WINDOWS = sys.platform == "win32"
 
 
 def posix_only(why: str) -> Callable[[Test], Test]:
-    """Skip a test, or all of a class, on Windows.
+    """Skip a test or a test class on Windows.
 
     Args:
-        why: what Windows has not, or where it is tested there.
+        why: What Windows lacks, or which test covers the behaviour there.
     """
 
     def mark(test: Test) -> Test:
         if IS_WINDOWS:
-            test.skip = why  # type: ignore[attr-defined]  # where trial looks for it
+            test.skip = why  # type: ignore[attr-defined]  # trial reads this attribute
         return test
 
     return mark
 
 
 def write_secret(path: Path, data: bytes, mode: int = 0o600) -> Path:
-    """Make a file that its owner alone can use, or, by its mode, others, too."""
+    """Create a file with this content and mode. By default it is private."""
     file = disk.open_file(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, mode)
     try:
         disk.set_mode(file, mode)
@@ -43,7 +43,7 @@ def write_secret(path: Path, data: bytes, mode: int = 0o600) -> Path:
 
 
 def is_importable_here(module: str) -> bool:
-    """Whether this system can import a module, given by its path below `twisted_p2p`."""
+    """Return whether this system can import a module, given by its path below `twisted_p2p`."""
     if module.startswith("system.win"):
         return sys.platform == "win32"
     if module.startswith("system.posix"):

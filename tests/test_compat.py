@@ -1,4 +1,4 @@
-"""Programs, pickles and installed scripts of earlier versions find modules by the paths that these had."""
+"""Programs, pickles and installed scripts of earlier versions can still use the old module paths and names."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ PUBLIC = {
     "nodes.files.words": "Progress",
     "reader": "MessageReader",
 }
-"""Where public names were defined in 0.1."""
+"""The modules that defined public names in earlier releases."""
 
 ROOT = Path(twisted_p2p.__file__).parent
 
@@ -38,11 +38,10 @@ def member_names(cls: type) -> set[str]:
     return {*dir(cls), *re.findall(r"(?:self\.|^    )(\w+)", source, re.MULTILINE)}
 
 
-class MovedTests(SynchronousTestCase):
-    """A module has one place, and may be found by two."""
+class CompatibilityTests(SynchronousTestCase):
+    """Old paths and names are aliases of the current ones."""
 
-    def test_same(self) -> None:
-        """Each is there once: what was imported by its old path is what was imported by its new one."""
+    def test_old_and_new_paths_import_the_same_module(self) -> None:
         for old, new in compat.MOVED_MODULES.items():
             found = importlib.import_module(f"twisted_p2p.{old}")
             self.assertIs(found, importlib.import_module(f"twisted_p2p.{new}"), old)
@@ -69,26 +68,23 @@ class MovedTests(SynchronousTestCase):
         done = subprocess.run([sys.executable, "-c", script], capture_output=True, check=False)
         self.assertIn(b"AttributeError: module 'twisted_p2p.core.overlay' has no attribute 'nothing'", done.stderr)
 
-    def test_pickles(self) -> None:
-        """What a program has pickled can be read."""
+    def test_pickles_with_old_module_paths_load(self) -> None:
         for module, name in PUBLIC.items():
-            found = pickle.loads(f"ctwisted_p2p.{module}\n{name}\n.".encode())  # noqa: S301  # made here
+            found = pickle.loads(f"ctwisted_p2p.{module}\n{name}\n.".encode())  # noqa: S301  # a constant
             self.assertIs(found, getattr(twisted_p2p, name))
 
-    def test_program(self) -> None:
-        """`python -m` finds them, too."""
+    def test_old_module_path_runs_with_python_m(self) -> None:
         command = [sys.executable, "-m", "twisted_p2p.bans", "--help"]
         self.assertIn(b"--lift", subprocess.run(command, check=True, capture_output=True).stdout)
 
-    def test_no_warnings(self) -> None:
-        """Programs whose tests turn warnings into errors can import every module."""
+    def test_all_modules_import_with_warnings_as_errors(self) -> None:
         names = [
             f"twisted_p2p.{'.'.join(path.relative_to(ROOT).with_suffix('').parts)}"
             for path in ROOT.rglob("*.py")
             if not path.name.startswith("__")
         ]
         self.assertGreater(len(names), 100)
-        # A module for another system, or for PostgreSQL, may need what is not installed here.
+        # A module for another system, or for PostgreSQL, may need a package that is not installed.
         script = f"""
 import importlib
 for name in {names!r}:
@@ -100,7 +96,6 @@ for name in {names!r}:
         done = subprocess.run([sys.executable, "-W", "error", "-c", script], capture_output=True, check=False)
         self.assertEqual((done.returncode, done.stderr), (0, b""))
 
-    def test_nothing_else(self) -> None:
-        """What never was a module is none."""
+    def test_unknown_module_raises_module_not_found(self) -> None:
         self.assertRaises(ModuleNotFoundError, importlib.import_module, "twisted_p2p.nothing")
         self.assertRaises(ModuleNotFoundError, importlib.import_module, "twisted_p2p.archive.nothing")

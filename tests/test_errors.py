@@ -1,4 +1,4 @@
-"""Errors, and what else an application is handed, on their way from one process to another."""
+"""Tests that errors and public value types can be pickled and copied."""
 
 import copy
 import pickle
@@ -40,21 +40,21 @@ VALUES = (
 
 
 def travelled(value: Any) -> list[Any]:
-    """The value as it comes out of every protocol of pickle, and of copies."""
+    """Return the value after a round trip through each pickle protocol, and after shallow and deep copying."""
     pickled = [pickle.loads(pickle.dumps(value, number)) for number in range(pickle.HIGHEST_PROTOCOL + 1)]  # noqa: S301
     return [*pickled, copy.copy(value), copy.deepcopy(value)]
 
 
 def parts(value: Any) -> Any:
-    """All that a value has, also what does not count when two are compared."""
+    """Return all fields of a value, including those that equality ignores."""
     return msgspec.structs.astuple(value) if isinstance(value, msgspec.Struct) else value
 
 
-class TravelTests(SynchronousTestCase):
-    """A worker of a pool hands its results and errors to the process that waits for them."""
+class PicklingTests(SynchronousTestCase):
+    """A pool worker sends its results and errors to the parent process by pickling them."""
 
-    def test_errors(self) -> None:
-        """Every error arrives as what it was, with its text: an error that can't lets its caller wait for ever."""
+    def test_every_error_keeps_type_and_message(self) -> None:
+        """An error that cannot be unpickled makes the caller wait for ever."""
         found = [getattr(twisted_p2p, name) for name in twisted_p2p.__all__]
         kinds = [kind for kind in found if isinstance(kind, type) and issubclass(kind, P2PError)]
         self.assertIn(MessageTooBig, kinds)
@@ -64,8 +64,7 @@ class TravelTests(SynchronousTestCase):
                 self.assertIs(type(again), type(error))
                 self.assertEqual((str(again), again.args, vars(again)), (str(error), error.args, vars(error)))
 
-    def test_without_docstrings(self) -> None:
-        """`python -OO` removes docstrings, and errors say the same."""
+    def test_default_messages_survive_python_oo(self) -> None:
         program = (
             "import twisted_p2p as p; from twisted_p2p.nodes.archive.newcomer import NoArchive;"
             "kinds = [getattr(p, name) for name in p.__all__] + [NoArchive];"
@@ -79,8 +78,7 @@ class TravelTests(SynchronousTestCase):
         self.assertEqual(plain, optimised)
         self.assertNotIn("''", plain)
 
-    def test_values(self) -> None:
-        """A message, a gap, a setting and the like arrive as they were."""
+    def test_public_value_types_keep_all_fields(self) -> None:
         for value in VALUES:
             for again in travelled(value):
                 self.assertIs(type(again), type(value))

@@ -1,4 +1,4 @@
-"""What the first version of this program did wrong, each by name, so that it never comes back."""
+"""Regression tests for the known faults of the first version of this program."""
 
 from __future__ import annotations
 
@@ -23,10 +23,9 @@ ALICE, BOB, CAROL = Puppet(0x10), Puppet(0x20), Puppet(0x30)
 
 
 class FaultTests(SynchronousTestCase):
-    """The faults of the first version, in the order of its list."""
+    """One test per fault, numbered in the order of the original list."""
 
-    def test_01_equal_texts_were_dropped(self) -> None:
-        """A text that is broadcast a thousand times by two peers arrives two thousand times."""
+    def test_01_identical_messages_are_all_delivered(self) -> None:
         network = MemoryNetwork()
         nodes = [network.node() for _ in range(4)]
         network.settle()
@@ -36,8 +35,8 @@ class FaultTests(SynchronousTestCase):
         network.settle()
         self.assertEqual(heard, ["ping"] * 2000)
 
-    def test_02_a_disconnect_burnt_a_core(self) -> None:
-        """A connection that ends leaves nothing behind that would run: no link, no deadline."""
+    def test_02_closed_connection_leaves_no_link_or_timer(self) -> None:
+        """A disconnect used to cause a busy loop."""
         net = Net()
         service = net.service()
         service.start()
@@ -53,16 +52,15 @@ class FaultTests(SynchronousTestCase):
             self.assertEqual((len(core.turn.timers), core.links.by_id, service.connections.links), (before, {}, {}))
         self.assertEqual(len(net.reactor.getDelayedCalls()), 1)
 
-    def test_03_nobody_could_join_beyond_22_peers(self) -> None:
-        """Forty peers join, and every one lists all of them."""
+    def test_03_forty_peers_join_and_all_list_each_other(self) -> None:
+        """Joining used to fail beyond 22 peers."""
         network = MemoryNetwork()
         nodes = [network.node() for _ in range(40)]
         network.settle()
         for node in nodes:
             self.assertEqual(len(node.nodes_in_network), 40)
 
-    def test_04_directories_stayed_incomplete(self) -> None:
-        """Twenty-four peers that join one right after the other end up in every directory."""
+    def test_04_peers_joining_in_quick_succession_appear_in_every_directory(self) -> None:
         network = MemoryNetwork()
         nodes = [network.node()]
         for _ in range(24):
@@ -73,8 +71,7 @@ class FaultTests(SynchronousTestCase):
         for node in nodes:
             self.assertEqual({entry["peer"] for entry in node.nodes_in_network}, everybody)
 
-    def test_05_the_dead_stayed_listed(self) -> None:
-        """Who dies is taken off the lists, and newcomers join as ever, at once as well as later."""
+    def test_05_dead_peers_are_removed_and_do_not_block_joins(self) -> None:
         network = MemoryNetwork()
         nodes = [network.node() for _ in range(6)]
         network.settle()
@@ -89,8 +86,8 @@ class FaultTests(SynchronousTestCase):
             listed = {entry["peer"] for entry in node.nodes_in_network}
             self.assertEqual(listed, {peer.peer for peer in (*nodes[:3], nodes[5], at_once, later)})
 
-    def test_06_listed_under_a_relays_address(self) -> None:
-        """Every peer is listed everywhere under the address at which it listens, whoever passed that on."""
+    def test_06_peers_are_listed_under_their_own_address(self) -> None:
+        """They used to be listed under the address of the forwarding peer."""
         network = MemoryNetwork()
         nodes = [network.node() for _ in range(12)]
         network.settle()
@@ -100,16 +97,14 @@ class FaultTests(SynchronousTestCase):
             listed = {str(entry["peer"]): (entry["ip_addr"], entry["port"]) for entry in node.nodes_in_network}
             self.assertEqual(listed, addresses)
 
-    def test_07_deaf_on_a_taken_port(self) -> None:
-        """A taken port is an error at the start, and not a process that nobody can reach."""
+    def test_07_port_in_use_fails_the_start(self) -> None:
         taken = CannotListenError("127.0.0.1", 5050, OSError(98, "Address already in use"))
         node = Node(RaisingMemoryReactor(listenException=taken), port=5050)
         self.assertIn("5050", str(self.assertRaises(CannotListen, node.privilegedStartService)))
         self.assertIn("5050", str(self.assertRaises(CannotListen, node.startService)))
         self.assertFalse(node.running)
 
-    def test_08_malformed_input_killed_the_reader(self) -> None:
-        """Whatever malformed comes in closes that one connection, and everybody else goes on being served."""
+    def test_08_malformed_input_closes_only_its_own_connection(self) -> None:
         net = Net()
         service = net.service()
         service.start()
@@ -134,14 +129,13 @@ class FaultTests(SynchronousTestCase):
         self.assertIn(bystander.number, service.core.links.by_id)
         self.assertFalse(bystander.transport.disconnecting)
 
-    def test_08_letters_cut_across_reads(self) -> None:
-        """A letter of several bytes may be cut by the network anywhere."""
+    def test_08_multibyte_characters_may_be_split_across_reads(self) -> None:
         net = Net()
         service = net.service()
         lines: list[bytes] = []
         service.start()
         links = service.connections
-        links.lines_received = lambda link, new: lines.extend(new)  # type: ignore[method-assign]  # only what comes
+        links.lines_received = lambda link, new: lines.extend(new)  # type: ignore[method-assign]  # record only
         [(_, factory, _, _)] = net.reactor.tcpServers
         protocol = factory.buildProtocol(None)
         protocol.makeConnection(Transport())
@@ -150,8 +144,7 @@ class FaultTests(SynchronousTestCase):
             protocol.dataReceived(bytes([byte]))
         self.assertEqual(lines, [line])
 
-    def test_09_one_frame_made_us_dial(self) -> None:
-        """Nobody makes us dial an address: not without a handshake, nor by what its peer did not sign."""
+    def test_09_unauthenticated_or_forged_address_is_never_dialled(self) -> None:
         stage = Stage()
         old = b'{"title":"#NODE_CONN_ADDR","sender_ip":"6.6.6.6","sender_port":22}'
         line = stage.connect(ALICE)
@@ -166,8 +159,8 @@ class FaultTests(SynchronousTestCase):
             stage.pass_time(1)
         self.assertEqual([dial for dial in stage.take_dials() if dial.host == "6.6.6.6"], [])
 
-    def test_10_receiving_was_quadratic_and_unbounded(self) -> None:
-        """A line in small reads is gathered without copying it at each, and dropped when it is longer than allowed."""
+    def test_10_line_received_in_small_reads_is_bounded(self) -> None:
+        """Receiving used to take quadratic time and unbounded memory."""
         net = Net()
         service = net.service()
         service.start()
@@ -181,8 +174,7 @@ class FaultTests(SynchronousTestCase):
         self.assertEqual(reads, LAN.hello_max // 1448 + 1)
         self.assertLess(protocol._splitter.waiting, LAN.hello_max + 1448)
 
-    def test_11_one_that_stopped_reading_blocked_all(self) -> None:
-        """A peer that does not read holds up nobody, and gets everything once it reads again."""
+    def test_11_stalled_peer_blocks_no_other_peer_and_catches_up(self) -> None:
         network = MemoryNetwork()
         nodes = [network.node() for _ in range(6)]
         network.settle()
@@ -198,16 +190,14 @@ class FaultTests(SynchronousTestCase):
         network.settle()
         self.assertEqual(heard[2], sent)
 
-    def test_12_one_message_was_delivered_twice(self) -> None:
-        """A message that comes from all neighbours at the same time is delivered once."""
+    def test_12_message_from_all_neighbours_at_once_is_delivered_once(self) -> None:
         stage = Stage()
         lines = [stage.befriend(puppet) for puppet in (ALICE, BOB, CAROL)]
         for line in lines:
             line.send_lines(ALICE.bundle(1), ALICE.bundle(1))
         self.assertEqual(stage.seqs(ALICE.stream), [1])
 
-    def test_13_the_application_got_nothing(self) -> None:
-        """The application is called with every message and every change; its own faults stop nothing."""
+    def test_13_application_receives_messages_and_changes_despite_failing_callback(self) -> None:
         network = MemoryNetwork()
         alice = network.node()
         bob = network.node(start=False)
@@ -223,8 +213,8 @@ class FaultTests(SynchronousTestCase):
         self.assertLessEqual({Kind.JOINED, Kind.LINK_UP, Kind.READY}, set(changes))
         self.assertEqual(len(self.flushLoggedErrors(ZeroDivisionError)), 1)
 
-    def test_14_anyone_could_forge(self) -> None:
-        """Nobody can speak as another, poison the directory, or suppress a message by using its place first."""
+    def test_14_forged_bundles_and_records_are_rejected(self) -> None:
+        """A forgery cannot suppress the real bundle by taking its seq first."""
         stage = Stage()
         good, evil = stage.befriend(ALICE), stage.befriend(BOB)
         evil.send_lines(ALICE.bundle(1, "true").replace(b"true", b"evil"))
@@ -239,8 +229,7 @@ class FaultTests(SynchronousTestCase):
         record = stage.core.membership.entries[ALICE.peer].record
         self.assertEqual((record.ip_addr, record.port), ALICE.address)
 
-    def test_15_genesis_became_the_hub(self) -> None:
-        """However many join through the genesis, it has no more neighbours than anybody else may have."""
+    def test_15_genesis_does_not_become_a_hub(self) -> None:
         network = MemoryNetwork()
         nodes = [network.node()]
         for _ in range(39):
@@ -251,8 +240,7 @@ class FaultTests(SynchronousTestCase):
         self.assertLessEqual(max(degrees), LAN.active_max)
         self.assertGreaterEqual(min(degrees), 2)
 
-    def test_16_guaranteed_meant_nothing(self) -> None:
-        """What is said while the network is cut in two arrives on the other side once it is whole, and once only."""
+    def test_16_messages_sent_during_partition_arrive_exactly_once_after_healing(self) -> None:
         world = World(5)
         world.genesis()
         for _ in range(7):
@@ -268,8 +256,7 @@ class FaultTests(SynchronousTestCase):
             self.assertEqual(len({(bundle.origin, bundle.seq) for bundle in peer.received}), 21)
             self.assertEqual((len(peer.received), peer.gaps), (21, []))
 
-    def test_17_all_state_was_shared(self) -> None:
-        """Nodes in one process are apart: each has its own id, directory, neighbours and messages."""
+    def test_17_nodes_in_one_process_share_no_state(self) -> None:
         network = MemoryNetwork()
         one, two = network.node(), network.node(genesis=True)
         heard_one, heard_two = heard_by(one), heard_by(two)
@@ -280,8 +267,7 @@ class FaultTests(SynchronousTestCase):
         self.assertEqual([len(node.nodes_in_network) for node in (one, two)], [1, 1])
         self.assertEqual((heard_one, heard_two, one.connections, two.connections), ([], [], [], []))
 
-    def test_18_there_was_no_way_to_stop(self) -> None:
-        """A node that is stopped has left the lists, and leaves nothing running."""
+    def test_18_stopped_node_leaves_network_and_cancels_all_timers(self) -> None:
         network = MemoryNetwork()
         alice, bob = network.node(), network.node()
         network.settle()

@@ -1,4 +1,4 @@
-"""What docstrings, comments and pages name is there, and every page can be found."""
+"""Checks that the modules, names and links mentioned in docstrings, comments and the docs exist."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from twisted.trial.unittest import SynchronousTestCase
 ROOT = Path(__file__).resolve().parents[1]
 PACKAGE = ROOT / "twisted_p2p"
 PLACES = (ROOT, PACKAGE, PACKAGE / "core")
-"""From where modules are named: `tests.pages`, `net.link`, `broadcast.tree`."""
+"""The roots from which module names are resolved, as in `tests.pages`, `net.link` and `broadcast.tree`."""
 SOURCES = [
     path
     for folder in ("twisted_p2p", "twisted", "tests", "docs/examples")
@@ -26,7 +26,7 @@ PAGES = [
     *sorted(page for page in ROOT.glob("docs/**/*.md") if "newsfragments" not in page.parts),
 ]
 FOREIGN = ("benchlib.py", "run.py")
-"""Programs of the suite that measures other systems."""
+"""Scripts of the external benchmark suite that measures other systems."""
 DOTTED = re.compile(r"(?<![\w./@-])([a-z]\w*(?:\.\w+)+)(?![\w/])")
 FILE = re.compile(r"(?<![\w./-])((?:\w+/)*\w+\.py)\b")
 MEMBER = re.compile(r"`([A-Z]\w+)\.(\w+)")
@@ -34,7 +34,7 @@ SUFFIXES = ("md", "py", "sqlite")
 
 
 def words_of(path: Path) -> str:
-    """A page; of a program its docstrings and comments."""
+    """Return the text of a Markdown page, or the docstrings and comments of a Python file."""
     source = path.read_text(encoding="utf-8")
     if path.suffix == ".md":
         return source
@@ -43,21 +43,21 @@ def words_of(path: Path) -> str:
 
 @cache
 def names_in(module: Path) -> set[str]:
-    """All names that a module uses or defines."""
+    """Return all names that a module uses or defines."""
     tree = ast.parse(module.read_text(encoding="utf-8"))
     fields = ("id", "attr", "name", "asname", "arg")
     return {str(getattr(node, field, "")) for node in ast.walk(tree) for field in fields}
 
 
 def is_there(dotted: str) -> bool:
-    """Whether a name is a module, or something in one. Those that begin with no package of ours are not judged."""
+    """Return whether a dotted name is a module or a name in one. Names outside our packages are accepted."""
     first, *rest = dotted.split(".")
     places = [place for place in PLACES if (place / first / "__init__.py").exists()]
     return not places or any(leads_on(place / first, rest) for place in places)
 
 
 def leads_on(at: Path, rest: list[str]) -> bool:
-    """Whether the rest of a dotted name is found in a module or package."""
+    """Return whether the rest of a dotted name resolves within a module or package."""
     if at.with_suffix(".py").exists():
         return {*rest} <= names_in(at.with_suffix(".py"))
     if not at.is_dir():
@@ -69,7 +69,7 @@ def leads_on(at: Path, rest: list[str]) -> bool:
 
 @cache
 def members() -> dict[str, set[str]]:
-    """What can stand behind each class of the package: the names in the modules of the class and of its bases."""
+    """Return the possible members of each class: all names in the modules of the class and of its bases."""
     found: dict[str, set[str]] = {}
     bases: dict[str, list[str]] = {}
     for path in SOURCES:
@@ -84,7 +84,7 @@ def members() -> dict[str, set[str]]:
 
 
 def missing_in(path: Path) -> Iterator[str]:
-    """The modules and files that are named there, and do not exist."""
+    """Yield the modules, members and files that a file mentions but that do not exist."""
     words = words_of(path)
     for dotted in DOTTED.findall(words):
         if dotted.rpartition(".")[2] not in SUFFIXES and not is_there(dotted):
@@ -98,13 +98,13 @@ def missing_in(path: Path) -> Iterator[str]:
 
 
 def anchors(page: Path) -> set[str]:
-    """The names of a page's headings, as they appear in links."""
+    """Return the link anchors of a page's headings."""
     headings = re.findall(r"^#+ (.*)$", page.read_text(encoding="utf-8"), re.MULTILINE)
     return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
 
 def broken_links(page: Path) -> Iterator[str]:
-    """The links of a page to a file or a heading that is not there."""
+    """Yield the links of a page whose target file or heading does not exist."""
     for target in re.findall(r"\]\(([^)\s]+)\)", page.read_text(encoding="utf-8")):
         name, _, heading = target.partition("#")
         file = page.parent / name if name else page
@@ -113,15 +113,13 @@ def broken_links(page: Path) -> Iterator[str]:
 
 
 class MentionTests(SynchronousTestCase):
-    """Whoever follows a name finds what it stands for."""
+    """References in prose can be followed."""
 
-    def test_there(self) -> None:
-        """Each module and program that a docstring, a comment or a page names exists."""
+    def test_every_mentioned_module_member_and_file_exists(self) -> None:
         named = {path.relative_to(ROOT).as_posix(): [*missing_in(path)] for path in (*SOURCES, *PAGES)}
         self.assertEqual({path: missing for path, missing in named.items() if missing}, {})
 
-    def test_judged(self) -> None:
-        """Modules, their packages, and what is in them are found, and nothing else."""
+    def test_name_resolution_accepts_only_existing_names(self) -> None:
         for name in ("core.wire", "wire.frames", "tests.pages", "net.link.LinkProtocol", "broadcast.tree", "os.path"):
             self.assertTrue(is_there(name), name)
         for name in ("core.flow", "core.access", "tests.none", "net.link.Nothing", "twisted_p2p.core.runs"):
@@ -129,13 +127,11 @@ class MentionTests(SynchronousTestCase):
         self.assertIn("broadcast", members()["Node"])
         self.assertNotIn("answer_everything", members()["Node"])
 
-    def test_links(self) -> None:
-        """Each file and each heading to which a page links is there."""
+    def test_every_linked_file_and_heading_exists(self) -> None:
         broken = {page.name: [*broken_links(page)] for page in PAGES}
         self.assertEqual({name: links for name, links in broken.items() if links}, {})
 
-    def test_reached(self) -> None:
-        """Links lead from the README to each page and each example."""
+    def test_every_page_and_example_is_reachable_from_readme(self) -> None:
         seen, ahead = set[Path](), [ROOT / "README.md"]
         while ahead:
             page = ahead.pop()

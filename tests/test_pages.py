@@ -1,4 +1,4 @@
-"""The pages that are made from the source are as the source is."""
+"""Checks that the generated reference pages match the source, and that all pages are wrapped."""
 
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -9,18 +9,18 @@ from twisted_p2p.core.config import Config
 
 
 class PageTests(SynchronousTestCase):
-    """What a user reads of settings and names is what the program has."""
+    """Run `python -m tests.pages` to regenerate and wrap the pages."""
 
-    def test_written(self):
-        """No page is older than its source; `python -m tests.pages` writes them anew."""
+    def test_generated_pages_are_up_to_date(self):
+        """If this fails, run `python -m tests.pages`."""
         self.assertEqual([name for name in PAGES if not is_written(name)], [])
 
-    def test_wrapped(self):
-        """No text has a line that is too long; `python -m tests.pages` wraps it."""
+    def test_no_page_has_an_overlong_line(self):
+        """If this fails, run `python -m tests.pages`."""
         self.assertEqual(unwrapped(), [])
 
-    def test_wrapping(self):
-        """Only paragraphs and items with a long line change; no line of theirs begins another item or a heading."""
+    def test_wrapping_changes_only_overlong_paragraphs_and_items(self):
+        """No wrapped line may look like a new item or heading."""
         words = "word " * 23
         kept = f"| {words * 2}|\n\n    {words * 2}\n\n```\n{words * 2}\n```\nshort\nlines"
         self.assertEqual(wrapped(kept), kept)
@@ -31,7 +31,6 @@ class PageTests(SynchronousTestCase):
             self.assertEqual((len(lines), lines[1].startswith("word ")), (2, True), lines)
             self.assertLessEqual(max(map(len, lines)), WIDTH)
 
-    def test_settings(self):
-        """Each setting has its place in the page, once."""
+    def test_each_setting_is_documented_once(self):
         named = [name for one in settings() for name in one.names]
         self.assertEqual(named, [field.name for field in Config.__attrs_attrs__])

@@ -1,4 +1,4 @@
-"""Faults that once were there, and must not come back."""
+"""Regression tests for fixed bugs."""
 
 from __future__ import annotations
 
@@ -24,10 +24,10 @@ from twisted_p2p.sim.world import World
 
 
 class LinkUpOnceTests(SynchronousTestCase):
-    """A neighbour that changes its link is told of once."""
+    """Link replacement does not produce extra events."""
 
-    def test_compat(self) -> None:
-        """A neighbour that moves to a new link, its BYE arriving first, is told as up once."""
+    def test_replaced_link_reports_link_up_once(self) -> None:
+        """The BYE on the old link arrives before the new link is up."""
         stage, puppet = Stage(), Puppet(0x10)
         stage.befriend(puppet).send(wire.Bye("replaced"))
         stage.meet(puppet).become_neighbour()
@@ -35,10 +35,9 @@ class LinkUpOnceTests(SynchronousTestCase):
 
 
 class RequestTests(SynchronousTestCase):
-    """No request for a neighbour is kept for good."""
+    """Neighbour requests do not leak."""
 
-    def test_somebody_else_and_gone(self) -> None:
-        """Whoever was found in place of another, and broke before it answered, is asked again some time."""
+    def test_request_is_released_if_unexpected_peer_disconnects_before_answering(self) -> None:
         stage = Stage()
         expected, found = Puppet(0x10), Puppet(0x20)
         stage.befriend(Puppet(0x7F)).send(wire.JoinedInNetwork(expected.record()))
@@ -49,14 +48,14 @@ class RequestTests(SynchronousTestCase):
         line.close()
         stage.pass_time(60)
         left = [peer for peer, request in stage.core.overlay._requests.items() if request.link is not None]
-        self.assertEqual(left, [], "a request whose link is gone; it lowers `missing` for good, and is never repeated")
+        self.assertEqual(left, [], "a request outlived its link, so it lowers `missing` for ever and is never retried")
 
 
 class StallTests(SynchronousTestCase):
-    """Having stood still puts off each judgement once."""
+    """A stall of the local process extends each failure detection deadline only once."""
 
-    def test_ten_reads_after_a_stop(self) -> None:
-        """After a stop of 30 s, and ten reads before the wake, a judgement is 30 s and a moment later, not 300."""
+    def test_ten_reads_after_stall_extend_deadline_once(self) -> None:
+        """A stall of 30 s delays the deadline by about 30 s, not by 300 s."""
         timers = Timers(health=Health(most=8))
         timers.after(1, lambda: None)
         timers.after(10, lambda: None, judges=True)
@@ -65,8 +64,7 @@ class StallTests(SynchronousTestCase):
         timers.fire()
         self.assertEqual((timers.next_wake, timers.health.score), (41, 1))
 
-    def test_dead_neighbour_after_a_stop(self) -> None:
-        """A neighbour that died while we stood still is dropped soon, however much others sent us meanwhile."""
+    def test_neighbour_that_died_during_stall_is_dropped_despite_other_traffic(self) -> None:
         stage = Stage()
         dead, busy = stage.befriend(Puppet(0x10)), stage.befriend(Puppet(0x20))
         dead.answers = False
@@ -79,10 +77,9 @@ class StallTests(SynchronousTestCase):
 
 
 class ForgottenStreamTests(SynchronousTestCase):
-    """What all have forgotten stays forgotten."""
+    """Forgotten streams are not revived."""
 
-    def test_forgotten_everywhere(self) -> None:
-        """Streams of a peer that left long ago are forgotten, and nobody is told of a gap in what it was delivered."""
+    def test_streams_of_long_departed_peer_are_forgotten_without_gaps(self) -> None:
         config = attrs.evolve(LAN, retention_age=5 * HOUSEKEEPING, departed_keep=10 * HOUSEKEEPING)
         world = World(1, config)
         world.genesis()
@@ -98,11 +95,9 @@ class ForgottenStreamTests(SynchronousTestCase):
         self.assertEqual({len(peer.core.positions) for peer in world.running}, {0})
 
 
-class CallsLeftTests(SynchronousTestCase):
-    """A peer that has left leaves no delayed call behind."""
-
-    def test_nothing_left(self) -> None:
-        """After `leave` nothing of ours is left in the reactor: a user's trial tests are clean."""
+class ReactorCleanupTests(SynchronousTestCase):
+    def test_leave_cancels_all_delayed_calls(self) -> None:
+        """Otherwise trial would report a dirty reactor in users' tests."""
         net = Net()
         one, two = net.service(5050), net.service(5051)
         one.start()
@@ -121,8 +116,7 @@ class CallsLeftTests(SynchronousTestCase):
 class GenesisJoinsTests(SynchronousTestCase):
     """A genesis may join another network."""
 
-    def test_join_network_of_a_genesis(self) -> None:
-        """`join_network` of a node that was started as a genesis fires."""
+    def test_join_network_on_genesis_node_fires(self) -> None:
         world = World(1)
         one, two = (Node(world, genesis=True, shell=lambda reactor, settings: world.add()) for _ in range(2))
         for node in (one, two):
@@ -135,10 +129,7 @@ class GenesisJoinsTests(SynchronousTestCase):
 
 
 class SlowJoinTests(SynchronousTestCase):
-    """A join may take its time."""
-
-    def test_many_pages(self) -> None:
-        """Who needs longer for the pages of the baseline than it waits for one neighbour joins all the same."""
+    def test_join_succeeds_if_baseline_takes_longer_than_neighbour_timeout(self) -> None:
         world = World(5, config=attrs.evolve(LAN, page=2), latency=(0.2, 0.21))
         peers = build(world, 20)
         say(peers)
@@ -149,10 +140,9 @@ class SlowJoinTests(SynchronousTestCase):
 
 
 class GroupingTests(SynchronousTestCase):
-    """Facts count the same whatever frames they come in."""
+    """The result of membership updates does not depend on how they are grouped into frames."""
 
-    def test_two_claims_in_one_frame(self) -> None:
-        """Of two claims the same stands, in one frame or in two."""
+    def test_higher_of_two_claims_in_one_frame_wins(self) -> None:
         a, b, c = Puppet(1), Puppet(2), Puppet(3)
         low, high = sorted([a.claim(c.peer), b.claim(c.peer)], key=claim_order)
         members = Stage().core.membership
@@ -160,23 +150,20 @@ class GroupingTests(SynchronousTestCase):
         members.merge([], [high, low])
         self.assertEqual(members.entries[c.peer].claim, high)
 
-    def test_two_records_and_a_claim(self) -> None:
-        """A claim about the newer of two records in a frame counts."""
+    def test_claim_about_newer_of_two_records_in_one_frame_applies(self) -> None:
         a, c = Puppet(1), Puppet(3)
         members = Stage().core.membership
         members.merge([a.record()])
         members.merge([c.record(1), c.record(2)], [a.claim(c.peer, 2)])
         self.assertEqual(members.entries[c.peer].status, "failed")
 
-    def test_accuser_in_the_same_frame(self) -> None:
-        """A claim counts whose accuser's record comes later in the same frame, and nobody is told of the dead one."""
+    def test_claim_applies_if_accuser_record_comes_later_in_same_frame(self) -> None:
         a, c = Puppet(9), Puppet(3)
         stage = Stage()
         stage.core.membership.merge([c.record(), a.record()], [a.claim(c.peer)])
         self.assertEqual(stage.core.membership.entries[c.peer].status, "failed")
 
-    def test_newcomer(self) -> None:
-        """A newcomer is told nothing of those who had failed before it came."""
+    def test_newcomer_gets_no_events_about_previously_failed_peers(self) -> None:
         for seed in range(6):
             world = World(seed)
             victims = build(world, 10)[3:5]
@@ -189,11 +176,10 @@ class GroupingTests(SynchronousTestCase):
                 self.assertEqual([c.kind for c in newcomer.changes if c.peer == victim.peer], [], seed)
 
 
-class AnswersTests(SynchronousTestCase):
-    """Who asks and does not read fills no memory."""
+class UnreadResponseTests(SynchronousTestCase):
+    """Responses to a peer that sends requests but does not read are bounded."""
 
-    def test_directory_asked_a_thousand_times(self) -> None:
-        """A peer that asks and does not read makes us buffer a few pages, not gigabytes."""
+    def test_repeated_directory_requests_buffer_only_a_few_pages(self) -> None:
         stage = Stage()
         for number in range(1, 0x7F):
             stage.core.membership.merge([Puppet(number).record()])
@@ -202,8 +188,7 @@ class AnswersTests(SynchronousTestCase):
         line.send(*[wire.GiveNodesInNetwork()] * 1000)
         self.assertLess(sum(map(len, line.written)), LAN.control_max + LAN.line_max)
 
-    def test_digest_asked_a_thousand_times(self) -> None:
-        """The same with digests."""
+    def test_repeated_digest_requests_buffer_only_a_few_pages(self) -> None:
         stage = Stage()
         for number in range(1, 0x7F):
             stage.core.membership.merge([Puppet(number).record()])
@@ -214,19 +199,13 @@ class AnswersTests(SynchronousTestCase):
 
 
 class HugeNumberTests(SynchronousTestCase):
-    """Numbers have a bound, told in words."""
-
-    def test_huge(self) -> None:
-        """A number that can't travel is refused with one of our errors, which says why."""
+    def test_integer_too_large_to_encode_raises_p2p_error(self) -> None:
         with self.assertRaises(P2PError):
             Encoder(LAN.message_max, LAN.bundle_bytes).prepare(10**5000, 1.0)
 
 
 class NetworkNameTests(SynchronousTestCase):
-    """A name that the wire refuses is refused at once."""
-
-    def test_name(self) -> None:
-        """A network's name with a space in it, say, is refused before anything is opened."""
+    def test_invalid_network_name_is_refused_by_constructor(self) -> None:
         for name in ("my net", "", "x" * 65, "réseau"):
             with self.assertRaises(BadNetworkName):
                 Node(MemoryReactorClock(), network=name)

@@ -1,4 +1,4 @@
-"""The pages on security name what there is."""
+"""Checks that the security documentation matches the tests and attacks that exist."""
 
 import re
 from pathlib import Path
@@ -18,13 +18,12 @@ PAGES = (
 
 
 class SecurityPageTests(SynchronousTestCase):
-    """Whoever looks for the test that shows something finds it."""
+    """A reader can find the test behind each claim."""
 
     def setUp(self) -> None:
         self.text = "".join(page.read_text(encoding="utf-8") for page in PAGES)
 
-    def test_tests(self) -> None:
-        """Each test that is named is there, each fuzz target, too, and none is left out."""
+    def test_mentioned_paths_exist_and_all_fuzz_targets_are_listed(self) -> None:
         paths = re.findall(r"`((?:tests|docs|\.ci|twisted_p2p)/[\w./-]+)`", self.text)
         self.assertGreater(len(paths), 20)
         for path in paths:
@@ -36,21 +35,18 @@ class SecurityPageTests(SynchronousTestCase):
             for word in re.findall(r"`([\w-]+)`", words):
                 self.assertIn(word, TARGETS)
 
-    def test_attacks_by_members(self) -> None:
-        """What a hostile member may do names each attack that the simulator plays, and no other one."""
+    def test_hostile_member_section_lists_exactly_the_simulated_attacks(self) -> None:
         page = SECURITY.read_text(encoding="utf-8")
         section = page.partition("\n## A hostile member\n")[2].partition("\n## ")[0]
         cells = [line.rstrip(" |").rpartition(" | ")[2] for line in section.splitlines() if line.startswith("| ")]
         named = re.findall(r"`([a-z-]+)`", re.sub(r"\([^)]*\)", "", " ".join(cells)))
         self.assertEqual(sorted(named), sorted(KINDS))
 
-    def test_attacks_are_played(self) -> None:
-        """The tests of the simulator play each of them."""
+    def test_every_simulated_attack_has_a_test(self) -> None:
         source = (ROOT / "tests" / "sim" / "long_hostile.py").read_text(encoding="utf-8")
         self.assertEqual([kind for kind in KINDS if f'"{kind}"' not in source], [])
 
-    def test_attacks_on_sockets(self) -> None:
-        """The table of what they cost has each one."""
+    def test_every_live_attack_is_documented(self) -> None:
         source = (ROOT / "tests" / "live" / "live_attacks.py").read_text(encoding="utf-8")
         played = re.findall(r"run=attacks\.(\w+)", source)
         self.assertGreater(len(played), 20)

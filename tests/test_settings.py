@@ -1,4 +1,4 @@
-"""The keyword arguments that every constructor of a peer takes."""
+"""Tests for the keyword arguments that all peer constructors share."""
 
 import inspect
 import os
@@ -17,10 +17,9 @@ PEERS: tuple[Any, ...] = (Network, AsyncNetwork, Node)
 
 
 class SettingsTests(SynchronousTestCase):
-    """One list for `Network`, `AsyncNetwork` and `Node`."""
+    """`Network`, `AsyncNetwork` and `Node` accept the same arguments."""
 
-    def test_signatures(self) -> None:
-        """An editor, `help` and `inspect` show each argument with its type and default, and no `**settings`."""
+    def test_signature_lists_each_argument_with_type_and_default(self) -> None:
         for peer in PEERS:
             parameters = inspect.signature(peer).parameters
             for name, kind in typing.get_type_hints(PeerSettings).items():
@@ -31,31 +30,27 @@ class SettingsTests(SynchronousTestCase):
             self.assertNotIn("settings", parameters)
             self.assertLessEqual(PeerSettings.__annotations__.keys(), typing.get_type_hints(peer.__init__).keys())
 
-    def test_documented(self) -> None:
-        """`help` describes each of them at the constructor."""
+    def test_constructor_docstring_describes_each_argument(self) -> None:
         for peer in (Network, Node):
             documented = inspect.getdoc(peer.__init__) or ""
             for name in PeerSettings.__annotations__:
                 self.assertRegex(documented, rf"(?m)^    (\w+, )*{name}(, \w+)*: ")
             self.assertNotIn("settings: ", documented)
 
-    def test_unknown(self) -> None:
-        """What no peer takes is refused, and the answer says what there is."""
+    def test_unknown_argument_is_refused_with_list_of_valid_names(self) -> None:
         self.assertIn("genesis", str(self.assertRaises(TypeError, Network, genisis=True)))
         for name in ("port", "interface"):
             self.assertRaises(TypeError, Network, **{name: 1})
 
-    def test_wrong(self) -> None:
-        """What is no profile, or no path, is refused at once by one sentence that names the argument."""
+    def test_invalid_config_or_path_raises_type_error_naming_the_argument(self) -> None:
         for peer in (Network, AsyncNetwork):
             error = str(self.assertRaises(TypeError, peer, config="LAN"))
-            self.assertRegex(error, r"^config is a profile, like twisted_p2p\.LAN .{,80} and not 'LAN'\.$")
+            self.assertRegex(error, r"^config must be a profile, such as twisted_p2p\.LAN .{,80}, not 'LAN'\.$")
             for name in ("data_dir", "network_key_file", "allow_file", "deny_file"):
                 error = str(self.assertRaises(TypeError, peer, **{name: 5}))
-                self.assertEqual(error, f"{name} is a path, as a text or a Path, and not 5.")
+                self.assertEqual(error, f"{name} must be a path (str or Path), not 5.")
 
-    def test_lan(self) -> None:
-        """One word lets others on the local network in, whatever else is said of the address is kept."""
+    def test_lan_replaces_loopback_with_all_interfaces_and_keeps_other_addresses(self) -> None:
         for given, interface, finds_address in (
             (PeerSettings(), "127.0.0.1", False),
             (PeerSettings(lan=True), "0.0.0.0", True),
@@ -68,8 +63,7 @@ class SettingsTests(SynchronousTestCase):
         self.assertTrue(Settings.read(PeerSettings(), interface="0.0.0.0").finds_address)
         self.assertEqual(Settings.read(PeerSettings(lan=True), interface="192.0.2.7").interface, "192.0.2.7")
 
-    def test_other_folder(self) -> None:
-        """A relative path means the folder in which the program was when it made the peer, also after `chdir`."""
+    def test_relative_paths_are_resolved_at_construction(self) -> None:
         here = os.getcwd()
         self.addCleanup(os.chdir, here)
         names = ("data_dir", "network_key_file", "allow_file", "deny_file")
@@ -79,8 +73,8 @@ class SettingsTests(SynchronousTestCase):
         for name in names:
             self.assertEqual(getattr(settings, name), os.path.join(here, "a", name))
 
-    def test_read_twice(self) -> None:
-        """Settings that were read may be given again: so a peer starts again with what it was made with."""
+    def test_validated_settings_can_be_validated_again(self) -> None:
+        """A restart passes them to the constructor again."""
         given = PeerSettings(advertise="h:7", join=["a:1", ("b", 2)], about={"nick": "ann"}, genesis=True)
         settings = Settings.read(given, interface="::1", port="80")
         self.assertEqual(settings, Settings(**attrs.asdict(settings, recurse=False)))

@@ -1,4 +1,4 @@
-"""What a user reads where the package can't run."""
+"""Tests for the error on unsupported platforms."""
 
 import sys
 
@@ -8,23 +8,21 @@ from twisted_p2p.supported import Unsupported, check, why_not
 
 
 class SupportedTests(SynchronousTestCase):
-    def test_here(self):
-        """Where the tests run nothing is missing."""
+    def test_current_platform_is_supported(self):
         self.assertEqual(why_not("linux", "cpython", (3, 10)), "")
         check()
 
-    def test_reasons(self):
-        """A sentence says what is missing: the system, or another Python."""
+    def test_message_names_unsupported_system_or_python(self):
         for found, words in (
-            (("emscripten", "cpython", (3, 13)), "not on emscripten"),
-            (("haiku", "cpython", (3, 13), False), "not on haiku"),
+            (("emscripten", "cpython", (3, 13)), "emscripten is not supported"),
+            (("haiku", "cpython", (3, 13), False), "haiku is not supported"),
             (("linux", "cpython", (3, 9)), "this is CPython 3.9"),
             (("darwin", "pypy", (3, 11)), "this is PyPy 3.11"),
         ):
             self.assertIn(words, why_not(*found))
 
-    def test_ends(self):
-        """A program ends by it without a traceback, and may catch it as any other exception."""
+    def test_error_is_both_system_exit_and_exception(self):
+        """It exits without a traceback, but `except Exception` catches it."""
         self.patch(sys, "platform", "emscripten")
         error = self.assertRaises(Unsupported, check)
         self.assertIsInstance(error, SystemExit)

@@ -1,3 +1,5 @@
+"""Tests for `twisted_p2p.testing.MemoryNetwork`."""
+
 from __future__ import annotations
 
 from collections.abc import Callable
@@ -11,17 +13,16 @@ from twisted_p2p.testing import MemoryNetwork
 
 
 def heard_by(node: Node) -> list[Any]:
-    """What this node is told from now on."""
+    """Return a list that receives the value of each message delivered to the node."""
     heard: list[Any] = []
     node.on_message(lambda message: heard.append(message.message))
     return heard
 
 
 class MemoryNetworkTests(SynchronousTestCase):
-    """The network in memory behaves as one on sockets does."""
+    """The in-memory network behaves like a network on sockets."""
 
-    def test_broadcast(self) -> None:
-        """A message reaches every other node once, and not its sender."""
+    def test_broadcast_reaches_every_node_once_except_sender(self) -> None:
         network = MemoryNetwork()
         nodes = [network.node() for _ in range(5)]
         heard = [heard_by(node) for node in nodes]
@@ -31,8 +32,7 @@ class MemoryNetworkTests(SynchronousTestCase):
         self.assertEqual(len(identity), 64)
         self.assertEqual(heard, [[{"text": "hello"}]] * 2 + [[]] + [[{"text": "hello"}]] * 2)
 
-    def test_everything_of_a_message(self) -> None:
-        """A message carries its id, title, value, time and origin."""
+    def test_message_has_id_title_value_time_and_origin(self) -> None:
         network = MemoryNetwork()
         alice, bob = network.node(), network.node()
         messages: list[Message] = []
@@ -45,8 +45,7 @@ class MemoryNetworkTests(SynchronousTestCase):
         self.assertEqual((message.origin, message.seq), (alice.peer, 1))
         self.assertTrue(0 <= network.world.now - message.time < 60)
 
-    def test_same_seed_same_run(self) -> None:
-        """Two runs of one seed tell the application the same things at the same times."""
+    def test_same_seed_gives_same_events_at_same_times(self) -> None:
 
         def run() -> list[Any]:
             network, told = MemoryNetwork(seed=7), []
@@ -61,8 +60,7 @@ class MemoryNetworkTests(SynchronousTestCase):
         self.assertTrue(first)
         self.assertEqual(first, run())
 
-    def test_partition(self) -> None:
-        """What is said on both sides of a partition reaches everybody after it has healed."""
+    def test_messages_from_both_sides_arrive_after_partition_heals(self) -> None:
         network = MemoryNetwork(seed=3)
         nodes = [network.node() for _ in range(6)]
         heard = [heard_by(node) for node in nodes]
@@ -76,8 +74,7 @@ class MemoryNetworkTests(SynchronousTestCase):
         network.settle()
         self.assertEqual([sorted(texts) for texts in heard], [["right"], *[["left", "right"]] * 4, ["left"]])
 
-    def test_kill_and_leave(self) -> None:
-        """A node that is killed has failed; one that is stopped has left."""
+    def test_killed_node_is_reported_failed_and_stopped_node_left(self) -> None:
         network = MemoryNetwork(seed=1)
         nodes = [network.node() for _ in range(5)]
         network.settle()
@@ -91,8 +88,7 @@ class MemoryNetworkTests(SynchronousTestCase):
         self.assertNotIn((Kind.FAILED, nodes[2].peer), told)
         self.assertEqual({entry["peer"] for entry in nodes[0].nodes_in_network}, {nodes[n].peer for n in (0, 3, 4)})
 
-    def test_last_words(self) -> None:
-        """Who says something and stops at once has left only after everybody has heard it."""
+    def test_final_broadcast_is_delivered_before_left_event(self) -> None:
         network = MemoryNetwork(seed=5)
         nodes = [network.node() for _ in range(6)]
         told: list[list[str]] = [[] for _ in nodes]
@@ -109,8 +105,7 @@ class MemoryNetworkTests(SynchronousTestCase):
             words = [word for word in told[number] if word in ("goodbye", "left")]
             self.assertEqual(words, ["goodbye", "left"])
 
-    def test_restart(self) -> None:
-        """A node that is started again has its id and its log; it reads on after the last message that it had."""
+    def test_restarted_node_keeps_id_and_log_and_receives_missed_messages(self) -> None:
         network = MemoryNetwork(seed=3)
         nodes = [network.node() for _ in range(4)]
         network.settle()
@@ -125,7 +120,7 @@ class MemoryNetworkTests(SynchronousTestCase):
             nodes[3] = network.restart(old, start=False)
             heard = heard_by(nodes[3])
             nodes[3].startService()
-            self.assertRaisesRegex(ValueError, "running|before", network.restart, old)
+            self.assertRaisesRegex(ValueError, "running|already been restarted", network.restart, old)
             network.settle()
             self.assertEqual((nodes[3].peer, heard), (old.peer, ["meanwhile"]))
         reader = nodes[3].messages(after=0)
@@ -134,8 +129,8 @@ class MemoryNetworkTests(SynchronousTestCase):
         network.result(nodes[3].stopService())
         self.assertNotIn(nodes[3].peer, [entry["peer"] for entry in nodes[0].nodes_in_network])
 
-    def test_nothing_lives_on(self) -> None:
-        """A node that was started again hears, reads and says nothing any more, however its process has ended."""
+    def test_replaced_node_gets_no_events_and_sends_nothing(self) -> None:
+        """This holds whether it was killed, stopped or never started."""
         ends: dict[str, Callable[[MemoryNetwork, Node], object]] = {
             "killed": MemoryNetwork.kill,
             "stopped": lambda network, node: network.result(node.stopService()),
@@ -170,8 +165,7 @@ class MemoryNetworkTests(SynchronousTestCase):
                 network.advance(60)
                 self.assertEqual((told, heard, answer, dict(scores)), ([], ["hello"], "new", {"ann": 3}))
 
-    def test_calls_of_old_nodes(self) -> None:
-        """What a test still does with a node that was started again does not reach the new one, nor the others."""
+    def test_calls_on_replaced_node_affect_no_running_node(self) -> None:
         network = MemoryNetwork(seed=8)
         sender, old = network.node(), network.node()
         heard = heard_by(sender)
@@ -190,8 +184,7 @@ class MemoryNetworkTests(SynchronousTestCase):
         network.settle()
         self.assertEqual((heard, answers, len(sender.nodes_in_network)), (["new"], [NotRunning, "new"], 2))
 
-    def test_late(self) -> None:
-        """Who comes late gets what was said before, if it wants that."""
+    def test_late_joiner_gets_earlier_messages_only_with_history(self) -> None:
         network = MemoryNetwork(seed=4)
         first = network.node()
         first.broadcast_all(["a", "b"])
@@ -203,8 +196,7 @@ class MemoryNetworkTests(SynchronousTestCase):
         network.settle()
         self.assertEqual(heard, (["a", "b"], []))
 
-    def test_frozen(self) -> None:
-        """A node that was stopped for a while catches up with all that was said meanwhile, in order."""
+    def test_thawed_node_catches_up_in_order(self) -> None:
         network = MemoryNetwork(seed=2)
         nodes = [network.node() for _ in range(4)]
         heard = heard_by(nodes[3])
@@ -217,8 +209,7 @@ class MemoryNetworkTests(SynchronousTestCase):
         network.settle()
         self.assertEqual(heard, list(range(50)))
 
-    def test_callback_that_fails(self) -> None:
-        """A callback that raises is logged; the next message arrives all the same."""
+    def test_failing_callback_is_logged_and_delivery_continues(self) -> None:
         network = MemoryNetwork()
         alice, bob = network.node(), network.node()
         bob.on_message(lambda message: 1 / 0)
@@ -229,8 +220,7 @@ class MemoryNetworkTests(SynchronousTestCase):
         self.assertEqual(len(self.flushLoggedErrors(ZeroDivisionError)), 1)
         self.assertEqual(heard, ["one"])
 
-    def test_answer_from_a_callback(self) -> None:
-        """A callback may broadcast."""
+    def test_callback_can_broadcast(self) -> None:
         network = MemoryNetwork()
         alice, bob = network.node(), network.node()
         bob.on_message(lambda message: bob.broadcast("pong"))
@@ -240,8 +230,7 @@ class MemoryNetworkTests(SynchronousTestCase):
         network.settle()
         self.assertEqual(heard, ["pong"])
 
-    def test_not_settled(self) -> None:
-        """Waiting for what does not come about says what is missing."""
+    def test_settle_and_result_raise_assertion_error_on_timeout(self) -> None:
         network = MemoryNetwork()
         nodes = [network.node() for _ in range(2)]
         network.settle()
@@ -251,8 +240,8 @@ class MemoryNetworkTests(SynchronousTestCase):
         self.assertIn("lacks", str(error))
         self.assertRaises(AssertionError, network.result, Deferred(), 1)
 
-    def test_join_again(self) -> None:
-        """Who is in a network already and joins it again is told at once that it has, be it the genesis or another."""
+    def test_joining_own_network_again_succeeds(self) -> None:
+        """This holds for the genesis and for other nodes."""
         network = MemoryNetwork(seed=4)
         alice, bob, carol = (network.node() for _ in range(3))
         network.settle()
@@ -267,8 +256,7 @@ class MemoryNetworkTests(SynchronousTestCase):
         network.settle()
         self.assertEqual(heard, ["alice", "bob"])
 
-    def test_join_of_two_networks(self) -> None:
-        """A genesis that joins another network is told when the two have met, and then they are one."""
+    def test_genesis_joining_another_network_merges_both(self) -> None:
         network = MemoryNetwork(seed=4)
         alice, bob = network.node(genesis=True), network.node(genesis=True)
         network.advance(5)

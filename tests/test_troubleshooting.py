@@ -1,4 +1,4 @@
-"""The page of messages has the words that the program says."""
+"""Checks that the troubleshooting guide quotes the program's messages exactly."""
 
 import re
 from pathlib import Path
@@ -9,13 +9,13 @@ ROOT = Path(__file__).resolve().parents[1]
 
 
 class TroubleshootingTests(SynchronousTestCase):
-    """Whoever looks for a message finds it as it was printed."""
+    """A user who searches for a printed message finds it in the guide."""
 
-    def test_messages(self) -> None:
-        """Each message on the page is in the source, but for what it is about."""
+    def test_every_quoted_message_occurs_in_source(self) -> None:
+        """An ellipsis stands for the variable parts."""
         page = (ROOT / "docs" / "guides/troubleshooting.md").read_text(encoding="utf-8")
         source = "".join(path.read_text(encoding="utf-8") for path in (ROOT / "twisted_p2p").rglob("*.py"))
-        # A sentence may be cut into literals, which Python joins.
+        # Join adjacent string literals, as Python does.
         source = re.sub(r'"\s*\n\s*f?"', "", source)
         messages = re.findall(r"^\| `([^`]+)` \|", page, re.MULTILINE)
         self.assertGreater(len(messages), 20)

@@ -1,1 +1,1 @@
-"""Pages of the docs that are made from the source: `python -m tests.pages` writes them."""
+"""Generates the reference pages of the docs from the source. Run `python -m tests.pages` to write them."""

@@ -1,4 +1,4 @@
-"""Which pages are made from the source, and by what; and the pages whose text is wrapped."""
+"""Lists the generated pages with their generators, and finds the pages that need wrapping."""
 
 from __future__ import annotations
 
@@ -18,18 +18,18 @@ PAGES: dict[str, Callable[[], str]] = {
 
 
 def is_written(name: str) -> bool:
-    """Whether a page is as the source would have it."""
+    """Return whether a generated page is up to date."""
     page = DOCS / name
     return page.exists() and page.read_text(encoding="utf-8") == wrapped(PAGES[name]())
 
 
 def write(name: str) -> None:
-    """Write a page."""
+    """Regenerate a page."""
     (DOCS / name).write_text(wrapped(PAGES[name]()), encoding="utf-8")
 
 
 def unwrapped() -> list[Path]:
-    """The pages that have a text with a line that is too long."""
+    """Return the pages that have prose with an overlong line."""
     pages = [
         *sorted(ROOT.glob("*.md")),
         *sorted(page for page in DOCS.rglob("*.md") if page.parent.name != "newsfragments"),

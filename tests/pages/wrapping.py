@@ -1,4 +1,4 @@
-"""Wraps the text of pages, so that no line is too long to read or to compare."""
+"""Wraps Markdown prose, so that pages are easy to read and to diff."""
 
 from __future__ import annotations
 
@@ -9,15 +9,15 @@ from collections.abc import Iterator
 WIDTH = 120
 _BEGIN = re.compile(r"\s*(?:(?:[-*+]|\d+\.) )?")
 _LOOKS_LIKE_ITEM = re.compile(r" (?=(?:[-*+#|]|\d+\.)(?: |$))")
-"""A space behind which a line would begin as a list or a heading does."""
+"""Matches a space at which a line break would start a list item or a heading."""
 _KEPT = "\x00"
-"""Takes the place of a space at which a line must not be broken."""
+"""A placeholder for a space at which a line must not be broken."""
 
 
 def wrapped(page: str) -> str:
-    """The page, with each paragraph and list item wrapped anew that has a line over `WIDTH`.
+    """Rewrap each paragraph and list item that has a line longer than `WIDTH`.
 
-    Tables, headings, pictures and programs stay as they are.
+    Tables, headings, images and code blocks are unchanged.
     """
     lines: list[str] = []
     for is_text, block in _blocks(page.split("\n")):
@@ -26,7 +26,7 @@ def wrapped(page: str) -> str:
 
 
 def _blocks(lines: list[str]) -> Iterator[tuple[bool, list[str]]]:
-    """The lines of each paragraph or list item together, with True; each other line alone, with False."""
+    """Yield (True, lines) for each paragraph or list item, and (False, [line]) for every other line."""
     paragraph: list[str] = []
     is_program = False
     for line in lines:
@@ -51,7 +51,7 @@ def _is_text(line: str) -> bool:
 
 
 def _begin(line: str) -> str:
-    """The indentation of a line, and what marks it as a list item, if it is one."""
+    """Return a line's indentation and its list marker, if it has one."""
     match = _BEGIN.match(line)
     return match[0] if match else ""
 

@@ -1,4 +1,4 @@
-"""What was released, as it was: each folder here is a release, written by `python -m tests.released.pin COMMIT`."""
+"""Snapshots of past releases. Each folder is one release, written by `python -m tests.released.pin COMMIT`."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from tests.systems import write_secret
 HERE = Path(__file__).parent
 RELEASES = sorted(file.parent for file in HERE.glob("*/surface.json"))
 BEFORE_1 = [release for release in RELEASES if release.name < "1"]
-"""Those that know no dictionaries, and no direct connections between homes."""
+"""The releases without dictionaries, and without direct connections between NATed peers."""
 
 
 def unpack(archive: Path, folder: Path) -> Path:
-    """The files of an archive, with their modes, which git does not keep: others may not read a key."""
+    """Extract an archive with its file modes. Git does not preserve them, and key files must be private."""
     with tarfile.open(archive) as files:
         for member in files:
             content = files.extractfile(member)
@@ -28,7 +28,7 @@ def unpack(archive: Path, folder: Path) -> Path:
 
 
 def pack(archive: Path, folder: Path) -> None:
-    """The files of a folder, so that the same ones give the same archive."""
+    """Write the files of a folder to a reproducible archive."""
     with tarfile.open(archive, "w:xz", preset=9) as files:
         for path in sorted(path for path in folder.rglob("*") if path.is_file()):
             member = tarfile.TarInfo(str(path.relative_to(folder)))

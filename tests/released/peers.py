@@ -1,4 +1,4 @@
-"""Peers of a release in a simulated network: their core as it was, on today's shell."""
+"""Runs the core of a past release on the current simulator shell."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from twisted_p2p.sim.world import World
 
 @cache
 def released_package(release: Path) -> str:
-    """The name under which the code of a release can be imported, beside today's."""
+    """Unpack a release so that it can be imported next to the current code, and return its package name."""
     name = "released_" + re.sub(r"\W", "_", release.name)
     folder = Path(mkdtemp(prefix=name))
     atexit.register(shutil.rmtree, folder, ignore_errors=True)
@@ -33,29 +33,29 @@ def released_package(release: Path) -> str:
     (folder / "twisted_p2p").rename(folder / name)
     for file in (folder / name).rglob("*.py"):
         file.write_text(file.read_text().replace("twisted_p2p", name))
-    # What the package itself imports are the faces, of which none is needed.
+    # The package's __init__ imports only the front ends, which are not needed.
     (folder / name / "__init__.py").write_text("")
     sys.path.append(str(folder))
     return name
 
 
 def released(release: Path, module: str) -> ModuleType:
-    """A module of the core of a release, such as `core.wire`."""
+    """Import a module of a release, such as `core.wire`."""
     return importlib.import_module(f"{released_package(release)}.{module}")
 
 
 def add_released(world: World, release: Path, **options: Any) -> SimPeer:
-    """A new peer with the core of that release; it does nothing before `start`. `options`: as `World.add` has them."""
+    """Add a peer with the core of a release. It is idle until `start`. `options` are passed to `World.add`."""
     module = released(release, "core.peer")
 
     class ReleasedCore(module.PeerCore):  # type: ignore[misc,name-defined]
-        """The core of a release, as today's shell calls it."""
+        """Adapts the core of a release to the signatures that the current shell uses."""
 
         def link_up(self, number: int, dial: int | None, now: float, host: str = "", **_: Any) -> Any:
             return super().link_up(number, dial, now, host)
 
     class FirstCore(ReleasedCore):
-        """The core of the first release, with the names by which today's shell calls it."""
+        """Adapts the core of the first release to the method names that the current shell uses."""
 
         def is_outdated(self, now: float) -> Any:
             return self.is_forgotten(now)
@@ -79,13 +79,13 @@ def add_released(world: World, release: Path, **options: Any) -> SimPeer:
 
 
 class _Access(Access):
-    """Who may join, as a release asks it."""
+    """Access rules with the method names that a release calls."""
 
     def may_meet(self, peer: str, host: str) -> bool:
-        """By today's name."""
+        """Forward to the current name."""
         return self.may_connect(peer, host)
 
 
 def _todays(asked: Sequence[Any]) -> actions.Actions:
-    """The same actions, in the words of today."""
+    """Convert the actions of a release to the current classes."""
     return [getattr(actions, type(each).__name__)(**attrs.asdict(each, recurse=False)) for each in asked]

@@ -1,10 +1,9 @@
-"""Keep what a commit takes and writes, so that the tests can hold later versions to it.
+"""Snapshot the API and data formats of a commit, so that later versions can be tested against them.
 
     python -m tests.released.pin COMMIT [--name FOLDER]
 
-A new folder beside this file gets the commit's code, what can be called of it, the data directory and events of a peer
-of it that was killed while it ran, and the database of an archive. The folder is called after the commit's version,
-unless it gets another name.
+A new folder next to this file receives the commit's code, its API surface, the data directory and events of a peer that
+was killed while running, and the database of an archive. By default, the folder is named after the commit's version.
 """
 
 from __future__ import annotations
@@ -29,18 +28,18 @@ from twisted_p2p.store.identity import Ed25519Signer
 
 CODE = ("twisted_p2p", "twisted", "setup.cfg")
 PEER = (*CODE, ":!twisted_p2p/sim", ":!twisted_p2p/testing.py")
-"""What a peer needs."""
+"""The paths that are needed to run a peer."""
 
 
 def export(commit: str, folder: Path, what: Sequence[str]) -> None:
-    """Files of a commit."""
+    """Extract files of a commit into a folder."""
     with tempfile.NamedTemporaryFile(suffix=".tar") as file:
         subprocess.run(["git", "archive", "--output", file.name, commit, *what], cwd=HERE.parents[1], check=True)
         unpack(Path(file.name), folder)
 
 
 def record(code: Path, folder: Path) -> None:
-    """Let peers of that code talk, and kill one: what it leaves goes into `folder`."""
+    """Let two peers of that code exchange messages, kill one, and copy its data and events into `folder`."""
     host = Host(command=("env", f"PYTHONPATH={code}"))
     with tempfile.TemporaryDirectory() as scratch:
         peers = Peers(Path(scratch))
@@ -65,7 +64,7 @@ def record(code: Path, folder: Path) -> None:
 
 
 def record_archive(code: Path, folder: Path) -> None:
-    """Let an archive of that code store what a peer says, and kill it: its database goes into `folder`."""
+    """Let an archive of that code store some messages, kill it, and copy its database into `folder`."""
     host = Host(command=("env", f"PYTHONPATH={code}"))
     with tempfile.TemporaryDirectory() as scratch:
         peers = Peers(Path(scratch))
@@ -88,10 +87,10 @@ def record_archive(code: Path, folder: Path) -> None:
 
 
 def main() -> None:
-    """Write the folder."""
+    """Write the snapshot of a release."""
     parser = argparse.ArgumentParser(prog="python -m tests.released.pin", description=__doc__.partition("\n")[0])
-    parser.add_argument("commit", help="the release, as git knows it")
-    parser.add_argument("--name", help="the folder, for a commit whose version is that of an earlier release")
+    parser.add_argument("commit", help="the git commit or tag of the release")
+    parser.add_argument("--name", help="the folder name, if the commit has the same version as an earlier release")
     words = parser.parse_args()
     commit = words.commit
     with tempfile.TemporaryDirectory() as scratch:
@@ -101,7 +100,7 @@ def main() -> None:
         metadata = configparser.ConfigParser()
         metadata.read(code / "setup.cfg")
         release = HERE / (words.name or metadata["metadata"]["version"])
-        release.mkdir()  # one that is there is what users have, and stays as it is
+        release.mkdir()  # fails if it exists: a published snapshot must never change
         pack(release / "code.tar.xz", peer)
         environment = os.environ | {"PYTHONPATH": str(code)}
         command = [sys.executable, str(HERE / "surface.py")]
@@ -114,7 +113,7 @@ def main() -> None:
         database.mkdir()
         record_archive(code, database)
         pack(release / "archive.tar.xz", database)
-    print(f"The release is kept in {release}.")
+    print(f"The release was saved in {release}.")
 
 
 if __name__ == "__main__":

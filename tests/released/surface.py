@@ -1,6 +1,6 @@
-"""What programs and people can call of this package, as data, and what of it is missing in a later version.
+"""Describes the package's public surface (API, events and options) as data, and finds incompatible changes.
 
-Run as a program, with a release on the path, it prints that release's surface.
+When it is run as a script with a release on the path, it prints the surface of that release.
 """
 
 from __future__ import annotations
@@ -17,14 +17,14 @@ MODULES = ("twisted_p2p", "twisted_p2p.testing", "twisted_p2p.core.config")
 PLAIN = (type(None), bool, int, float, str, bytes)
 
 MADE_BY_US = ("MessageReader", "Dictionary", "AsyncDictionary", "NodeDictionary")
-"""Classes of which the methods of a peer make objects, and nobody else."""
+"""Classes that only the library instantiates, so that their constructors are not public."""
 
 Surface = dict[str, Any]
 REQUIRED = "required"
 
 
 def describe() -> Surface:
-    """All of it: names with their parameters, the events' fields, the command's options."""
+    """Describe the public names with their parameters, the fields of events, and the command-line options."""
     return {"names": describe_names(MODULES), "events": _events(), "options": _options()}
 
 
@@ -39,7 +39,7 @@ def describe_names(modules: Iterable[str]) -> Surface:
 
 
 def _own(module: Any) -> list[str]:
-    """Public names that were not imported from elsewhere."""
+    """Return the public names that a module defines itself."""
     found = [name for name in vars(module) if not name.startswith("_")]
     return [name for name in found if getattr(getattr(module, name), "__module__", "") == module.__name__]
 
@@ -52,7 +52,7 @@ def _describe(thing: Any) -> Surface:
     members = {name: member for name, member in inspect.getmembers(thing) if not name.startswith("_")}
     ours = {name: member for name, member in members.items() if _is_ours(thing, name)}
     return {
-        # Whoever catches an error by the name of its base goes on doing so.
+        # Bases are part of the surface, because callers catch errors by their base classes.
         "bases": [base.__name__ for base in thing.__mro__[1:-1] if not base.__name__.startswith("_")],
         "parameters": _parameters(thing) if thing.__name__ not in MADE_BY_US else [],
         "methods": {name: _parameters(member) for name, member in ours.items() if callable(member)},
@@ -61,10 +61,10 @@ def _describe(thing: Any) -> Surface:
 
 
 def _set_by(thing: type) -> set[str]:
-    """Public attributes that its constructor sets, and not those that it sets of other objects."""
+    """Return the public attributes that a class's constructor assigns on `self`."""
     code = vars(thing).get("__init__")
     steps = [*dis.get_instructions(code)] if inspect.isfunction(code) else []
-    # From Python 3.13 on one step may load two variables.
+    # From Python 3.13 on, one instruction may load two variables.
     loaded = [step.argval[-1] if isinstance(step.argval, tuple) else step.argval for step in steps]
     stored = {step.argval for step, last in zip(steps[1:], loaded, strict=False) if _is_stored(step, last)}
     return {name for name in stored if not name.startswith("_")}
@@ -75,13 +75,13 @@ def _is_stored(step: dis.Instruction, loaded_before: object) -> bool:
 
 
 def _is_ours(thing: type, name: str) -> bool:
-    """Whether it is defined in this package, and not in Twisted or Python."""
+    """Return whether a member is defined in this package, and not inherited from Twisted or Python."""
     owner = next(base for base in thing.__mro__ if name in vars(base))
     return owner.__module__.startswith("twisted_p2p")
 
 
 def _parameters(function: Any) -> list[list[str]]:
-    """Name, kind and default of each. Settings may be tuned: of their defaults it only counts that there is one."""
+    """Return each parameter's name, kind and default. `Config` defaults may be tuned, so only their presence counts."""
     is_settings = getattr(function, "__name__", "") == "Config"
     if isinstance(function, type) and issubclass(function, Exception) and "__init__" not in vars(function):
         return []
@@ -100,7 +100,7 @@ def _parameters(function: Any) -> list[list[str]]:
 
 
 def _events() -> dict[str, list[str]]:
-    """The fields of each event."""
+    """Return the fields of each event."""
     from twisted_p2p.core.actions import Changed, Fork, Gap, Kind
     from twisted_p2p.nodes.backlog import Place
     from twisted_p2p.nodes.events import events_of
@@ -113,7 +113,7 @@ def _events() -> dict[str, list[str]]:
 
 
 def _options() -> list[str]:
-    """Options as getopt has them: short ones with a hyphen; one that takes a value ends with =."""
+    """Return the options in getopt notation. Short options start with "-", and long ones with a value end with "="."""
     from twisted_p2p.run.options import Options
 
     options = Options()
@@ -122,7 +122,7 @@ def _options() -> list[str]:
 
 
 def text(surface: Surface) -> str:
-    """As JSON, a name a line, so that a difference can be read."""
+    """Format a surface as JSON with one name per line, for readable diffs."""
     parts = []
     for part, found in surface.items():
         lines = (
@@ -136,7 +136,7 @@ def text(surface: Surface) -> str:
 
 
 def missing(old: Surface, new: Surface) -> Iterator[str]:
-    """What `new` no longer has or takes of `old`; what it has besides does not matter."""
+    """Yield the incompatible changes from `old` to `new`. Additions are ignored."""
     for name, was in old["names"].items():
         if name not in new["names"]:
             yield f"{name} is gone"
@@ -150,10 +150,10 @@ def missing(old: Surface, new: Surface) -> Iterator[str]:
 
 
 def _missing_of(was: Surface, now: Surface) -> Iterator[str]:
-    """The same for one name."""
+    """Yield the incompatible changes of one name."""
     for kind in ("bases", "attributes"):
         for name in was.get(kind, ()):
-            # A method in place of an attribute is something else.
+            # Replacing an attribute with a method is incompatible too.
             if name not in now.get(kind, ()):
                 yield f" has lost {name} of its {kind}"
     for name, value in was.get("values", {}).items():
@@ -169,7 +169,7 @@ def _missing_of(was: Surface, now: Surface) -> Iterator[str]:
 
 
 def _missing_parameters(was: list[list[str]], now: list[list[str]]) -> Iterator[str]:
-    """What can't be passed any more as it could."""
+    """Yield the parameter changes that would break existing calls."""
     places = {name: (place, kind, default) for place, (name, kind, default) in enumerate(now)}
     for place, (name, kind, default) in enumerate(was):
         if name not in places:
@@ -180,7 +180,7 @@ def _missing_parameters(was: list[list[str]], now: list[list[str]]) -> Iterator[
             yield f" takes {name} as {its_kind}, not as {kind}"
         if kind.startswith("POSITIONAL") and its_place != place:
             yield f" takes {name} in another place"
-        # None may stand for the value that it was, chosen when the call is made.
+        # A default of None may stand for the old default, chosen at call time.
         if default != REQUIRED and its_default not in (default, "None"):
             yield f" has {its_default} for {name}, not {default}, where it is left out"
     for name, kind, default in now:

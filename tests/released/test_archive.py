@@ -1,4 +1,4 @@
-"""Today's archive goes on with the database that an archive of a release left when it was killed."""
+"""The current archive continues with the database that a killed archive of a release left behind."""
 
 from __future__ import annotations
 
@@ -15,10 +15,9 @@ from twisted_p2p.nodes.archive.rows import messages_in
 
 
 class ArchiveTests(SynchronousTestCase):
-    """Three messages of a genesis are in it."""
+    """Each database contains three messages from a genesis."""
 
-    def test_goes_on(self) -> None:
-        """Nothing of it is lost or changed, and what is new is there, too."""
+    def test_released_database_opens_unchanged_and_accepts_new_messages(self) -> None:
         archives = [archive for release in RELEASES if (archive := release / "archive.tar.xz").exists()]
         self.assertTrue(archives)
         for archive in archives:

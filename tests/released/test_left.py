@@ -1,4 +1,4 @@
-"""Today's code goes on from the data directory that a peer of a release left when it was killed."""
+"""The current code resumes from the data directory that a killed peer of a release left behind."""
 
 from __future__ import annotations
 
@@ -20,19 +20,19 @@ from twisted_p2p.run.eventsfile import last_cursor
 Item = Message | Gap
 
 
-class LeftTests(SynchronousTestCase):
-    """It was killed while it ran. Its messages are too old to be kept by now, so time stands where it stood then."""
+class ReleasedDataDirTests(SynchronousTestCase):
+    """The clock is set to the time of the kill, because the messages would otherwise have expired."""
 
     def open(self, release: Path) -> None:
-        """A copy of the directory, and what the peer had told of it."""
+        """Unpack a copy of the data directory, and load the events that the peer had reported."""
         self.folder = unpack(release / "left.tar.xz", Path(self.mktemp()))
         self.events = [json.loads(line) for line in (self.folder / "events").read_text().splitlines()]
         self.net = Net()
         self.net.reactor.rightNow = self.events[-1]["at"] + 1.0
 
     def start(self, is_same_boot: bool) -> Node:
-        """The same peer, in its next life: the machine has been up all the time, or not."""
-        # Whoever opens it otherwise tidies it up.
+        """Restart the peer, with or without a simulated reboot of the machine."""
+        # Open the file as immutable, because a normal connection would checkpoint it.
         database = sqlite3.connect(f"file:{self.folder}/data/messages.sqlite?immutable=1", uri=True)
         [boot] = database.execute("SELECT boot FROM state").fetchone()
         database.close()
@@ -43,20 +43,19 @@ class LeftTests(SynchronousTestCase):
         return node
 
     def stop(self, node: Node) -> None:
-        """It leaves."""
+        """Stop the node, and wait until it has left."""
         left = node.stopService()
         self.net.run(10)
         self.successResultOf(left)
 
     def read(self, node: Node, after: int = 0, own: bool = False) -> list[Item]:
-        """What its log has from a cursor on."""
+        """Return the items in the node's log after a cursor."""
         batch: Any = Deferred.fromCoroutine(node.messages(after=after, own=own).next_batch())
         self.net.run(1)
         found: list[Item] = self.successResultOf(batch)
         return found
 
-    def test_same_peer(self) -> None:
-        """It has its id, each message with its cursor, whom it had banned, and whom it knew."""
+    def test_identity_messages_cursors_bans_and_peers_are_preserved(self) -> None:
         for release in RELEASES:
             self.open(release)
             node = self.start(is_same_boot=True)
@@ -71,8 +70,7 @@ class LeftTests(SynchronousTestCase):
             self.assertIn(told[0]["peer"], node.shell.core.membership.entries)
             self.stop(node)
 
-    def test_goes_on(self) -> None:
-        """What it says next is in the same stream, with a higher cursor; a file of events goes on where it ended."""
+    def test_next_broadcast_continues_stream_and_events_file_cursor(self) -> None:
         for release in RELEASES:
             self.open(release)
             node = self.start(is_same_boot=True)
@@ -88,8 +86,7 @@ class LeftTests(SynchronousTestCase):
             self.assertGreater(new.cursor, before[-1].cursor)
             self.stop(node)
 
-    def test_after_a_power_failure(self) -> None:
-        """If the machine was down meanwhile, its end may be missing: it has all that is left, and a new stream."""
+    def test_after_power_failure_messages_remain_and_new_epoch_starts(self) -> None:
         for release in RELEASES:
             self.open(release)
             node = self.start(is_same_boot=False)

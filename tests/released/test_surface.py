@@ -1,4 +1,4 @@
-"""Programs that were written for a release, and commands that were typed, go on working."""
+"""Programs and command lines that were written for a release keep working."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ from tests.released.surface import Surface, describe, missing
 class SurfaceTests(SynchronousTestCase):
     """Names, parameters, events and options."""
 
-    def test_all_there(self) -> None:
-        """Whatever could be called, passed, read or typed with a release still can, and means the same if left out."""
+    def test_surface_of_every_release_is_still_supported(self) -> None:
+        """Defaults must keep their meaning too."""
         self.assertNotEqual(RELEASES, [])
         now = describe()
         for release in RELEASES:
@@ -32,21 +32,20 @@ NODE = "twisted_p2p.Node"
 
 
 def parameters(surface: Surface) -> list[list[str]]:
-    """Those of Network.join_network: ip, port."""
+    """Return the parameters of Network.join_network: ip and port."""
     found: list[list[str]] = surface["names"]["twisted_p2p.Network"]["methods"]["join_network"]
     return found
 
 
-class MissingTests(SynchronousTestCase):
-    """Each kind of loss is found, and nothing else is taken for one."""
+class IncompatibilityDetectionTests(SynchronousTestCase):
+    """The comparison finds every kind of incompatible change, and nothing else."""
 
     def setUp(self) -> None:
-        """A later version, that is to be changed."""
+        """Copy the current surface, for the test to modify."""
         self.was = describe()
         self.now = copy.deepcopy(self.was)
 
-    def test_losses(self) -> None:
-        """Each of these stops somebody's program."""
+    def test_each_kind_of_incompatible_change_is_reported(self) -> None:
         changes: dict[str, Callable[[Surface], object]] = {
             "twisted_p2p.Node is gone": lambda now: now["names"].pop(NODE),
             "Node.broadcast is gone": lambda now: now["names"][NODE]["methods"].pop("broadcast"),
@@ -69,8 +68,7 @@ class MissingTests(SynchronousTestCase):
             change(now)
             self.assertIn(words, "; ".join(missing(self.was, now)))
 
-    def test_additions(self) -> None:
-        """More names, parameters that may be left out, fields and options stop nobody's."""
+    def test_new_names_optional_parameters_fields_and_options_are_compatible(self) -> None:
         self.now["names"]["twisted_p2p.New"] = {}
         self.now["names"][NODE]["methods"]["new"] = []
         parameters(self.now).append(["more", "POSITIONAL_OR_KEYWORD", "None"])

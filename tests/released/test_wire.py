@@ -1,4 +1,4 @@
-"""Peers of a release and today's understand each other's lines."""
+"""The current wire format is compatible with that of every release."""
 
 from __future__ import annotations
 
@@ -14,11 +14,8 @@ from twisted_p2p.core import wire
 
 
 class WireTests(SynchronousTestCase):
-    """Each frame, there and back."""
-
     @given(frames.frames | frames.bundles)
-    def test_both_ways(self, frame: wire.Frame) -> None:
-        """A peer of the release reads what ours writes, and ours reads what it writes, with the same fields."""
+    def test_every_frame_round_trips_through_each_release(self, frame: wire.Frame) -> None:
         for release in RELEASES:
             old = released(release, "core.wire")
             line = wire.encode(frame)
@@ -33,10 +30,10 @@ class WireTests(SynchronousTestCase):
             self.assertEqual(old.encode(old.decode(wire.encode(ours))), back)
 
     @given(frames.networks, frames.records, frames.claims, frames.bundles, frames.hexadecimal(32))
-    def test_signed_bytes(
+    def test_each_release_signs_the_same_bytes(
         self, network: str, record: wire.Record, claim: wire.Claim, bundle: wire.Broadcast, nonce: str
     ) -> None:
-        """Both sign the same bytes, so that each accepts the other's signatures."""
+        """This lets each version verify the other's signatures."""
         place = (record.ip_addr, record.port)
         signed = {
             "record_bytes": (record.peer, record.incarnation, record.state, *place, record.more),
