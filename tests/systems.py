@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-import os
 import importlib.util
+import os
 import sys
 from collections.abc import Callable
 from pathlib import Path

@@ -3,7 +3,7 @@
 A backup does not know which numbers its original used later, and applications may have stored cursors with them. So a
 log that is a copy continues far ahead. The distance is random, because one backup may be restored several times.
 
-A copy is recognised by the marker: an empty file that each start creates anew, and whose inode number and times are
+A copy is recognised by the marker: an empty file that is recreated at each start, and whose inode number and times are
 stored in the index. No tool that copies files preserves both. A rollback of a file system snapshot does, and is not
 detected. Mistaking a log for a copy, as after `chown`, only costs numbers.
 """
