@@ -1,4 +1,4 @@
-"""What a stranger, or a hostile member, may do to a peer's processor and memory."""
+"""CPU and memory exhaustion attacks by an unauthenticated client or a malicious member."""
 
 from __future__ import annotations
 
@@ -23,22 +23,22 @@ from twisted_p2p.store.identity import Ed25519Signer
 
 EPOCH = int(time.time() * 1000)
 LINES = 50
-"""Connections with a line that does not end, in a round."""
+"""The number of connections per round that send an unterminated line."""
 
 
 def invented(count: int, salt: int) -> list[Position]:
-    """Streams of origins that nobody has ever heard of, each one bundle ahead."""
+    """Return positions in streams of made-up origins, each one bundle ahead."""
     return [(hashlib.sha256(b"%d %d" % (salt, n)).hexdigest(), 1, 2) for n in range(count)]
 
 
 def bundle(attacker: Attacker, signer: Ed25519Signer, seq: int, body: bytes) -> bytes:
-    """The line of a bundle that is signed as it should be, whatever it holds."""
+    """Return the line of a correctly signed bundle with an arbitrary body."""
     sig = signer.sign(wire.bundle_bytes(attacker.network, signer.peer, EPOCH, seq, body))
     return wire.bundle_line(signer.peer, EPOCH, seq, sig, body)
 
 
 def body(text: str) -> bytes:
-    """The messages of a bundle: one, with this text."""
+    """Return a bundle body that contains one message with `text`."""
     group = {"id": "0" * 64, "time": time.time(), "values": [text]}
     return json.dumps([group], separators=(",", ":")).encode()
 
@@ -47,60 +47,60 @@ def body(text: str) -> bytes:
 
 
 def pings(attacker: Attacker) -> None:
-    """Questions that are answered each."""
+    """Flood the victim with pings, each of which requires a pong."""
     attacker.flood(attacker.member(), [wire.encode(wire.Ping(n)) for n in range(20_000 * attacker.size)])
 
 
 def unknown(attacker: Attacker) -> None:
-    """Frames that are ignored."""
+    """Flood the victim with unknown frames, which it ignores."""
     attacker.flood(attacker.member(), [b'{"title":"#NOTHING"}'] * 20_000 * attacker.size)
 
 
 def asks(attacker: Attacker) -> None:
-    """A short question with a long answer."""
+    """Flood the victim with short requests that have long responses."""
     attacker.flood(attacker.member(), [wire.encode(wire.AskNodesToConnect())] * 5_000 * attacker.size)
 
 
 def grafts(attacker: Attacker) -> None:
-    """Asking for 4,000 streams at a time, none of which is there."""
+    """Request 4,000 nonexistent streams per frame."""
     asked = [wire.encode(wire.Graft(invented(4_000, n), n + 1)) for n in range(5)]
     attacker.flood(attacker.member(), asked * attacker.size)
 
 
 def frontiers(attacker: Attacker) -> None:
-    """Promises of bundles that are never sent, one in a frame."""
+    """Announce bundles that are never sent, one per frame."""
     told = [wire.encode(wire.Frontier([position])) for position in invented(5_000 * attacker.size, 0)]
     attacker.flood(attacker.member(), told)
 
 
 def copies(attacker: Attacker) -> None:
-    """A bundle that is known, over and over."""
+    """Send the same bundle repeatedly."""
     raw = attacker.member()
     line = bundle(attacker, raw.signer, 1, body("again"))
     attacker.flood(raw, [line] * 10_000 * attacker.size)
 
 
 def origins(attacker: Attacker) -> None:
-    """Bundles by ever more invented origins."""
+    """Send bundles from a growing number of made-up origins."""
     lines = [bundle(attacker, Ed25519Signer(), 1, body("one of many")) for _ in range(500 * attacker.size)]
     attacker.flood(attacker.member(), lines)
 
 
 def tiny(attacker: Attacker) -> None:
-    """As many bundles as can be."""
+    """Send as many minimal bundles as possible."""
     raw = attacker.member()
     attacker.flood(raw, [bundle(attacker, raw.signer, seq, body("")) for seq in range(1, 1_000 * attacker.size + 1)])
 
 
 def huge(attacker: Attacker) -> None:
-    """Messages as large as can be."""
+    """Send messages of the maximum size."""
     raw = attacker.member()
     text = "x" * (LAN.message_max - len(body("")))
     attacker.flood(raw, [bundle(attacker, raw.signer, seq, body(text)) for seq in range(1, 5 * attacker.size + 1)])
 
 
 def forged(attacker: Attacker) -> None:
-    """Bundles with a signature that is not their origin's, each on a link of its own."""
+    """Send bundles with invalid signatures, each on a new link."""
     for _ in range(50 * attacker.size):
         raw = attacker.member()
         attacker.flood(raw, [bundle(attacker, raw.signer, 1, body("true")).replace(b"true", b"forged")])
@@ -112,24 +112,24 @@ def forged(attacker: Attacker) -> None:
 
 DEEP = 10_000
 BOMBS = {
-    "10,000 lists in one another": b"[" * DEEP + b"]" * DEEP,
-    "10,000 objects in one another": b'{"a":' * DEEP + b"1" + b"}" * DEEP,
-    "half a million lists in one another": b"[" * 500_000 + b"]" * 500_000,
+    "10,000 nested lists": b"[" * DEEP + b"]" * DEEP,
+    "10,000 nested objects": b'{"a":' * DEEP + b"1" + b"}" * DEEP,
+    "half a million nested lists": b"[" * 500_000 + b"]" * 500_000,
     "a number of 400 digits": b"1" + b"0" * 400,
     "a number of a million digits": b"9" * 1_000_000,
     "a number with a huge exponent": b"1e999999999",
     "a string of 1 MB": b'"%b"' % (b"x" * 1_000_000),
     "invalid UTF-8": b'"\xff\xfe\xc0\x80"',
-    "half a surrogate": b'"\\ud800"',
-    "a name a hundred thousand times": b"{%b}" % b",".join([b'"a":1'] * 100_000),
+    "a lone surrogate": b'"\\ud800"',
+    "a key repeated a hundred thousand times": b"{%b}" % b",".join([b'"a":1'] * 100_000),
     "a hundred thousand empty lists": b"[%b]" % b",".join([b"[]"] * 100_000),
-    "half a million messages, one of which can't be read": b"1e400,%b" % b",".join([b"1"] * 500_000),
+    "half a million messages, one of which cannot be decoded": b"1e400,%b" % b",".join([b"1"] * 500_000),
     "a hundred thousand empty objects": b"[%b]" % b",".join([b"{}"] * 100_000),
 }
 
 
 def bomb_lines(attacker: Attacker, signer: Ed25519Signer) -> list[bytes]:
-    """Each bomb as a field of a frame, as one that is ignored, in an unknown frame, and in signed bundles."""
+    """Return lines with each bomb in a known field, an unknown field, an unknown frame and signed bundles."""
     lines, seq = [], 0
     for bomb in BOMBS.values():
         message = b'[{"id":"%b","time":1,"values":[%b]}]' % (b"0" * 64, bomb)
@@ -148,7 +148,7 @@ def bomb_lines(attacker: Attacker, signer: Ed25519Signer) -> list[bytes]:
 
 
 def bombs(attacker: Attacker) -> None:
-    """What is small on the wire, and might be large or slow in memory."""
+    """Send JSON that is small on the wire but may be large or slow to decode."""
     signer = Ed25519Signer()
     for line in bomb_lines(attacker, signer):
         attacker.flood(attacker.member(), [line])
@@ -156,7 +156,7 @@ def bombs(attacker: Attacker) -> None:
 
 
 def urgent(attacker: Attacker) -> None:
-    """Ever more members who say that they have no neighbour, so that others give way."""
+    """Connect many members that claim to have no neighbour, so that the victim evicts existing neighbours."""
     for _ in range(20 * attacker.size):
         attacker.member()
         attacker.units += 1
@@ -164,16 +164,16 @@ def urgent(attacker: Attacker) -> None:
 
 
 def soup(attacker: Attacker) -> None:
-    """Lines of 1 MB that are ignored, of as many values as fit."""
+    """Send unknown frames of 1 MB that contain as many values as fit."""
     line = b'{"title":"#NOTHING","n":[%b]}' % b",".join([b"{}"] * 340_000)
     attacker.flood(attacker.member(), [line] * 3 * attacker.size)
 
 
-# --- readers that do not read
+# --- slow readers
 
 
 def takes_nothing(attacker: Attacker) -> None:
-    """A member that asks for much and reads none of it, until it is hung up on."""
+    """Send many requests and read no responses, until the victim disconnects."""
     raw = attacker.member()
     asked = wire.encode(wire.AskNodesToConnect()) + b"\n"
     while not attacker.is_late and attacker.pour(raw, asked * 2_000, reads=False):
@@ -181,20 +181,20 @@ def takes_nothing(attacker: Attacker) -> None:
 
 
 def push(attacker: Attacker) -> None:
-    """Have 5 MB broadcast through the victim, by another member."""
+    """Broadcast 5 MB through the victim from another member."""
     other = attacker.member()
     text = "x" * (LAN.message_max - len(body("")))
     attacker.flood(other, [bundle(attacker, other.signer, seq, body(text)) for seq in range(1, 20 * attacker.size + 1)])
 
 
 def takes_no_bundles(attacker: Attacker) -> None:
-    """A member that reads nothing of all that is pushed to it."""
+    """Read none of the bundles that the victim pushes."""
     attacker.member()
     push(attacker)
 
 
 def takes_a_byte(attacker: Attacker) -> None:
-    """A member that reads a byte a second of what is pushed to it, and talks, until it is hung up on."""
+    """Read one byte per second of the pushed bundles and send keepalives, until the victim disconnects."""
     raw = attacker.member()
     push(attacker)
     with contextlib.suppress(OSError):
@@ -205,11 +205,11 @@ def takes_a_byte(attacker: Attacker) -> None:
             raw.socket.sendall(b"\n")
 
 
-# --- lines that do not end
+# --- unterminated lines
 
 
 def strangers_lines(attacker: Attacker) -> None:
-    """Strangers who send a line almost as long as a line may be, without its end, before they introduce themselves."""
+    """Send unterminated lines of almost the maximum length before the handshake."""
     for _ in range(LINES * attacker.size):
         raw = attacker.connect(is_new=False)
         if attacker.pour(raw, b"x" * (LAN.line_max - 1)):
@@ -218,7 +218,7 @@ def strangers_lines(attacker: Attacker) -> None:
 
 
 def members_lines(attacker: Attacker) -> None:
-    """The same by those who have introduced themselves."""
+    """Send unterminated lines of almost the maximum length after the handshake."""
     for _ in range(LINES):
         raw = attacker.connect()
         raw.shake_hands()
@@ -228,7 +228,7 @@ def members_lines(attacker: Attacker) -> None:
 
 
 def drops(attacker: Attacker) -> None:
-    """A hundred who have introduced themselves send a line a byte at a time, and never end it."""
+    """Trickle an unterminated line, byte by byte, on each of 100 authenticated connections."""
     raws = []
     for _ in range(100):
         raws.append(attacker.connect(is_new=False))
@@ -243,7 +243,7 @@ def drops(attacker: Attacker) -> None:
 
 
 def bytes_alone(attacker: Attacker) -> None:
-    """A line in writes of a byte: encrypted each is a record of its own."""
+    """Send a line in one-byte writes, each of which becomes a separate TLS record."""
     raw = attacker.member()
     raw.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 0)
     with contextlib.suppress(OSError):
@@ -258,11 +258,11 @@ def bytes_alone(attacker: Attacker) -> None:
         raw.socket.sendall(b"\n")
 
 
-# --- links for pieces of files
+# --- file transfer links
 
 
 def piece_link(attacker: Attacker) -> RawPeer:
-    """A link on which the victim gives pieces, made by a new member."""
+    """Open a file transfer link to the victim as a new member."""
     raw = attacker.connect()
     raw.shake_hands()
     raw.send(Pieces())
@@ -271,7 +271,7 @@ def piece_link(attacker: Attacker) -> RawPeer:
 
 
 def piece_lines(attacker: Attacker) -> None:
-    """Half a million empty lines on each such link."""
+    """Send half a million empty lines on each file transfer link."""
     for _ in range(20 * attacker.size):
         raw = piece_link(attacker)
         if attacker.pour(raw, b"\n" * 2**19):
@@ -281,7 +281,7 @@ def piece_lines(attacker: Attacker) -> None:
 
 
 def piece_questions(attacker: Attacker) -> None:
-    """Thousands of questions at once for a file that nobody has."""
+    """Send thousands of requests at once for pieces of a nonexistent file."""
     question = b'{"title":"#PIECE","file":"%b","part":0}\n' % (b"0" * 64)
     for _ in range(20 * attacker.size):
         raw = piece_link(attacker)
@@ -295,7 +295,7 @@ def piece_questions(attacker: Attacker) -> None:
 
 
 def connects(attacker: Attacker) -> None:
-    """Connections that are closed at once, every other one by a reset."""
+    """Open connections and close them at once, every second one with a TCP reset."""
     for n in range(500 * attacker.size):
         client = socket.create_connection(("127.0.0.1", attacker.port), 30)
         if n % 2:
@@ -305,7 +305,7 @@ def connects(attacker: Attacker) -> None:
 
 
 def handshakes(attacker: Attacker) -> None:
-    """Handshakes of TLS, after each of which the connection is closed."""
+    """Complete TLS handshakes, and close the connection after each."""
     context = tls_context(Ed25519Signer())
     for n in range(200 * attacker.size):
         with contextlib.suppress(OSError):
@@ -318,7 +318,7 @@ def handshakes(attacker: Attacker) -> None:
 
 
 def client_hello() -> bytes:
-    """The first flight of a dialler that then says nothing more."""
+    """Return a TLS ClientHello."""
     incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
     client = tls_context(Ed25519Signer()).wrap_bio(incoming, outgoing)
     with contextlib.suppress(ssl.SSLWantReadError):
@@ -327,7 +327,7 @@ def client_hello() -> bytes:
 
 
 def half_open(attacker: Attacker) -> None:
-    """500 who begin a handshake and do not go on: in the middle of TLS, or before they introduce themselves."""
+    """Stall 500 handshakes, either during TLS or in the middle of the HELLO frame."""
     hello, context, clients = client_hello(), tls_context(Ed25519Signer()), []
     for n in range(500):
         client = socket.create_connection(("127.0.0.1", attacker.port), 30)
@@ -350,7 +350,7 @@ def half_open(attacker: Attacker) -> None:
 
 
 def key_updates(attacker: Attacker) -> None:
-    """Requests for new keys of TLS (RFC 8446, 4.6.3), each of which asks for one in return; no line ever comes."""
+    """Send TLS KeyUpdate messages (RFC 8446, 4.6.3) that each request one in return, and never send a line."""
     name = ctypes.util.find_library("ssl")
     assert name is not None
     library = ctypes.CDLL(name)
@@ -377,7 +377,7 @@ def key_updates(attacker: Attacker) -> None:
         attacker.sent += 27
     plain.settimeout(60)
     with contextlib.suppress(ConnectionError):
-        with contextlib.suppress(OSError):  # it was hung up on, since it has not introduced itself
+        with contextlib.suppress(OSError):  # the victim may have disconnected, because no HELLO was sent
             plain.shutdown(socket.SHUT_WR)
         while plain.recv(65_536):
             pass

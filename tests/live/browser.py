@@ -1,4 +1,4 @@
-"""A real Chromium without a window, spoken to by its DevTools protocol through a pipe."""
+"""Drives a headless Chromium with the DevTools protocol over a pipe."""
 
 from __future__ import annotations
 
@@ -17,21 +17,21 @@ from typing import Any
 from tests.live.processes import TIMEOUT
 
 PROGRAM = shutil.which("chromium") or shutil.which("chromium-browser") or shutil.which("google-chrome")
-"""None where there is no such browser."""
+"""The path of Chromium, or None if it is not installed."""
 
 
 class Browser:
-    """One browser with a profile of its own, for as long as the context lasts."""
+    """A context manager that runs a browser with its own profile."""
 
     def __init__(self, folder: Path, *more: str) -> None:
-        """`more`: options of Chromium."""
+        """Start Chromium, with `more` as additional command-line options."""
         assert PROGRAM is not None
         theirs_in, self._out = os.pipe()
         self._in, theirs_out = os.pipe()
         options = ["--headless=new", "--no-sandbox", "--disable-gpu", "--remote-debugging-pipe", "--no-first-run"]
 
         def join_pipe() -> None:
-            """It reads from 3 and writes to 4; our ends may have these numbers, so they are moved up first."""
+            """Move the pipes to descriptors 3 and 4, via higher ones because either end may already be 3 or 4."""
             ends = [fcntl.fcntl(end, fcntl.F_DUPFD, 10) for end in (theirs_in, theirs_out)]
             for end, number in zip(ends, (3, 4), strict=True):
                 os.dup2(end, number)
@@ -67,7 +67,7 @@ class Browser:
         os.close(self._out)
 
     def call(self, method: str, session: str = "", **params: Any) -> Any:
-        """What a method of the protocol returns; events that come before that are kept."""
+        """Call a DevTools method and return its result. Events that arrive first are appended to `events`."""
         self._number += 1
         message = {"id": self._number, "method": method, "params": params} | ({"sessionId": session} if session else {})
         os.write(self._out, json.dumps(message).encode() + b"\0")
@@ -80,16 +80,16 @@ class Browser:
 
     def _read(self) -> dict[str, Any]:
         while b"\0" not in self._rest:
-            assert select.select([self._in], [], [], TIMEOUT)[0], "the browser does not answer"
+            assert select.select([self._in], [], [], TIMEOUT)[0], "the browser does not respond"
             data = os.read(self._in, 1 << 20)
-            assert data, "the browser has ended"
+            assert data, "the browser has exited"
             self._rest += data
         line, _, self._rest = self._rest.partition(b"\0")
         message: dict[str, Any] = json.loads(line)
         return message
 
     def open(self, address: str, width: int = 1440, height: int = 900, dark: bool = False) -> Page:
-        """A tab of that size."""
+        """Open `address` in a new tab of the given size."""
         target = self.call("Target.createTarget", url="about:blank")["targetId"]
         session = self.call("Target.attachToTarget", targetId=target, flatten=True)["sessionId"]
         page = Page(self, session)
@@ -108,37 +108,37 @@ class Browser:
 
 
 class Page:
-    """One tab."""
+    """A browser tab."""
 
     def __init__(self, browser: Browser, session: str) -> None:
         self._browser, self._session = browser, session
 
     def call(self, method: str, **params: Any) -> Any:
-        """As `Browser.call`, in this tab."""
+        """Call a DevTools method in this tab."""
         return self._browser.call(method, self._session, **params)
 
     def run(self, script: str) -> Any:
-        """The value of an expression, which may be a promise."""
+        """Evaluate a JavaScript expression and return its value, awaiting it if it is a promise."""
         result = self.call("Runtime.evaluate", expression=script, awaitPromise=True, returnByValue=True)
         assert "exceptionDetails" not in result, result["exceptionDetails"]
         return result["result"].get("value")
 
     def wait(self, script: str, timeout: float = TIMEOUT) -> Any:
-        """The value of an expression, as soon as that is true."""
+        """Wait until a JavaScript expression is truthy, and return its value."""
         end = time.monotonic() + timeout
         while not (value := self.run(script)):
-            assert time.monotonic() < end, f"not within {timeout:g} s: {script}\n{self.complaints}\n{self.text}"
+            assert time.monotonic() < end, f"timed out after {timeout:g} s: {script}\n{self.complaints}\n{self.text}"
             time.sleep(0.05)
         return value
 
     @property
     def text(self) -> str:
-        """All that can be read on it."""
+        """The visible text of the page."""
         return str(self.run("document.body.innerText"))
 
     @property
     def complaints(self) -> list[str]:
-        """What the browser has logged as errors, and scripts have not caught."""
+        """The errors that the browser has logged, and the uncaught script exceptions."""
         told = []
         for event in self._browser.events:
             if event.get("sessionId") != self._session:
@@ -152,7 +152,7 @@ class Page:
         return told
 
     def type(self, text: str) -> None:
-        """Type into what has the focus, and press Enter."""
+        """Type into the focused element, and press Enter."""
         self.call("Input.insertText", text=text)
         for kind in ("keyDown", "keyUp"):
             self.call(
@@ -160,5 +160,5 @@ class Page:
             )
 
     def picture(self, path: Path) -> None:
-        """Save what it looks like, as a PNG."""
+        """Save a screenshot as a PNG file."""
         path.write_bytes(base64.b64decode(self.call("Page.captureScreenshot", format="png")["data"]))

@@ -1,4 +1,4 @@
-"""Fixtures of the tests with processes, and the sizes in which they are played."""
+"""Fixtures and network sizes for the live tests."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ from tests.live.processes import Peers
 
 @attrs.frozen
 class Size:
-    """How large a network is, and how long its faults take.
+    """The size of a test network and the duration of its faults.
 
     Attributes:
-        peers: on this machine.
-        hosts: with a peer each, where there is a network between them.
-        pause: seconds for which a peer is stopped, or the network is cut.
+        peers: The number of peers on loopback.
+        hosts: The number of hosts, with one peer each, in tests that use network namespaces.
+        pause: Seconds for which a peer is suspended or the network is partitioned.
     """
 
     peers: int
@@ -30,14 +30,17 @@ class Size:
 
 
 SMALL = Size(peers=10, hosts=6, pause=10.0)
-"""The pause is long enough for the links of whoever is stopped or cut off to end."""
+"""The pause is long enough for the links of a suspended or partitioned peer to time out."""
 FULL = Size(peers=50, hosts=20, pause=60.0)
-"""The pause is long enough for whoever is stopped or cut off to be declared failed."""
+"""The pause is long enough for a suspended or partitioned peer to be declared failed."""
 
 
 def pytest_configure() -> None:
-    """Shells have what they start in the background ignore Ctrl-C and SIGQUIT, and so would the peers, which are ended
-    by them. `nohup` does the same with SIGHUP; here it still has no effect, but what we start no longer ignores it."""
+    """Isolate this worker's network, and stop child processes from inheriting ignored signals.
+
+    Shells start background jobs with SIGINT and SIGQUIT ignored, and `nohup` ignores SIGHUP. The tests stop peers with
+    these signals. Under `nohup`, SIGHUP still has no effect on pytest itself.
+    """
     loopback.isolate()
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -49,19 +52,19 @@ def pytest_configure() -> None:
 
 @pytest.fixture
 def size(request: pytest.FixtureRequest) -> Size:
-    """The full size with --full."""
+    """Return the network size: `FULL` with --full, otherwise `SMALL`."""
     return FULL if request.config.getoption("full") else SMALL
 
 
 @pytest.fixture
 def forks(request: pytest.FixtureRequest) -> bool:
-    """Whether peers are forks, which starts them fast: all but those of tests with the mark `real_start`."""
+    """Return whether peers start from the fork server, which is faster. The mark `real_start` disables this."""
     return request.node.get_closest_marker("real_start") is None
 
 
 @pytest.fixture
 def peers(tmp_path: Path, forks: bool) -> Iterator[Peers]:
-    """Starts programs, and ends whatever is left of them."""
+    """Provide a process launcher, and kill its remaining processes after the test."""
     running = Peers(tmp_path, forks)
     yield running
     running.destroy()
@@ -69,7 +72,7 @@ def peers(tmp_path: Path, forks: bool) -> Iterator[Peers]:
 
 @pytest.fixture
 def network(tmp_path: Path, forks: bool) -> Iterator[LiveNetwork]:
-    """A network of twistd peers, of which none has been started yet."""
+    """Provide an empty network of twistd peers."""
     network = LiveNetwork(tmp_path, forks)
     yield network
     network.destroy()

@@ -1,4 +1,4 @@
-"""Peers that are killed and started again on their data directories, and what their logs and events must then show."""
+"""Helpers that kill and restart peers with data directories, and check their logs and events."""
 
 from __future__ import annotations
 
@@ -22,16 +22,16 @@ from twisted_p2p.store.log.segments import Segments
 from twisted_p2p.store.log.unindexed import placed
 
 Log = dict[tuple[str, int, int], bytes]
-"""Lines by origin, epoch and seq."""
+"""Bundle lines by origin, epoch and sequence number."""
 
 
 class Member:
-    """A peer with a data directory, through all its lives: twistd, which is typed into, or a program of tests.
+    """A peer with a data directory, across restarts: either twistd or the publisher program.
 
     Args:
-        join: the port of whom it joins; 0: it is the genesis.
-        rate: messages a second.
-        is_program: it is tests/live/publisher.py, which notes what was accepted.
+        join: The port of the peer to join through; 0 for the genesis.
+        rate: Messages per second.
+        is_program: Run tests/live/publisher.py, which records the broadcasts that were accepted.
     """
 
     def __init__(
@@ -47,10 +47,10 @@ class Member:
         self._publishing: Publishing | None = None
         self._had = 0
 
-    # --- its lives
+    # --- lifecycle
 
     def start(self) -> None:
-        """Start it, for the first time or again. In the first life it says nothing before `begin_talk`."""
+        """Start or restart the peer. On its first run, it publishes nothing until `start_publishing` is called."""
         is_first = not self._events_path.exists()
         self._had = len(self.find("ready"))
         join = f"127.0.0.1:{self._join}" if self._join else ""
@@ -66,7 +66,7 @@ class Member:
             self.begin_talk()
 
     def begin_talk(self) -> None:
-        """Talk, in its first life."""
+        """Start publishing. The caller needs to do this only on the peer's first run."""
         if self._is_program:
             self.process.send_signal(signal.SIGUSR2)
         elif self._rate:
@@ -75,66 +75,66 @@ class Member:
             self._publishing.start()
 
     def wait_ready(self, timeout: float = 60.0) -> None:
-        """Wait until this life has joined."""
+        """Wait until the current process has joined the network."""
         self.process.wait_for(lambda: len(self.find("ready")) > self._had, "ready", timeout)
 
     def kill(self) -> None:
-        """kill -9."""
+        """Send SIGKILL."""
         self.process.send_signal(signal.SIGKILL)
 
     def buried(self) -> Log:
-        """What is in its log after it was killed."""
+        """Wait for the killed process to exit, and return the contents of its log."""
         self.process.wait_end()
         self.end_talk()
         with tempfile.TemporaryDirectory() as folder:
-            # Whoever opens a log writes to it.
+            # Read a copy, because opening a log modifies it.
             if not self.data_dir.exists():
                 return {}
-            # The socket of a peer that was killed is still there, and can't be copied.
+            # A killed peer leaves its control socket behind, which cannot be copied.
             ignore = shutil.ignore_patterns("control")
             return log_in(Path(shutil.copytree(self.data_dir, Path(folder, "data"), ignore=ignore)))
 
     def say_no_more(self) -> None:
-        """End what it says, while it is up."""
+        """Stop publishing, and leave the peer running."""
         self.end_talk()
         if self._is_program:
             self.process.send_signal(signal.SIGUSR1)
 
     def end_talk(self) -> None:
-        """Type no more."""
+        """Stop writing lines to the peer's standard input."""
         if self._publishing is not None:
             self._publishing.end()
             self._publishing = None
 
     def stop(self) -> None:
-        """Let it leave."""
+        """Stop the peer gracefully."""
         self.process.stop(signal.SIGINT)
 
-    # --- what it shows
+    # --- inspection
 
     @property
     def peer(self) -> str:
-        """Its id, once it has been ready."""
+        """The peer id. Available once the peer has been ready."""
         return str(self.find("ready")[0]["peer"])
 
     @property
     def log(self) -> Log:
-        """What is in its log."""
+        """The contents of the peer's message log."""
         return log_in(self.data_dir)
 
     def find(self, kind: str) -> list[Event]:
-        """Its events of this kind, of all its lives."""
+        """Return the events of one kind, from all runs."""
         return [event for event in self.events() if event["event"] == kind]
 
     def events(self) -> list[Event]:
-        """Its whole lines of events."""
+        """Return all events whose lines are complete."""
         if not self._events_path.exists():
             return []
         lines = self._events_path.read_bytes().split(b"\n")[:-1]
         return [json.loads(line) for line in lines]
 
     def said(self, word: str) -> list[int]:
-        """The numbers of which the program has noted this word."""
+        """Return the numbers that the publisher program has recorded with the status `word`."""
         if not self._said_path.exists():
             return []
         lines = (line.split() for line in self._said_path.read_text(encoding="ascii").splitlines())
@@ -142,7 +142,7 @@ class Member:
 
 
 def log_in(data_dir: Path) -> Log:
-    """What the log in a data directory has, also while its peer runs."""
+    """Return the contents of the log in a data directory. The peer may be running."""
     path = data_dir / "messages.sqlite"
     if not path.exists():
         return {}
@@ -153,7 +153,7 @@ def log_in(data_dir: Path) -> Log:
         turn, taken = database.execute("SELECT turn, taken FROM state").fetchone()
         wanted = "SELECT stream, seq, place, length FROM entries WHERE place IS NOT NULL"
         places = {(stream, seq): (place, length) for stream, seq, place, length in database.execute(wanted)}
-        # What the index has not taken over yet.
+        # Add the turns that are not indexed yet.
         for record, begin in files.turns(taken):
             if record is not None and record.turn.number > turn:
                 names |= {id: (origin, epoch) for origin, epoch, id, *_ in record.turn.streams}
@@ -165,7 +165,7 @@ def log_in(data_dir: Path) -> Log:
 
 
 def messages_in(log: Log) -> dict[Stream, list[Message]]:
-    """The messages of each stream, in order."""
+    """Return the messages of each stream, in order."""
     found: dict[Stream, list[Message]] = {}
     for (origin, epoch, seq), line in sorted(log.items()):
         bundle = Bundle(origin, epoch, seq, read_bundle(line).messages, 0, False)
@@ -174,7 +174,7 @@ def messages_in(log: Log) -> dict[Stream, list[Message]]:
 
 
 def wait_equal(members: Sequence[Member], timeout: float = 60.0) -> Log:
-    """Wait until all logs are the same, and return it."""
+    """Wait until all members have the same log, and return it."""
 
     def equal() -> bool:
         first, *others = (member.log for member in members)
@@ -186,13 +186,16 @@ def wait_equal(members: Sequence[Member], timeout: float = 60.0) -> Log:
         logs = {member.name: member.log for member in members}
         every = set().union(*logs.values())
         lack = {name: sorted(every - log.keys())[:5] for name, log in logs.items()}
-        raise AssertionError(f"{error}; lacking: {lack}") from None
+        raise AssertionError(f"{error}; missing: {lack}") from None
     return members[0].log
 
 
 def faults_of_events(members: Iterable[Member], log: Log) -> list[str]:
-    """What is wrong with what the applications were told, where all logs are `log`: each is to have heard each message
-    of the others once, in the order of its stream, and of no gap."""
+    """Return the delivery violations in the members' events, given that all their logs equal `log`.
+
+    Each application must have received every message of the other peers exactly once and in stream order, with no gap
+    or fork.
+    """
     streams, found = messages_in(log), list[str]()
     for member in members:
         told: dict[Stream, list[str]] = {}
@@ -202,15 +205,17 @@ def faults_of_events(members: Iterable[Member], log: Log) -> list[str]:
             wanted = [message.id for message in messages] if stream[0] != member.peer else []
             if told.get(stream, []) != wanted:
                 heard = told.get(stream, [])
-                found.append(f"{member.name} was told {len(heard)} ({len(set(heard))}) of {len(wanted)} of {stream}")
-        found += [f"{member.name} was told of {event}" for kind in ("gap", "fork") for event in member.find(kind)]
+                found.append(
+                    f"{member.name} received {len(heard)} ({len(set(heard))} distinct) of {len(wanted)} from {stream}"
+                )
+        found += [f"{member.name} reported {event}" for kind in ("gap", "fork") for event in member.find(kind)]
         if told.keys() - streams.keys():
-            found.append(f"{member.name} was told of streams that are in no log")
+            found.append(f"{member.name} received messages from streams that are in no log")
     return found
 
 
 def begin(*members: Member) -> None:
-    """Start them, one after the other; when all have joined, let them talk."""
+    """Start the members in order. Once all have joined, let them publish."""
     for member in members:
         member.start()
         member.wait_ready()

@@ -1,14 +1,14 @@
-"""A small internet on one machine: public hosts, and homes whose router lets nobody in.
+"""Emulates a small Internet on one machine: public hosts, and private networks behind NAT routers.
 
-Each host is a network namespace, and so is each router, which translates addresses by nftables. Public hosts are at
-198.51.100.1, .2, …, the router of the first home at 198.51.100.101, and in every home the machines are at 192.168.7.2,
-.3, …. That needs root, iproute2 and nftables.
+Each host and each router is a network namespace. The routers use nftables for NAT, and drop incoming connections.
+Public hosts are at 198.51.100.1, .2, …, the first router is at 198.51.100.101, and the machines in every private
+network are at 192.168.7.2, .3, …. Requires root, iproute2 and nftables.
 
-    with Homes(public=1, machines=[1, 1, 3]) as lab:
+    with NatLab(public=1, machines=[1, 1, 3]) as lab:
         peers.peer("--genesis", host=lab.public[0])
-        peers.peer("--join", f"{lab.public[0].address}:5050", host=lab.homes[0][0])
+        peers.peer("--join", f"{lab.public[0].address}:5050", host=lab.lans[0][0])
         lab.cut(2)
-        lab.mend(2)
+        lab.reconnect(2)
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ table ip p2p {
 
 
 def available() -> str:
-    """Why such a lab can't be made here; "" where it can."""
+    """Return the reason why a NAT lab cannot be created here, or "" if it can."""
     try:
         with Homes(public=0, machines=[1]):
             return ""
@@ -48,25 +48,26 @@ def available() -> str:
 
 
 class Homes:
-    """The hosts; to be used in a `with`.
+    """A context manager that creates the hosts and routers.
 
     Args:
-        public: how many hosts anybody can reach.
-        machines: how many there are in each home.
+        public: The number of publicly reachable hosts.
+        machines: The number of machines in each private network.
+
     Raises:
-        NoLab: on entering it: not permitted here, or something that it needs is missing.
+        NoLab: On entry, if a permission or a required program is missing.
     """
 
     def __init__(self, public: int, machines: Sequence[int]) -> None:
         self._prefix = f"{PREFIX}{os.getpid()}-"
         self._made: list[str] = []
         self.public = [self._host(f"p{n}", f"{_NETWORK}.{n}") for n in range(1, public + 1)]
-        """Peers there are told to listen at the host's address."""
+        """The public hosts. Peers there get the host's address as --interface."""
         self.homes = [
             [Host(f"{_HOME}.{n + 2}", self._command(f"h{home}-{n}")) for n in range(count)]
             for home, count in enumerate(machines)
         ]
-        """By home the machines in it, where peers are told nothing."""
+        """The machines of each private network. Peers there get no extra options."""
 
     def _command(self, name: str) -> tuple[str, ...]:
         return "ip", "netns", "exec", self._prefix + name
@@ -78,7 +79,7 @@ class Homes:
         if os.geteuid() != 0:
             raise NoLab("network namespaces need root")
         if shutil.which("nft") is None:
-            raise NoLab("there is no nft: it is in the package nftables")
+            raise NoLab("nft is not installed (apt-get install nftables)")
         remove_leftovers(PREFIX)
         atexit.register(self._remove)
         try:
@@ -89,48 +90,48 @@ class Homes:
                 self._build(number, [host.address for host in home])
         except (OSError, subprocess.CalledProcessError) as error:
             self._remove()
-            raise NoLab(f"such a network is not permitted here: {words(error)}") from error
+            raise NoLab(f"cannot create the NAT network here: {words(error)}") from error
         return self
 
     def __exit__(self, *_: object) -> None:
-        """Kill what still runs on the hosts, and remove them."""
+        """Kill the processes that still run on the hosts, and remove the namespaces."""
         self._remove()
 
     # --- routers
 
     inner = f"{_HOME}.1"
-    """The address of every router at home."""
+    """The LAN address of every router."""
 
     @staticmethod
     def router(home: int) -> str:
-        """The public address of a home."""
+        """Return the public address of a private network's router."""
         return f"{_NETWORK}.{101 + home}"
 
     def on_router(self, home: int) -> tuple[str, ...]:
-        """What runs a program on the router of a home."""
+        """Return the command prefix that runs a program on a private network's router."""
         return self._command(f"r{home}")
 
     def forward(self, home: int, machine: int = 0, port: int = PORT) -> None:
-        """Open a port of a router for a machine."""
+        """Forward a router's port to a machine."""
         to = f"{self.homes[home][machine].address}:{port}"
         rule = f'iifname "eth0" tcp dport {port} dnat to {to}'
         ip(*self.on_router(home)[1:], "nft", "add", "rule", "ip", "p2p", "coming", *rule.split())
 
     def draw_ports(self, home: int) -> None:
-        """Have a router let each connection out from a port that it draws by chance."""
+        """Make a router a symmetric NAT, which picks a random source port for each connection."""
         nft = self.on_router(home)[1:]
         ip(*nft, "nft", "add chain ip p2p first { type nat hook postrouting priority 99; }")
         ip(*nft, "nft", "add", "rule", "ip", "p2p", "first", "oifname", "eth0", "masquerade", "random")
 
     def cut(self, home: int) -> None:
-        """Draw the cable between a router and the Internet."""
+        """Disconnect a router from the Internet."""
         ip("-n", f"{self._prefix}r{home}", "link", "set", "eth0", "down")
 
     def mend(self, home: int) -> None:
-        """Put it back."""
+        """Reconnect a router to the Internet."""
         ip("-n", f"{self._prefix}r{home}", "link", "set", "eth0", "up")
 
-    # --- making them
+    # --- set-up
 
     def _space(self, name: str) -> str:
         space = self._prefix + name
@@ -140,27 +141,27 @@ class Homes:
         return space
 
     def _bridge(self, name: str) -> None:
-        """A switch, in a namespace of its own."""
+        """Create a switch in its own namespace."""
         space = self._space(name)
         ip("-n", space, "link", "add", "br0", "type", "bridge", "stp_state", "0", "forward_delay", "0")
         ip("-n", space, "link", "set", "br0", "up")
 
     def _plug(self, name: str, address: str, bridge: str) -> str:
-        """A host, or a router, on the public network."""
+        """Create a host or router on the public network, and return its namespace."""
         space = self._space(name)
         self._wire(space, "eth0", address, self._prefix + bridge, f"to-{name}")
         ip("-n", self._prefix + bridge, "link", "set", f"to-{name}", "master", "br0")
         return space
 
     def _wire(self, space: str, device: str, address: str, other: str, name: str) -> None:
-        """A cable from a namespace, which has this address, to another one, where it is called `name`."""
+        """Create a veth pair from `device` in `space`, which gets `address`, to the interface `name` in `other`."""
         ip("-n", space, "link", "add", device, "type", "veth", "peer", "name", name, "netns", other)
         ip("-n", space, "address", "add", f"{address}/24", "dev", device)
         ip("-n", space, "link", "set", device, "up")
         ip("-n", other, "link", "set", name, "up")
 
     def _build(self, home: int, addresses: Sequence[str]) -> None:
-        """A router with its machines."""
+        """Create a router and the machines behind it."""
         router = self._plug(f"r{home}", self.router(home), "net")
         ip("-n", router, "link", "add", "lan", "type", "bridge", "stp_state", "0", "forward_delay", "0")
         ip("-n", router, "address", "add", f"{_HOME}.1/24", "dev", "lan")

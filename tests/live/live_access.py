@@ -1,4 +1,4 @@
-"""Who may join, as a user has it: key files, lists, SIGHUP, and what the refused and the refusing are told."""
+"""Access control with real processes: key files, allow and deny lists, SIGHUP, and the log lines of both sides."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ from tests.live.processes import Peers, TwistdPeer, twisted_command, wait_until
 from tests.live.together import wait_refusal
 from twisted_p2p import AccessError, JoinError, Network
 
-RELOADED = "SIGHUP: who may join, and who is banned, was read again."
+RELOADED = "SIGHUP: reloaded the access rules and bans."
 
 
 def key_file(folder: Path, name: str, *keys: str) -> Path:
-    """A file with these keys, for its owner only."""
+    """Create a key file that only its owner can read."""
     path = folder / name
     path.touch(mode=0o600)
     path.write_text("# the network's keys\n" + "".join(f"{key}\n" for key in keys))
@@ -28,15 +28,15 @@ def key_file(folder: Path, name: str, *keys: str) -> Path:
 
 
 def reload(peer: TwistdPeer) -> None:
-    """Let a peer read its files again."""
+    """Make a peer reload its access files, and wait until it has."""
     before = peer.stdout.count(RELOADED)
     peer.send_signal(signal.SIGHUP)
-    peer.wait_for(lambda: peer.stdout.count(RELOADED) > before, "files read again")
+    peer.wait_for(lambda: peer.stdout.count(RELOADED) > before, "the reload")
 
 
 def check_secret(peer: TwistdPeer, *keys: str) -> None:
-    """No key is in what a peer prints, logs or writes, nor in its command line."""
-    peer.events  # noqa: B018  # whatever there is of them must be readable
+    """Check that no key appears in a peer's output, events or command line."""
+    peer.events  # noqa: B018  # all events must be valid JSON
     command = Path(f"/proc/{peer.popen.pid}/cmdline")
     shown = peer.output + peer.events_path.read_text() + (command.read_text() if command.exists() else "")
     assert "--network-key-file" in shown or not command.exists()
@@ -44,9 +44,8 @@ def check_secret(peer: TwistdPeer, *keys: str) -> None:
 
 
 @pytest.mark.parametrize("plain", [[], ["--plaintext"]], ids=["tls", "plaintext"])
-def test_network_key(plain: list[str], peers: Peers) -> None:
-    """Who has the key joins and talks. Who has another one, or none, is refused; it hears a sentence, and the genesis
-    has a line that says who and why. The key itself is nowhere."""
+def test_network_key_admits_only_peers_with_the_same_key(plain: list[str], peers: Peers) -> None:
+    """Both sides log the refusal, the genesis only once and with the reason. No output contains a key."""
     key, other = secrets.token_hex(32), secrets.token_hex(32)
     good, bad = key_file(peers.folder, "good", key), key_file(peers.folder, "bad", other)
     genesis = peers.genesis("--network-key-file", str(good), *plain)
@@ -55,14 +54,17 @@ def test_network_key(plain: list[str], peers: Peers) -> None:
     friend.say("hello")
     genesis.wait_messages("hello")
     for options, why in (
-        (["--network-key-file", str(bad)], "its network key is none of ours."),
-        ([], "it has no network key, and this peer has one."),
+        (["--network-key-file", str(bad)], "its network key does not match any of this peer's keys."),
+        ([], "it has no network key, but this peer requires one."),
     ):
         stranger = peers.peer(*options, *plain, join=genesis)
-        stranger.wait_output(f"The peer at {genesis.address} does not admit this one")
+        stranger.wait_output(f"The peer at {genesis.address} does not admit this peer")
         assert "check --network-key-file" in stranger.output
         genesis.wait_output(why)
-        stranger.wait_for(lambda s=stranger: s.stdout.count("does not admit this one") > 2, "several attempts")
+        stranger.wait_for(
+            lambda s=stranger: s.stdout.count("does not admit this peer, or this peer does not admit it") > 2,
+            "several attempts",
+        )
         assert stranger.find("ready") == stranger.find("joined") == []
         stranger.stop()
         assert genesis.stdout.count(why) == 1
@@ -72,19 +74,17 @@ def test_network_key(plain: list[str], peers: Peers) -> None:
         check_secret(peer, key, other)
 
 
-def test_key_not_wanted(peers: Peers) -> None:
-    """A peer with a key does not join a network without one, and hears why."""
+def test_peer_with_key_is_refused_by_network_without_key(peers: Peers) -> None:
     genesis = peers.genesis()
     file = key_file(peers.folder, "key", secrets.token_hex(32))
     stranger = peers.peer("--network-key-file", str(file), join=genesis)
-    stranger.wait_output(f"The peer at {genesis.address} does not admit this one")
-    genesis.wait_output("it has a network key, and this peer has none.")
+    stranger.wait_output(f"The peer at {genesis.address} does not admit this peer")
+    genesis.wait_output("it uses a network key, but this peer has none.")
     assert stranger.find("joined") == genesis.find("joined") == []
 
 
-def test_rotation(network: LiveNetwork, tmp_path: Path) -> None:
-    """The key of a network is changed in three steps, one half of it after the other, while it talks. After each step
-    new peers join through either half; nobody misses anything, and nobody is taken to have failed."""
+def test_key_rotation_in_three_steps_loses_no_messages_or_peers(network: LiveNetwork, tmp_path: Path) -> None:
+    """Each step is applied to one half of the network at a time. After each, new peers join through both halves."""
     old, new = secrets.token_hex(32), secrets.token_hex(32)
     files: dict[str, Path] = {}
 
@@ -116,8 +116,8 @@ def test_rotation(network: LiveNetwork, tmp_path: Path) -> None:
         check_secret(peer, old, new)
 
 
-def test_deny(peers: Peers) -> None:
-    """A peer that is put on the deny list loses its link on SIGHUP, and is told why; taken off it, it is back."""
+def test_denied_peer_is_disconnected_on_sighup_and_returns_when_removed(peers: Peers) -> None:
+    """Both sides log the reason. An invalid deny list leaves the previous rules in effect."""
     deny = peers.folder / "deny"
     deny.write_text("# nobody\n")
     genesis = peers.genesis("--deny", str(deny))
@@ -132,8 +132,8 @@ def test_deny(peers: Peers) -> None:
     known = len(genesis.events)
     deny.write_text("127.0.0.0/8 is not written so\n")
     genesis.send_signal(signal.SIGHUP)
-    genesis.wait_output("line 1: '127.0.0.0/8 is not written so' is no peer's id")
-    genesis.wait_output("The rules on who may join stay as they were.")
+    genesis.wait_output("line 1: '127.0.0.0/8 is not written so' is not a peer id")
+    genesis.wait_output("The previous access rules remain in effect.")
     deny.write_text("")
     reload(genesis)
     genesis.wait("link-up", after=known, peer=other.peer)
@@ -142,21 +142,19 @@ def test_deny(peers: Peers) -> None:
     assert genesis.find("failed") == other.find("failed") == []
 
 
-def test_denied_address(peers: Peers) -> None:
-    """Who connects from a denied address is closed on at once, and a line says so."""
+def test_denied_address_is_disconnected_and_logged_once(peers: Peers) -> None:
     deny = peers.folder / "deny"
     deny.write_text("127.0.0.0/8\n")
     genesis = peers.genesis("--deny", str(deny))
     genesis.wait("ready")
     stranger = peers.peer(join=genesis)
-    genesis.wait_output("No link with somebody at 127.0.0.1: it is on the deny list.")
+    genesis.wait_output("No link with an unidentified peer at 127.0.0.1: it is on the deny list.")
     stranger.wait_for(lambda: stranger.stdout.count("Trying again") > 3, "several attempts")
     assert stranger.find("ready") == genesis.find("joined") == []
-    assert genesis.stdout.count("No link with somebody") == 1
+    assert genesis.stdout.count("No link with an unidentified peer") == 1
 
 
-def test_allow(peers: Peers) -> None:
-    """With an allow list only who is on it gets in."""
+def test_allow_list_admits_only_listed_peers(peers: Peers) -> None:
     allow = peers.folder / "allow"
     allow.write_text("")
     genesis = peers.genesis("--allow", str(allow))
@@ -173,25 +171,28 @@ def test_allow(peers: Peers) -> None:
 
 
 WRONG = {
-    "missing": (None, 0, "The file {file} can't be read: No such file or directory."),
+    "missing": (None, 0, "Cannot read the file {file}: No such file or directory."),
     "readable": (
         "x" * 64,
         0o644,
-        "Others can read the network key file {file}: make it yours alone, by: chmod 600 '{file}'",
+        "Other users can read the network key file {file}: make it private with: chmod 600 '{file}'",
     ),
     "short": (
         "too-short",
         0o600,
-        "{file}, line 1: a key has at least 16 characters; make one by: openssl rand -hex 32",
+        "{file}, line 1: a key must have at least 16 characters; generate one with: openssl rand -hex 32",
     ),
-    "empty": ("# nothing", 0o600, "The network key file {file} has no key in it; make one by: openssl rand -hex 32"),
+    "empty": (
+        "# nothing",
+        0o600,
+        "The network key file {file} contains no key; generate one with: openssl rand -hex 32",
+    ),
 }
 
 
 @pytest.mark.parametrize("wrong", WRONG)
 @pytest.mark.parametrize("program", PROGRAMS)
-def test_wrong_key_files(program: str, wrong: str, peers: Peers) -> None:
-    """What is wrong with a key file is said in one line on standard error; the exit code is 1."""
+def test_invalid_key_file_prints_one_error_line_and_exits_1(program: str, wrong: str, peers: Peers) -> None:
     held, mode, said = WRONG[wrong]
     file = peers.folder / "key"
     if held is not None:
@@ -204,8 +205,7 @@ def test_wrong_key_files(program: str, wrong: str, peers: Peers) -> None:
     assert held is None or held not in process.output
 
 
-def test_daemon(peers: Peers) -> None:
-    """A daemon, which has changed its folder, reads the same file again."""
+def test_daemon_reloads_relative_key_file_after_changing_directory(peers: Peers) -> None:
     file = key_file(peers.folder, "key", secrets.token_hex(32))
     pid, log = peers.folder / "pid", peers.folder / "log"
     daemon = twisted_command("twistd", "--logfile", str(log), "--pidfile", str(pid), "--rundir", "/")
@@ -213,17 +213,19 @@ def test_daemon(peers: Peers) -> None:
     assert process.wait_end() == 0, process.output
     number = int(pid.read_text())
     try:
-        for said, text in ((RELOADED, f"{secrets.token_hex(32)}\n"), (f"SIGHUP: {file}, line 1: a key has", "short\n")):
+        for said, text in (
+            (RELOADED, f"{secrets.token_hex(32)}\n"),
+            (f"SIGHUP: {file}, line 1: a key must have", "short\n"),
+        ):
             file.write_text(text)
             os.kill(number, signal.SIGHUP)
             wait_until(lambda said=said: said in log.read_text(), said)
     finally:
         os.kill(number, signal.SIGTERM)
-    wait_until(lambda: not pid.exists(), "the daemon's end")
+    wait_until(lambda: not pid.exists(), "the daemon to exit")
 
 
-def test_terminal(peers: Peers) -> None:
-    """With a terminal SIGHUP reads the files again, too; when the terminal is gone it means to leave."""
+def test_sighup_reloads_while_terminal_is_open_and_stops_peer_once_it_closes(peers: Peers) -> None:
     deny = peers.folder / "deny"
     deny.write_text("")
     genesis = peers.genesis()
@@ -237,18 +239,17 @@ def test_terminal(peers: Peers) -> None:
     try:
         wait_until(lambda: genesis.find("joined"), "the peer with a terminal")
         os.kill(pid, signal.SIGHUP)
-        wait_until(lambda: RELOADED in log.read_text(), "files read again")
+        wait_until(lambda: RELOADED in log.read_text(), "the reload")
         assert os.waitpid(pid, os.WNOHANG) == (0, 0)
         os.close(terminal)
-        genesis.wait_for(lambda: genesis.find("left"), "it leaves")
+        genesis.wait_for(lambda: genesis.find("left"), "the peer to leave")
         assert os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) == -signal.SIGTERM
     except BaseException:
         os.kill(pid, signal.SIGKILL)
         raise
 
 
-def test_plain_program(peers: Peers) -> None:
-    """A plain program has the same: files at the start, `reload`, and an error that says what is wrong."""
+def test_network_class_reads_and_reloads_key_file_and_raises_if_invalid(peers: Peers) -> None:
     key = secrets.token_hex(32)
     file, other = key_file(peers.folder, "key", key), key_file(peers.folder, "other", secrets.token_hex(32))
     with Network(network_key_file=file) as genesis, Network(network_key_file=other) as peer:

@@ -1,4 +1,4 @@
-"""`AsyncNetwork` on real sockets, in the loops of ordinary asyncio programs."""
+"""`AsyncNetwork` on real sockets, in ordinary asyncio event loops."""
 
 import asyncio
 import time
@@ -22,11 +22,11 @@ from twisted_p2p import (
     NotRunning,
 )
 
-PATIENCE = 60.0  # seconds for something to happen: what hangs must fail
+PATIENCE = 60.0  # seconds; turns a hang into a failure
 
 
 def run(main: Callable[[], Awaitable[None]]) -> None:
-    """A program's main function, bounded in time."""
+    """Run `main` in a new event loop, with a timeout."""
 
     async def bounded() -> None:
         await asyncio.wait_for(main(), PATIENCE)
@@ -34,8 +34,7 @@ def run(main: Callable[[], Awaitable[None]]) -> None:
     asyncio.run(bounded())
 
 
-def test_talk() -> None:
-    """Two peers hear each other; callbacks may be functions or coroutines, are called in order, and may fail."""
+def test_sync_and_async_callbacks_receive_messages_in_order_despite_exceptions() -> None:
 
     async def main() -> None:
         async with AsyncNetwork(config=TEST) as alice, AsyncNetwork(config=TEST) as bob:
@@ -47,7 +46,7 @@ def test_talk() -> None:
                 heard.append(message.message)
                 if message.message == 99:
                     all_heard.set()
-                raise ValueError("what a callback raises stops nothing")
+                raise ValueError("an exception in a callback must not stop delivery")
 
             bob.on_message(hear)
             alice.on_message(lambda message: heard.append(message.origin))
@@ -62,8 +61,7 @@ def test_talk() -> None:
     run(main)
 
 
-def test_messages() -> None:
-    """What is read by `messages` is complete and in order, also where each wait is cancelled soon; a stop ends it."""
+def test_messages_iterator_survives_cancellation_and_ends_on_stop() -> None:
 
     async def main() -> None:
         async with AsyncNetwork(config=TEST) as alice:
@@ -86,8 +84,7 @@ def test_messages() -> None:
     run(main)
 
 
-def test_messages_from_the_call_on() -> None:
-    """`messages` has what comes after its call, also where the peer's own thread is busy then."""
+def test_messages_iterator_starts_at_the_call_even_if_reactor_thread_is_busy() -> None:
 
     async def main() -> None:
         async with AsyncNetwork(config=TEST) as alice, AsyncNetwork(config=TEST) as bob:
@@ -105,8 +102,8 @@ def test_messages_from_the_call_on() -> None:
     run(main)
 
 
-def test_caught_up() -> None:
-    """A newcomer knows when it has all history, and its callbacks have had it; a callback may ask, too."""
+def test_when_caught_up_waits_until_callbacks_have_processed_history() -> None:
+    """A callback can also await it without deadlock."""
 
     async def main() -> None:
         async with AsyncNetwork(config=TEST) as alice, AsyncNetwork(config=TEST, history=History()) as bob:
@@ -135,19 +132,18 @@ def test_caught_up() -> None:
             def ask(timeout: float) -> None:
                 asyncio.run_coroutine_threadsafe(bob.when_caught_up(timeout), loop).result()
 
-            await asyncio.to_thread(wait_refusal, ask, NotCaughtUp, "the callbacks have not")
+            await asyncio.to_thread(wait_refusal, ask, NotCaughtUp, "the callbacks did not process them")
             slow.set()
             await bob.when_caught_up()
 
     run(main)
 
 
-def test_join_given_up() -> None:
-    """After a join that has failed, or was cancelled, the peer is a network of one that others may join."""
+def test_peer_is_joinable_after_failed_or_cancelled_join() -> None:
 
     async def main() -> None:
         async with AsyncNetwork(config=TEST) as first, AsyncNetwork(config=TEST) as second:
-            with pytest.raises(JoinError, match=r"Not joined within 0\.2 s"):
+            with pytest.raises(JoinError, match=r"Could not join within 0\.2 s"):
                 await first.join_network("127.0.0.1", 1, timeout=0.2)
             joining = asyncio.create_task(first.join_network("127.0.0.1", 1, timeout=None))
             await asyncio.sleep(0)
@@ -159,8 +155,7 @@ def test_join_given_up() -> None:
     run(main)
 
 
-def test_busy_loop() -> None:
-    """While a program keeps its loop busy for longer than a link may be silent, its peer stays in the network."""
+def test_peer_stays_connected_while_event_loop_is_blocked_beyond_ping_timeout() -> None:
 
     async def main() -> None:
         async with AsyncNetwork(config=TEST) as busy, AsyncNetwork(config=TEST) as other:
@@ -175,8 +170,8 @@ def test_busy_loop() -> None:
     run(main)
 
 
-def test_two_loops() -> None:
-    """A peer whose loop has ended goes on in the next one, with what has come between, and answers there."""
+def test_peer_outlives_its_event_loop_and_resumes_in_the_next() -> None:
+    """Messages that arrive in between are delivered in the next loop, where request handlers also work again."""
     heard: list[object] = []
     alice, bob = AsyncNetwork(config=TEST), AsyncNetwork(config=TEST)
     bob.on_message(lambda message: heard.append(message.message))
@@ -189,7 +184,7 @@ def test_two_loops() -> None:
 
     async def go_on() -> None:
         await alice.who_has(await alice.broadcast("between"))
-        with pytest.raises(AskError, match="Its program has ended"):
+        with pytest.raises(AskError, match="The peer's application has stopped"):
             await alice.ask(bob.peer, 1)
         assert heard == []
         await bob.when_caught_up()
@@ -206,8 +201,7 @@ def test_two_loops() -> None:
     assert heard == ["between", "at the end"]
 
 
-def test_stopped_in_start() -> None:
-    """A start that is cancelled leaves no peer behind."""
+def test_cancelled_start_leaves_no_running_peer() -> None:
 
     async def main() -> None:
         peer = AsyncNetwork(config=TEST)

@@ -1,4 +1,4 @@
-"""Archives as a user has them: killed at any instant, on databases that go away."""
+"""Archive peers as real processes: crashes at random times, database outages, and compatibility with releases."""
 
 from __future__ import annotations
 
@@ -35,20 +35,20 @@ IN_ORDER = "SELECT value FROM p2p_messages ORDER BY bundle, place"
 
 @pytest.fixture(scope="module")
 def postgres() -> Iterator[Postgres]:
-    """A server that runs."""
+    """Provide a running PostgreSQL server."""
     server = Postgres()
     yield server
     server.destroy()
 
 
 def start_archive(peers: Peers, genesis: TwistdPeer, *options: str) -> Process:
-    """p2p archive, always on the same data directory, unless that is among the options."""
+    """Start `p2p archive`. The data directory is always the same, unless `options` overrides it."""
     words = ["archive", "--data-dir", "archive.data", *options, "--join", genesis.address]
     return peers.process(sys.executable, "-m", "twisted_p2p", *words)
 
 
 def kill_again_and_again(peers: Peers, genesis: TwistdPeer, rounds: int, *options: str) -> int:
-    """Kill an archive at any instant while somebody talks; how many messages that were, once the last one lives."""
+    """Kill and restart an archive at random times while the genesis publishes. Return the number of messages."""
     seed = secrets.randbits(32)
     chance = random.Random(seed)
     print(f"seed {seed}")
@@ -91,9 +91,8 @@ print("told", told[-1])
 """
 
 
-def test_killed(peers: Peers, size: Size) -> None:
-    """An archive without a database of its user's is killed many times, and has each message once, in order. A program
-    that comes later gets all of them, and then what is said from then on."""
+def test_sqlite_archive_stores_each_message_once_despite_repeated_kills(peers: Peers, size: Size) -> None:
+    """A program that joins later reads the entire history in order, and then the new messages."""
     genesis = peers.genesis()
     said = kill_again_and_again(peers, genesis, 100 if size is FULL else 3)
     with contextlib.closing(sqlite3.connect(peers.folder / "archive.data" / "archive.sqlite")) as database:
@@ -112,15 +111,16 @@ def test_killed(peers: Peers, size: Size) -> None:
     assert len(re.findall(r"\(100%\)$", newcomer.stdout, re.MULTILINE)) >= 2, newcomer.output
 
 
-def test_postgresql_killed(peers: Peers, postgres: Postgres, size: Size) -> None:
-    """An archive in PostgreSQL is killed many times, and then its server is: each message is there once, in order."""
+def test_postgresql_archive_stores_each_message_once_despite_peer_and_server_crashes(
+    peers: Peers, postgres: Postgres, size: Size
+) -> None:
     import psycopg
 
     genesis = peers.genesis()
     said = kill_again_and_again(peers, genesis, 100 if size is FULL else 1, postgres.address)
     postgres.crash()
     genesis.say(str(said))
-    peers.last.wait_output("can't be used")
+    peers.last.wait_output("is unavailable")
     postgres.start()
     with psycopg.connect(postgres.address, autocommit=True) as database:
 
@@ -131,8 +131,8 @@ def test_postgresql_killed(peers: Peers, postgres: Postgres, size: Size) -> None
         assert numbers() == [*range(said + 1)]
 
 
-def test_second(peers: Peers, postgres: Postgres) -> None:
-    """What no log has any more goes from archive to archive: SQLite, PostgreSQL, SQLite."""
+def test_new_archive_backfills_messages_that_no_log_retains(peers: Peers, postgres: Postgres) -> None:
+    """The history is copied from SQLite to PostgreSQL, and from there to SQLite."""
     import psycopg
 
     with psycopg.connect(postgres.address, autocommit=True) as database:
@@ -146,7 +146,7 @@ def test_second(peers: Peers, postgres: Postgres) -> None:
         wait_until(lambda: found.execute("SELECT count(*) FROM p2p_messages").fetchone() == (100,), "100 messages")
     first.stop()
     genesis.stop()
-    # These peers have never heard of the hundred.
+    # The new network's logs have never contained the 100 messages.
     genesis = peers.genesis()
     older = start_archive(peers, genesis, places[0], "--data-dir", "0.data")
     older.wait_output("All messages are archived")
@@ -160,8 +160,7 @@ def test_second(peers: Peers, postgres: Postgres) -> None:
         assert [json.loads(value) for (value,) in found.execute(IN_ORDER)] == [str(n) for n in range(100)]
 
 
-def test_postgresql_encoding(postgres: Postgres) -> None:
-    """A database that can't hold every character is refused, before a message meets it."""
+def test_postgresql_database_without_utf8_is_refused_before_any_write(postgres: Postgres) -> None:
     import psycopg
 
     with psycopg.connect(postgres.address, autocommit=True) as database:
@@ -171,8 +170,8 @@ def test_postgresql_encoding(postgres: Postgres) -> None:
         archive.cursor_of(US)
 
 
-def test_postgresql_values(postgres: Postgres) -> None:
-    """PostgreSQL has each value as jsonb, exactly; where it can't, NULL, and the signed line has the value."""
+def test_postgresql_stores_values_as_jsonb_or_null_if_unrepresentable(postgres: Postgres) -> None:
+    """The signed line always preserves the exact value."""
     import psycopg
 
     with psycopg.connect(postgres.address, autocommit=True) as database:
@@ -202,8 +201,7 @@ def test_postgresql_values(postgres: Postgres) -> None:
         archive.close()
 
 
-def test_postgresql_pooler(postgres: Postgres) -> None:
-    """Behind PgBouncer in transaction mode an archive writes and reads, also after a restart."""
+def test_archive_works_through_pgbouncer_in_transaction_mode_across_restarts(postgres: Postgres) -> None:
     import psycopg
 
     with psycopg.connect(postgres.address, autocommit=True) as database:
@@ -217,8 +215,7 @@ def test_postgresql_pooler(postgres: Postgres) -> None:
         archive.close()
 
 
-def test_postgresql_locked(postgres: Postgres) -> None:
-    """Where somebody has locked the tables, and does not commit, the archive says so, and waits no longer."""
+def test_postgresql_lock_held_by_another_transaction_times_out_with_an_error(postgres: Postgres) -> None:
     import psycopg
 
     with psycopg.connect(postgres.address, autocommit=True) as database:
@@ -242,8 +239,9 @@ def test_postgresql_locked(postgres: Postgres) -> None:
 
 
 @pytest.mark.parametrize("is_newest", [False, True], ids=["oldest", "newest"])
-def test_released(peers: Peers, tmp_path: Path, is_newest: bool) -> None:
-    """An archive of a release fills one of today, and newcomers of either version read all from the other one."""
+def test_released_archive_backfills_current_one_and_both_serve_either_version(
+    peers: Peers, tmp_path: Path, is_newest: bool
+) -> None:
     code = unpack((RELEASES[-1] if is_newest else archive_release()) / "code.tar.xz", tmp_path / "code")
     old = ["env", f"PYTHONPATH={code}", sys.executable]
     genesis = peers.genesis()
@@ -264,7 +262,7 @@ def test_released(peers: Peers, tmp_path: Path, is_newest: bool) -> None:
 
 
 def archive_release() -> Path:
-    """The oldest release that has archives: the one that differs most."""
+    """Return the oldest release that supports archives, which differs most from the current code."""
     return next(release for release in RELEASES if (release / "archive.tar.xz").exists())
 
 
@@ -273,11 +271,12 @@ OLD_ARCHIVE = (
     "line = Message(sys.stdin.buffer.read(), 0.0, 'a' * 64, 7, 1, ''); "
     "open_database(sys.argv[1], 'p2p').write(sys.argv[2], [line], 5)"
 )
-"""Run with the code of a release."""
+"""A script that runs with the code of a release."""
 
 
-def test_postgresql_released(postgres: Postgres, tmp_path: Path) -> None:
-    """An archive of a release in PostgreSQL is brought up to date, and people find there what the manual says."""
+def test_released_postgresql_archive_is_migrated_and_documented_queries_work(
+    postgres: Postgres, tmp_path: Path
+) -> None:
     import psycopg
 
     with psycopg.connect(postgres.address, autocommit=True) as database:
@@ -291,7 +290,7 @@ def test_postgresql_released(postgres: Postgres, tmp_path: Path) -> None:
     assert (archive.cursor_of(US), archive.page(0, 1_000).lines) == (5, [line])
     archive.know({"a" * 64: {"nick": "Ann"}, US: {"nick": "nul \0"}})
     archive.know({"a" * 64: {"nick": "Ann Lee"}})
-    # A time that PostgreSQL does not know.
+    # This timestamp is outside PostgreSQL's range.
     archive.write(US, [bundle(2, "late", topic="orders", time=1e300)], 6, since=5)
     archive.close()
     manual = (ROOT / "docs" / "guides/archive.md").read_text()

@@ -1,9 +1,9 @@
-"""Attacks on a peer's processor, memory, descriptors and log, on sockets, while honest peers talk: what they cost.
+"""Measures what socket-level attacks cost a peer in CPU, memory, descriptors and log lines, under normal traffic.
 
-Each attack is played some times against one peer of a small network. With -s each time is printed: what the attacker
-did, the processor time of both sides, how far the peer's memory grew, and how late honest messages came. The table is
-in docs/internals/security-tests.md. What is asserted is several times what was measured, and is counted in what a small message
-costs at the same time.
+Each attack runs for several rounds against one peer of a small network. With -s, each round prints the attacker's work,
+the CPU time of both sides, the victim's memory growth, and the latency of honest messages. The results are in
+docs/internals/security-tests.md. The asserted limits are several times the measured values. CPU limits are relative to
+the cost of a small message, measured at the same time.
 """
 
 from __future__ import annotations
@@ -29,42 +29,44 @@ pytestmark = [
 ]
 
 LATE = LAN.ping_timeout
-"""Seconds within which 99 of 100 honest lines are heard during an attack: before a link counts as dead. How much later
-they come than usual depends on the machine, and on the CPU time of the victim, which has its own limit."""
+"""The limit in seconds for the 99th percentile latency of honest messages during an attack: the link timeout. The
+actual latency depends on the machine and on the victim's CPU time, which has its own limit.
+"""
 SPARE = 12 * MIB
-"""What the victim's memory may grow by, whatever an attack does: a turn's chunks, and the allocator's holes."""
+"""The memory growth in bytes that any attack may cause: one turn's read buffers, and heap fragmentation."""
 RESIDUE = 8 * MIB
-"""What its memory after a round may be above that after the round before."""
+"""The bytes by which resident memory after a round may exceed that after the previous round."""
 LOGGED = LINES + 2
-"""Lines of its log in a round: those of one kind, and what is said of further ones."""
+"""The log lines allowed per round: the limit for one kind of line, plus the notices about suppressed lines."""
 HANDSHAKES = LAN.max_handshakes * 2**17
-"""Bytes of those who are in the middle of a handshake: OpenSSL takes some 100 KiB of each."""
+"""The bytes used by pending handshakes. OpenSSL needs about 100 KiB for each."""
 ARRIVED = BACKLOG * 52 * 1024
-"""Bytes of connections that have come in one turn and end in the next, or have been hung up on and linger: one with TLS
-takes 52 KiB."""
+"""The bytes used by connections that are accepted in one turn and closed in the next, or that linger after being
+closed. A TLS connection needs 52 KiB.
+"""
 READ = MUCH * 4 // 3
-"""Bytes that OpenSSL holds of a connection that has once filled its largest buffer."""
+"""The bytes that OpenSSL retains for a connection once its largest buffer has been filled."""
 BUNDLE = 2_048
-"""Bytes that a small bundle takes in a log in memory, and in positions."""
+"""The bytes that a small bundle needs in an in-memory log and in the stream positions."""
 ROUNDS, FULL_ROUNDS = 2, 3
 SECONDS = 20.0
-"""After which an attacker sends nothing more."""
+"""The time after which an attacker stops sending."""
 FULL = 10
-"""How many times as much an attacker does in full size."""
+"""The factor by which --full scales an attack."""
 
 
 @attrs.frozen(kw_only=True)
 class Attack:
-    """One attack, and what it may cost.
+    """An attack and the limits on its cost.
 
     Attributes:
-        efforts: CPU time of the victim, a unit of the attack: as much as for so many small messages (`siege.effort`).
-        peak: bytes by which its memory may grow meanwhile, beside `SPARE`: by the bounds of its settings.
-        keeps: bytes that it may keep of each round, by its settings: what is in the log.
-        ends: the attacker is hung up on.
-        seconds, full_seconds: after which it sends nothing more; the latter in full size.
-        grows: it does more in full size.
-        plain: it is played without TLS, too.
+        efforts: The victim's CPU time per unit of the attack, in multiples of a small message (`siege.effort`).
+        peak: The bytes of memory growth that the settings allow during the attack, in addition to `SPARE`.
+        keeps: The bytes that the victim may retain in its log per round.
+        ends: Whether the victim must disconnect the attacker.
+        seconds, full_seconds: The time after which the attacker stops sending, without and with --full.
+        grows: Whether --full scales the attack.
+        plain: Whether the attack also runs without TLS.
     """
 
     run: Callable[[Attacker], None]
@@ -110,14 +112,14 @@ ATTACKS = {attack.run.__name__: attack for attack in ALL}
 
 
 class Sieges:
-    """One network for all attacks of a kind, as long as it is whole."""
+    """Reuses one network for consecutive attacks with the same TLS setting, until a test fails."""
 
     def __init__(self, folder: Callable[[], Path]) -> None:
         self._folder = folder
         self._sieges: dict[bool, Siege] = {}
 
     def get(self, is_plain: bool) -> Siege:
-        """The network with TLS, or without."""
+        """Return the network with or without TLS, and start it if necessary."""
         siege = self._sieges.get(is_plain)
         if siege is None or siege.is_broken:
             self.end()
@@ -125,7 +127,7 @@ class Sieges:
         return siege
 
     def end(self) -> None:
-        """End them all."""
+        """Stop all networks."""
         for siege in self._sieges.values():
             siege.end()
         self._sieges.clear()
@@ -133,27 +135,33 @@ class Sieges:
 
 @pytest.fixture(scope="module")
 def sieges(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Sieges]:
-    """Networks that are under attack."""
+    """Provide the networks to attack."""
     made = Sieges(lambda: tmp_path_factory.mktemp("siege"))
     yield made
     made.end()
 
 
 @pytest.mark.parametrize("name", ATTACKS)
-def test_attack(sieges: Sieges, name: str, request: pytest.FixtureRequest) -> None:
-    """Whatever somebody does to a peer, honest peers hear each other, once, in order and in time.
-    Its processor time, memory and log are within bounds; afterwards no descriptor, thread or memory is held."""
+def test_attack_has_bounded_cost_and_does_not_disrupt_delivery(
+    sieges: Sieges, name: str, request: pytest.FixtureRequest
+) -> None:
+    """Honest peers receive each other's messages exactly once, in order and in time.
+
+    The victim's CPU time, memory and log stay within limits, and it leaks no descriptors, threads or memory.
+    """
     play(sieges.get(is_plain=False), ATTACKS[name], request)
 
 
 @pytest.mark.parametrize("name", [name for name, attack in ATTACKS.items() if attack.plain])
-def test_attack_without_tls(sieges: Sieges, name: str, request: pytest.FixtureRequest) -> None:
-    """The same where nothing is encrypted, which makes some attacks cheaper for both sides."""
+def test_plaintext_attack_has_bounded_cost_and_does_not_disrupt_delivery(
+    sieges: Sieges, name: str, request: pytest.FixtureRequest
+) -> None:
+    """Without TLS, some attacks are cheaper for both sides."""
     play(sieges.get(is_plain=True), ATTACKS[name], request)
 
 
 def play(siege: Siege, attack: Attack, request: pytest.FixtureRequest) -> None:
-    """Attack some times, and see what it cost."""
+    """Run several rounds of an attack, and check the cost of each."""
     is_full = bool(request.config.getoption("full", default=False))
     rounds = FULL_ROUNDS if is_full else ROUNDS
     size = FULL if is_full and attack.grows else 1

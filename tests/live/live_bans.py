@@ -1,4 +1,4 @@
-"""Bans, as a user has them: who breaks the rules is refused, shown by the command, and let in again by it."""
+"""Bans with real processes: a peer that violates the protocol is refused, and the bans command lists and lifts bans."""
 
 from __future__ import annotations
 
@@ -12,18 +12,18 @@ from tests.live.processes import TIMEOUT, Peers, TwistdPeer, python_environment
 from twisted_p2p.core import wire
 from twisted_p2p.store.identity import Ed25519Signer
 
-RELOADED = "SIGHUP: who may join, and who is banned, was read again."
+RELOADED = "SIGHUP: reloaded the access rules and bans."
 
 
 def bans(folder: Path, data_dir: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
-    """What the command says."""
+    """Run the bans command, and return its result."""
     command = [sys.executable, "-m", "twisted_p2p.cli.bans", str(data_dir), *arguments]
     environment = python_environment(folder)
     return subprocess.run(command, env=environment, capture_output=True, text=True, check=False, timeout=TIMEOUT)
 
 
 def come(peer: TwistdPeer, signer: Ed25519Signer) -> RawPeer:
-    """One with this key has connected and introduced itself; it waits for an answer."""
+    """Connect with the key of `signer` and send a HELLO, without reading the response."""
     raw = RawPeer(peer.port)
     raw.signer, raw.peer = signer, signer.peer
     raw.send(wire.Hello(wire.VERSION, "p2p", raw.record(), raw.nonce))
@@ -31,7 +31,7 @@ def come(peer: TwistdPeer, signer: Ed25519Signer) -> RawPeer:
 
 
 def offend(peer: TwistdPeer, signer: Ed25519Signer) -> None:
-    """One with this key breaks the rules once it has proven that."""
+    """Authenticate with the key of `signer`, then send an invalid frame."""
     raw = come(peer, signer)
     raw.send(raw.proof(raw.wait(wire.Hello)))
     raw.wait(wire.Proof)
@@ -39,9 +39,8 @@ def offend(peer: TwistdPeer, signer: Ed25519Signer) -> None:
     assert raw.wait_end() == "bad-frame"
 
 
-def test_banned(peers: Peers) -> None:
-    """The third offence gets a peer banned, through a restart too. The command shows it; lifted, it is let in again,
-    and nobody else was refused meanwhile."""
+def test_third_violation_bans_peer_across_restarts_until_ban_is_lifted(peers: Peers) -> None:
+    """The command lists the ban, and other peers can still join."""
     folder, signer = peers.folder / "data", Ed25519Signer()
     options = ("--plaintext", "--data-dir", str(folder))
     genesis = peers.genesis(*options)
@@ -60,7 +59,7 @@ def test_banned(peers: Peers) -> None:
     again.wait("ready")
     assert come(again, signer).wait_end() == "banned"
     lifted = bans(peers.folder, folder, "--lift", signer.peer)
-    assert lifted.stdout == f"The peer is running: it takes this in at once by: kill -HUP {again.popen.pid}\n"
+    assert lifted.stdout == f"The peer is running. To apply the change now, run: kill -HUP {again.popen.pid}\n"
     again.send_signal(signal.SIGHUP)
     again.wait_output(RELOADED)
     assert come(again, signer).wait(wire.Hello).record.peer == again.peer

@@ -1,4 +1,4 @@
-"""The benchmark of tests/bench, so small that it may be a test: nothing is lost, and everything is measured."""
+"""Smoke tests that run the benchmarks in tests/bench with very small workloads."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ ROOT = Path(__file__).resolve().parents[2]
 SMALL = ["--peers", "3", "--rounds", "1", "--messages", "600", "--steady", "1"]
 
 
-def test_bench(tmp_path: Path) -> None:
-    """Some scenarios, of ours and of the bare relay: a table for each is printed, and the figures are written."""
+def test_benchmark_loses_nothing_and_reports_every_scenario(tmp_path: Path) -> None:
+    """It prints a table per scenario and writes the figures as JSON, for twisted_p2p and for the bare relay."""
     file = tmp_path / "found.json"
     command = [sys.executable, "-m", "tests.bench", *SMALL, "--json", str(file), "--folder", str(tmp_path)]
     command += ["--scenarios", "latency", "all", "late"]
@@ -28,8 +28,7 @@ def test_bench(tmp_path: Path) -> None:
     assert {row["scenario"] for row in rows if row.get("p99_ms", 0) >= row.get("p50_ms", 1)} == {"latency"}
 
 
-def test_compare(tmp_path: Path) -> None:
-    """Two files that were written before are set side by side: figure by figure, round by round."""
+def test_compare_reports_ratio_between_two_result_files(tmp_path: Path) -> None:
     rows = [{"round": n, "scenario": "one", "system": "ours", "cpu_us": 2.0 + n} for n in range(3)]
     files = [tmp_path / "before.json", tmp_path / "after.json"]
     for file, times in zip(files, (1, 2), strict=True):
@@ -40,8 +39,7 @@ def test_compare(tmp_path: Path) -> None:
     assert done.stdout.splitlines()[-1].endswith("| 3 | 6 | 2.000 | 2.000 to 2.000 |")
 
 
-def test_growth() -> None:
-    """The simulator's table of cost against size: a broadcast has one payload frame a delivery."""
+def test_growth_benchmark_shows_one_payload_frame_per_delivery() -> None:
     command = [sys.executable, "-m", "tests.bench.growth", "--peers", "12", "--known", "0"]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=600)
     assert done.returncode == 0, done.stderr

@@ -98,6 +98,6 @@ def test_program_serves_and_logs_later(peers: Peers, pipe: FullPipe) -> None:
         other = join(peer, port)
         wait_until(lambda: peer.about(other).get("state"), "the program's warning")
         assert peer.ask(other, "request", timeout=60) == "answer"
-    pipe.read_until("is beyond this peer's log")
+    pipe.read_until("is beyond the end of this peer's log")
     process.end_input()
     assert process.wait_end() == 0

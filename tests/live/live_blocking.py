@@ -1,4 +1,4 @@
-"""`Network` on real sockets: in one process, and in several."""
+"""The blocking `Network` API on real sockets, in one process and in several."""
 
 import gc
 import queue
@@ -16,7 +16,7 @@ from tests.live.processes import Peers, wait_until
 from tests.live.together import wait_refusal
 from twisted_p2p import CannotListen, History, JoinError, Message, MessageTooBig, Network, P2PError
 
-PATIENCE = 60.0  # seconds for something to happen: what hangs must fail
+PATIENCE = 60.0  # seconds; turns a hang into a failure
 
 PROGRAM = """
 import sys
@@ -34,7 +34,7 @@ print("end", flush=True)
 
 
 class Heard:
-    """What a peer hears, as its callbacks are called."""
+    """Collects the messages that a peer delivers to its callbacks."""
 
     def __init__(self, peer: Network) -> None:
         self.messages: queue.Queue[Any] = queue.Queue()
@@ -46,7 +46,7 @@ class Heard:
 
 @pytest.fixture
 def peers() -> Iterator[list[Network]]:
-    """Peers that are stopped at the end."""
+    """Provide a list of peers that are stopped after the test."""
     made: list[Network] = []
     yield made
     for peer in made:
@@ -55,7 +55,7 @@ def peers() -> Iterator[list[Network]]:
 
 @pytest.fixture
 def processes(tmp_path: Path) -> Iterator[Peers]:
-    """Processes that are ended at the end."""
+    """Provide a process launcher, and kill its remaining processes after the test."""
     running = Peers(tmp_path)
     yield running
     running.destroy()
@@ -63,7 +63,7 @@ def processes(tmp_path: Path) -> Iterator[Peers]:
 
 @pytest.fixture
 def pair(peers: list[Network]) -> tuple[Network, Network]:
-    """Two peers in this process, of which the second has joined the first."""
+    """Return two peers in this process. The second has joined the first."""
     peers += [Network("localhost"), Network("localhost")]
     first, second = peers
     first.start()
@@ -72,8 +72,8 @@ def pair(peers: list[Network]) -> tuple[Network, Network]:
     return first, second
 
 
-def test_two_in_one_process(pair: tuple[Network, Network]) -> None:
-    """Two peers in one program hear each other, and not themselves; both know both."""
+def test_two_peers_in_one_process_exchange_messages_and_list_each_other(pair: tuple[Network, Network]) -> None:
+    """A peer does not receive its own messages."""
     first, second = pair
     heard = [Heard(peer) for peer in pair]
     identity = first.broadcast("hello")
@@ -89,8 +89,7 @@ def test_two_in_one_process(pair: tuple[Network, Network]) -> None:
     assert first.nodes_in_network[0]["ip_addr"] == "127.0.0.1"
 
 
-def test_bot(pair: tuple[Network, Network]) -> None:
-    """A callback may broadcast."""
+def test_callback_can_broadcast(pair: tuple[Network, Network]) -> None:
     first, second = pair
     heard = Heard(first)
     second.on_message(lambda message: second.broadcast(f"re: {message.message}"))
@@ -98,8 +97,7 @@ def test_bot(pair: tuple[Network, Network]) -> None:
     assert heard.next() == "re: hello"
 
 
-def test_many(pair: tuple[Network, Network]) -> None:
-    """Every message of a loop arrives, once and in order, without a thought for speed."""
+def test_unthrottled_broadcast_loop_delivers_every_message_in_order(pair: tuple[Network, Network]) -> None:
     first, second = pair
     heard = Heard(second)
     done = threading.Event()
@@ -110,8 +108,7 @@ def test_many(pair: tuple[Network, Network]) -> None:
     assert [heard.messages.get_nowait().message for _ in range(20_000)] == list(range(20_000))
 
 
-def test_last_words(pair: tuple[Network, Network]) -> None:
-    """What was broadcast right before the stop still arrives."""
+def test_messages_broadcast_just_before_stop_are_delivered(pair: tuple[Network, Network]) -> None:
     first, second = pair
     heard = Heard(second)
     for number in range(500):
@@ -120,8 +117,7 @@ def test_last_words(pair: tuple[Network, Network]) -> None:
     assert [heard.next() for _ in range(500)] == list(range(500))
 
 
-def test_again(pair: tuple[Network, Network]) -> None:
-    """A stopped peer can be started again, as another one, and join again."""
+def test_stopped_peer_restarts_with_new_id_and_rejoins(pair: tuple[Network, Network]) -> None:
     first, second = pair
     old, port = second.peer, second.port
     second.stop()
@@ -133,26 +129,23 @@ def test_again(pair: tuple[Network, Network]) -> None:
     assert heard.next() == "back"
 
 
-def test_taken_port(pair: tuple[Network, Network], peers: list[Network]) -> None:
-    """A port that somebody has is an error of `start`."""
+def test_start_raises_if_port_is_in_use(pair: tuple[Network, Network], peers: list[Network]) -> None:
     peers.append(Network())
     with pytest.raises(CannotListen, match=str(pair[0].port)):
         peers[-1].start(pair[0].port)
 
 
-def test_nobody_there(peers: list[Network]) -> None:
-    """Where nobody listens, joining fails in time, and says where."""
+def test_join_to_closed_port_fails_with_the_address(peers: list[Network]) -> None:
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
         port = closed.getsockname()[1]
         peers.append(Network())
         peers[-1].start()
-        why = f"Nobody answers at 127.0.0.1:{port}"
+        why = f"No peer is reachable at 127.0.0.1:{port}"
         wait_refusal(lambda timeout: peers[-1].join_network(port=port, timeout=timeout), JoinError, why)
 
 
-def test_other_network(peers: list[Network]) -> None:
-    """A peer of another network refuses us, and we are told at once."""
+def test_join_to_different_network_fails_immediately(peers: list[Network]) -> None:
     peers += [Network(network="one"), Network(network="two")]
     for peer in peers:
         peer.start()
@@ -160,8 +153,7 @@ def test_other_network(peers: list[Network]) -> None:
         peers[1].join_network(port=peers[0].port, timeout=None)
 
 
-def test_two_networks(peers: list[Network]) -> None:
-    """Networks in one process know nothing of one another."""
+def test_networks_in_one_process_are_isolated(peers: list[Network]) -> None:
     peers += [Network(network=name) for name in ("one", "one", "two", "two")]
     for peer in peers:
         peer.start()
@@ -175,15 +167,13 @@ def test_two_networks(peers: list[Network]) -> None:
     assert heard[0].messages.empty()
 
 
-def test_joining_twice(pair: tuple[Network, Network]) -> None:
-    """Who is in the network already may join it again, from either side."""
+def test_member_can_join_again_from_either_side(pair: tuple[Network, Network]) -> None:
     first, second = pair
     second.join_network(port=first.port)
     first.join_network(port=second.port)
 
 
-def test_too_big(pair: tuple[Network, Network]) -> None:
-    """A message over the limit is an error; one just under it arrives."""
+def test_oversized_message_raises_and_one_below_the_limit_is_delivered(pair: tuple[Network, Network]) -> None:
     first, second = pair
     heard = Heard(second)
     with pytest.raises(MessageTooBig):
@@ -192,8 +182,7 @@ def test_too_big(pair: tuple[Network, Network]) -> None:
     assert len(heard.next()) == 261_000
 
 
-def test_processes() -> None:
-    """Two programs talk. One that just ends leaves properly: the other sees that within moments."""
+def test_two_processes_exchange_messages_and_exit_leaves_gracefully() -> None:
     with Network() as peer:
         heard = Heard(peer)
         program = subprocess.Popen(
@@ -252,8 +241,7 @@ peer.broadcast("bye")
 """
 
 
-def test_two_scripts(processes: Peers) -> None:
-    """Two plain scripts: what the second broadcasts right before it stops, the first prints."""
+def test_script_receives_what_another_broadcasts_just_before_stopping(processes: Peers) -> None:
     first = processes.process(sys.executable, "-c", FIRST)
     (port,) = first.wait_for(lambda: first.stdout.split(), "its port")
     second = processes.process(sys.executable, "-c", SECOND, port)
@@ -265,8 +253,9 @@ def test_two_scripts(processes: Peers) -> None:
     assert first.stderr == ""
 
 
-def test_with_twistd(processes: Peers, peers: list[Network]) -> None:
-    """A plain program joins a network of twistd peers; when it stops, they are told that it left."""
+def test_network_class_interoperates_with_twistd_peer_and_leaves_on_stop(
+    processes: Peers, peers: list[Network]
+) -> None:
     genesis = processes.genesis()
     peer = Network()
     peers.append(peer)
@@ -286,8 +275,8 @@ def test_with_twistd(processes: Peers, peers: list[Network]) -> None:
 
 
 @pytest.mark.parametrize("end", ["", "1 / 0"])
-def test_program_that_ends(end: str, processes: Peers) -> None:
-    """A program that ends without `stop`, even by an error, has still said what it had to say, and left."""
+def test_exit_without_stop_delivers_messages_and_leaves(end: str, processes: Peers) -> None:
+    """This also holds if the program exits with an exception."""
     genesis = processes.genesis()
     program = processes.process(sys.executable, "-c", UNFINISHED + end, str(genesis.port))
     assert program.wait_end() == bool(end)
@@ -296,8 +285,7 @@ def test_program_that_ends(end: str, processes: Peers) -> None:
     assert genesis.find("failed") == []
 
 
-def test_join_elsewhere(pair: tuple[Network, Network], peers: list[Network]) -> None:
-    """Who could not join at one address may try another one."""
+def test_join_succeeds_at_another_address_after_a_failure(pair: tuple[Network, Network], peers: list[Network]) -> None:
     with socket.socket() as silent:
         silent.bind(("127.0.0.1", 0))
         late = Network()
@@ -306,18 +294,18 @@ def test_join_elsewhere(pair: tuple[Network, Network], peers: list[Network]) -> 
         with pytest.raises(JoinError):
             late.join_network("127.0.0.1", silent.getsockname()[1], timeout=0.5)
         late.join_network("127.0.0.1", pair[0].port)
-    wait_until(lambda: len(pair[1].nodes_in_network) == len(late.nodes_in_network) == 3, "all know each other")
+    wait_until(lambda: len(pair[1].nodes_in_network) == len(late.nodes_in_network) == 3, "complete directories")
 
 
-def test_the_first(peers: list[Network]) -> None:
-    """A program that finds nobody at the seed is the first: others join through it, in a container under its name."""
+def test_peer_that_finds_no_seed_is_joinable_at_its_advertised_name(peers: list[Network]) -> None:
+    """This is how the first of several containers starts."""
     with socket.socket() as silent:
         silent.bind(("127.0.0.1", 0))
         seeds = [("127.0.0.1", silent.getsockname()[1])]
         first = Network("0.0.0.0", advertise="localhost")
         peers.append(first)
         first.start()
-        wait_refusal(lambda timeout: first.join_network(seeds, timeout=timeout), JoinError, "Nobody answers")
+        wait_refusal(lambda timeout: first.join_network(seeds, timeout=timeout), JoinError, "No peer is reachable")
         second = Network(join=[*seeds, ("localhost", first.port)])
         peers.append(second)
         changes: queue.Queue[Any] = queue.Queue()
@@ -331,11 +319,13 @@ def test_the_first(peers: list[Network]) -> None:
         pass
 
 
-def test_caught_up(pair: tuple[Network, Network], peers: list[Network]) -> None:
-    """A program that has joined waits until its callbacks have had all earlier messages; a callback may wait, too."""
+def test_when_caught_up_blocks_until_callbacks_have_processed_history(
+    pair: tuple[Network, Network], peers: list[Network]
+) -> None:
+    """A callback can also call it without deadlock."""
     for number in range(1_999):
         pair[0].broadcast(number)
-    # A call returns before its message is sent: the newcomer would not miss what comes later.
+    # `broadcast` returns before the message is sent. Wait, so that all messages are history for the newcomer.
     pair[0].who_has(pair[0].broadcast(1_999))
     newcomer = Network(history=History())
     peers.append(newcomer)
@@ -357,19 +347,17 @@ def test_caught_up(pair: tuple[Network, Network], peers: list[Network]) -> None:
         newcomer.when_caught_up("soon")  # type: ignore[arg-type]
 
 
-def test_stop_in_callback(pair: tuple[Network, Network]) -> None:
-    """A callback may stop its own peer."""
+def test_callback_can_stop_its_own_peer(pair: tuple[Network, Network]) -> None:
     first, second = pair
     stopped = threading.Event()
     second.on_message(lambda _: (second.stop(), stopped.set()))
     first.broadcast("stop")
     assert stopped.wait(PATIENCE)
-    wait_until(lambda: len(first.nodes_in_network) == 1, "it has left")
+    wait_until(lambda: len(first.nodes_in_network) == 1, "the peer to leave")
 
 
-@pytest.mark.skipif(not Path("/proc/self/fd").exists(), reason="no /proc here")
-def test_nothing_stays_open() -> None:
-    """Starting and stopping leaves no thread and no open file behind."""
+@pytest.mark.skipif(not Path("/proc/self/fd").exists(), reason="requires /proc")
+def test_start_and_stop_leak_no_threads_or_descriptors() -> None:
     peer = Network()
 
     def once() -> tuple[int, int]:
@@ -383,18 +371,18 @@ def test_nothing_stays_open() -> None:
         assert once() == before
 
 
-def test_cell_run_twice(peers: list[Network], tmp_path: Path) -> None:
-    """Who starts a peer again that still runs is told that he has it himself, and finds it though its name is lost."""
+def test_second_start_in_same_process_points_to_the_running_peer(peers: list[Network], tmp_path: Path) -> None:
+    """As when a notebook cell runs twice. `Network.running()` finds the peer even if no variable refers to it."""
     with socket.create_server(("127.0.0.1", 0)) as probe:
         port = probe.getsockname()[1]
-        with pytest.raises(CannotListen, match="This very program has it"):
+        with pytest.raises(CannotListen, match="This process already uses that port"):
             Network().start(port)
     for settings in ({}, {"data_dir": tmp_path / "peer"}):
         peer = Network(**settings)
         peers.append(peer)
         peer.start(0 if settings else port)
         lost, peer = peer, Network(**settings)
-        with pytest.raises(P2PError, match=r"very program.*stop .* first \(Network\.running\(\) finds it\)"):
+        with pytest.raises(P2PError, match=r"[Tt]his process.*Stop .* first \(Network\.running\(\) finds it\)"):
             peer.start(port)
         assert lost in Network.running()
         lost.stop()

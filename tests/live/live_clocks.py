@@ -1,7 +1,7 @@
-"""Somebody sets the clock of the machine while peers run: forward, back, or from a date that was wrong at the start.
+"""Wall clock changes while peers run: forwards, backwards, and the correction of a clock that was wrong at start-up.
 
-Only the programs' own clocks are set: Python reads a file at its start, and from then on tells the date that is so many
-seconds from the real one as the program's file says.
+The system clock is not changed. A sitecustomize module patches `time.time` in each program to add an offset, which it
+reads from a file.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ Clock = Callable[[float], None]
 
 @pytest.fixture
 def clock(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[str, float], Clock]:
-    """Makes a clock that is so many seconds ahead, for the programs that are started next; the result sets it."""
+    """Return a function that gives the programs started next a clock with an offset in seconds, and returns its setter."""
     site = tmp_path / "site"
     site.mkdir()
     (site / "sitecustomize.py").write_text(SITE)
@@ -75,8 +75,9 @@ def clock(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[str, flo
 
 
 @pytest.mark.parametrize("face", ["twistd", "node"])
-def test_set_back(peers: Peers, clock: Callable[[str, float], Clock], face: str) -> None:
-    """The clock is set back by an hour: who waits for its genesis finds it, is heard, and notices who dies."""
+def test_peer_joins_broadcasts_and_detects_failures_after_clock_is_set_back(
+    peers: Peers, clock: Callable[[str, float], Clock], face: str
+) -> None:
     set_clock = clock("late", 0)
     port = free_port()
     if face == "twistd":
@@ -101,8 +102,9 @@ def test_set_back(peers: Peers, clock: Callable[[str, float], Clock], face: str)
         late.wait("failed", peer=other.peer)
 
 
-def test_put_right(peers: Peers, clock: Callable[[str, float], Clock]) -> None:
-    """Peers that began two months behind are put right one after the other, talk all the time, and lose nothing."""
+def test_correcting_clocks_two_months_behind_one_by_one_loses_no_messages(
+    peers: Peers, clock: Callable[[str, float], Clock]
+) -> None:
     clocks, members = [], list[TwistdPeer]()
     for number in range(3):
         clocks.append(clock(f"board{number}", -60 * DAY))
@@ -110,7 +112,7 @@ def test_put_right(peers: Peers, clock: Callable[[str, float], Clock]) -> None:
         members.append(peers.peer(*join))
         members[-1].wait("ready")
     for member in members:
-        wait_until(lambda member=member: len(member.directory()) == 2, "all know each other")
+        wait_until(lambda member=member: len(member.directory()) == 2, "complete directories")
     said = 0
     for set_clock in clocks:
         set_clock(0)
@@ -119,7 +121,7 @@ def test_put_right(peers: Peers, clock: Callable[[str, float], Clock]) -> None:
                 member.say(f"{number}: {said}")
             said += 1
             for member in members:
-                member.wait_for(lambda member=member, n=said: _heard(member) == 2 * n, "all that was said")
+                member.wait_for(lambda member=member, n=said: _heard(member) == 2 * n, "all messages")
     assert not any(member.find("gap") or member.find("failed") for member in members)
 
 
@@ -127,14 +129,15 @@ def _heard(peer: TwistdPeer) -> int:
     return len(peer.find("message"))
 
 
-def test_ahead_at_start(peers: Peers, clock: Callable[[str, float], Clock]) -> None:
-    """Who started two days ahead is refused, and gets in as soon as its clock is right."""
+def test_peer_two_days_ahead_is_refused_until_its_clock_is_corrected(
+    peers: Peers, clock: Callable[[str, float], Clock]
+) -> None:
     clock("others", 0)
     genesis = peers.genesis()
     genesis.wait("ready")
     set_clock = clock("ahead", 2 * DAY)
     ahead = peers.peer(join=genesis)
-    ahead.wait_output("wrong by more than a day")
+    ahead.wait_output("differ by more than a day")
     set_clock(0)
     ahead.wait("ready")
     ahead.say("here")

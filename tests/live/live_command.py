@@ -1,4 +1,4 @@
-"""The command `p2p` with peers that run, as docs/reference/cli.md shows it."""
+"""The `p2p` command against running peers, compared with docs/reference/cli.md."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ pytestmark = pytest.mark.xdist_group("command")
 
 PAGE = (ROOT / "docs" / "reference/cli.md").read_text(encoding="utf-8")
 DATA_DIR = Path(".local/state/twisted-p2p", folder_name("p2p", 5050))
-"""That of the first peer of the page, in the user's home."""
+"""The data directory of the page's first peer, relative to the user's home directory."""
 P2P = (sys.executable, "-m", "twisted_p2p")
 _SAME = (
     (r"[0-9a-f]{64}", "ID"),
@@ -35,15 +35,15 @@ _SAME = (
     (r"<?\d+(\.\d+)? (ms|s|min|h)\b", "TIME"),
     (r"\d+(\.\d+)? (GB|MB|kB|bytes)\b", "SIZE"),
     (r"\d+\.\d+", "NUMBER"),
-    (r", the farthest TIME away", ""),
+    (r", highest RTT TIME", ""),
     (r"ADDRESS +TIME", "ADDRESS"),
     (r" +", " "),
 )
-"""What differs from run to run. A round trip is known once a neighbour was pinged."""
+"""Replacements for output that varies between runs. The RTT is known only after a neighbour has been pinged."""
 
 
 def blocks(title: str) -> list[tuple[str, str]]:
-    """Each command that a section of the page shows, with what it prints."""
+    """Return each command in a section of the page, with its documented output."""
     section = PAGE.partition(f"## {title}\n")[2].partition("\n## ")[0]
     text = "".join(line[4:] if line.startswith("    ") else "\n" for line in section.splitlines(keepends=True))
     found = re.findall(r"^\$ (.+)\n((?:(?!\$ ).+\n)*)", text, re.MULTILINE)
@@ -52,7 +52,7 @@ def blocks(title: str) -> list[tuple[str, str]]:
 
 
 def plain(text: str) -> str:
-    """A text without what differs from run to run."""
+    """Return `text` with the parts that vary between runs normalised."""
     for pattern, name in _SAME:
         text = re.sub(pattern, name, text)
     return text.strip()
@@ -60,7 +60,7 @@ def plain(text: str) -> str:
 
 @attrs.frozen
 class Pair:
-    """Ann, who has a data directory, and bob, who keeps nothing, both of one user."""
+    """Two peers of one user: ann has a data directory, and bob has none."""
 
     ann: Process
     bob: Process
@@ -73,13 +73,13 @@ class Pair:
 
     @property
     def entries(self) -> list[Path]:
-        """What leads to the peers that run."""
+        """The registry entries of the running peers."""
         return sorted((self.folder / "state" / "twisted-p2p" / "running").iterdir())
 
 
 @pytest.fixture(scope="module")
 def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pair]:
-    """Both are started once; the last test ends them."""
+    """Start both peers once for the module. The last test stops them."""
     folder = tmp_path_factory.mktemp("pair")
     peers = Peers(folder)
     run = (*P2P, "run", "--port", "0", "--about")
@@ -93,7 +93,7 @@ def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pair]:
 
 
 def shell(folder: Path, command: str, **more: str) -> subprocess.CompletedProcess[str]:
-    """What a shell makes of it, where `p2p` is this one."""
+    """Run `command` in bash, with `p2p` defined as the code under test."""
     function = f'p2p() {{ "{P2P[0]}" -m twisted_p2p "$@"; }}\n'
     environment = python_environment(folder) | more
     return subprocess.run(
@@ -107,8 +107,7 @@ def shell(folder: Path, command: str, **more: str) -> subprocess.CompletedProces
     )
 
 
-def test_which(pair: Pair) -> None:
-    """Where two run the command asks which; only their user can open their sockets."""
+def test_command_lists_choices_if_two_peers_run_and_control_sockets_are_private(pair: Pair) -> None:
     port = pair.address.rpartition(":")[2]
     which = shell(pair.folder, "p2p status")
     assert which.returncode == 3
@@ -117,46 +116,45 @@ def test_which(pair: Pair) -> None:
     assert [(entry / "control").stat().st_mode & 0o777 for entry in pair.entries] == [0o600, 0o600]
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can be somebody else")
-def test_foreign(pair: Pair) -> None:
-    """Nobody else can open the socket of a peer, and hears whose it is."""
+@pytest.mark.skipif(os.geteuid() != 0, reason="switching users requires root")
+def test_other_user_is_refused_with_the_name_of_the_owner(pair: Pair) -> None:
     for above in (pair.data_dir, *pair.data_dir.parents[:-1]):
         above.chmod(above.stat().st_mode | 0o055)
     somebody = ("setpriv", "--reuid", "65534", "--clear-groups")
     if subprocess.run([*somebody, sys.executable, "-c", ""], capture_output=True).returncode:
-        pytest.skip("nobody else can start this Python")
+        pytest.skip("other users cannot run this Python")
     command = [*somebody, *P2P, "status", "--data-dir", str(pair.data_dir)]
     ended = subprocess.run(command, env=python_environment(pair.folder), capture_output=True, text=True)
     assert ended.returncode == 3
-    assert "belongs to the user root: sudo -u root p2p status" in ended.stderr
+    assert "belongs to the user root. Run the command as that user: sudo -u root p2p status" in ended.stderr
 
 
-def test_busy(tmp_path: Path) -> None:
-    """A peer that stands still is named by its process, wherever its folder is."""
+def test_unresponsive_peer_is_reported_with_its_pid_even_in_a_long_path(tmp_path: Path) -> None:
     folder = tmp_path / ("long" * 30)
     folder.mkdir()
     with socket.socket(socket.AF_UNIX) as listener, socket_address(folder) as address:
         listener.bind(address)
         listener.listen()
-        with pytest.raises(NoPeer, match=rf"\(process {os.getpid()}\) has not answered for 0.1 s"):
+        with pytest.raises(NoPeer, match=rf"\(process {os.getpid()}\) did not respond within 0.1 s"):
             Peer(folder, patience=0.1).ask("GET", "/api/status")
 
 
-def test_program(tmp_path: Path) -> None:
-    """A peer in a Python program takes no commands, and nobody is told to start it once more."""
+def test_locked_data_directory_without_control_socket_is_reported_as_in_use(tmp_path: Path) -> None:
+    """The error suggests starting a peer only once the directory is free."""
     data = DataDir.open(tmp_path)
     try:
-        with pytest.raises(NoPeer, match=rf"A program \(process {os.getpid()}\) uses .*, and takes no commands"):
+        with pytest.raises(NoPeer, match=rf"Process {os.getpid()} is using .* but is not accepting commands"):
             Peer(tmp_path).ask("GET", "/api/status")
     finally:
         data.close()
-    with pytest.raises(NoPeer, match="No peer runs in "):
+    with pytest.raises(NoPeer, match="No peer is running in "):
         Peer(tmp_path).ask("GET", "/api/status")
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "::1"])
-def test_taken_port(host: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The same where only its port is known: nobody is told to start a peer at a port that is taken."""
+def test_error_suggests_starting_a_peer_only_if_the_port_is_free(
+    host: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
     with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as listener:
         try:
@@ -165,14 +163,14 @@ def test_taken_port(host: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) 
             pytest.skip(f"this machine has no {host}")
         listener.listen()
         port = listener.getsockname()[1]
-        with pytest.raises(NoPeer, match=f"A program uses port {port}, and takes no commands from you"):
+        with pytest.raises(NoPeer, match=f"The program on port {port} is not accepting your commands"):
             find_peer(None, port)
     with pytest.raises(NoPeer, match=f"Start one: p2p run --port {port}"):
         find_peer(None, port)
 
 
-def test_fast(tmp_path: Path) -> None:
-    """It loads neither Twisted nor the core, so that it answers at once."""
+def test_command_imports_neither_twisted_nor_the_core(tmp_path: Path) -> None:
+    """These imports would slow down its start."""
     code = "import sys, twisted_p2p.cli.command; print(*sys.modules)"
     loaded = subprocess.run(
         [sys.executable, "-c", code], env=python_environment(tmp_path), capture_output=True, text=True, check=True
@@ -180,14 +178,14 @@ def test_fast(tmp_path: Path) -> None:
     assert not {"twisted", "attrs", "msgspec", "twisted_p2p.core", "argcomplete"} & {*loaded}
 
 
-def test_session(pair: Pair) -> None:
-    """Every command, in one shell, prints what the page shows. The peer ends with 0; a killed one leaves nothing."""
+def test_documented_session_prints_the_documented_output(pair: Pair) -> None:
+    """The peer that leaves exits 0, and the registry entry of a killed peer is removed."""
     (first, greeted), *session, (last, nobody) = blocks("A session")
     options = Options()
     options.parseOptions(first.split()[2:])
     assert greeted.splitlines() == greeting("a" * 64, ("127.0.0.1", 5050), options)
 
-    # The page shows what they say once they have measured each other.
+    # The page shows the output after the peers have measured their clock offset.
     ann = Peer(pair.data_dir)
     pair.ann.wait_for(lambda: "no neighbour" not in str(ann.ask("GET", "/api/doctor")), "bob's clock")
 

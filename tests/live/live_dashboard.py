@@ -1,4 +1,4 @@
-"""The dashboard of docs/guides/dashboard.md: its programs as the page shows them, and its web page in a real Chromium."""
+"""Runs the programs of docs/guides/dashboard.md, and opens its web page in Chromium."""
 
 from __future__ import annotations
 
@@ -15,12 +15,11 @@ from tests.live.processes import Peers, Process
 
 PAGE = DOCS / "guides/dashboard.md"
 SILENT = "[...document.querySelectorAll('.silent')].some(row => row.cells[0].textContent === 'cellar')"
-"""Whether the web page says that the cellar is silent."""
+"""A JavaScript expression: whether the web page shows the cellar sensor as silent."""
 
 
-@pytest.mark.skipif(PROGRAM is None, reason="there is no Chromium here")
-def test_dashboard(peers: Peers, tmp_path: Path) -> None:
-    """Page and alarm know what sensors said before they were started, and show when one is silent, and back."""
+@pytest.mark.skipif(PROGRAM is None, reason="Chromium is not installed")
+def test_dashboard_and_alarm_show_history_and_track_a_silent_sensor(peers: Peers, tmp_path: Path) -> None:
     options = re.findall(
         r"^    p2p run --lan --web 8080 (--web-folder \S+) --data-dir \S+ (.*)$", PAGE.read_text(), re.M
     )
@@ -28,7 +27,7 @@ def test_dashboard(peers: Peers, tmp_path: Path) -> None:
     genesis = peers.genesis(name="genesis")
 
     def start(before: str, *arguments: str) -> Process:
-        """Start a program of the page in the network of this test."""
+        """Start a program from the page, modified to join this test's network."""
         program = page_block(PAGE, before).replace("lan=True, ", "")
         program = program.replace("join_network()", f'join_network("127.0.0.1", {genesis.port})')
         name = arguments[0] if arguments else "alarm"
@@ -48,7 +47,7 @@ def test_dashboard(peers: Peers, tmp_path: Path) -> None:
         page.wait("document.querySelectorAll('tr').length === 2")
         assert re.search(r"kitchen\s+-?\d+\.\d °C", page.text), page.text
         points = "Math.max(...[...document.querySelectorAll('polyline')].map(line => line.points.length))"
-        assert page.run(points) >= 2, "it has no earlier readings"
+        assert page.run(points) >= 2, "the page shows no earlier readings"
         cellar.stop(signal.SIGKILL)
         alarm.wait_output("cellar is silent\n")
         page.wait(SILENT)

@@ -1,4 +1,4 @@
-"""Dictionaries between real peers: processes that are killed while they write, threads, asyncio, and old versions.
+"""Shared dictionaries between real peers: writers that are killed, threads, forks and asyncio.
 
 python -m pytest -s tests/live/live_dictionary.py
 """
@@ -40,14 +40,14 @@ with Network(config=TEST, data_dir=sys.argv[1]) as peer:
 
 
 def write(*arguments: object) -> tuple[subprocess.Popen[str], int]:
-    """Start a process that writes one key after another, and how many it has found."""
+    """Start a process that writes keys in a loop. Return it and the number of keys that it found at start-up."""
     command = [sys.executable, "-c", WRITER, *map(str, arguments)]
     writer = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
     return writer, last(writer)
 
 
 def last(writer: subprocess.Popen[str]) -> int:
-    """The next number that all peers have, as the process says."""
+    """Read the writer's next line: the number of a key that all peers have confirmed."""
     assert writer.stdout is not None
     return int(writer.stdout.readline())
 
@@ -59,8 +59,7 @@ def kill(writer: subprocess.Popen[str]) -> None:
     writer.stdout.close()
 
 
-def test_killed_while_it_writes(tmp_path: Path) -> None:
-    """What `who_has` has confirmed is never lost, and there are no holes."""
+def test_killed_writer_loses_no_confirmed_key_and_leaves_no_holes(tmp_path: Path) -> None:
     with Network(config=TEST) as peer:
         scores = peer.dictionary("scores")
         scores.when_complete()
@@ -71,26 +70,25 @@ def test_killed_while_it_writes(tmp_path: Path) -> None:
             for _ in range(3 + life):
                 least = last(writer) + 1
             kill(writer)
-            wait_until(lambda least=least: len(scores) >= least, "all that was written")
+            wait_until(lambda least=least: len(scores) >= least, "all confirmed keys")
             assert [scores[f"key {number}"] for number in range(len(scores))] == [*range(len(scores))]
 
 
-def test_killed_alone(tmp_path: Path) -> None:
-    """What a peer has written alone reaches a later one, after the next start."""
+def test_keys_written_alone_survive_a_kill_and_reach_a_later_peer(tmp_path: Path) -> None:
     writer, _ = write(tmp_path / "writer")
     confirmed = [last(writer) for _ in range(4)][-1]
     kill(writer)
     with Network(config=TEST, data_dir=tmp_path / "writer") as again, Network(config=TEST) as other:
         scores = again.dictionary("scores")
-        wait_until(lambda: len(scores) > confirmed, "all that was written")
+        wait_until(lambda: len(scores) > confirmed, "all confirmed keys")
         other.join_network("127.0.0.1", again.port)
         there = other.dictionary("scores")
         there.when_complete()
         assert dict(there) == dict(scores)
 
 
-def test_threads() -> None:
-    """Four threads at two peers write the same keys, while they copy everything: no error, and all agree."""
+def test_concurrent_threads_on_two_peers_converge_without_errors() -> None:
+    """Four threads write the same keys, and copy the dictionary at the same time."""
     with Network() as one, Network() as other:
         other.join_network("127.0.0.1", one.port)
         x, y = one.dictionary("d"), other.dictionary("d")
@@ -118,12 +116,12 @@ def test_threads() -> None:
         for thread in threads:
             thread.join()
         assert not failed
-        wait_until(lambda: dict(x) == dict(y), "the same at both")
+        wait_until(lambda: dict(x) == dict(y), "the replicas to converge")
 
 
 @posix_only("Windows has no fork")
-def test_forked() -> None:
-    """A forked process can read its copy. It can't write, because the peer runs in its parent."""
+def test_forked_child_can_read_but_not_write() -> None:
+    """The peer runs in the parent process."""
     with Network(config=TEST) as peer:
         here = peer.dictionary("d")
         here["ann"] = 1
@@ -134,8 +132,7 @@ def test_forked() -> None:
         assert [type(each) for each in refused[:2]] == [NotRunning, NotRunning]
 
 
-def test_asyncio() -> None:
-    """An asyncio program has the same dictionary, and its callbacks run in its loop."""
+def test_asyncio_peer_shares_dictionary_and_runs_callbacks_in_its_loop() -> None:
 
     async def main(port: int) -> None:
         told: asyncio.Queue[tuple[Change, int]] = asyncio.Queue()
@@ -161,7 +158,7 @@ def test_asyncio() -> None:
         here = peer.dictionary("d")
         here["ann"] = 1
         asyncio.run(main(peer.port))
-        wait_until(lambda: dict(here) == {"ann": 4, "bob": 2, "cid": 3}, "what the other one wrote")
+        wait_until(lambda: dict(here) == {"ann": 4, "bob": 2, "cid": 3}, "the other peer's writes")
 
 
 def test_closed_dictionary_is_stored_and_removed_one_is_not(tmp_path: Path) -> None:

@@ -1,4 +1,4 @@
-"""Messages and questions to one peer, on sockets: what plain and asyncio programs see, also of one that is killed."""
+"""Direct messages and requests on real sockets, from blocking and asyncio programs, including peer failures."""
 
 from __future__ import annotations
 
@@ -28,24 +28,23 @@ with peer:
 
 @pytest.fixture
 def peer() -> Iterator[Network]:
-    """A peer that others may join."""
+    """Provide a running peer for other peers to join."""
     with Network(config=TEST) as one:
         yield one
 
 
 def start_other(peers: Peers, peer: Network) -> tuple[Process, str]:
-    """A peer in a process of its own, which sleeps for as long as it is asked to; and its id."""
+    """Start a peer process whose handler sleeps for the requested seconds. Return the process and its peer id."""
 
     def find() -> list[str]:
         ids = [str(node["peer"]) for node in peer.nodes_in_network]
         return [other for other in ids if peer.about(other) == {"nick": "other"}]
 
     process = peers.process(sys.executable, "-c", PROGRAM, str(peer.port), name="other")
-    return process, process.wait_for(find, "its join")[0]
+    return process, process.wait_for(find, "the peer to join")[0]
 
 
-def test_killed(peers: Peers, peer: Network) -> None:
-    """Who is killed over a question may have had it, and is away from then on; both is known within seconds."""
+def test_peer_killed_during_request_raises_peer_lost_then_peer_away(peers: Peers, peer: Network) -> None:
     process, other = start_other(peers, peer)
     assert peer.ask(other, 0) == "awake"
     threading.Thread(target=lambda: process.wait_output("asked\nasked\n") and process.popen.kill()).start()
@@ -55,14 +54,13 @@ def test_killed(peers: Peers, peer: Network) -> None:
         peer.ask(other, 0)
 
 
-def test_frozen(peers: Peers, peer: Network) -> None:
-    """Who stands still does not answer in time; once it goes on it does, and what was withdrawn is not acted on."""
+def test_request_to_suspended_peer_times_out_and_succeeds_after_it_resumes(peers: Peers, peer: Network) -> None:
     process, other = start_other(peers, peer)
     process.send_signal(signal.SIGSTOP)
     with pytest.raises(NoAnswer):
         peer.ask(other, 0, timeout=0.3)
     process.send_signal(signal.SIGCONT)
-    assert wait_until(lambda: answer_of(peer, other), "an answer") == "awake"
+    assert wait_until(lambda: answer_of(peer, other), "a response") == "awake"
 
 
 def answer_of(peer: Network, other: str) -> Any:
@@ -72,8 +70,7 @@ def answer_of(peer: Network, other: str) -> Any:
         return None
 
 
-def test_callbacks_that_ask(peer: Network) -> None:
-    """Two callbacks that ask each other get their answers, while a third one takes its time, and messages arrive."""
+def test_nested_requests_and_broadcasts_proceed_while_another_handler_blocks(peer: Network) -> None:
     with Network(config=TEST) as other, Network(config=TEST) as slow:
         heard, is_over = [], threading.Event()
         for each in (other, slow):
@@ -92,8 +89,8 @@ def test_callbacks_that_ask(peer: Network) -> None:
         assert not waiting.is_alive()
 
 
-def test_nobody_listens(peer: Network) -> None:
-    """Whoever sends a message that no callback takes is told so, as whoever asks, also by an asyncio program."""
+def test_send_and_ask_raise_if_recipient_has_no_handler(peer: Network) -> None:
+    """This holds for both blocking and asyncio recipients."""
 
     async def main() -> None:
         async with AsyncNetwork(config=TEST) as other:
@@ -115,8 +112,7 @@ def test_nobody_listens(peer: Network) -> None:
     asyncio.run(asyncio.wait_for(main(), 60))
 
 
-def test_much(peer: Network) -> None:
-    """20 MB of answers between two peers leave the log of a third one as it was."""
+def test_large_responses_do_not_reach_the_log_of_a_third_peer(peer: Network) -> None:
     with Network(config=TEST) as other, Network(config=TEST) as third:
         for each in (other, third):
             each.join_network("127.0.0.1", peer.port)
@@ -127,8 +123,7 @@ def test_much(peer: Network) -> None:
         assert len(log) == before
 
 
-def test_asyncio(peer: Network) -> None:
-    """In a loop thousands are asked at once, answers may be coroutines, and a wait that is cancelled is withdrawn."""
+def test_asyncio_supports_concurrent_requests_coroutine_handlers_and_cancellation(peer: Network) -> None:
 
     async def main() -> None:
         async with AsyncNetwork(config=TEST) as one, AsyncNetwork(config=TEST) as other:

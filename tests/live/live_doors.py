@@ -1,8 +1,8 @@
-"""Peers at home that connect to each other directly, and go on when the only server is gone.
+"""Peers behind NAT connect directly by hole punching, and keep working after the only public peer fails.
 
     python -m pytest -s tests/live/live_doors.py
 
-The Internet and the homes are network namespaces. Where these are not permitted the tests are skipped.
+The Internet and the private networks are network namespaces. The tests are skipped if these cannot be created.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from twisted_p2p.system import machine
 
 
 def start(network: LiveNetwork, lab: Homes, *old: Host) -> tuple[TwistdPeer, list[TwistdPeer]]:
-    """A public peer, and one in each home; those of `old` are hosts where another version runs."""
+    """Start a public genesis and a peer on each NATed host. If given, the genesis runs on `old`, with another version."""
     genesis = network.start("--genesis", host=(*old, lab.public[0])[0])
     genesis.wait("ready")
     homes = [network.start("--join", genesis.address, host=host) for home in lab.homes for host in home]
@@ -35,13 +35,13 @@ def start(network: LiveNetwork, lab: Homes, *old: Host) -> tuple[TwistdPeer, lis
 
 
 def wait_direct(homes: list[TwistdPeer], least: int = 1) -> None:
-    """Each has so many links with others of them."""
+    """Wait until each NATed peer has at least `least` links to the other NATed peers."""
     ids = {peer.peer for peer in homes}
     wait_until(lambda: all(len(peer.neighbours() & ids) >= least for peer in homes), "direct links", QUIET)
 
 
-def test_shared_port() -> None:
-    """On this system two connections to different addresses can come from one port."""
+def test_two_outgoing_connections_can_share_a_local_port() -> None:
+    """TCP hole punching depends on this."""
     with contextlib.ExitStack() as sockets:
         listeners = [sockets.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(2)]
         port = 0
@@ -54,12 +54,14 @@ def test_shared_port() -> None:
             port = dialler.getsockname()[1]
 
 
-def test_server_dies(internet: Internet, network: LiveNetwork) -> None:
-    """The rented server is killed, and never comes back: all at home hear all, and nobody of them is accused."""
+def test_nat_peers_keep_communicating_after_the_only_public_peer_is_killed(
+    internet: Internet, network: LiveNetwork
+) -> None:
+    """No NATed peer is wrongly declared failed."""
     genesis, homes = start(network, internet(1, [1] * 5))
     began = time.monotonic()
     wait_direct(homes, 3)
-    print(f"\nall had their direct links {time.monotonic() - began:.1f} s after they had joined")
+    print(f"\nall direct links were up {time.monotonic() - began:.1f} s after the peers had joined")
     network.talk("with the server")
     network.kill(genesis)
     network.talk("without the server")
@@ -68,8 +70,9 @@ def test_server_dies(internet: Internet, network: LiveNetwork) -> None:
     assert not accused
 
 
-def test_comes_back(internet: Internet, network: LiveNetwork, tmp_path: Path) -> None:
-    """The server is killed for good while one home is away: that one finds the others, and gets what it has missed."""
+def test_restarted_nat_peer_reconnects_and_catches_up_without_the_public_peer(
+    internet: Internet, network: LiveNetwork, tmp_path: Path
+) -> None:
     lab = internet(1, [1] * 4)
     genesis = network.start("--genesis", host=lab.public[0])
     genesis.wait("ready")
@@ -88,21 +91,23 @@ def test_comes_back(internet: Internet, network: LiveNetwork, tmp_path: Path) ->
     began = time.monotonic()
     back = network.start(*options, host=lab.homes[0][0])
     back.wait("link-up", timeout=60)
-    print(f"\nit has found another one after {time.monotonic() - began:.1f} s")
+    print(f"\nthe restarted peer had a link after {time.monotonic() - began:.1f} s")
     back.wait_messages("where are you?")
     network.talk("all together")
 
 
 @pytest.mark.parametrize("release", BEFORE_1, ids=lambda release: release.name)
-def test_old_server(internet: Internet, network: LiveNetwork, tmp_path: Path, release: Path) -> None:
-    """Behind a server of an older version all is as it was: all hear all, and nobody is accused or loses a link."""
+def test_nat_peers_work_without_direct_links_through_a_released_public_peer(
+    internet: Internet, network: LiveNetwork, tmp_path: Path, release: Path
+) -> None:
+    """All messages arrive, no link is lost, and no peer is declared failed."""
     code = unpack(release / "code.tar.xz", tmp_path / "code")
     lab = internet(1, [1, 1])
     host = lab.public[0]
     old = Host(host.address, (*host.command, "env", f"PYTHONPATH={code}"), host.options)
     _, homes = start(network, lab, old)
     network.talk("hello")
-    time.sleep(5)  # for a direct link that must not come
+    time.sleep(5)  # allow time for a direct link, which must not appear
     network.talk("still there")
     assert not [event for peer in network.alive for event in (*peer.find("failed"), *peer.find("link-down"))]
     assert not {peer.peer for peer in homes} & homes[0].neighbours()

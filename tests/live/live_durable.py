@@ -1,4 +1,4 @@
-"""Peers with data directories: killed at any instant, all at once, with a full disk, with their key used twice.
+"""Durability of peers with data directories: random kills, whole-network crashes, a full disk and duplicate keys.
 
 python -m pytest -s tests/live/live_durable.py --full
 """
@@ -33,21 +33,22 @@ EXAMPLE = ROOT / "docs" / "examples" / "exactly_once.py"
 
 @pytest.fixture
 def name() -> str:
-    """Of the network: the ports of the dead are soon those of another one."""
+    """Return a unique network name, because other tests soon reuse the ports of killed peers."""
     return f"test-{secrets.token_hex(4)}"
 
 
 def told(peer: TwistdPeer, after: int = 0) -> list[object]:
-    """The messages that a peer was told, beginning with number `after` of its events."""
+    """Return the messages that a peer has received, starting at event index `after`."""
     return [event["message"] for event in peer.find("message", after)]
 
 
-# --- the same peer again
+# --- restarts
 
 
-def test_same_peer_again(peers: Peers, name: str, size: Size) -> None:
-    """A peer is killed and started again at once, over and over: it is the same peer again as soon as at first, gets
-    once and in order what it has missed, and its own stream goes on where it was."""
+def test_killed_peer_restarts_with_same_id_catches_up_and_continues_its_stream(
+    peers: Peers, name: str, size: Size
+) -> None:
+    """Each restart joins about as fast as the first start, and missed messages arrive once and in order."""
     genesis = peers.genesis("--network", name)
     options = ["--network", name, "--port", str(free_port()), "--data-dir", "again.data"]
     took: list[float] = []
@@ -72,20 +73,20 @@ def test_same_peer_again(peers: Peers, name: str, size: Size) -> None:
     peer.say("end")
     genesis.wait_messages("end", timeout=soon)
     wanted = [f"missed {life} {number}" for life in range(rounds) for number in range(10)]
-    peer.wait_for(lambda: len(told(peer)) >= len(wanted), "what was missed")
+    peer.wait_for(lambda: len(told(peer)) >= len(wanted), "the missed messages")
     assert told(peer) == wanted
     heard = genesis.find("message", peer=first)
     assert [event["message"] for event in heard] == [*(f"life {life}" for life in range(rounds)), "end"]
     assert [event["seq"] for event in heard] == [*range(1, rounds + 2)]
     assert len({event["epoch"] for event in heard}) == 1
-    print(f"\nkilled {rounds} times: joined again after {max(took):.2f} s at most, with the start of Python")
+    print(f"\nkilled {rounds} times: rejoined within {max(took):.2f} s, including Python's start-up")
 
 
-# --- killed at any instant
+# --- kills at random times
 
 
 def circle(peers: Peers, name: str) -> list[Member]:
-    """Four members that talk, of which two note what was accepted; the first is the genesis."""
+    """Start four publishing members. The first is the genesis, and the last two record their accepted broadcasts."""
     genesis = Member(peers, name, "genesis", rate=30)
     others = [Member(peers, name, "typed", genesis.port, rate=30)]
     others += [Member(peers, name, f"program{number}", genesis.port, rate=50, is_program=True) for number in range(2)]
@@ -105,8 +106,7 @@ with Network(data_dir="last.data") as peer:
 """
 
 
-def test_last_words(peers: Peers, tmp_path: Path) -> None:
-    """What `who_has(id, timeout=0)` was asked about is in the log when it returns, though nobody else has it."""
+def test_messages_are_persisted_when_who_has_returns_even_without_other_peers(peers: Peers, tmp_path: Path) -> None:
     for said in ([], [*range(100)], 2 * [*range(100)]):
         program = peers.process("env", "-C", tmp_path, sys.executable, "-c", LAST_WORDS, name=f"last-{len(said)}")
         assert program.wait_end() == -signal.SIGKILL, program.output
@@ -114,10 +114,12 @@ def test_last_words(peers: Peers, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("who", ["one", "all"])
-def test_killed_under_load(peers: Peers, name: str, size: Size, who: str) -> None:
-    """Peers that talk are killed, one or all at once, whatever they are doing, and start again. Then
-    all logs are the same, with all that was accepted and all that was in any log, each application has been told each
-    message of the others once and in order, and nobody has begun another stream."""
+def test_logs_converge_after_peers_are_killed_under_load(peers: Peers, name: str, size: Size, who: str) -> None:
+    """Peers are killed at random times, one or all at once, and restarted.
+
+    Afterwards all logs are equal, and contain every accepted message and every bundle that was ever in a log. Each
+    application has received the other peers' messages once and in order, and no peer has started a new stream.
+    """
     seed = secrets.randbits(32)
     chance = random.Random(seed)
     members = circle(peers, name)
@@ -153,15 +155,14 @@ def test_killed_under_load(peers: Peers, name: str, size: Size, who: str) -> Non
         assert numbers == sorted(set(numbers))
         assert set(member.said("accepted")) <= set(numbers) <= set(member.said("begun"))
     print(
-        f"\n{who} of {len(members)} killed {rounds} times (seed {seed}): {sum(map(len, streams.values()))} messages,"
-        f" the same everywhere {took:.1f} s after the last start"
+        f"\n{who} of {len(members)} killed {rounds} times (seed {seed}): {sum(map(len, streams.values()))} messages, "
+        f"converged {took:.1f} s after the last start"
     )
     assert not any("raceback" in member.process.output for member in members)
 
 
-def test_apart(peers: Peers, name: str) -> None:
-    """Two halves of a network that are never up at the same time both broadcast; when all are up, all have
-    everything, once and in order, and each half has kept what it said."""
+def test_halves_that_broadcast_at_different_times_converge_when_all_run(peers: Peers, name: str) -> None:
+    """Every message is kept, and is delivered once and in order."""
     genesis = Member(peers, name, "genesis", rate=100)
     members = [genesis, *(Member(peers, name, f"peer{number}", genesis.port, rate=100) for number in range(3))]
     begin(*members)
@@ -186,9 +187,7 @@ def test_apart(peers: Peers, name: str) -> None:
         member.wait_ready()
         member.say_no_more()
     log = wait_equal(members)
-    print(
-        f"\ntwo halves that met again: {len(log)} bundles, the same everywhere {time.monotonic() - healed:.1f} s later"
-    )
+    print(f"\ntwo halves merged: {len(log)} bundles, converged after {time.monotonic() - healed:.1f} s")
     assert alone.items() <= log.items()
     assert len(messages_in(log)) == len(members)
     for member in members:
@@ -196,9 +195,8 @@ def test_apart(peers: Peers, name: str) -> None:
     assert faults_of_events(members, log) == []
 
 
-def test_ledger(peers: Peers, size: Size) -> None:
-    """An application that stores its total with the cursor of the last message, and is killed at any instant while
-    others talk, has added each message exactly once."""
+def test_ledger_example_processes_each_message_exactly_once_despite_kills(peers: Peers, size: Size) -> None:
+    """The application stores its total together with the cursor of the last message."""
     chance = random.Random(secrets.randbits(32))
     genesis = peers.genesis("--network", "ledger")
     amounts: list[int] = []
@@ -221,23 +219,23 @@ def test_ledger(peers: Peers, size: Size) -> None:
         assert database.execute("SELECT total FROM ledger").fetchone() == (sum(amounts),)
 
 
-# --- who comes later
+# --- late joiners
 
 
-def test_history(peers: Peers) -> None:
-    """A newcomer that asks for what was said before gets it, marked as replayed, all or the newest; one that does not
-    ask gets nothing of it; what comes afterwards is not marked."""
+def test_history_option_selects_which_messages_are_replayed_to_a_newcomer(peers: Peers) -> None:
+    """Only the earlier messages are marked as replayed. Without the option, none are delivered."""
     genesis = peers.genesis("--port", str(free_port()), "--data-dir", "genesis.data")
     witness = peers.peer(join=genesis)
     witness.wait("ready")
     said = [f"line {number}" for number in range(6)]
     for text in said:
         genesis.say(text)
-        # Each in a bundle of its own.
+        # Wait, so that each message gets its own bundle.
         witness.wait_messages(text)
     wanted = {"all": said, "1h": said, "3": said[-3:], "0": [], "": []}
     newcomers: dict[str, TwistdPeer] = {}
-    # One after the other: each may be sent to any before it, and gets what that one has.
+    # Start them in order: a newcomer may be redirected to any earlier one, and gets only the history which that peer
+    # has.
     for history, texts in wanted.items():
         options = ["--history", history] if history else []
         newcomer = newcomers[history] = peers.peer(*options, join=genesis, name=f"history-{history}")
@@ -251,9 +249,10 @@ def test_history(peers: Peers) -> None:
         assert newcomer.find("gap") == []
 
 
-def test_away_and_back(peers: Peers, name: str, size: Size) -> None:
-    """A peer is down while 10,000 messages are said; it gets them all, once and in order, and meanwhile what
-    others say is not held up, neither at them nor at the one that is back."""
+def test_restarted_peer_catches_up_on_large_backlog_without_delaying_live_messages(
+    peers: Peers, name: str, size: Size
+) -> None:
+    """The 10,000 missed messages arrive once and in order."""
     count = 100_000 if size is FULL else 10_000
     genesis = peers.genesis("--network", name)
     options = ["--network", name, "--port", str(free_port()), "--data-dir", "away.data"]
@@ -266,7 +265,7 @@ def test_away_and_back(peers: Peers, name: str, size: Size) -> None:
     texts = [f"{number:06} {'x' * 90}" for number in range(count)]
     for text in texts:
         genesis.say(text)
-    listener.wait_for(lambda: len(listener.find("message")) >= count, "all of it at another one", 120)
+    listener.wait_for(lambda: len(listener.find("message")) >= count, "all messages at the listener", 120)
 
     seen, started = len(away.events), time.monotonic()
     away = peers.peer(*options, join=genesis, name="away")
@@ -296,26 +295,26 @@ def test_away_and_back(peers: Peers, name: str, size: Size) -> None:
         default=0.0,
     )
     print(
-        f"\n{count} messages in {bundles} bundles missed: all there {caught_up:.1f} s after the start; live late by "
+        f"\nmissed {count} messages in {bundles} bundles: caught up {caught_up:.1f} s after the start; live latency "
         + ", ".join(f"{delay:.2f} s ({who})" for who, delay in delays.items())
     )
-    # It is to be 1 s. Other tests may run on this machine at the same time, but then links must not break, either.
+    # The target is 1 s. Other tests may load the machine, so require only that links would not time out.
     assert max(delays.values()) < LAN.ping_timeout
     assert away.find("gap") == []
 
 
-# --- what goes wrong
+# --- failures
 
 
 @pytest.fixture
 def small_disk(tmp_path: Path) -> Iterator[Path]:
-    """A disk of a few megabytes."""
+    """Mount a 3 MB tmpfs."""
     disk = tmp_path / "disk"
     disk.mkdir()
     try:
         subprocess.run(["mount", "-t", "tmpfs", "-o", "size=3m", "none", disk], check=True, capture_output=True)
     except (OSError, subprocess.CalledProcessError) as error:
-        pytest.skip(f"no disk can be mounted here: {error}")
+        pytest.skip(f"cannot mount a tmpfs here: {error}")
     try:
         yield disk
     finally:
@@ -323,15 +322,16 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
 
 
 def fill(disk: Path) -> None:
-    """Take all that is left of a disk. Each attempt of its peer may free some: what the log can do without."""
+    """Use up the free space of a disk. Each retry by the peer may free some again, by trimming its log files."""
     with contextlib.suppress(OSError), (disk / "filler").open("ab", buffering=0) as out:
         while True:
             out.write(bytes(1024))
 
 
-def test_disk_is_full(peers: Peers, name: str, small_disk: Path) -> None:
-    """A peer whose disk becomes full says so, stands still, and refuses to broadcast; when there is room again it goes
-    on by itself, and everybody has what was accepted, once and in order, and nothing of what was refused."""
+def test_peer_is_suspended_while_disk_is_full_and_resumes_without_loss(
+    peers: Peers, name: str, small_disk: Path
+) -> None:
+    """It logs the error and refuses broadcasts. Afterwards all peers have the accepted messages once and in order."""
     genesis = Member(peers, name, "genesis", rate=20)
     poor = Member(peers, name, "poor", genesis.port, rate=200, is_program=True)
     poor.data_dir.symlink_to(small_disk / "data")
@@ -341,10 +341,10 @@ def test_disk_is_full(peers: Peers, name: str, small_disk: Path) -> None:
 
     def has_tried(times: int) -> bool:
         fill(small_disk)
-        return poor.process.stdout.count("This peer stands still, and tries again in ") >= times
+        return poor.process.stdout.count("This peer is suspended, and retries in ") >= times
 
     poor.process.wait_for(lambda: has_tried(2), "two attempts")
-    assert "The disk is full: make room for the log " in poor.process.stdout
+    assert "The disk is full. Free some space for the log " in poor.process.stdout
     assert len(poor.said("refused")) > 5
     accepted = poor.said("accepted")
     time.sleep(0.5)
@@ -352,8 +352,8 @@ def test_disk_is_full(peers: Peers, name: str, small_disk: Path) -> None:
     (small_disk / "filler").unlink()
     made_room = time.monotonic()
     poor.process.wait_for(lambda: len(poor.said("accepted")) > len(accepted) + 50, "accepted messages again")
-    print(f"\nthe disk was full: goes on {time.monotonic() - made_room:.1f} s after there is room")
-    assert "The log works again." in poor.process.stdout
+    print(f"\nthe disk was full: resumed {time.monotonic() - made_room:.1f} s after space was freed")
+    assert "The message log has recovered." in poor.process.stdout
     for member in (genesis, poor):
         member.say_no_more()
     log = wait_equal([genesis, poor])
@@ -368,7 +368,7 @@ def test_disk_is_full(peers: Peers, name: str, small_disk: Path) -> None:
 
 
 def used(peers: Peers) -> Path:
-    """A data directory in which a peer has lived."""
+    """Return a data directory that a peer has used."""
     peer = peers.genesis("--port", str(free_port()), "--data-dir", "data", name="former")
     peer.wait("ready")
     peer.say("something")
@@ -378,7 +378,7 @@ def used(peers: Peers) -> Path:
 
 def newer(data: Path) -> str:
     (data / "version").write_text("1000\n")
-    return "is of a newer version of this program"
+    return "was written by a newer version of this program"
 
 
 def newer_log(data: Path) -> str:
@@ -389,11 +389,11 @@ def newer_log(data: Path) -> str:
 
 def readable_key(data: Path) -> str:
     (data / "key").chmod(0o644)
-    return "Others can read the key"
+    return "Other users can read the key"
 
 
 def without_segments(data: Path) -> None:
-    """Else the index would be made anew from them."""
+    """Delete the segment files, from which the peer would otherwise rebuild the index."""
     for path in segments_of(data / "messages.sqlite").values():
         path.unlink()
 
@@ -401,7 +401,7 @@ def without_segments(data: Path) -> None:
 def no_log(data: Path) -> str:
     without_segments(data)
     (data / "messages.sqlite").write_bytes(b"This is no database. " * 1000)
-    return "is damaged or no log"
+    return "is damaged or is not a log"
 
 
 def damaged_log(data: Path) -> str:
@@ -414,13 +414,12 @@ def damaged_log(data: Path) -> str:
 def no_directory(data: Path) -> str:
     shutil.rmtree(data)
     data.write_text("a file")
-    return "a file is in its place"
+    return "a file is in the way"
 
 
 @pytest.mark.parametrize("spoil", [newer, newer_log, readable_key, no_log, damaged_log, no_directory])
-def test_directory_cannot_be_used(peers: Peers, spoil: object) -> None:
-    """A data directory that can't be used is told in one line, and the exit code is 1; a daemon that has begun to log
-    by then says it there."""
+def test_unusable_data_directory_prints_one_error_line_and_exits_1(peers: Peers, spoil: object) -> None:
+    """A daemon that has already opened its log file also logs the error there."""
     assert callable(spoil)
     data = used(peers)
     said = spoil(data)
@@ -432,19 +431,19 @@ def test_directory_cannot_be_used(peers: Peers, spoil: object) -> None:
     assert daemon.wait_end() == 1, daemon.output
     log = peers.folder / "twistd.log"
     if log.exists():
-        # twistd quotes the first 100 characters, so without the path, and adds a line about where its log is.
+        # twistd quotes only the first 100 characters, so ignore the path. It adds a line with the location of its log.
         assert said in daemon.stderr and daemon.stderr.count("\n") == 2, daemon.output
         assert said in log.read_text() and "raceback" not in log.read_text()
     else:
         assert said in daemon.stderr and daemon.stderr.count("\n") == 1, daemon.output
     assert "raceback" not in process.output + daemon.output
-    # What began the daemon ends before the daemon does.
-    wait_until(lambda: not list(peers.folder.glob("*.pid")), "no file with a process id")
+    # The parent process exits before the daemon does.
+    wait_until(lambda: not list(peers.folder.glob("*.pid")), "the pidfile to be removed")
 
 
 @pytest.mark.parametrize("program", [("twistd", "-n"), ("twistd", "--pidfile", "second.pid")])
-def test_directory_in_use(peers: Peers, program: tuple[str, ...]) -> None:
-    """A second peer on a data directory says in one line who has it, ends with 1, and does the first no harm."""
+def test_second_peer_on_data_directory_reports_owner_and_exits_1(peers: Peers, program: tuple[str, ...]) -> None:
+    """The first peer is unaffected."""
     first = peers.genesis("--data-dir", "data", program=("twistd",))
     assert first.wait_end() == 0, first.output
     pid = int((peers.folder / "twistd-p2p-0.pid").read_text())
@@ -459,11 +458,11 @@ def test_directory_in_use(peers: Peers, program: tuple[str, ...]) -> None:
         wait_until(lambda: first.find("message", message="are you there?"), "the message")
     finally:
         os.kill(pid, signal.SIGTERM)
-    wait_until(lambda: not (peers.folder / "twistd-p2p-0.pid").exists(), "the end of the daemon")
+    wait_until(lambda: not (peers.folder / "twistd-p2p-0.pid").exists(), "the daemon to exit")
 
 
 def say(members: Sequence[Member], word: str) -> None:
-    """Type a line into each; wait until these are in their logs."""
+    """Broadcast a line from each member, and wait until it is in that member's log."""
     for member in members:
         assert isinstance(member.process, TwistdPeer)
         member.process.say(f"{word}, {member.name}")
@@ -473,13 +472,15 @@ def say(members: Sequence[Member], word: str) -> None:
 
 
 def words(member: Member, origin: str) -> list[str]:
-    """What a member was told of this one's messages."""
+    """Return the messages from `origin` that `member` has received."""
     return [event["message"] for event in member.find("message") if event["peer"] == origin]
 
 
-def test_key_on_two_machines(peers: Peers, name: str) -> None:
-    """A peer and a copy of its data directory both run, and both broadcast: both are told of it, and all that
-    they say is heard, once; then the network is quiet, and the streams of the others are as they were."""
+def test_duplicate_identity_is_reported_and_both_copies_are_delivered_once(peers: Peers, name: str) -> None:
+    """A peer and a copy of its data directory both broadcast.
+
+    Both report the fork. The network then becomes idle again, and the streams of the other peers are unaffected.
+    """
     genesis = Member(peers, name, "genesis", rate=20)
     witness = Member(peers, name, "witness", genesis.port, rate=20)
     twin = Member(peers, name, "twin", genesis.port)
@@ -494,12 +495,14 @@ def test_key_on_two_machines(peers: Peers, name: str) -> None:
         member.start()
         member.wait_ready()
     everybody = [*others, *both]
-    wait_until(lambda: all(member.find("fork") for member in both), "both know of each other")
+    wait_until(lambda: all(member.find("fork") for member in both), "both copies to report the fork")
     assert {event["peer"] for member in everybody for event in member.find("fork")} == {twin.peer}
     for word in ("first", "second"):
         say(both, word)
     texts = sorted(f"{word}, {member.name}" for word in ("first", "second") for member in both)
-    wait_until(lambda: all(len(words(member, twin.peer)) > len(texts) for member in others), "what both have said")
+    wait_until(
+        lambda: all(len(words(member, twin.peer)) > len(texts) for member in others), "the messages of both copies"
+    )
     assert all(sorted(words(member, twin.peer)) == sorted(["one of us, twin", *texts]) for member in others)
     for member in everybody:
         member.say_no_more()
@@ -513,7 +516,7 @@ def test_key_on_two_machines(peers: Peers, name: str) -> None:
         for m, b in zip(everybody, before, strict=True)
     ]
     forks = {member.name: len(member.find("fork")) for member in everybody}
-    print(f"\none key twice: forks told {forks}; then {cpu:.0%} of a core for all, events about peers {told}")
+    print(f"\nduplicate key: fork events {forks}; then {cpu:.0%} of a core in total, membership events {told}")
     assert cpu < 5_000 * effort() and max(told) < 10
     for member in (genesis, witness):
         wanted = {key: line for key, line in member.log.items() if key[0] == member.peer}

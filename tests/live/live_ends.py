@@ -1,4 +1,4 @@
-"""Last words: what is said just before a process ends by itself reaches the others, whatever kind of process it is."""
+"""Messages broadcast just before a process exits are delivered, for every kind of process."""
 
 import queue
 import re
@@ -13,7 +13,7 @@ import pytest
 
 from twisted_p2p import Network
 
-PATIENCE = 60.0  # seconds for something to happen: what hangs must fail
+PATIENCE = 60.0  # seconds; turns a hang into a failure
 
 JOBS = """
 import multiprocessing, sys, threading
@@ -61,7 +61,7 @@ time.sleep(600)
 
 @pytest.fixture
 def heard() -> "Iterator[tuple[Network, queue.Queue[Any]]]":
-    """A peer, and what it hears."""
+    """Provide a peer and the queue of messages that it receives."""
     messages: queue.Queue[Any] = queue.Queue()
     with Network() as peer:
         peer.on_message(lambda message: messages.put(message.message))
@@ -69,15 +69,16 @@ def heard() -> "Iterator[tuple[Network, queue.Queue[Any]]]":
 
 
 def run(folder: Path, text: str, *arguments: str) -> "subprocess.Popen[str]":
-    """Start a program, which is in a file, as those are that make processes."""
+    """Start a program from a file, which multiprocessing needs in order to import the main module."""
     path = folder / "program.py"
     path.write_text(text, encoding="utf-8")
     return subprocess.Popen([sys.executable, str(path), *arguments], stderr=subprocess.PIPE, text=True)
 
 
 @pytest.mark.parametrize("method", ["fork", "spawn", "forkserver"])
-def test_jobs(method: str, heard: "tuple[Network, queue.Queue[Any]]", tmp_path: Path) -> None:
-    """A job in a process of its own broadcasts its result and returns: it arrives, and so do those of its threads."""
+def test_broadcasts_from_multiprocessing_jobs_and_their_threads_are_delivered(
+    method: str, heard: "tuple[Network, queue.Queue[Any]]", tmp_path: Path
+) -> None:
     peer, messages = heard
     program = run(tmp_path, JOBS, str(peer.port), method)
     assert program.communicate(timeout=PATIENCE)[1] == ""
@@ -85,8 +86,9 @@ def test_jobs(method: str, heard: "tuple[Network, queue.Queue[Any]]", tmp_path: 
     assert said == {"process", "pool", "thread of process", "thread of pool"}
 
 
-def test_interrupted(heard: "tuple[Network, queue.Queue[Any]]", tmp_path: Path) -> None:
-    """Ctrl-C gives one traceback, whatever other threads do, and what exit handlers say still arrives."""
+def test_ctrl_c_prints_one_traceback_and_delivers_broadcasts_from_exit_handlers(
+    heard: "tuple[Network, queue.Queue[Any]]", tmp_path: Path
+) -> None:
     peer, messages = heard
     program = run(tmp_path, HANDLERS, str(peer.port))
     while messages.get(timeout=PATIENCE) != "ready":
@@ -100,8 +102,10 @@ def test_interrupted(heard: "tuple[Network, queue.Queue[Any]]", tmp_path: Path) 
     assert "registered after the start" in last
 
 
-def test_terminated(heard: "tuple[Network, queue.Queue[Any]]", tmp_path: Path) -> None:
-    """The line that docs/guides/python.md has for SIGTERM lets a program end as it does by itself."""
+def test_documented_sigterm_handler_makes_program_exit_cleanly(
+    heard: "tuple[Network, queue.Queue[Any]]", tmp_path: Path
+) -> None:
+    """The handler is the one in docs/guides/python.md."""
     peer, messages = heard
     page = Path(__file__).parents[2] / "docs" / "guides/python.md"
     line = re.search(r"`(signal\.signal\(.*?)`", page.read_text(encoding="utf-8"))

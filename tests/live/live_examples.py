@@ -1,4 +1,4 @@
-"""docs/examples and the programs of the README and the docs, run as users run them; the pages show what comes out."""
+"""Runs docs/examples and the programs in the README and the docs, and checks their output."""
 
 from __future__ import annotations
 
@@ -24,25 +24,24 @@ def example(peers: Peers, program: str, *arguments: str, name: str = "") -> Proc
 
 
 def begin_chat(peers: Peers) -> tuple[Process, str, str]:
-    """A chat that begins a network; the digits of its id that it is known by, and its address."""
+    """Start a chat that creates a network. Return the process, its short id and its address."""
     return joined_chat(example(peers, "chat", "0", name="first"))
 
 
 def joined_chat(chat: Process) -> tuple[Process, str, str]:
-    """A chat, once it takes lines; the digits of its id that it is known by, and its address."""
+    """Wait until a chat accepts input. Return the process, its short id and its address."""
     line = r"^You are <([0-9a-f]{8})>, and others may join you at (127\.0\.0\.1:\d+)\.$"
     found = chat.wait_for(lambda: re.search(line, chat.stdout, re.MULTILINE), "its own address")
     return chat, found[1], found[2]
 
 
 def page_block(page: Path, before: str = "") -> str:
-    """The first Python of a page after these words."""
+    """Return the first Python code block that follows the text `before` on a page."""
     section = page.read_text(encoding="utf-8").partition(before)[2] if before else page.read_text(encoding="utf-8")
     return re.findall(r"^```python\n(.*?)^```$", section, re.MULTILINE | re.DOTALL)[0]
 
 
-def test_hello(peers: Peers) -> None:
-    """Three peers hear each other."""
+def test_hello_example_exchanges_messages_between_three_peers(peers: Peers) -> None:
     hello = example(peers, "hello")
     assert hello.wait_end() == 0, hello.output
     assert hello.stdout == (
@@ -53,8 +52,7 @@ def test_hello(peers: Peers) -> None:
     )
 
 
-def test_scenario(peers: Peers) -> None:
-    """A scenario of the simulator prints what its page shows, all but what is left out there."""
+def test_simulator_scenario_prints_the_documented_lines(peers: Peers) -> None:
     section = (DOCS / "internals/simulator.md").read_text(encoding="utf-8")
     command = re.findall(r"^    python -m (twisted_p2p\.sim run halves-partitioned .*)$", section, re.MULTILINE)[0]
     played = peers.process(sys.executable, "-m", *command.split(), name="scenario")
@@ -65,8 +63,7 @@ def test_scenario(peers: Peers) -> None:
     assert [line for line in map(str.strip, shown) if line not in ("...", *printed)] == []
 
 
-def test_chat(peers: Peers) -> None:
-    """What one says, the other reads, without its control characters; the end of the input leaves."""
+def test_chat_example_delivers_sanitised_lines_and_leaves_at_end_of_input(peers: Peers) -> None:
     first, first_id, address = begin_chat(peers)
     second, second_id, _ = joined_chat(example(peers, "chat", "0", address, name="second"))
     first.say("grüße 🎉", "", "red \x1b[31m alert")
@@ -85,8 +82,7 @@ def test_chat(peers: Peers) -> None:
     assert first.stderr == second.stderr == ""
 
 
-def test_chat_nicknames(peers: Peers) -> None:
-    """Who has a name is known by it."""
+def test_chat_example_shows_nicknames(peers: Peers) -> None:
     first, _, address = begin_chat(peers)
     command = ("env", "NICK=zoë\x07", sys.executable, EXAMPLES / "chat.py", "0", address)
     second, _, _ = joined_chat(peers.process(*command, name="second"))
@@ -94,17 +90,16 @@ def test_chat_nicknames(peers: Peers) -> None:
     first.wait_output("<zoë?> hello\n")
 
 
-def test_web(peers: Peers) -> None:
-    """The page shows what others say, and says what is typed there, with a receipt."""
+def test_web_example_streams_messages_and_broadcasts_with_a_receipt(peers: Peers) -> None:
     genesis = peers.genesis("--network", "web")
     port = free_port()
     web = example(peers, "web", str(port), genesis.address)
     web.wait_output("Uvicorn running")
     site = f"http://127.0.0.1:{port}"
-    assert "textContent" in urllib.request.urlopen(site).read().decode()  # ours
+    assert "textContent" in urllib.request.urlopen(site).read().decode()  # the page must not render messages as HTML
     heard = urllib.request.urlopen(f"{site}/messages", timeout=60)  # noqa: S310
     genesis.say("<b>hello</b>")
-    assert heard.headers["X-Accel-Buffering"] == "no"  # or nginx would keep what is said
+    assert heard.headers["X-Accel-Buffering"] == "no"  # otherwise nginx would buffer the stream
     assert heard.readline() == b'data: "<b>hello</b>"\n'
     with Network(network="web") as sensor:
         sensor.join_network(genesis.address)
@@ -115,15 +110,14 @@ def test_web(peers: Peers) -> None:
     said = urllib.request.Request(f"{site}/say", b'{"text": "and back"}', {"Content-Type": "application/json"})  # noqa: S310
     assert json.load(urllib.request.urlopen(said)) == {"receipt": "1 of 1 has it"}  # noqa: S310
     genesis.wait_messages("and back")
-    # The page is still open, and its stream never ends by itself.
+    # The event stream is still open, and never ends by itself.
     web.stop(signal.SIGINT)
     assert "Application shutdown complete" in web.stderr
     assert "Traceback" not in web.stderr
 
 
-def test_web_reload(peers: Peers) -> None:
-    """The command `uvicorn` starts the program, too, and starts it again when it has changed, also while a page is
-    open. The options are those of the docs."""
+def test_web_example_reloads_under_uvicorn_while_a_stream_is_open(peers: Peers) -> None:
+    """The uvicorn options come from the docs."""
     options = re.findall(r"`uvicorn --reload`, add `(.+?)`", (DOCS / "guides/python.md").read_text(encoding="utf-8"))[0]
     shutil.copy(EXAMPLES / "web.py", peers.folder)
     port = free_port()
@@ -137,16 +131,14 @@ def test_web_reload(peers: Peers) -> None:
     web.stop(signal.SIGINT)
 
 
-def test_chat_usage(peers: Peers) -> None:
-    """Without arguments it says how to use it."""
+def test_chat_example_prints_usage_without_arguments(peers: Peers) -> None:
     chat = example(peers, "chat")
     assert chat.wait_end() == 1
     assert "python docs/examples/chat.py PORT HOST:PORT" in chat.stderr
 
 
-def test_files(peers: Peers, tmp_path: Path) -> None:
-    """What is in the folder of one, and in folders there, is soon in that of the other. Nothing is replaced, and nobody
-    writes elsewhere, or into hidden folders."""
+def test_files_example_syncs_folders_recursively_and_rejects_unsafe_paths(peers: Peers, tmp_path: Path) -> None:
+    """It overwrites nothing, and writes neither outside its folder nor into hidden folders."""
     folders = [tmp_path / "first", tmp_path / "second"]
     for folder in folders:
         (folder / "summer").mkdir(parents=True)
@@ -173,14 +165,13 @@ def test_files(peers: Peers, tmp_path: Path) -> None:
         stranger.broadcast({**stranger.share(b"good", "good"), "folder": "a/b"}, topic="files")
         for process, folder in zip((first, second), folders, strict=True):
             process.wait_output(f"Fetched {folder / 'a' / 'b' / 'good'}\n")
-            process.wait_for(lambda p=process: p.stdout.count("Not fetched:") == 8, "all others refused")
+            process.wait_for(lambda p=process: p.stdout.count("Not fetched:") == 8, "all other offers to be refused")
     assert not [*tmp_path.rglob("bad*")]
     for process in (first, second):
         process.stop(signal.SIGINT)
 
 
-def test_files_page(peers: Peers, tmp_path: Path) -> None:
-    """The page's program gives a film to a friend, and ends once the friend has all of it."""
+def test_files_guide_program_exits_once_the_recipient_has_the_file(peers: Peers, tmp_path: Path) -> None:
     (tmp_path / "film.mkv").write_bytes(bytes(1_000_000))
     (tmp_path / "film.py").write_text(page_block(DOCS / "guides/files.md"))
     program = peers.process("env", "-C", tmp_path, sys.executable, "film.py", name="film")
@@ -189,8 +180,7 @@ def test_files_page(peers: Peers, tmp_path: Path) -> None:
     assert (tmp_path / "films" / "film.mkv").read_bytes() == bytes(1_000_000)
 
 
-def test_bot(peers: Peers) -> None:
-    """It answers what it knows, to everybody, and nothing else; Ctrl-C leaves."""
+def test_bot_example_replies_only_to_known_commands_and_exits_on_ctrl_c(peers: Peers) -> None:
     genesis = peers.genesis("--network", "bot")
     bot = example(peers, "bot", genesis.address)
     bot.wait_output("Joined; there are 2 peers.\n")
@@ -203,8 +193,8 @@ def test_bot(peers: Peers) -> None:
     assert bot.stop(signal.SIGINT) == 0, bot.output
 
 
-def test_minimal_peer(peers: Peers) -> None:
-    """A peer without twisted_p2p joins a network without encryption, is heard there and hears it; Ctrl-C leaves."""
+def test_minimal_peer_example_exchanges_messages_with_a_plaintext_network(peers: Peers) -> None:
+    """The example does not use twisted_p2p."""
     genesis = peers.genesis("--plaintext")
     genesis.wait("ready")
     small = example(peers, "minimal_peer", f"127.0.0.1:{genesis.port}", "hey")
@@ -214,8 +204,7 @@ def test_minimal_peer(peers: Peers) -> None:
     assert small.stop(signal.SIGINT) == 0, small.output
 
 
-def test_exactly_once(peers: Peers) -> None:
-    """The ledger adds up numbers, and nothing else; it has what it had after kill -9; Ctrl-C leaves."""
+def test_ledger_example_sums_numbers_and_keeps_its_total_after_a_kill(peers: Peers) -> None:
     genesis = peers.genesis("--network", "ledger")
     address = genesis.address
     ledger = example(peers, "exactly_once", "ledger.db", address)
@@ -230,8 +219,7 @@ def test_exactly_once(peers: Peers) -> None:
     assert ledger.stop(signal.SIGINT) == 0, ledger.output
 
 
-def test_shopping(peers: Peers, tmp_path: Path) -> None:
-    """Two pages show one list, and one that is alone goes on with it."""
+def test_shopping_example_shares_one_list_and_keeps_working_alone(peers: Peers, tmp_path: Path) -> None:
 
     def change(port: int, thing: str, there: bool) -> None:
         body = json.dumps({"thing": thing, "there": there}).encode()
@@ -259,7 +247,7 @@ def test_shopping(peers: Peers, tmp_path: Path) -> None:
 
 
 def block_lines(program: Process) -> list[str]:
-    """The newest line of each height, without who has found the block."""
+    """Return the transactions of the latest block printed for each height."""
     newest = dict(re.findall(r"^Block (\d+) by [0-9a-f]{8}: (.*)$", program.stdout, re.MULTILINE))
     return [newest[height] for height in sorted(newest, key=int)]
 
@@ -269,22 +257,21 @@ def transactions(program: Process) -> list[str]:
 
 
 def begin_chain(peers: Peers, name: str, *arguments: str, blocks: str = r"\d+") -> tuple[Process, str]:
-    """A peer of a blockchain, once it has so many blocks, and its address."""
+    """Start a blockchain peer, and wait until its block count matches `blocks`. Return the process and its address."""
     started = example(peers, "blockchain", *arguments, name=name)
     line = rf"^You are [0-9a-f]{{8}} at (127\.0\.0\.1:\d+), and have {blocks} blocks\.$"
     return started, started.wait_for(lambda: re.search(line, started.stdout, re.MULTILINE), "its address")[1]
 
 
 def wait_chain(*programs: Process, said: list[str]) -> None:
-    """Wait until all have the same blocks, with each of these transactions once."""
+    """Wait until all programs have the same chain, which contains each given transaction exactly once."""
     for program in programs:
         program.wait_for(lambda one=program: transactions(one) == sorted(said), "all transactions")
         program.wait_for(lambda one=program: block_lines(one) == block_lines(programs[0]), "one chain")
 
 
-def test_blockchain(peers: Peers) -> None:
-    """All have one chain with each transaction once: a newcomer asks for it, and one that was killed goes on. When all
-    have left, an archive still has it for the next one."""
+def test_blockchain_example_converges_across_joins_kills_and_archive_recovery(peers: Peers) -> None:
+    """A newcomer fetches the chain, and a killed peer resumes. After all have left, an archive serves the chain."""
     assert len((EXAMPLES / "blockchain.py").read_text(encoding="utf-8").splitlines()) <= 150
     first, address = begin_chain(peers, "first", "one", "0", blocks="0")
     port = str(free_port())
@@ -316,8 +303,7 @@ def test_blockchain(peers: Peers) -> None:
     wait_chain(heir, said=said)
 
 
-def test_blockchain_forks(peers: Peers) -> None:
-    """Where two chains meet the longer one counts, and what was only in the other one comes into its next block."""
+def test_blockchain_example_adopts_longer_chain_and_keeps_orphaned_transactions(peers: Peers) -> None:
     short, address = begin_chain(peers, "short", "one", "0")
     short.say("ann pays bob 1")
     short.wait_output("ann pays bob 1\n")
@@ -334,14 +320,13 @@ def test_blockchain_forks(peers: Peers) -> None:
     wait_chain(long, short, said=[*said, "ann pays bob 1", "dave pays ann 4"])
 
 
-def test_readme(peers: Peers) -> None:
-    """Two copies of the README's program hear each other, and leave after an empty line."""
+def test_readme_program_exchanges_messages_and_leaves_on_empty_line(peers: Peers) -> None:
     program = page_block(README)
     assert len([line for line in program.splitlines() if line]) <= 7
     genesis = peers.genesis(name="genesis")
     program = program.replace("join_network()", f'join_network("127.0.0.1", {genesis.port})')
     copies = [peers.process(sys.executable, "-u", "-c", program, name=name) for name in ("one", "two")]
-    # Who joins later does not hear what was said before.
+    # A peer does not receive messages that were sent before it joined.
     genesis.wait_for(lambda: len({event["peer"] for event in genesis.find("joined")}) == len(copies), "both joined")
     for copy, other in (copies, copies[::-1]):
         copy.say(f"hello from {copy.name}")
@@ -351,8 +336,7 @@ def test_readme(peers: Peers) -> None:
         assert copy.wait_end() == 0, copy.output
 
 
-def test_network_page(peers: Peers) -> None:
-    """The page's plain program joins a genesis, is heard, and knows both peers."""
+def test_python_guide_network_program_joins_broadcasts_and_lists_peers(peers: Peers) -> None:
     genesis = peers.genesis(name="genesis")
     program = page_block(DOCS / "guides/python.md", "## `Network`, for a plain program").replace(
         "start(5051)", "start(0)"
@@ -367,8 +351,7 @@ def test_network_page(peers: Peers) -> None:
     genesis.wait("left")
 
 
-def test_equal_peers_page(peers: Peers) -> None:
-    """The page's program is the same peer after a restart, and tells who comes."""
+def test_python_guide_equal_peers_program_keeps_its_id_and_reports_joins(peers: Peers) -> None:
     program = page_block(DOCS / "guides/python.md", "### Equal peers").replace("lan=True, ", "")
     genesis = peers.genesis(name="genesis")
     program = program.replace("join_network()", f'join_network("127.0.0.1", {genesis.port})')
@@ -385,15 +368,13 @@ def test_equal_peers_page(peers: Peers) -> None:
     assert joined[0] == joined[1]
 
 
-def test_one_peer_page(peers: Peers) -> None:
-    """The page's buyer finds the shop by what that says of itself, and learns its price."""
+def test_python_guide_request_program_finds_shop_by_metadata_and_gets_price(peers: Peers) -> None:
     program = peers.process(sys.executable, "-c", page_block(DOCS / "guides/python.md", "### To one peer"), name="shop")
     assert program.wait_end() == 0, program.output
     assert program.output.endswith("stdout\n3\n\n--- shop: stderr\n"), program.output
 
 
-def test_async_network_page(peers: Peers) -> None:
-    """The page's asyncio program joins, is heard, prints what it hears, and thanks for it whoever has said it."""
+def test_python_guide_async_network_program_prints_and_acknowledges_messages(peers: Peers) -> None:
     thanks: list[str] = []
     with Network() as genesis:
         genesis.on_direct(lambda direct: thanks.append(direct.message))
@@ -406,8 +387,7 @@ def test_async_network_page(peers: Peers) -> None:
         assert task.stderr == ""
 
 
-def test_node_page(peers: Peers) -> None:
-    """The page's Twisted program joins, is heard, hears, and leaves on Ctrl-C."""
+def test_python_guide_node_program_exchanges_messages_and_leaves_on_ctrl_c(peers: Peers) -> None:
     genesis = peers.genesis(name="genesis")
     program = page_block(DOCS / "guides/python.md", "## `Node`, for a Twisted program").replace(
         "5050", str(genesis.port)
@@ -420,8 +400,7 @@ def test_node_page(peers: Peers) -> None:
     genesis.wait("left")
 
 
-def test_asyncio_page(peers: Peers) -> None:
-    """The page's asyncio program joins, is heard, prints the message's id, and ends."""
+def test_python_guide_asyncio_node_program_prints_message_id_and_exits(peers: Peers) -> None:
     genesis = peers.genesis(name="genesis")
     program = page_block(DOCS / "guides/python.md", "### From asyncio")
     task = peers.process(sys.executable, "-c", program.replace("5050", str(genesis.port)), name="asyncio")
@@ -431,15 +410,13 @@ def test_asyncio_page(peers: Peers) -> None:
     genesis.wait("left")
 
 
-def test_testing_page(peers: Peers) -> None:
-    """The page's tests of applications pass, in memory and with real peers."""
+def test_python_guide_application_tests_pass_in_memory_and_with_real_peers(peers: Peers) -> None:
     for name, before in (("memory", "## Testing your application"), ("real", "To test a program")):
         program = peers.process(sys.executable, "-c", page_block(DOCS / "guides/python.md", before), name=name)
         assert program.wait_end() == 0, program.output
 
 
-def test_chat_cannot_join(peers: Peers) -> None:
-    """A chat that can't join says why in one line."""
+def test_chat_example_prints_one_error_line_if_it_cannot_join(peers: Peers) -> None:
     alone = example(peers, "chat", "0", "127.0.0.1:1")
     assert alone.wait_end() == 1, alone.output
-    assert re.fullmatch(r"Not joined within 10 s\. Nobody answers at 127\.0\.0\.1:1; .*\n", alone.stderr)
+    assert re.fullmatch(r"Could not join within 10 s\. No peer is reachable at 127\.0\.0\.1:1; .*\n", alone.stderr)

@@ -1,7 +1,7 @@
-"""A loopback network for each worker of the tests, where root may make one (on Linux).
+"""Gives each pytest-xdist worker its own loopback network. Requires Linux and root.
 
-Peers go on dialling the ports of the dead, and these ports are soon those of other peers. Without this module the peers
-of two tests that run at the same time would sometimes find each other, and become one network.
+Peers keep dialling the ports of stopped peers, and other tests soon reuse these ports. Without isolation, the networks
+of two concurrent tests would sometimes merge.
 """
 
 from __future__ import annotations
@@ -16,14 +16,16 @@ import sys
 from collections.abc import Iterator
 
 CLONE_NEWNET = 0x40000000
-"""From sched.h: what `unshare` is to make new."""
+"""From sched.h: the flag for a network namespace."""
 SIOCSIFFLAGS, IFF_UP = 0x8914, 1
-"""From linux/sockios.h and net/if.h: they start a network interface."""
+"""From linux/sockios.h and net/if.h: the ioctl and the flag that bring an interface up."""
 
 
 def isolate() -> None:
-    """Let this thread, and all that it starts, have no network but a loopback of its own. Does nothing where that is
-    not permitted, or if no other worker runs."""
+    """Move this thread and its future children into a new network namespace that has only loopback.
+
+    Does nothing without the permission, or outside a pytest-xdist worker.
+    """
     if sys.platform != "linux" or "PYTEST_XDIST_WORKER" not in os.environ:
         return
     if ctypes.CDLL(None, use_errno=True).unshare(CLONE_NEWNET) == 0:
@@ -33,8 +35,7 @@ def isolate() -> None:
 
 @contextlib.contextmanager
 def outside() -> Iterator[None]:
-    """This thread, and all that it starts, has the network of the machine meanwhile: that of the process that has
-    started this worker."""
+    """Temporarily move this thread and its future children into the network namespace of the parent process."""
     if sys.platform != "linux" or "PYTEST_XDIST_WORKER" not in os.environ:
         yield
         return

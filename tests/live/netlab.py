@@ -1,15 +1,15 @@
-"""Several hosts on one machine, with a network between them that can be slow, lossy or cut.
+"""Emulates a LAN of several hosts on one machine, with configurable latency, loss and partitions.
 
-Each host is a network namespace with one address, 10.99.0.N. The wire is a switch in this process: it reads Ethernet
-frames from one TAP device a host and passes them on after a delay, or not at all. That needs root, /dev/net/tun and
-iproute2, and no netem, which many kernels lack. No frame leaves the namespaces.
+Each host is a network namespace with one address, 10.99.0.N. A software switch in this process reads Ethernet frames
+from one TAP device per host, and forwards them after a delay or drops them. Requires root, /dev/net/tun and iproute2,
+but not netem, which many kernels lack. No frame leaves the namespaces.
 
     with Lab(hosts=4, delay=0.05, jitter=0.02, loss=0.05, seed=1) as lab:
         peers.peer("--genesis", host=lab.hosts[0])
         lab.cut(lab.hosts[:2], lab.hosts[2:])
         lab.heal()
 
-It passes on some tens of thousands of frames a second: enough for faults, not for speed.
+The switch forwards some tens of thousands of frames per second: enough for fault tests, but not for benchmarks.
 """
 
 from __future__ import annotations
@@ -37,17 +37,17 @@ TUN = Path("/dev/net/tun")
 _TUNSETIFF, _IFF_TAP, _IFF_NO_PI = 0x400454CA, 0x2, 0x1000
 _FRAME_MAX = 65536
 _READS = 64
-"""Frames taken from one host before the others have their turn."""
+"""The maximum number of frames to read from one host before serving the next."""
 _LONGEST_WAIT = 0.05
-"""Seconds after which the switch looks whether it is to end."""
+"""The maximum time in seconds between the switch's checks for shutdown."""
 
 
 class NoLab(Exception):
-    """Why a lab can't be made here."""
+    """A lab cannot be created on this machine. The message gives the reason."""
 
 
 def available() -> str:
-    """Why a lab can't be made here; "" where it can."""
+    """Return the reason why a lab cannot be created here, or "" if it can."""
     try:
         with Lab(hosts=1):
             return ""
@@ -56,17 +56,18 @@ def available() -> str:
 
 
 class Lab:
-    """Hosts on one switched network; to be used in a `with`.
+    """A context manager that creates hosts on one switched network.
 
     Args:
-        hosts: how many.
-        delay: seconds that a frame takes, one way.
-        jitter: seconds by which that varies at most, up and down, uniformly; frames from one host to another keep their
-            order.
-        loss: share of the frames that are lost, 0 to 1.
-        seed: of the jitter and the loss.
+        hosts: The number of hosts.
+        delay: The one-way latency in seconds.
+        jitter: The maximum deviation from `delay` in seconds, uniformly distributed. Frames between two hosts are never
+            reordered.
+        loss: The fraction of frames that are dropped, from 0 to 1.
+        seed: The random seed for jitter and loss.
+
     Raises:
-        NoLab: on entering it: not permitted here, or something that it needs is missing.
+        NoLab: On entry, if a permission or a required program is missing.
     """
 
     def __init__(self, hosts: int, delay: float = 0.0, jitter: float = 0.0, loss: float = 0.0, seed: int = 0) -> None:
@@ -74,7 +75,7 @@ class Lab:
         names = [f"{PREFIX}{os.getpid()}-{number}" for number in range(1, hosts + 1)]
         self.hosts = [_host(name, number) for number, name in enumerate(names, 1)]
         self.frame_max = _FRAME_MAX
-        """Larger frames are lost without a word, as in a tunnel that is set up wrongly."""
+        """Larger frames are dropped silently, as in a tunnel with a misconfigured MTU."""
         self._names = dict(zip(self.hosts, names, strict=True))
         self._taps: dict[Host, int] = {}
         self._random = random.Random(seed)
@@ -87,13 +88,13 @@ class Lab:
         self._switch = threading.Thread(target=self._run, name="p2p lab", daemon=True)
 
     def __enter__(self) -> Lab:
-        """Make the hosts, and begin to pass frames on."""
+        """Create the hosts, and start the switch."""
         if os.geteuid() != 0:
             raise NoLab("network namespaces need root")
         if not TUN.exists():
-            raise NoLab(f"there is no {TUN}")
+            raise NoLab(f"{TUN} does not exist")
         remove_leftovers()
-        # A run that ends by an exception of its own still takes its namespaces along.
+        # Remove the namespaces even if the test run ends with an unhandled exception.
         atexit.register(self._remove)
         try:
             for host, name in self._names.items():
@@ -109,18 +110,18 @@ class Lab:
         return self
 
     def __exit__(self, *_: object) -> None:
-        """Kill what still runs on the hosts, and remove them."""
+        """Kill the processes that still run on the hosts, and remove the namespaces."""
         self._ended.set()
         self._switch.join()
         self._remove()
 
     def cut(self, sources: Iterable[Host], targets: Iterable[Host]) -> None:
-        """From now on no frame gets from one of the sources to one of the targets; the other way is left as it is."""
+        """Drop all frames from `sources` to `targets`. The reverse direction is unaffected."""
         targets = list(targets)
         self._cut |= {(source, target) for source in sources for target in targets}
 
     def partition(self, *sides: Sequence[Host]) -> None:
-        """Cut every way between hosts of different sides."""
+        """Drop all frames between hosts on different sides."""
         for side in sides:
             self.cut(side, [host for other in sides if other is not side for host in other])
 
@@ -128,7 +129,7 @@ class Lab:
         """Undo every cut."""
         self._cut = frozenset()
 
-    # --- the switch, in its thread
+    # --- the switch thread
 
     def _run(self) -> None:
         with selectors.DefaultSelector() as selector:
@@ -163,7 +164,7 @@ class Lab:
         now = time.monotonic()
         while self._queue and self._queue[0][0] <= now:
             _, _, target, frame = heapq.heappop(self._queue)
-            # A host whose queue is full drops, as a wire does.
+            # Drop the frame if the host's queue is full, as a real network does.
             with contextlib.suppress(BlockingIOError):
                 os.write(self._taps[target], frame)
 
@@ -177,15 +178,15 @@ class Lab:
 
 def _host(name: str, number: int) -> Host:
     address = f"10.99.0.{number}"
-    # `ip netns exec` becomes the program: the process is the program's own.
+    # `ip netns exec` execs the program, so the pid is the program's.
     return Host(address, ("ip", "netns", "exec", name), ("--interface", address))
 
 
 def _plug_in(namespace: str) -> int:
-    """A non-blocking TAP descriptor whose device lies in the namespace as eth0."""
+    """Create a TAP device as eth0 in the namespace, and return its non-blocking descriptor."""
     tap = os.open(TUN, os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC)
     try:
-        # The kernel puts a number in place of %d.
+        # The kernel replaces %d with a number.
         made = fcntl.ioctl(tap, _TUNSETIFF, struct.pack("16sH22s", b"p2plab%d", _IFF_TAP | _IFF_NO_PI, b""))
         ip("link", "set", made[:16].rstrip(b"\0").decode(), "netns", namespace, "name", "eth0")
     except BaseException:
@@ -195,7 +196,7 @@ def _plug_in(namespace: str) -> int:
 
 
 def remove_leftovers(prefix: str = PREFIX) -> None:
-    """Remove the namespaces of runs that were killed."""
+    """Remove the namespaces left behind by killed test runs."""
     for path in NAMESPACES.glob(f"{prefix}*-*"):
         owner = path.name.removeprefix(prefix).partition("-")[0]
         if owner.isdigit() and not Path(f"/proc/{owner}").exists():
@@ -203,7 +204,7 @@ def remove_leftovers(prefix: str = PREFIX) -> None:
 
 
 def remove(namespace: str) -> None:
-    """Kill what runs in a namespace, and remove it; nothing where there is none."""
+    """Kill the processes in a namespace and remove it, if it exists."""
     if (NAMESPACES / namespace).exists():
         for process in ip("netns", "pids", namespace).split():
             with contextlib.suppress(ProcessLookupError):
@@ -212,10 +213,10 @@ def remove(namespace: str) -> None:
 
 
 def ip(*arguments: str) -> str:
-    """Run iproute2. Returns what it prints."""
+    """Run `ip`, and return its output."""
     return subprocess.run(["ip", *arguments], check=True, capture_output=True, text=True).stdout
 
 
 def words(error: OSError | subprocess.CalledProcessError) -> str:
-    """What went wrong with a command."""
+    """Return the error message of a failed command."""
     return str(error.stderr).strip() if isinstance(error, subprocess.CalledProcessError) else str(error)

@@ -1,4 +1,4 @@
-"""A network of twistd peers on this machine, and what one asks of it; peers spoken by hand, and links that break."""
+"""A network of twistd peers on this machine, a raw protocol client, and a proxy that injects link faults."""
 
 from __future__ import annotations
 
@@ -32,10 +32,10 @@ F = TypeVar("F")
 
 
 class LiveNetwork:
-    """Peers by name; `alive` are those that should know each other.
+    """A network of twistd peers. `alive` lists the peers that should be in each other's directories.
 
-    The network has a name of its own. Peers go on dialling the ports of the dead, and these are soon those of another
-    network, of other tests at the same time: with the same name the two would become one.
+    Each network has a unique name. Peers keep dialling the ports of stopped peers, which concurrent tests soon reuse,
+    and two networks with the same name would then merge.
     """
 
     def __init__(self, folder: Path, forks: bool = False) -> None:
@@ -45,40 +45,40 @@ class LiveNetwork:
         self.alive: list[TwistdPeer] = []
 
     def start(self, *options: str, host: Host = HERE) -> TwistdPeer:
-        """One more peer."""
+        """Start a peer."""
         peer = self._peers.peer("--network", self.name, *options, host=host)
         self.started.append(peer)
         self.alive.append(peer)
         return peer
 
     def start_many(self, count: int, through: TwistdPeer) -> list[TwistdPeer]:
-        """So many peers at once, which join through one."""
+        """Start `count` peers at once, which all join through the same peer."""
         return [self.start("--join", through.address) for _ in range(count)]
 
     def gone(self, peer: TwistdPeer) -> None:
-        """This one is no longer to be known to the others."""
+        """Record that `peer` should no longer be in any directory."""
         self.alive.remove(peer)
 
     def kill(self, *peers: TwistdPeer) -> None:
-        """kill -9, all at once as far as that goes."""
+        """Send SIGKILL to the peers, as close to simultaneously as possible."""
         for peer in peers:
             self.gone(peer)
         for peer in peers:
             peer.send_signal(signal.SIGKILL)
 
     def destroy(self) -> None:
-        """End them all."""
+        """Kill all peers."""
         self._peers.destroy()
 
-    # --- questions
+    # --- checks
 
     def directories_complete(self) -> bool:
-        """Everybody knows exactly all the others."""
+        """Return whether each live peer's directory contains exactly the other live peers."""
         ids = {peer.peer for peer in self.alive}
         return all(peer.directory() == ids - {peer.peer} for peer in self.alive)
 
     def views_good(self) -> bool:
-        """Everybody has enough neighbours and not too many, neighbours have each other, and all are connected."""
+        """Return whether the active views are within their size limits, symmetric and connected."""
         views = {peer.peer: peer.neighbours() for peer in self.alive}
         enough = min(3, len(views) - 1)
         return (
@@ -90,22 +90,22 @@ class LiveNetwork:
         )
 
     def wait_settled(self, timeout: float = 90.0) -> None:
-        """Wait until both hold."""
+        """Wait until all peers are ready, the directories are complete and the active views are valid."""
         for peer in self.alive:
             peer.wait("ready", timeout=timeout)
         wait_until(self.directories_complete, "complete directories", timeout)
         wait_until(self.views_good, "symmetric views with degrees in bounds", timeout)
 
     def wait_everyone_saw(self, event: str, about: str, timeout: float = 60.0) -> None:
-        """Wait until everybody has told of this event about a peer."""
+        """Wait until every live peer has reported `event` for the peer id `about`."""
         wait_until(lambda: all(peer.find(event, peer=about) for peer in self.alive), f"{event} everywhere", timeout)
 
     def talk(self, word: str, timeout: float = 90.0) -> None:
-        """Everybody says one thing; wait until it is at all others."""
+        """Broadcast one message from each peer, and check that all other peers receive it exactly once."""
         texts = {peer.name: f"{word} from {peer.name}" for peer in self.alive}
         for peer in self.alive:
             peer.say(texts[peer.name])
-        wait_until(lambda: self._all_heard(texts.values()), f"{word} of each at all others", timeout)
+        wait_until(lambda: self._all_heard(texts.values()), f"{word} from each peer at all other peers", timeout)
         for peer in self.alive:
             assert sorted(heard(peer, texts.values())) == sorted(set(texts.values()) - {texts[peer.name]})
 
@@ -115,13 +115,13 @@ class LiveNetwork:
 
 
 def heard(peer: TwistdPeer, texts: Iterable[str]) -> Sequence[str]:
-    """Which of these a peer was told, as often as it was."""
+    """Return those of `texts` that `peer` has received, including duplicates."""
     wanted = set(texts)
     return [each["message"] for each in peer.find("message") if each["message"] in wanted]
 
 
 def reachable(views: Mapping[str, Iterable[str]]) -> set[str]:
-    """Whom one can get to, from neighbour to neighbour, from the first."""
+    """Return the peers that are reachable from the first peer over neighbour links."""
     queue = [*views][:1]
     seen = set(queue)
     while queue:
@@ -132,7 +132,7 @@ def reachable(views: Mapping[str, Iterable[str]]) -> set[str]:
 
 
 def certificate(signer: Ed25519Signer) -> bytes:
-    """A certificate of this key, and the key, in PEM; made without the code under test."""
+    """Return the private key and a self-signed certificate as PEM, without using the code under test."""
     key = Ed25519PrivateKey.from_private_bytes(signer.seed)
     name = x509.Name([])
     builder = x509.CertificateBuilder().subject_name(name).issuer_name(name).public_key(key.public_key())
@@ -142,7 +142,7 @@ def certificate(signer: Ed25519Signer) -> bytes:
 
 
 def tls_context(signer: Ed25519Signer) -> ssl.SSLContext:
-    """What a dialler with this key needs for TLS."""
+    """Return a client TLS context for the key of `signer`."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     context.set_alpn_protocols(["p2p/1"])
@@ -154,11 +154,11 @@ def tls_context(signer: Ed25519Signer) -> ssl.SSLContext:
 
 
 class RawPeer:
-    """A connection to a peer, spoken by hand, with a key of its own. While it waits for a frame it answers pings.
+    """A blocking client that speaks the wire protocol with its own key. It answers pings while it waits for a frame.
 
     Args:
-        network: the name of the peer's network.
-        is_plain: the peer speaks no TLS.
+        network: The name of the peer's network.
+        is_plain: Whether to connect without TLS.
     """
 
     def __init__(
@@ -181,16 +181,15 @@ class RawPeer:
 
     @property
     def name(self) -> str:
-        """Its end of the connection, as logs write it."""
+        """The local address of the connection, formatted as in log lines."""
         host, port = self.socket.getsockname()[:2]
         return f"{host} port {port}"
 
     def send(self, *frames: wire.Frame) -> None:
-        """Send frames."""
         self.socket.sendall(b"".join(wire.encode(frame) + b"\n" for frame in frames))
 
     def read(self) -> wire.Frame | None:
-        """The next frame; None when the connection has ended."""
+        """Return the next frame, or None if the connection has closed."""
         try:
             line = self._lines.readline()
         except ConnectionError:
@@ -198,16 +197,16 @@ class RawPeer:
         return wire.decode(line.rstrip(b"\n")) if line.endswith(b"\n") else None
 
     def wait(self, kind: type[F]) -> F:
-        """The next frame of this kind; what comes before it is dropped."""
+        """Return the next frame of type `kind`, and discard the frames before it."""
         while (frame := self.read()) is not None:
             if isinstance(frame, kind):
                 return frame
             if isinstance(frame, wire.Ping):
                 self.send(wire.Pong(frame.n))
-        raise AssertionError(f"the connection ended before a {kind.__name__}")
+        raise AssertionError(f"the connection closed before a {kind.__name__}")
 
     def wait_end(self) -> str:
-        """Wait until the other end has closed. Returns the reason that it gave, "" without one."""
+        """Wait until the peer closes the connection. Return the reason in its BYE frame, or "" if it sent none."""
         reason = ""
         while (frame := self.read()) is not None:
             if isinstance(frame, wire.Bye):
@@ -215,37 +214,37 @@ class RawPeer:
         return reason
 
     def record(self) -> wire.Record:
-        """What it says of itself; nobody listens there."""
+        """Return this client's signed membership record. Nothing listens at its address."""
         host, port = self.socket.getsockname()[:2]
         data = wire.record_bytes(self.network, self.peer, 1, "alive", host, port, "")
         return wire.Record(self.peer, 1, "alive", host, port, self.signer.sign(data))
 
     def say_hello(self, record: wire.Record | None = None) -> wire.Hello:
-        """Introduce itself, by its own record or by another's. Returns the answer."""
+        """Send a HELLO with this client's record or the given one, and return the peer's HELLO."""
         self.send(wire.Hello(wire.VERSION, self.network, record or self.record(), self.nonce))
         return self.wait(wire.Hello)
 
     def proof(self, hello: wire.Hello, claimed: str = "") -> wire.Proof:
-        """The proof that answers a hello, signed with its own key whoever it claims to be."""
+        """Return the PROOF for `hello`, signed with this client's key even if `claimed` is another peer's id."""
         claimed = claimed or self.peer
         data = wire.proof_bytes(self.network, claimed, hello.record.peer, hello.nonce, self.nonce)
         return wire.Proof(self.signer.sign(data))
 
     def shake_hands(self) -> None:
-        """Open the link."""
+        """Complete the handshake."""
         hello = self.say_hello()
         if self.is_plain:
             self.send(self.proof(hello))
             self.wait(wire.Proof)
 
     def become_neighbour(self) -> None:
-        """Open the link, and be a neighbour on it."""
+        """Complete the handshake, and become the peer's neighbour."""
         self.shake_hands()
         self.send(wire.NodeConnAddr(urgent=True))
         assert self.wait(wire.NodeConnAnswer).accepted
 
     def go_live(self) -> None:
-        """Be a neighbour to whom bundles are pushed, and from whom they are taken: at the other end's positions."""
+        """Become a neighbour that exchanges bundles, starting at the peer's stream positions."""
         self.become_neighbour()
         self.send(wire.Digest("streams", {}))
         while (told := self.wait(wire.Positions)).more:
@@ -253,54 +252,54 @@ class RawPeer:
         self.send(told)
 
     def ping(self, n: int) -> None:
-        """See that a ping is answered before a peer would take the link for dead."""
+        """Check that the peer answers a ping within the link timeout."""
         start = time.monotonic()
         self.send(wire.Ping(n))
         assert self.wait(wire.Pong).n == n
         assert time.monotonic() - start < LAN.ping_timeout
 
     def close(self) -> None:
-        """Close the connection without a word."""
+        """Close the connection without a BYE frame."""
         self._lines.close()
         self.socket.close()
 
     def reset(self) -> None:
-        """End the connection by a reset."""
+        """Close the connection with a TCP reset."""
         self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         self.close()
 
 
 class Proxy:
-    """Passes connections on to a port. While it is frozen nothing gets through either way, and no end is told.
+    """A TCP proxy that can be frozen. While frozen, it forwards neither data nor disconnects in either direction.
 
     Args:
-        target: the port.
-        rate: bytes a second, each way of each connection; 0: as many as come.
+        target: The port to forward to.
+        rate: The limit in bytes per second for each direction of each connection; 0 means unlimited.
     """
 
     def __init__(self, target: int, rate: float = 0.0) -> None:
         self._rate = rate
         self.target = target
-        """Its port; 0: nobody is there yet."""
+        """The port to forward to; 0 if it is not known yet."""
         self._open = threading.Event()
         self._open.set()
         self._listener = socket.create_server(("127.0.0.1", 0))
         self._sockets: list[socket.socket] = []
         self.port: int = self._listener.getsockname()[1]
         self.accepted: list[float] = []
-        """When each connection came, on the monotonic clock."""
+        """The monotonic time at which each connection was accepted."""
         threading.Thread(target=self._accept, daemon=True).start()
 
     def freeze(self) -> None:
-        """Pass nothing on any more."""
+        """Stop forwarding."""
         self._open.clear()
 
     def thaw(self) -> None:
-        """What has waited gets through, and what comes."""
+        """Resume forwarding, starting with the buffered data."""
         self._open.set()
 
     def close(self) -> None:
-        """End it, and all its connections."""
+        """Close the listener and all connections."""
         self._open.set()
         for each in (self._listener, *self._sockets):
             with contextlib.suppress(OSError):
@@ -334,7 +333,7 @@ class Proxy:
 
 
 class Listener:
-    """Listens at a port in place of a peer, says nothing, and keeps what comes on each connection."""
+    """Listens on a port in place of a peer, sends nothing, and records the data received on each connection."""
 
     def __init__(self, port: int) -> None:
         self.received: list[bytearray] = []

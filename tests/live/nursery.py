@@ -1,7 +1,7 @@
-"""Starts peers in a tenth of the time: one process has imported all that they need, and each is a fork of it.
+"""A fork server that starts peers ten times faster, by forking a process that has already imported their modules.
 
-What a user would start is the same program with the same arguments, folder, environment and files. Tests of the start
-itself are marked with `real_start`, and get a new interpreter each.
+A fork runs the same program as a new interpreter would, with the same arguments, working directory, environment and
+files. Tests of start-up itself have the mark `real_start`, and get a new interpreter for each peer.
 """
 
 from __future__ import annotations
@@ -25,19 +25,19 @@ from pathlib import Path
 from typing import IO, Any
 
 IN_NAMESPACE = ["ip", "netns", "exec"]
-"""What starts a program in a network namespace, before its name."""
+"""The command prefix, followed by the namespace's name, that runs a program in a network namespace."""
 MODULES = "twisted_p2p", "twisted_p2p.cli.bans", "tests.live.publisher"
-"""What is started with `python -m`."""
+"""The modules that a fork can run in place of `python -m`."""
 SCRIPTS = "twistd", "twist"
-"""Commands beside the Python that runs the tests."""
+"""The scripts that a fork can run. They are in the same directory as the interpreter."""
 POLL = 0.01
-"""Seconds between looks whether a process has ended."""
+"""Seconds between checks for process exit."""
 LENGTH = 4
-"""Bytes of a message's length."""
+"""The size in bytes of a message's length prefix."""
 
 
 class Child:
-    """A process that was started here; it has what our tests use of `subprocess.Popen`."""
+    """A process started by the fork server. Implements the parts of `subprocess.Popen` that the tests use."""
 
     def __init__(self, nursery: Nursery, pid: int, command: Sequence[str], stdin: IO[bytes] | None) -> None:
         self._nursery = nursery
@@ -45,13 +45,13 @@ class Child:
         self.returncode: int | None = None
 
     def poll(self) -> int | None:
-        """Its exit code, negative for a signal; None while it runs."""
+        """Return the exit code (negative for a signal), or None if the process is running."""
         if self.returncode is None:
             self.returncode = self._nursery.ask(poll=self.pid)
         return self.returncode
 
     def wait(self, timeout: float | None = None) -> int:
-        """Wait for its exit code."""
+        """Wait for the process to exit, and return its exit code."""
         end = time.monotonic() + (timeout or float("inf"))
         while (code := self.poll()) is None:
             if time.monotonic() > end:
@@ -60,21 +60,21 @@ class Child:
         return code
 
     def send_signal(self, number: int) -> None:
-        """Nothing where it has ended."""
+        """Send a signal, unless the process has exited."""
         if self.poll() is None:
             os.kill(self.pid, number)
 
     def terminate(self) -> None:
-        """By SIGTERM."""
+        """Send SIGTERM."""
         self.send_signal(signal.SIGTERM)
 
     def kill(self) -> None:
-        """By SIGKILL."""
+        """Send SIGKILL."""
         self.send_signal(signal.SIGKILL)
 
 
 def is_ours(command: Sequence[str]) -> bool:
-    """Whether a fork can run this command: it is a peer of this tree, perhaps in a network namespace."""
+    """Return whether a fork can run `command`: a peer from this source tree, optionally in a network namespace."""
     program = without_namespace(command)[1]
     if program[:1] == [sys.executable]:
         return program[1:2] == ["-m"] and program[2] in MODULES
@@ -82,13 +82,13 @@ def is_ours(command: Sequence[str]) -> bool:
 
 
 def without_namespace(command: Sequence[str]) -> tuple[str, list[str]]:
-    """The network namespace in which a command is started, "" for ours; and the command itself."""
+    """Split a command into its network namespace ("" for the current one) and the program with its arguments."""
     words = list(command)
     return (words[3], words[4:]) if words[:3] == IN_NAMESPACE else ("", words)
 
 
 class Nursery:
-    """The process whose forks are peers, seen from a test."""
+    """Starts the fork server process and sends it requests."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -106,13 +106,13 @@ class Nursery:
         self._process.wait()
 
     def ask(self, *descriptors: int, **request: Any) -> Any:
-        """Send a request, and wait for its answer."""
+        """Send a request, and return the response."""
         with self._lock:
             send(self._socket, request, *descriptors)
             return receive(self._socket)[0]
 
     def start(self, command: Sequence[str], folder: Path, env: dict[str, str], stdin: Any, out: Any, err: Any) -> Child:
-        """As `Popen` does, in a session of its own; the command `is_ours`."""
+        """Start a command in a new session, like `Popen`. The command must satisfy `can_fork`."""
         pipe: IO[bytes] | None = None
         if stdin == subprocess.PIPE:
             reading, writing = os.pipe()
@@ -131,12 +131,12 @@ class Nursery:
 
 @functools.cache
 def nursery() -> Nursery:
-    """The one of these tests, from when it is first needed."""
+    """Return the shared fork server, and start it on first use."""
     return Nursery()
 
 
 def send(connection: socket.socket, message: Any, *descriptors: int) -> None:
-    """A JSON value after its length, and with it descriptors."""
+    """Send a length-prefixed JSON value, together with file descriptors."""
     data = json.dumps(message).encode()
     head = len(data).to_bytes(LENGTH, "big")
     connection.sendmsg([head], [(socket.SOL_SOCKET, socket.SCM_RIGHTS, array.array("i", descriptors))])
@@ -144,7 +144,7 @@ def send(connection: socket.socket, message: Any, *descriptors: int) -> None:
 
 
 def receive(connection: socket.socket) -> tuple[Any, list[int]]:
-    """What `send` has sent; EOFError when the other end is gone."""
+    """Receive a value and its descriptors. Raise EOFError if the other end has closed."""
     head, descriptors, _, _ = socket.recv_fds(connection, LENGTH, 3)
     if not head:
         raise EOFError
@@ -154,16 +154,16 @@ def receive(connection: socket.socket) -> tuple[Any, list[int]]:
     return json.loads(data), descriptors
 
 
-# --- in the process itself
+# --- the fork server process
 
 
 def live(connection: socket.socket) -> None:
-    """Start and follow peers until the tests are over."""
-    # Not all of twist: it takes its arguments when it is imported.
+    """Serve requests to start and poll peers, until the test process disconnects."""
+    # Import only part of twist, because its main module reads sys.argv on import.
     twist = "twisted.application.twist._options"
     for name in ("twisted.scripts.twistd", twist, "twisted_p2p.run.process", "twisted_p2p.nodes.node"):
         importlib.import_module(name)
-    assert "twisted.internet.reactor" not in sys.modules, "each peer has to choose its own"
+    assert "twisted.internet.reactor" not in sys.modules, "each peer must install its own reactor"
     gc.collect()
     gc.freeze()
     while True:
@@ -185,7 +185,7 @@ def live(connection: socket.socket) -> None:
 
 
 def become(request: dict[str, Any], descriptors: list[int]) -> None:
-    """In the fork: run the program as a new interpreter would."""
+    """Run the requested program in the forked child, as a new interpreter would."""
     import runpy
 
     os.setsid()
@@ -209,10 +209,10 @@ def become(request: dict[str, Any], descriptors: list[int]) -> None:
 
 
 def enter(namespace: str) -> None:
-    """Go into a network namespace, as `ip netns exec` does."""
+    """Enter a network namespace, as `ip netns exec` does."""
     with open(f"/run/netns/{namespace}") as file:
         if ctypes.CDLL(None, use_errno=True).setns(file.fileno(), 0):
-            raise OSError(ctypes.get_errno(), f"can't enter {namespace}")
+            raise OSError(ctypes.get_errno(), f"cannot enter {namespace}")
 
 
 if __name__ == "__main__":

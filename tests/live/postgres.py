@@ -1,4 +1,4 @@
-"""A PostgreSQL server of a test's own, on a Unix socket in a folder of its own."""
+"""Runs a temporary PostgreSQL server on a Unix socket."""
 
 from __future__ import annotations
 
@@ -16,15 +16,15 @@ from tests.live.processes import wait_until
 
 
 def _program(name: str) -> str:
-    """Debian keeps those of each version in a folder that is not on the path."""
+    """Return the path of a program, or skip the test. Debian installs PostgreSQL's programs outside the PATH."""
     found = shutil.which(name) or next(map(str, sorted(Path("/usr/lib/postgresql").glob(f"*/bin/{name}"))), None)
     if found is None:
-        pytest.skip(f"There is no {name} here: Debian has it in its packages postgresql and pgbouncer")
+        pytest.skip(f"{name} is not installed (apt-get install postgresql pgbouncer)")
     return found
 
 
 def _user() -> str | None:
-    """Whose the server is to be: it refuses to run as root."""
+    """Return the user to run the server as, or None for the current user. PostgreSQL refuses to run as root."""
     if os.geteuid() != 0:
         return None
     for name in ("postgres", "nobody"):
@@ -36,12 +36,12 @@ def _user() -> str | None:
 
 
 class Postgres:
-    """One server, which may be killed and started again."""
+    """A PostgreSQL server that can be crashed and restarted."""
 
     def __init__(self) -> None:
-        pytest.importorskip("psycopg", reason="the driver of PostgreSQL is not installed: pip install psycopg[binary]")
+        pytest.importorskip("psycopg", reason="the PostgreSQL driver is not installed: pip install psycopg[binary]")
         make, self._server, self._user = _program("initdb"), _program("postgres"), _user()
-        # Not in the test's folder: another user can't enter that, and the path of a socket is short.
+        # Avoid the test's folder: the server's user cannot enter it, and socket paths must be short.
         self.folder = Path(tempfile.mkdtemp(prefix="p2p-pg-"))
         if self._user is not None:
             shutil.chown(self.folder, self._user)
@@ -58,7 +58,7 @@ class Postgres:
         return f"postgresql://p2p@/postgres?host={self.folder}"
 
     def start(self) -> None:
-        """Start it, and wait until it answers."""
+        """Start the server, and wait until it accepts connections."""
         import psycopg
 
         with (self.folder / "log").open("ab") as log:
@@ -78,16 +78,16 @@ class Postgres:
                 return False
             return True
 
-        wait_until(answers, "PostgreSQL answers")
+        wait_until(answers, "PostgreSQL to accept connections")
 
     def crash(self) -> None:
-        """End it at once, as a crash does (PostgreSQL's immediate shutdown): it recovers at its next start."""
+        """Simulate a crash with an immediate shutdown. The server runs recovery at its next start."""
         if self._process is not None:
             self._process.send_signal(signal.SIGQUIT)
             self._process.wait(30)
 
     def pooler(self, database: str) -> str:
-        """Start PgBouncer before it, in transaction mode: the address of this database there."""
+        """Start PgBouncer in transaction mode, and return the URL of `database` through it."""
         command = _program("pgbouncer")
         settings = self.folder / "pgbouncer.ini"
         settings.write_text(
@@ -96,11 +96,11 @@ class Postgres:
         )
         with (self.folder / "pooler.log").open("ab") as log:
             self._pooler = subprocess.Popen([command, settings], user=self._user, stdout=log, stderr=log, cwd="/")
-        wait_until((self.folder / ".s.PGSQL.6432").exists, "PgBouncer listens")
+        wait_until((self.folder / ".s.PGSQL.6432").exists, "PgBouncer to listen")
         return f"postgresql://p2p@/{database}?host={self.folder}&port=6432"
 
     def destroy(self) -> None:
-        """End it, and remove all that it has."""
+        """Stop the server, and delete its files."""
         if self._pooler is not None:
             self._pooler.kill()
             self._pooler.wait(30)

@@ -1,4 +1,4 @@
-"""Peers as a user has them: twistd in processes, followed through their events and what they print."""
+"""Runs peers as twistd processes, and observes their events and output."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ import attrs
 
 from tests.live.nursery import Child, is_ours, nursery
 
-TIMEOUT = 60.0  # seconds for anything to happen: what hangs must fail
-POLL = 0.02  # seconds between looks at a file
+TIMEOUT = 60.0  # seconds; turns a hang into a failure
+POLL = 0.02  # seconds between checks of a file
 ROOT = Path(__file__).resolve().parents[2]
 
 Event = dict[str, Any]
@@ -29,12 +29,12 @@ T = TypeVar("T")
 
 @attrs.frozen
 class Host:
-    """Where a peer runs.
+    """A host on which a peer runs.
 
     Attributes:
-        address: at which others reach it.
-        command: what starts a program there, before the program itself.
-        options: what tells p2p of the address.
+        address: The address at which other peers reach the host.
+        command: The command prefix that runs a program on the host.
+        options: The p2p options that select the address.
     """
 
     address: str = "127.0.0.1"
@@ -46,18 +46,18 @@ HERE = Host()
 
 
 def wait_until(happened: Callable[[], T | None], what: str, timeout: float = TIMEOUT) -> T:
-    """What `happened` returns, once that is true; an AssertionError that says `what` if it never is."""
+    """Poll `happened` until its result is truthy, and return that. On timeout, fail with `what` in the message."""
     end = time.monotonic() + timeout
     while True:
         result = happened()
         if result:
             return result
-        assert time.monotonic() < end, f"not within {timeout:g} s: {what}"
+        assert time.monotonic() < end, f"timed out after {timeout:g} s: {what}"
         time.sleep(POLL)
 
 
 def free_port() -> int:
-    """A port that nobody has, and nobody gets by chance: it is below those that Linux gives to whoever takes any."""
+    """Return a free port below Linux's ephemeral range, so that no other socket gets it by chance."""
     while True:
         port = random.randrange(10_000, 32_768)
         with socket.socket() as probe, contextlib.suppress(OSError):
@@ -66,20 +66,20 @@ def free_port() -> int:
 
 
 def python_environment(folder: Path) -> dict[str, str]:
-    """Ours, with this tree on the path of every Python, and with a folder in which peers keep what they keep."""
+    """Return the environment for a child process, with this tree on PYTHONPATH and peer state under `folder`."""
     path = os.pathsep.join(filter(None, [str(ROOT), os.environ.get("PYTHONPATH", "")]))
     return {**os.environ, "PYTHONPATH": path, "PYTHONUNBUFFERED": "1", "XDG_STATE_HOME": str(folder / "state")}
 
 
 class Process:
-    """A program that runs: its output goes to files, so that it never waits for us.
+    """A child process. Its output goes to files, so that it never blocks on a full pipe.
 
     Args:
-        command: with its arguments.
-        folder: an existing one in which it runs; others may run there, too.
-        name: of its files.
-        stdin: as for Popen; by default a pipe, which stays open: `say` writes to it.
-        forks: a peer of this tree is a fork of a process that has imported what it needs.
+        command: The program and its arguments.
+        folder: The working directory, which must exist and may be shared.
+        name: The base name of the output files.
+        stdin: As for Popen. The default is a pipe that stays open, to which `say` writes.
+        forks: Whether to use the fork server if the command is a peer from this tree.
     """
 
     def __init__(
@@ -92,7 +92,7 @@ class Process:
     ) -> None:
         self.name = name
         self._waited = set[str]()
-        """What `wait_output` has found."""
+        """The texts that `wait_output` has already found."""
         self.stdout_path = folder / f"{name}.stdout"
         self.stderr_path = folder / f"{name}.stderr"
         words, env = [str(word) for word in command], python_environment(folder)
@@ -106,7 +106,7 @@ class Process:
                 )
 
     def _printed(self, path: Path) -> str:
-        """What is in a file of its output; while it runs, only whole lines, since the rest of a line may still come."""
+        """Return the contents of an output file. While the process runs, omit an incomplete last line."""
         has_ended = self.popen.poll() is not None
         text = path.read_text(encoding="utf-8", errors="replace")
         return text if has_ended else text[: text.rfind("\n") + 1]
@@ -124,10 +124,11 @@ class Process:
         return f"--- {self.name}: stdout\n{self.stdout}\n--- {self.name}: stderr\n{self.stderr}"
 
     def wait_output(self, text: str, timeout: float = TIMEOUT) -> str:
-        """Wait until a line with `text` was printed, to either output. Returns all that was printed.
+        """Wait until `text` appears in stdout or stderr, and return all output.
 
         Raises:
-            AssertionError: also if this was called with the same text before. It would find the same line again.
+            AssertionError: On timeout, or if an earlier call waited for the same text, which would match the same line
+                again.
         """
         assert text not in self._waited, (
             f"{text!r} was found in the output of {self.name} before: wait for something new"
@@ -137,14 +138,14 @@ class Process:
         return shown
 
     def wait_for(self, happened: Callable[[], T | None], what: str, timeout: float = TIMEOUT) -> T:
-        """As `wait_until`, but fails at once when the program has ended without it, and shows its output."""
+        """Like `wait_until`, but fail as soon as the process has exited, and include its output in the error."""
         ended = False
 
         def check() -> T | None:
             nonlocal ended
             last_look, ended = ended, self.popen.poll() is not None
             result = happened()
-            assert result or not last_look, f"{self.name} ended with {self.popen.returncode} before {what}"
+            assert result or not last_look, f"{self.name} exited with {self.popen.returncode} before {what}"
             return result
 
         try:
@@ -153,7 +154,7 @@ class Process:
             raise AssertionError(f"{error}\n{self.output[-5000:]}") from None
 
     def say(self, *lines: str) -> None:
-        """Type lines into it."""
+        """Write lines to the process's standard input."""
         assert self.popen.stdin is not None
         self.popen.stdin.write("".join(f"{line}\n" for line in lines).encode())
         self.popen.stdin.flush()
@@ -166,30 +167,30 @@ class Process:
         self.popen.send_signal(number)
 
     def wait_end(self, timeout: float = TIMEOUT) -> int:
-        """Wait until it has ended. Returns its exit code, negative for a signal."""
+        """Wait for the process to exit, and return its exit code (negative for a signal)."""
         try:
             return self.popen.wait(timeout)
         except subprocess.TimeoutExpired:
-            raise AssertionError(f"{self.name} did not end within {timeout:g} s\n{self.output[-5000:]}") from None
+            raise AssertionError(f"{self.name} did not exit within {timeout:g} s\n{self.output[-5000:]}") from None
 
     def stop(self, number: signal.Signals = signal.SIGTERM) -> int:
-        """Let it leave properly. Returns its exit code, negative for a signal."""
+        """Stop the process with a signal, and return its exit code (negative for a signal)."""
         self.send_signal(number)
         return self.wait_end()
 
     def destroy(self) -> None:
-        """End it whatever it does; nothing where it has ended."""
+        """Kill the process if it is still running."""
         if self.popen.poll() is None:
             self.popen.kill()
         self.popen.wait()
         if self.popen.stdin is not None:
-            # Lines may be left that nobody reads any more.
+            # The buffer may hold lines that the process never read.
             with contextlib.suppress(BrokenPipeError):
                 self.popen.stdin.close()
 
 
 class TwistdPeer(Process):
-    """`twistd -n p2p` with --events, which are read as they come."""
+    """A `twistd -n p2p` process whose --events file is read incrementally."""
 
     def __init__(
         self,
@@ -210,7 +211,7 @@ class TwistdPeer(Process):
         self._neighbours: set[str] = set()
         self._heard: dict[str, list[Any]] = {}
         self._found = set[int]()
-        """The numbers of the events that `wait` has returned."""
+        """The indexes of the events that `wait` has returned."""
         self._awaited: list[Any] = []
         """The messages that `wait_messages` has found."""
         command = [*host.command, *twisted_command(*program), "p2p", *options, *host.options]
@@ -247,32 +248,34 @@ class TwistdPeer(Process):
             self._neighbours.discard(peer)
 
     def find(self, event: str, after: int = 0, **fields: Any) -> list[Event]:
-        """The events of a kind, with these values, beginning with number `after` of all."""
+        """Return the events of one kind that have the given field values, starting at index `after`."""
         wanted = {"event": event, **fields}.items()
         return [each for each in self.events[after:] if wanted <= each.items()]
 
     def wait(self, event: str, timeout: float = TIMEOUT, after: int = 0, **fields: Any) -> Event:
-        """The first event of a kind, with these values, beginning with number `after` of all; waits for it.
+        """Wait for the first event that `find` would return, and return it.
 
         Raises:
-            AssertionError: also if an earlier call has returned the same event, unless that is "ready". Whoever waits
-                twice for "joined" waits for one peer, and not for two: say which, or after which event.
+            AssertionError: On timeout, or if an earlier call returned the same event (except "ready"). Waiting twice
+                for "joined" would match one peer twice, so pass `peer` or `after`.
         """
         what = f"{event} {fields or ''}"
         found = self.wait_for(lambda: self.find(event, after, **fields), what, timeout)[0]
         number = next(number for number, each in enumerate(self._events) if each is found)
-        assert event == "ready" or number not in self._found, f"{self.name} was waited for before until {what}: {found}"
+        assert event == "ready" or number not in self._found, (
+            f"an earlier wait of {self.name} already returned {what}: {found}"
+        )
         self._found.add(number)
         return found
 
     def wait_messages(self, *messages: Any, timeout: float = TIMEOUT) -> None:
-        """Wait until all of these have arrived, in any order.
+        """Wait until all the messages have arrived, in any order.
 
         Raises:
-            AssertionError: also if this was called with one of them before. It would find the same message again.
+            AssertionError: On timeout, or if an earlier call waited for one of the messages, which would match again.
         """
         again = [message for message in messages if message in self._awaited]
-        assert not again, f"{self.name} was waited for before until it had {again}: say something new"
+        assert not again, f"an earlier wait of {self.name} already found {again}: send a new message"
 
         def all_there() -> bool:
             there = [each["message"] for each in self.find("message")]
@@ -283,12 +286,12 @@ class TwistdPeer(Process):
 
     @property
     def peer(self) -> str:
-        """Its id, once it is ready."""
+        """The peer id. Waits until the peer is ready."""
         return str((self._ready or self.wait("ready"))["peer"])
 
     @property
     def port(self) -> int:
-        """The port on which it listens, once it is ready."""
+        """The listening port. Waits until the peer is ready."""
         return int((self._ready or self.wait("ready"))["port"])
 
     @property
@@ -296,15 +299,15 @@ class TwistdPeer(Process):
         return f"{self.host.address}:{self.port}"
 
     def directory(self) -> set[str]:
-        """The ids of the others whom it knows, from its events."""
+        """Return the ids of the other peers in the directory, according to the events."""
         return self._directory if self.events else set()
 
     def neighbours(self) -> set[str]:
-        """The ids of its neighbours, from its events."""
+        """Return the ids of the neighbours, according to the events."""
         return self._neighbours if self.events else set()
 
     def heard_from(self, origin: str) -> list[Any]:
-        """What it was told of this peer's messages so far, in the order in which it was."""
+        """Return the messages received from `origin` so far, in delivery order."""
         return self._heard.get(origin, []) if self.events else []
 
 
@@ -313,7 +316,7 @@ def _script(name: str) -> Path:
 
 
 def twisted_command(name: str, *arguments: str) -> list[str]:
-    """twistd or twist, of the Python that runs the tests."""
+    """Return the command that runs twistd or twist with the current interpreter."""
     script = _script(name)
     if script.exists():
         return [str(script), *arguments]
@@ -324,10 +327,10 @@ def twisted_command(name: str, *arguments: str) -> list[str]:
 
 
 class Peers:
-    """Starts peers in one folder, and ends whatever is left of them.
+    """Starts processes in one folder, and kills the remaining ones in `destroy`.
 
     Args:
-        forks: peers are forks of one process, which starts them much faster.
+        forks: Whether to start peers from the fork server, which is much faster.
     """
 
     def __init__(self, folder: Path, forks: bool = False) -> None:
@@ -343,7 +346,7 @@ class Peers:
         program: Sequence[str] = ("twistd", "-n"),
         host: Host = HERE,
     ) -> TwistdPeer:
-        """Start a twistd with these options of p2p; `join` is whom it joins."""
+        """Start a twistd peer with the given p2p options, which joins through `join` if that is given."""
         given = [*options, *(["--join", join.address] if join is not None else [])]
         name = name or f"peer{len(self._all)}"
         peer = TwistdPeer(given, self.folder, name, stdin, program, host, self.forks)
@@ -351,18 +354,18 @@ class Peers:
         return peer
 
     def genesis(self, *options: str, **settings: Any) -> TwistdPeer:
-        """Start a genesis on any free port."""
+        """Start a genesis on a free port."""
         return self.peer("--genesis", "--port", "0", *options, **settings)
 
     def process(self, *command: str | Path, name: str = "", stdin: Any = subprocess.PIPE) -> Process:
-        """Start any other program."""
+        """Start an arbitrary program."""
         process = Process(command, self.folder, name or f"process{len(self._all)}", stdin, self.forks)
         self._all.append(process)
         return process
 
     @property
     def last(self) -> Process:
-        """The one that was started last."""
+        """The most recently started process."""
         return self._all[-1]
 
     def destroy(self) -> None:

@@ -1,12 +1,13 @@
-"""A peer that broadcasts numbers, and notes of each that it is about to, and that it was accepted.
+"""A peer that broadcasts consecutive numbers, and records each attempt and its outcome in a journal.
 
     python -m tests.live.publisher NAME PORT NETWORK RATE [HOST:PORT]
 
-Its data directory is NAME.data, its events are appended to NAME.events. It broadcasts 0, 1, 2, ... RATE times a second,
-one after the other, and appends to NAME.said "begun N" before each call and "accepted N" when its Deferred has fired;
-killed and started again it goes on behind the last number that it had begun, so it calls for each one once. Where the
-log takes nothing it appends "refused N", and tries the same number again. In its first life it waits for SIGUSR2, after
-SIGUSR1 it says no more; Ctrl-C ends it.
+The data directory is NAME.data, and events are appended to NAME.events. The peer broadcasts 0, 1, 2, ... at RATE per
+second. It appends "begun N" to NAME.said before each call, and "accepted N" once the Deferred has fired. After a
+restart it continues after the last number that it began, so that it never repeats a broadcast. If the log rejects a
+write, it appends "refused N" and retries the same number.
+
+On its first run it waits for SIGUSR2 before it starts. SIGUSR1 stops the broadcasts, and Ctrl-C stops the peer.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ RETRY = 0.1
 
 
 class Said:
-    """The file of what was said. What was written outlives kill -9, so nothing waits for the disk."""
+    """The journal of broadcasts. Completed writes survive SIGKILL, so it needs no fsync."""
 
     def __init__(self, path: Path) -> None:
         self.is_new = not path.exists()
@@ -37,12 +38,12 @@ class Said:
         self._fd = os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
 
     def note(self, word: str, number: int) -> None:
-        """Append a line, in one write, so that it is there as a whole."""
+        """Append a line atomically, in a single write."""
         os.write(self._fd, b"%s %d\n" % (word.encode(), number))
 
 
 async def talk(clock: Any, node: Node, said: Said, rate: float, told: Deferred[None]) -> None:
-    """Broadcast numbers, for ever."""
+    """Broadcast consecutive numbers until cancelled."""
     await node.when_ready()
     if said.is_new:
         await told

@@ -1,8 +1,8 @@
-"""A router's PCP (RFC 6887), as far as a test needs it: runs on a router of `homes`, and opens ports there by nftables.
+"""A minimal PCP server (RFC 6887) that runs on a `NatLab` router and maps ports with nftables.
 
-python router.py ADDRESS PUBLIC-ADDRESS
+    python router.py ADDRESS PUBLIC-ADDRESS
 
-Each line of its standard input has it announce to everybody at home that it was started again.
+For each line on standard input, it announces a restart to the private network.
 """
 
 from __future__ import annotations
@@ -15,13 +15,13 @@ import threading
 
 
 def announce(listening: socket.socket) -> None:
-    """The answer to an ANNOUNCE that nobody has sent."""
+    """Multicast an unsolicited ANNOUNCE response for each line on standard input."""
     for _ in sys.stdin:
         listening.sendto(struct.pack("!BBxBII12x", 2, 0x80, 0, 0, 0), ("224.0.0.1", 5350))
 
 
 def main(own: str, public: str) -> None:
-    """Answer every request for a port by opening it; a lifetime of 0 closes it."""
+    """Grant every mapping request. A lifetime of 0 removes the mapping."""
     listening = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
     listening.bind((own, 5351))
     listening.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, socket.inet_aton(own))

@@ -1,4 +1,4 @@
-"""A network that talks while one of its peers is attacked, and what the attack cost either side."""
+"""Runs attacks on one peer of a busy network, and measures their cost to both sides."""
 
 from __future__ import annotations
 
@@ -24,20 +24,21 @@ from twisted_p2p.store.identity import Ed25519Signer, Ed25519Verifier
 MIB = 2**20
 PEERS = 4
 TALK_RATE = 10.0
-"""Lines a second that each honest peer says."""
+"""Lines per second that each honest peer broadcasts."""
 SLICE = 65_536
-"""Bytes that an attacker writes before it looks whether something is to be read."""
+"""The bytes that an attacker writes between checks for incoming data."""
 LOGGED = re.compile(r"^\d{4}-\d\d-\d\dT", re.MULTILINE)
-"""How a line of the log begins, in contrast to one of the console."""
+"""Matches the start of a log line, as opposed to console output."""
 EFFORTS = 100
-"""Over how many the yardstick is taken."""
+"""The number of messages over which `effort` averages."""
 STRICT = Host("127.0.0.1", command=("env", "MALLOC_MMAP_THRESHOLD_=65536"))
-"""This machine, where the C library gives large blocks back as soon as they are free (mallopt(3)). By itself it would
-keep some of them, and what a peer really holds couldn't be told from that."""
+"""The local host, with malloc set to release large blocks as soon as they are freed (mallopt(3)). By default it keeps
+some, which would hide how much memory a peer really holds.
+"""
 
 
 def effort() -> float:
-    """Seconds of CPU that it takes here and now to write, sign, check and read a small message: the yardstick."""
+    """Measure the baseline: the CPU seconds needed to encode, sign, verify and decode a small message."""
     signer, verifier = Ed25519Signer(), Ed25519Verifier()
     before = time.thread_time()
     for number in range(EFFORTS):
@@ -49,7 +50,7 @@ def effort() -> float:
 
 @attrs.frozen
 class Vitals:
-    """How a process is. `cpu`: seconds so far; `resident`, `peak`: bytes; `lines`: of its log so far."""
+    """The resource usage of a process: `cpu` in seconds, `resident` and `peak` in bytes, and `lines` logged so far."""
 
     cpu: float
     resident: int
@@ -60,7 +61,7 @@ class Vitals:
 
     @classmethod
     def of(cls, peer: Process) -> Vitals:
-        """How it is now; the peak is the highest since `forget_peak`."""
+        """Return the current usage. The peak is the maximum since `reset_peak`."""
         folder = Path(f"/proc/{peer.popen.pid}")
         status = dict(re.findall(r"^(\w+):\s+(\d+)", (folder / "status").read_text(), re.MULTILINE))
         resident, peak = (int(status[name]) * 1024 for name in ("VmRSS", "VmHWM"))
@@ -70,49 +71,51 @@ class Vitals:
 
 
 def forget_peak(peer: Process) -> None:
-    """The peak of its memory is measured from now on (proc(5), clear_refs)."""
+    """Reset the peak resident memory of a process (proc(5), clear_refs)."""
     Path(f"/proc/{peer.popen.pid}/clear_refs").write_text("5")
 
 
 class Attacker:
-    """Whoever attacks a peer, from one thread: it makes connections, and notes what it sends.
+    """Opens connections to the victim from one thread, and counts what it sends.
 
     Args:
-        port: of the victim.
-        network: the name of its network.
-        is_plain: nobody there speaks TLS.
-        size: how many times as much as usual it does.
-        seconds: after which it sends nothing more.
+        port: The victim's port.
+        network: The name of the victim's network.
+        is_plain: Whether the network runs without TLS.
+        size: The factor by which to scale the attack.
+        seconds: The time after which the attacker stops sending.
     """
 
     def __init__(self, port: int, network: str, is_plain: bool, size: int, seconds: float) -> None:
         self.port, self.network, self.is_plain, self.size = port, network, is_plain, size
         self.units = self.sent = self.hung_up = 0
-        """What it did, in the attack's own unit; bytes before encryption; connections on which it was hung up on."""
+        """The work done in the attack's own unit, the bytes sent before encryption, and the connections that the victim
+        closed.
+        """
         self._end = time.monotonic() + seconds
         self._signer = Ed25519Signer()
         self._open: list[RawPeer] = []
 
     @property
     def is_late(self) -> bool:
-        """Whether its time is over."""
+        """Whether the time limit has passed."""
         return time.monotonic() > self._end
 
     def connect(self, is_new: bool = True) -> RawPeer:
-        """A connection, encrypted where the network is; with a new key, or always the same one."""
+        """Open a connection, with TLS if the network uses it. Use a new key if `is_new`, otherwise a fixed one."""
         signer = Ed25519Signer() if is_new else self._signer
         raw = RawPeer(self.port, network=self.network, is_plain=self.is_plain, signer=signer)
         self._open.append(raw)
         return raw
 
     def member(self) -> RawPeer:
-        """A neighbour of the victim."""
+        """Connect, and become a neighbour of the victim."""
         raw = self.connect()
         raw.go_live()
         return raw
 
     def pour(self, raw: RawPeer, data: bytes, reads: bool = True) -> bool:
-        """Send all of this, and drop what comes meanwhile; whether it was taken before the time was over."""
+        """Send `data`, and discard incoming data if `reads`. Return whether all was sent within the time limit."""
         view = memoryview(data)
         raw.socket.settimeout(max(0.1, self._end - time.monotonic()))
         for at in range(0, len(data), SLICE):
@@ -131,14 +134,14 @@ class Attacker:
         return True
 
     def flood(self, raw: RawPeer, lines: list[bytes]) -> None:
-        """Send these lines, each of them a unit, and wait until they have been worked through."""
+        """Send the lines, count each as a unit, and wait until the victim has processed them."""
         data, before = b"".join(line + b"\n" for line in lines), self.sent
         if self.pour(raw, data):
             self.wait_worked(raw)
         self.units += len(lines) * (self.sent - before) // len(data)
 
     def wait_worked(self, raw: RawPeer) -> None:
-        """Wait until all that was sent has been worked through, or the link is ended."""
+        """Wait until the victim has processed everything sent so far, or has closed the link."""
         n, received = 2**50, bytearray()
         with contextlib.suppress(OSError):
             raw.socket.settimeout(60)
@@ -153,7 +156,7 @@ class Attacker:
         self.hung_up += 1
 
     def wait_end(self, raw: RawPeer) -> None:
-        """Wait until it is hung up on."""
+        """Wait until the victim closes the connection."""
         with contextlib.suppress(ConnectionError, ssl.SSLError):
             raw.socket.settimeout(60)
             while raw.socket.recv(SLICE):
@@ -161,7 +164,7 @@ class Attacker:
         self.hung_up += 1
 
     def close(self) -> None:
-        """End all its connections."""
+        """Reset all connections."""
         for raw in self._open:
             with contextlib.suppress(OSError):
                 raw.reset()
@@ -169,7 +172,7 @@ class Attacker:
 
 
 def drain(raw: RawPeer) -> None:
-    """Drop what has come; OSError when the connection has ended."""
+    """Discard the data received so far. Raise OSError if the connection has closed."""
     timeout = raw.socket.gettimeout()
     raw.socket.setblocking(False)
     with contextlib.suppress(BlockingIOError, ssl.SSLWantReadError):
@@ -181,19 +184,19 @@ def drain(raw: RawPeer) -> None:
 
 @attrs.frozen
 class Cost:
-    """What one round of an attack cost.
+    """The cost of one round of an attack.
 
     Attributes:
-        units: of what the attacker did.
-        sent: bytes that it sent, before encryption.
-        hung_up: connections on which it was hung up on.
-        attacker, victim, others: seconds of CPU, of the others all together.
-        seconds: how long it took.
-        peak: bytes by which the victim's memory grew at most.
-        resident: bytes of its memory after it.
-        lines: that the victim logged.
-        ages: seconds from each honest line to an honest peer that heard it meanwhile.
-        effort: seconds of CPU of the yardstick at that time.
+        units: The attacker's work, in the attack's own unit.
+        sent: The bytes that the attacker sent, before encryption.
+        hung_up: The number of connections that the victim closed.
+        attacker, victim, others: CPU seconds. `others` is the total of the other peers.
+        seconds: The duration of the round.
+        peak: The victim's maximum memory growth in bytes.
+        resident: The victim's resident memory after the round, in bytes.
+        lines: The number of lines that the victim logged.
+        ages: The latency in seconds of each honest message delivered during the round.
+        effort: The baseline CPU seconds, measured at the same time.
     """
 
     units: int
@@ -211,39 +214,39 @@ class Cost:
 
     @property
     def efforts(self) -> float:
-        """Of the victim's CPU, a unit, in those of the yardstick: the same on a slow machine as on a fast one."""
+        """The victim's CPU time per unit in multiples of the baseline, which is independent of machine speed."""
         return self.victim / max(1, self.units) / self.effort
 
     @property
     def micros(self) -> float:
-        """Of the victim's CPU, a unit."""
+        """The victim's CPU time per unit, in microseconds."""
         return self.victim / max(1, self.units) * 1e6
 
     @property
     def p99(self) -> float:
-        """Seconds within which 99 of 100 honest lines were heard."""
+        """The 99th percentile latency of honest messages, in seconds."""
         return sorted(self.ages)[int(len(self.ages) * 0.99)]
 
     def __str__(self) -> str:
         units = max(1, self.units)
         return (
             f"{self.units} units, {self.sent:,} bytes, {self.seconds:.1f} s;"
-            f" CPU a unit: victim {self.micros:.1f} µs ({self.efforts:.2f} efforts),"
+            f" CPU per unit: victim {self.micros:.1f} µs ({self.efforts:.2f} efforts),"
             f" attacker {self.attacker / units * 1e6:.1f} µs,"
             f" others {self.others / units * 1e6:.1f} µs;"
-            f" in all: victim {self.victim:.2f} s, attacker {self.attacker:.2f} s;"
+            f" total: victim {self.victim:.2f} s, attacker {self.attacker:.2f} s;"
             f" peak +{self.peak / MIB:.1f} MiB, then {self.resident / MIB:.1f};"
-            f" hung up on {self.hung_up}; {self.lines} lines logged;"
+            f" disconnected {self.hung_up}; {self.lines} lines logged;"
             f" p99 of {len(self.ages)} honest lines {self.p99 * 1000:.0f} ms"
         )
 
 
 class Siege:
-    """Honest peers that all talk; the first one, the victim, is a genesis, at whose port everybody comes first.
+    """A network of honest peers that all publish. The victim is the genesis, through which all peers join.
 
     Args:
-        network: not started yet.
-        is_plain: without TLS.
+        network: An empty network.
+        is_plain: Whether to run without TLS.
     """
 
     def __init__(self, network: LiveNetwork, is_plain: bool = False) -> None:
@@ -261,23 +264,23 @@ class Siege:
 
     @property
     def now(self) -> Vitals:
-        """How the victim is."""
+        """The victim's current resource usage."""
         return Vitals.of(self.victim)
 
     def end(self) -> None:
-        """Nobody talks any more."""
+        """Stop publishing, and kill the peers."""
         self.talk.end()
         self.network.destroy()
 
     @contextlib.contextmanager
     def watched(self) -> Iterator[None]:
-        """Whatever fails in here leaves a network that is of no more use."""
+        """Mark the network as unusable if the block raises an exception."""
         self.is_broken = True
         yield
         self.is_broken = False
 
     def round(self, attack: Callable[[Attacker], None], size: int, seconds: float) -> Cost:
-        """Attack once; what honest peers say is heard meanwhile, and all is as before when it is over."""
+        """Run one round of an attack, wait until the network has recovered, and return the cost."""
         attacker = Attacker(self.victim.port, self.network.name, self.is_plain, size, seconds)
         others = self.network.alive[1:]
         heard = [len(peer.events) for peer in self.network.alive]
@@ -289,7 +292,7 @@ class Siege:
         def run() -> None:
             try:
                 attack(attacker)
-            except BaseException as error:  # noqa: BLE001  # it is raised in the thread that waits
+            except BaseException as error:  # noqa: BLE001  # re-raised in the calling thread
                 failures.append(error)
             used[0] = time.thread_time()
 
@@ -323,27 +326,27 @@ class Siege:
 
         def calm() -> bool:
             now = Vitals.of(self.victim)
-            # A probe between honest peers may be under way.
+            # A probe between honest peers may be in progress.
             spare = PEERS - 1
             return now.descriptors <= self.calm.descriptors + spare and now.threads <= self.calm.threads
 
         wait_until(calm, f"as few descriptors and threads as before: {self.calm}")
 
     def _ages(self, peer: TwistdPeer, since: int) -> list[float]:
-        """How old each honest line was when this peer heard it."""
+        """Return the latency of each honest message that `peer` received from event index `since`."""
         found = peer.find("message", since)
         return [event["at"] - event["time"] for event in found if event["peer"] in self.talk.senders]
 
     def violations(self) -> list[str]:
-        """What honest peers did not hear from each other once and in order, or tell of each other."""
+        """Return the delivery violations, gaps, false failure reports and tracebacks of the honest peers."""
         found = []
         for peer in self.network.alive:
             for origin in self.talk.senders.keys() - {peer.peer}:
                 said = numbers(peer, origin)
                 if said != list(range(len(said))):
-                    found.append(f"{peer.name} heard {said} of {origin}")
-            found += [f"{peer.name} was told of {event}" for event in peer.find("gap")]
-            found += [f"{peer.name} took {origin} for failed" for origin in self._failed(peer)]
+                    found.append(f"{peer.name} received {said} from {origin}")
+            found += [f"{peer.name} reported {event}" for event in peer.find("gap")]
+            found += [f"{peer.name} declared {origin} failed" for origin in self._failed(peer)]
             if "raceback" in peer.output:
                 found.append(peer.output[-5000:])
         return found

@@ -1,4 +1,4 @@
-"""Peers that say numbered lines all the time while a network lives through something, and what must come of it."""
+"""Publishes numbered lines continuously while a network undergoes faults, and checks their delivery."""
 
 from __future__ import annotations
 
@@ -11,39 +11,42 @@ from tests.live.network import LiveNetwork
 from tests.live.processes import TwistdPeer, wait_until
 
 PATIENCE = 60.0
-"""Seconds in which a peer takes the lines that wait for it."""
+"""The time in seconds for a peer to read its pending input lines."""
 QUIET = 60.0
-"""Seconds in which everything must be as it should be again, as in the simulator."""
+"""The time in seconds within which the network must converge, as in the simulator."""
 RATE = 5.0
 SENDERS = 5
 
 
 def spread(peers: Sequence[TwistdPeer]) -> list[TwistdPeer]:
-    """Some of them, who talk: the first and the last among them."""
+    """Return `SENDERS` evenly spaced peers, including the first and the last."""
     return [peers[round(number * (len(peers) - 1) / (SENDERS - 1))] for number in range(SENDERS)]
 
 
 class Publishing(threading.Thread):
-    """Types numbered lines into a peer; in a thread, since a peer that does not read blocks it.
+    """Writes numbered lines to a peer's standard input. Uses a thread, because a peer that does not read blocks the
+    write.
 
     Args:
-        rate: lines a second.
-        size: bytes of a line, where that is more than its number takes.
-        tick: seconds between those that are typed together.
+        rate: Lines per second.
+        size: The length in bytes to which each line is padded.
+        tick: Seconds between batches of lines.
     """
 
     def __init__(self, peer: TwistdPeer, rate: float, size: int, tick: float = 0.05) -> None:
         super().__init__(daemon=True)
         self.begun = self.said = 0
-        """How many lines were begun to be typed, and were typed: the peer may have said those between them, or not."""
+        """The numbers of lines whose writes have started and finished. The peer may or may not have broadcast those in
+        between.
+        """
         self.peer = peer
         self._size, self._tick = size, tick
         self._pace = time.monotonic(), 0, rate
-        """Since when it has its rate, how many lines had been due by then, and the rate."""
+        """The time of the last rate change, the number of lines due by then, and the rate."""
         self._ended = threading.Event()
 
     def run(self) -> None:
-        """Say what is due by now, now and then."""
+        """Write the lines that are due on each tick."""
         self._pace = time.monotonic(), 0, self._pace[2]
         with contextlib.suppress(BrokenPipeError):
             while not self._ended.wait(self._tick):
@@ -57,28 +60,28 @@ class Publishing(threading.Thread):
         return lines + int((time.monotonic() - since) * rate)
 
     def change_rate(self, rate: float) -> None:
-        """So many lines a second from now on."""
+        """Set the rate in lines per second."""
         self._pace = time.monotonic(), self._due(), rate
 
     def end(self) -> None:
-        """Say no more."""
+        """Stop publishing."""
         self._ended.set()
         self.join(PATIENCE)
         if self.is_alive():
             self.peer.popen.kill()
             self.join()
-            raise AssertionError("the publisher takes no more lines")
+            raise AssertionError("the publishing peer no longer reads its input")
 
 
 class Talk:
-    """Some peers of a network say numbered lines; `with` begins and ends it.
+    """A context manager during which some peers of a network publish numbered lines.
 
-    Whoever is alive in the network at the beginning must hear each line of each sender that stays alive once, in order.
-    Of a sender that dies all must hear the same lines, from the first on. Who joins meanwhile must hear everything from
-    its join on.
+    Each peer that is alive at the start must receive every line of every surviving sender once and in order. If a
+    sender dies, all peers must receive the same prefix of its lines. A peer that joins later must receive every line
+    published after its join.
 
     Args:
-        rate: lines a second that each of the senders says.
+        rate: Lines per second for each sender.
     """
 
     def __init__(self, network: LiveNetwork, senders: Sequence[TwistdPeer], rate: float = RATE) -> None:
@@ -96,23 +99,23 @@ class Talk:
         self.end()
 
     def end(self) -> None:
-        """Say no more."""
+        """Stop publishing."""
         for each in self.senders.values():
             each.end()
 
     def change_rate(self, rate: float) -> None:
-        """Each of the senders says so many lines a second from now on."""
+        """Set each sender's rate in lines per second."""
         self._rate = rate
         for each in self.senders.values():
             each.change_rate(rate)
 
     def joined(self, newcomer: TwistdPeer) -> None:
-        """Wait until this one has joined; what is said from then on it must hear."""
+        """Wait until `newcomer` has joined, and require it to receive all later lines."""
         newcomer.wait("ready")
         self._from_now_on(newcomer)
 
     def met(self, genesis: TwistdPeer) -> None:
-        """Wait until a genesis that was alone hears somebody: there it begins, as a newcomer does."""
+        """Wait until a previously isolated genesis receives a message, and treat it as a newcomer from then on."""
         genesis.wait("message")
         self._from_now_on(genesis)
 
@@ -120,22 +123,22 @@ class Talk:
         self._since[newcomer.peer] = {origin: each.begun for origin, each in self.senders.items()}
 
     def go_on(self, seconds: float = 2.0, among: Sequence[TwistdPeer] = ()) -> None:
-        """Wait until each sender among these peers, or all alive, has talked for so long, and all of them heard it."""
+        """Wait until the peers in `among` (default: all live peers) have received `seconds` more of each other's lines."""
         peers, lines = among or self.network.alive, round(seconds * self._rate)
         ids = {peer.peer for peer in peers}
         wanted = {origin: each.said + lines for origin, each in self.senders.items() if origin in ids}
         wait_until(
             lambda: all(self._has(peer, origin, number) for peer in peers for origin, number in wanted.items()),
-            f"{lines} more lines of each at all others",
+            f"{lines} more lines from each sender at all other peers",
             QUIET,
         )
 
     def wait_quiet(self, what: str, since: float) -> None:
-        """Wait until all that must be there is, then check that nothing else is; prints how long it took.
+        """Wait until the network has converged, print how long that took, and check for violations.
 
         Args:
-            what: has happened.
-            since: when it ended, on the monotonic clock.
+            what: A description of the fault.
+            since: The monotonic time at which the fault ended.
         """
         ended = time.monotonic() - since
         parts: dict[str, Callable[[], bool]] = {
@@ -154,15 +157,15 @@ class Talk:
             return len(at) == len(parts)
 
         try:
-            wait_until(quiet, f"quiet after: {what}", QUIET)
+            wait_until(quiet, f"convergence after: {what}", QUIET)
         except AssertionError as error:
-            raise AssertionError(f"{error}; good: {', '.join(at) or 'nothing'}; {self._state()}") from None
+            raise AssertionError(f"{error}; converged: {', '.join(at) or 'nothing'}; {self._state()}") from None
         took = ", ".join(f"{name} after {seconds:.1f}" for name, seconds in at.items())
-        print(f"\n{what}: quiet {max(at.values()):.1f} s later ({took}; the last line was said after {ended:.1f})")
+        print(f"\n{what}: converged {max(at.values()):.1f} s later ({took}; the last line was sent after {ended:.1f})")
         self.check()
 
     def check(self) -> None:
-        """Everybody says one thing more, and nobody has heard anything twice, out of order, or not at all."""
+        """Broadcast once more from each peer, and check that no line was duplicated, reordered or lost."""
         self.network.talk("and all is well")
         found = self.violations()
         assert not found, "\n".join(found)
@@ -170,13 +173,13 @@ class Talk:
             assert "raceback" not in peer.output
 
     def violations(self) -> list[str]:
-        """What is not as it must be, of the lines said so far."""
+        """Return the delivery violations for the lines published so far."""
         return [
-            f"{peer.name} heard of {each.peer.name}, which said {each.said}: {fault}"
+            f"{peer.name} receiving from {each.peer.name}, which sent {each.said}: {fault}"
             for peer in self.network.alive
             for origin, each in self.senders.items()
             if peer.peer != origin and (fault := self._fault(peer, origin))
-        ] + [f"{peer.name} was told of {gap}" for peer in self.network.alive for gap in peer.find("gap")]
+        ] + [f"{peer.name} reported {gap}" for peer in self.network.alive for gap in peer.find("gap")]
 
     def _fault(self, peer: TwistdPeer, origin: str) -> str:
         heard, since, wanted = numbers(peer, origin), self._from(peer, origin), self._wanted(origin)
@@ -184,9 +187,9 @@ class Talk:
             return ""
         first = heard[0] if heard else 0
         if heard != list(range(first, first + len(heard))):
-            return f"not one after the other: {heard}"
+            return f"not consecutive: {heard}"
         if first > since:
-            return f"nothing before {first}, while it joined at {since}"
+            return f"nothing before {first}, although it joined at {since}"
         if first + len(heard) != wanted:
             return f"only up to {first + len(heard)} of {wanted}"
         return ""
@@ -197,7 +200,7 @@ class Talk:
         )
 
     def _wanted(self, origin: str) -> int:
-        """How many lines of this one all must have heard: all that were said, or as many as anybody has."""
+        """Return how many lines all peers must have from `origin`: all if it is alive, else the most that any has."""
         if any(peer.peer == origin for peer in self.network.alive):
             return self.senders[origin].said
         return max(next_number(peer, origin) for peer in self.network.alive)
@@ -206,31 +209,31 @@ class Talk:
         return peer.peer == origin or max(next_number(peer, origin), self._from(peer, origin)) >= count
 
     def _from(self, peer: TwistdPeer, origin: str) -> int:
-        """From which line on it must hear this one."""
+        """Return the number of the first line that `peer` must receive from `origin`."""
         return self._since.get(peer.peer, {}).get(origin, 0)
 
     def _state(self) -> str:
-        """For whoever has to find out what went wrong."""
+        """Describe the state of each peer, for a failure message."""
         alive = {peer.peer: peer.name for peer in self.network.alive}
 
         def names(ids: Iterable[str]) -> list[str]:
             return sorted(alive.get(each, each[:8]) for each in ids)
 
         return "\n".join(
-            f"{peer.name}: lacks {names(alive.keys() - peer.directory() - {peer.peer})},"
-            f" believes in {names(peer.directory() - alive.keys())}, has the neighbours {names(peer.neighbours())},"
-            f" heard {[next_number(peer, origin) for origin in self.senders]}"
+            f"{peer.name}: missing peers {names(alive.keys() - peer.directory() - {peer.peer})}, stale peers "
+            f"{names(peer.directory() - alive.keys())}, neighbours {names(peer.neighbours())}, received "
+            f"{[next_number(peer, origin) for origin in self.senders]}"
             for peer in self.network.alive
         )
 
 
 def numbers(peer: TwistdPeer, origin: str) -> list[int]:
-    """The numbers of the lines that a peer was told of this one, as they came."""
+    """Return the line numbers that `peer` has received from `origin`, in delivery order."""
     words = (text.partition(" ")[0] for text in peer.heard_from(origin))
     return [int(word) for word in words if word.isdigit()]
 
 
 def next_number(peer: TwistdPeer, origin: str) -> int:
-    """One more than the number of the last line of this one; 0 if there was none."""
+    """Return the number after that of the last line received from `origin`, or 0 if there was none."""
     last = next((text for text in reversed(peer.heard_from(origin)) if text[0].isdigit()), "-1")
     return int(last.partition(" ")[0]) + 1

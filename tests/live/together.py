@@ -1,4 +1,4 @@
-"""Peers of one network in the process of the test."""
+"""Runs several peers of one network inside the test process."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ from twisted_p2p import TEST, Network, P2PError
 
 @contextmanager
 def together(count: int) -> Iterator[list[Network]]:
-    """So many that know each other; they are stopped at the end."""
+    """Provide `count` peers in one network, and stop them on exit."""
     running = [Network(config=TEST) for _ in range(count)]
     try:
         for peer in running:
             peer.start()
             if peer is not running[0]:
                 peer.join_network("127.0.0.1", running[0].port)
-        wait_until(lambda: len(running[0].nodes_in_network) == len(running), "all to know each other")
+        wait_until(lambda: len(running[0].nodes_in_network) == len(running), "all peers to join")
         yield running
     finally:
         for peer in running:
@@ -29,12 +29,12 @@ def together(count: int) -> Iterator[list[Network]]:
 
 
 def wait_refusal(call: Callable[[float], object], refusal: type[P2PError], why: str) -> None:
-    """Call something that can't succeed, until it fails for this reason.
+    """Repeat a call that must fail, until its error message matches `why`.
 
     Args:
-        call: gets its time-out. That is short at first, and longer each time, since a slow machine learns late why.
-        refusal: the error of `call`.
-        why: a pattern, which the text of the error has.
+        call: Receives the timeout. It starts short and grows, because a slow machine takes longer to find the cause.
+        refusal: The exception class that `call` raises.
+        why: A regular expression to search for in the error message.
     """
     timeout = 0.5
     while True:
