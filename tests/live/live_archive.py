@@ -140,7 +140,7 @@ def test_new_archive_backfills_messages_that_no_log_retains(peers: Peers, postgr
     places = ["sqlite:///first.sqlite", f"{postgres.address}&options=-csearch_path%3Dsecond", "sqlite:///third.sqlite"]
     genesis = peers.genesis()
     first = start_archive(peers, genesis, places[0], "--data-dir", "old.data")
-    first.wait_output("All messages are archived")
+    first.wait_output("Archiving all messages")
     genesis.say(*map(str, range(100)))
     with contextlib.closing(sqlite3.connect(peers.folder / "first.sqlite")) as found:
         wait_until(lambda: found.execute("SELECT count(*) FROM p2p_messages").fetchone() == (100,), "100 messages")
@@ -149,11 +149,11 @@ def test_new_archive_backfills_messages_that_no_log_retains(peers: Peers, postgr
     # The new network's logs have never contained the 100 messages.
     genesis = peers.genesis()
     older = start_archive(peers, genesis, places[0], "--data-dir", "0.data")
-    older.wait_output("All messages are archived")
+    older.wait_output("Archiving all messages")
     for number, place in enumerate(places[1:], 1):
         archive = start_archive(peers, genesis, place, "--data-dir", f"{number}.data")
-        archive.wait_output("All messages are archived")
-        assert "is filled from another one" in archive.output
+        archive.wait_output("Archiving all messages")
+        assert "Copying the history from another archive" in archive.output
         older.stop()
         older = archive
     with contextlib.closing(sqlite3.connect(peers.folder / "third.sqlite")) as found:
@@ -228,11 +228,11 @@ def test_postgresql_lock_held_by_another_transaction_times_out_with_an_error(pos
     archive.write(US, [bundle(1, "one")], 1)
     with psycopg.connect(postgres.address) as forgotten:
         forgotten.execute("CREATE INDEX prices ON locked.p2p_messages ((value->>'price'))")
-        with pytest.raises(DatabaseAway, match="does not commit"):
+        with pytest.raises(DatabaseAway, match="has not committed"):
             archive.write(US, [bundle(2, "two")], 2)
         assert archive.page(0, 1_000_000).total == 1
         forgotten.execute("LOCK TABLE locked.p2p_bundles")
-        with pytest.raises(DatabaseAway, match="does not commit"):
+        with pytest.raises(DatabaseAway, match="has not committed"):
             archive.page(0, 1_000_000)
     archive.write(US, [bundle(2, "two")], 2)
     archive.close()
@@ -246,13 +246,14 @@ def test_released_archive_backfills_current_one_and_both_serve_either_version(
     old = ["env", f"PYTHONPATH={code}", sys.executable]
     genesis = peers.genesis()
     archive = peers.process(*old, "-m", "twisted_p2p", "archive", "--data-dir", "old.data", "--join", genesis.address)
-    archive.wait_output("All messages are archived")
+    # The wording depends on the release.
+    archive.wait_for(lambda: re.search("All messages are archived|Archiving all messages", archive.output), "its start")
     genesis.say(*map(str, range(100)))
     with contextlib.closing(sqlite3.connect(peers.folder / "old.data" / "archive.sqlite")) as found:
         wait_until(lambda: found.execute("SELECT count(*) FROM p2p_messages").fetchone() == (100,), "100 messages")
     second = start_archive(peers, genesis)
-    second.wait_output("All messages are archived")
-    assert "is filled from another one" in second.output
+    second.wait_output("Archiving all messages")
+    assert "Copying the history from another archive" in second.output
     for python in ([sys.executable], old):
         newcomer = peers.process(*python, "-c", NEWCOMER, genesis.address, "99")
         assert newcomer.wait_end() == 0, newcomer.output

@@ -53,7 +53,7 @@ Clock = Callable[[float], None]
 
 @pytest.fixture
 def clock(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[str, float], Clock]:
-    """Return a function that gives the programs started next a clock with an offset in seconds, and returns its setter."""
+    """Return a function that offsets the clock of the programs started next, in seconds, and returns a setter."""
     site = tmp_path / "site"
     site.mkdir()
     (site / "sitecustomize.py").write_text(SITE)

@@ -25,7 +25,7 @@ from twisted_p2p.system import machine
 
 
 def start(network: LiveNetwork, lab: Homes, *old: Host) -> tuple[TwistdPeer, list[TwistdPeer]]:
-    """Start a public genesis and a peer on each NATed host. If given, the genesis runs on `old`, with another version."""
+    """Start a public genesis and a peer on each NATed host. `old` is a host that runs another genesis version."""
     genesis = network.start("--genesis", host=(*old, lab.public[0])[0])
     genesis.wait("ready")
     homes = [network.start("--join", genesis.address, host=host) for home in lab.homes for host in home]

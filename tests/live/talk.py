@@ -123,7 +123,7 @@ class Talk:
         self._since[newcomer.peer] = {origin: each.begun for origin, each in self.senders.items()}
 
     def go_on(self, seconds: float = 2.0, among: Sequence[TwistdPeer] = ()) -> None:
-        """Wait until the peers in `among` (default: all live peers) have received `seconds` more of each other's lines."""
+        """Wait until the peers in `among` (default: all alive) have received `seconds` more of each other's lines."""
         peers, lines = among or self.network.alive, round(seconds * self._rate)
         ids = {peer.peer for peer in peers}
         wanted = {origin: each.said + lines for origin, each in self.senders.items() if origin in ids}
