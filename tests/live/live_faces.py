@@ -1,4 +1,4 @@
-"""`Network` and `AsyncNetwork` as programs use them: from many tasks, threads and loops at once, and interrupted."""
+"""`Network` and `AsyncNetwork` under concurrent use from tasks, threads and event loops, and under interruption."""
 
 from __future__ import annotations
 
@@ -19,22 +19,22 @@ from tests.live.processes import wait_until
 from tests.live.together import together
 from twisted_p2p import TEST, AskError, AsyncNetwork, Changed, Gap, Kind, Message, Network, NotRunning, P2PError
 
-PATIENCE = 60.0  # seconds for something to happen: what hangs must fail
+PATIENCE = 60.0  # seconds; turns a hang into a failure
 
 
 class Panic(BaseException):
-    """What extensions written in Rust raise, and test libraries, and the time-outs of gevent."""
+    """An exception outside `Exception`, as raised by Rust extensions, test libraries and gevent timeouts."""
 
 
 @pytest.fixture
 def pair() -> Iterator[list[Network]]:
-    """Two peers of plain programs that know each other."""
+    """Yield two connected blocking peers."""
     with together(2) as peers:
         yield peers
 
 
 def run(main: Callable[[AsyncNetwork, AsyncNetwork], Awaitable[None]]) -> None:
-    """A program with two peers that know each other."""
+    """Run `main` with two connected asyncio peers."""
 
     async def bounded() -> None:
         async with AsyncNetwork(config=TEST) as alice, AsyncNetwork(config=TEST) as bob:
@@ -44,11 +44,10 @@ def run(main: Callable[[AsyncNetwork, AsyncNetwork], Awaitable[None]]) -> None:
     asyncio.run(bounded())
 
 
-# --- many at once
+# --- concurrency
 
 
-def test_gather() -> None:
-    """Thousands of calls that begin at once are done in their order, and need no thread each."""
+def test_concurrent_calls_complete_in_order_without_a_thread_each() -> None:
 
     async def main(alice: AsyncNetwork, bob: AsyncNetwork) -> None:
         heard = asyncio.Queue[Message]()
@@ -66,8 +65,8 @@ def test_gather() -> None:
     run(main)
 
 
-def test_cancelled_broadcasts() -> None:
-    """Broadcasts that are cancelled while they wait for the network hold up no others, and change no order."""
+def test_cancelled_broadcasts_neither_block_nor_reorder_the_rest() -> None:
+    """The broadcasts are cancelled while backpressure delays them."""
 
     async def main(alice: AsyncNetwork, bob: AsyncNetwork) -> None:
         heard = asyncio.Queue[Message]()
@@ -85,15 +84,15 @@ def test_cancelled_broadcasts() -> None:
         found: list[int] = []
         while not found or found[-1] != 1_000:
             found.append((await heard.get()).message[0])
-        # One that was just taken when it was cancelled is sent all the same.
+        # A broadcast that was accepted just before its cancellation is still sent.
         assert found == sorted(found)
         assert {*sent} < {*found} <= {*range(1_001)}
 
     run(main)
 
 
-def test_workers() -> None:
-    """Tasks that share one `messages()` handle each message once; a new one gets what the others have not taken."""
+def test_tasks_sharing_an_iterator_handle_each_message_once() -> None:
+    """A replacement task receives the messages that are not yet consumed."""
 
     async def main(alice: AsyncNetwork, bob: AsyncNetwork) -> None:
         orders, handled, done = bob.messages(), Counter[int](), asyncio.Event()
@@ -120,8 +119,7 @@ def test_workers() -> None:
     run(main)
 
 
-def test_threads(pair: list[Network]) -> None:
-    """Threads that share one `messages()` handle each message once, and end when the peer is stopped."""
+def test_threads_sharing_an_iterator_handle_each_message_once_and_exit_on_stop(pair: list[Network]) -> None:
     alice, bob = pair
     orders, handled = bob.messages(), queue.Queue[Any]()
 
@@ -142,8 +140,8 @@ def test_threads(pair: list[Network]) -> None:
     assert handled.empty()
 
 
-def test_loops_at_once() -> None:
-    """A web server that has a loop in each of its threads can use one peer in all of them."""
+def test_peer_is_usable_from_several_event_loops_at_once() -> None:
+    """Some web servers run an event loop in each thread."""
     alice, bob, handled = AsyncNetwork(config=TEST), AsyncNetwork(config=TEST), queue.Queue[Any]()
 
     async def begin() -> None:
@@ -171,11 +169,10 @@ def test_loops_at_once() -> None:
     asyncio.run(asyncio.wait_for(main(), PATIENCE))
 
 
-# --- loops that end or stand still
+# --- event loops that close or pause
 
 
-def test_loop_for_each_request() -> None:
-    """A site that calls `asyncio.run` for each request handles each message to its end."""
+def test_callbacks_complete_when_each_request_has_its_own_event_loop() -> None:
     site, handled = AsyncNetwork(config=TEST), set[int]()
     all_handled = threading.Event()
 
@@ -205,8 +202,8 @@ def test_loop_for_each_request() -> None:
     assert handled == {*range(30)}
 
 
-def test_loop_stands_still() -> None:
-    """Peers that a fixture has started in its own loop call the callbacks of a test in the loop of the test."""
+def test_callbacks_run_in_the_current_loop_while_the_starting_loop_is_paused() -> None:
+    """This happens when a fixture starts the peers in a different loop from the test's."""
     session, function = asyncio.new_event_loop(), asyncio.new_event_loop()
     alice, bob = AsyncNetwork(config=TEST), AsyncNetwork(config=TEST)
 
@@ -238,8 +235,7 @@ def test_loop_stands_still() -> None:
 # --- exceptions and interruptions
 
 
-def test_panic(pair: list[Network]) -> None:
-    """Callbacks of each kind may raise what is no `Exception`; everything goes on."""
+def test_peer_survives_base_exception_from_any_callback(pair: list[Network]) -> None:
     alice, bob = pair
     heard = queue.Queue[Any]()
 
@@ -265,8 +261,7 @@ def test_panic(pair: list[Network]) -> None:
     assert alice.who_has(alice.broadcast("very last")).complete
 
 
-def test_cancelled_calls() -> None:
-    """Calls of each kind can be cancelled again and again, and the peers go on as before."""
+def test_peers_keep_working_after_repeated_cancellation_of_every_call() -> None:
 
     async def main(alice: AsyncNetwork, bob: AsyncNetwork) -> None:
         bob.on_direct(lambda question: asyncio.sleep(PATIENCE), topic="slow")
@@ -294,15 +289,14 @@ def test_cancelled_calls() -> None:
     run(main)
 
 
-def test_alarm(pair: list[Network]) -> None:
-    """A call that a signal handler ends by an exception is withdrawn: it takes no place of later ones."""
+def test_request_interrupted_by_a_signal_handler_frees_its_slot(pair: list[Network]) -> None:
     worker, shop = pair
     free = threading.Event()
     shop.on_direct(lambda question: free.wait(PATIENCE), topic="report")
     shop.on_direct(lambda question: "pong", topic="ping")
 
     class TooLong(Exception):
-        """The job has taken too long."""
+        """The job timed out."""
 
     def ring(*_: object) -> None:
         raise TooLong
@@ -319,8 +313,7 @@ def test_alarm(pair: list[Network]) -> None:
         free.set()
 
 
-def test_topics_at_once(pair: list[Network]) -> None:
-    """ "Stop" is heard while "drive" is being answered."""
+def test_slow_request_handler_does_not_block_other_topics(pair: list[Network]) -> None:
     controller, robot = pair
     stopped, drives = threading.Event(), threading.Event()
 
@@ -337,7 +330,7 @@ def test_topics_at_once(pair: list[Network]) -> None:
         assert driving.result(PATIENCE) == "stopped"
 
 
-# --- the end
+# --- shutdown
 
 STOPS = """
 import asyncio, sys, threading
@@ -365,8 +358,7 @@ asyncio.run(main()) if sys.argv[2] == "task" else plain()
 
 
 @pytest.mark.parametrize("where", ["task", "thread"])
-def test_stop_under_way(where: str) -> None:
-    """If the process ends while a task or thread stops the peer, everything is sent, and the peer leaves."""
+def test_process_exit_during_stop_still_flushes_messages_and_leaves(where: str) -> None:
     heard, ends = list[int](), list[Kind]()
     with Network(config=TEST) as other:
         other.on_message(lambda message: heard.append(message.message[0]))
@@ -376,8 +368,7 @@ def test_stop_under_way(where: str) -> None:
     assert (heard, ends) == ([*range(200)], [Kind.LEFT])
 
 
-def test_stopped_by_several(pair: list[Network]) -> None:
-    """Threads that stop a peer at once all return when it has stopped; it can start again, and again."""
+def test_concurrent_stops_all_return_and_only_one_concurrent_start_succeeds(pair: list[Network]) -> None:
     alice, bob = pair
     for _ in range(3):
         with ThreadPoolExecutor(4) as pool:
@@ -393,8 +384,7 @@ def test_stopped_by_several(pair: list[Network]) -> None:
         bob.join_network("127.0.0.1", alice.port)
 
 
-def test_stopped_by_signal() -> None:
-    """A signal handler may stop the peer at any moment, also while the program starts or stops it."""
+def test_signal_handler_can_stop_the_peer_during_start_or_stop() -> None:
     peer, stops = Network(config=TEST), queue.SimpleQueue[int]()
 
     def stop(*_: object) -> None:
@@ -414,11 +404,10 @@ def test_stopped_by_signal() -> None:
         signal.signal(signal.SIGALRM, before)
 
 
-def test_interrupted_stop(pair: list[Network]) -> None:
-    """If an exception of a signal handler ends `stop`, a second call completes it."""
+def test_second_stop_completes_an_interrupted_stop(pair: list[Network]) -> None:
 
     class TooLong(Exception):
-        """The job has taken too long."""
+        """The job timed out."""
 
     def ring(*_: object) -> None:
         raise TooLong
@@ -441,11 +430,10 @@ def test_interrupted_stop(pair: list[Network]) -> None:
     assert interrupted
 
 
-def test_subclass(pair: list[Network]) -> None:
-    """A subclass may use any name for its own attributes."""
+def test_subclass_attributes_do_not_collide_with_internals(pair: list[Network]) -> None:
 
     class Game(Network):
-        """Names that programs like."""
+        """A subclass that uses common attribute names."""
 
         def __init__(self) -> None:
             super().__init__(config=TEST)

@@ -1,9 +1,9 @@
-"""Processes that die, stand still, come late or leave, while others talk; with --full fifty of them.
+"""Peer processes crash, pause, join late or leave under traffic. With --full, the network has fifty peers.
 
     python -m pytest -s tests/live/live_faults.py --full
 
-Each test prints how long it took until the network was quiet again: everybody has heard everything once and in order,
-every directory holds the living and nobody else, neighbours have each other and are neither too few nor too many.
+Each test prints the time to convergence: every peer has received every message once and in order, every directory lists
+exactly the live peers, and the active views are symmetric and within their size limits.
 """
 
 from __future__ import annotations
@@ -18,21 +18,21 @@ from tests.live.talk import QUIET, RATE, Talk, next_number, spread
 from twisted_p2p import LAN
 
 MID_STREAM = 50.0
-"""Lines a second of each sender, so that some are on the way wherever peers are killed."""
+"""Lines per second per sender: enough that messages are in flight whenever a peer is killed."""
 DECLARED_FAILED = 30.0
-"""Seconds within which a peer that gives no sign of life is taken off all directories."""
+"""Seconds within which an unresponsive peer is removed from all directories."""
 
 
 def started(network: LiveNetwork, size: Size) -> list[TwistdPeer]:
-    """All peers of a network that has come to rest; the first is its genesis."""
+    """Start a network, wait until it settles, and return its peers with the genesis first."""
     genesis = network.start("--genesis", "--port", str(free_port()))
     network.start_many(size.peers - 1, genesis)
     network.wait_settled(3 * QUIET)
     return [*network.alive]
 
 
-def test_a_third_is_killed(network: LiveNetwork, size: Size) -> None:
-    """30 % are killed at once, some of them while they talk: the others go on, and have the same of what these said."""
+def test_survivors_agree_on_messages_after_30_percent_are_killed(network: LiveNetwork, size: Size) -> None:
+    """Some of the killed peers are sending at the time."""
     peers = started(network, size)
     with Talk(network, spread(peers), MID_STREAM) as talk:
         talk.go_on()
@@ -42,9 +42,7 @@ def test_a_third_is_killed(network: LiveNetwork, size: Size) -> None:
     talk.wait_quiet("30 % killed", killed)
 
 
-def test_one_is_stopped(network: LiveNetwork, size: Size) -> None:
-    """A peer that talks is stopped and continued: nobody else notices, it catches up, and what it was told to say in
-    the meantime is said."""
+def test_suspended_sender_catches_up_and_sends_its_queued_input(network: LiveNetwork, size: Size) -> None:
     peers = started(network, size)
     stopped, others = peers[-1], peers[:-1]
     with Talk(network, spread(peers)) as talk:
@@ -62,9 +60,7 @@ def test_one_is_stopped(network: LiveNetwork, size: Size) -> None:
     assert not any(peer.find("failed", peer=other.peer) for peer in peers for other in others)
 
 
-def test_genesis_is_killed(network: LiveNetwork, size: Size) -> None:
-    """The genesis dies: newcomers join through any other peer, or wait until it is there again, and then join by it;
-    all is one network."""
+def test_newcomers_join_through_other_peers_or_the_restarted_genesis(network: LiveNetwork, size: Size) -> None:
     genesis, *others = started(network, size)
     with Talk(network, spread(others), MID_STREAM) as talk:
         talk.go_on()
@@ -92,9 +88,8 @@ def test_genesis_is_killed(network: LiveNetwork, size: Size) -> None:
     talk.wait_quiet("genesis back, newcomers joined through it", returned)
 
 
-def test_one_leaves(network: LiveNetwork, size: Size) -> None:
-    """A peer that talks is told to end. It says what it was told to say, and has left; it has not failed, and
-    nobody sends it anything afterwards but now and then a greeting, in case it is back."""
+def test_leaving_sender_flushes_its_input_and_is_not_declared_failed(network: LiveNetwork, size: Size) -> None:
+    """Afterwards its address receives only occasional probes, in case it returns."""
     peers = started(network, size)
     leaver, others = peers[-1], peers[:-1]
     with Talk(network, spread(peers)) as talk:
@@ -113,13 +108,13 @@ def test_one_leaves(network: LiveNetwork, size: Size) -> None:
     said = talk.senders[leaver.peer].said
     assert {next_number(peer, leaver.peer) for peer in others} == {said}
     assert not any(peer.find("failed") for peer in others)
-    # Each comes no further than the beginning of the handshake of TLS, which nobody answers.
+    # The listener never responds, so each probe gets no further than the start of the TLS handshake.
     assert all(received[:2] in (b"", b"\x16\x03") and len(received) < 4_000 for received in listener.received)
     assert len(listener.received) < 2 * len(others) * (1 + size.pause / LAN.departed_probe_interval)
 
 
-def test_all_but_two_are_killed(network: LiveNetwork, size: Size) -> None:
-    """All but two die at once, who need not be neighbours: these find each other, and go on."""
+def test_last_two_survivors_reconnect_and_continue(network: LiveNetwork, size: Size) -> None:
+    """The survivors need not have been neighbours."""
     peers = started(network, size)
     senders = spread(peers)
     left = [senders[1], max(peers, key=lambda peer: peer not in senders and peer.peer not in senders[1].neighbours())]

@@ -1,4 +1,4 @@
-"""Files on real sockets: plain programs, asyncio, and a peer that is killed in the middle of it."""
+"""File transfer over real sockets: blocking and asyncio APIs, interrupted downloads, and NAT traversal."""
 
 import asyncio
 import os
@@ -19,27 +19,27 @@ from tests.live.together import together
 from twisted_p2p import TEST, AsyncNetwork, FileError, Network, Progress, Receipt
 from twisted_p2p.store.offers import FileOnDisk
 
-PATIENCE = 60.0  # seconds for something to happen: what hangs must fail
+PATIENCE = 60.0  # seconds; turns a hang into a failure
 SIZE = 30_000_001
 
 
 @pytest.fixture
 def trio() -> Iterator[list[Network]]:
-    """Three peers of one network."""
+    """Yield three connected peers."""
     with together(3) as running:
         yield running
 
 
 @pytest.fixture
 def film(tmp_path: Path) -> Path:
-    """A film of 30 MB."""
+    """Create a 30 MB file."""
     path = tmp_path / "film.mkv"
     path.write_bytes(os.urandom(SIZE))
     return path
 
 
-def test_plain(trio: list[Network], film: Path, tmp_path: Path) -> None:
-    """It arrives by links for pieces, whole, from whoever has it; `progress` is called in the thread that waits."""
+def test_file_arrives_intact_from_any_holder_over_piece_links(trio: list[Network], film: Path, tmp_path: Path) -> None:
+    """`progress` is called in the waiting thread."""
     alice, bob, carol = trio
     said = alice.share(film)
     told: list[Progress] = []
@@ -55,15 +55,16 @@ def test_plain(trio: list[Network], film: Path, tmp_path: Path) -> None:
     assert carol.fetch(said, timeout=PATIENCE) == film.read_bytes()
 
     def links() -> list[bool]:
-        """Whether each link is for pieces."""
+        """Return, for each link, whether it is a piece link."""
         shells = [threaded(peer).current().node.shell for peer in (bob, carol)]
         return [bool(link.taker) for shell in shells for link in [*shell.connections.links.values()]]
 
-    wait_until(lambda: not any(links()), "the links for pieces to go, since nothing more is wanted")
+    wait_until(lambda: not any(links()), "the idle piece links to close")
 
 
-def test_who_has(trio: list[Network], film: Path, tmp_path: Path) -> None:
-    """Whoever shares a film sees who has all of it, also if a friend's program ends as soon as it has it."""
+def test_who_has_lists_a_downloader_that_stopped_right_after_fetching(
+    trio: list[Network], film: Path, tmp_path: Path
+) -> None:
     alice, bob, carol = trio
     said, id_of_bob = alice.share(film), bob.peer
     bob.fetch(said, tmp_path / "bob", PATIENCE)
@@ -73,14 +74,13 @@ def test_who_has(trio: list[Network], film: Path, tmp_path: Path) -> None:
     told = list[Receipt]()
     with ThreadPoolExecutor() as pool:
         asked = pool.submit(alice.who_has, said, None, told.append)
-        wait_until(lambda: told, "what is known at once")
+        wait_until(lambda: told, "the initial receipt")
         assert not asked.done()
         carol.fetch(said, tmp_path / "carol", PATIENCE)
         assert asked.result(PATIENCE).has == (id_of_bob, carol.peer)
 
 
-def test_asyncio(trio: list[Network], film: Path) -> None:
-    """`AsyncNetwork` has the same; cancelled, it leaves what has come for later."""
+def test_asyncio_fetch_resumes_after_an_interruption(trio: list[Network], film: Path) -> None:
     said = trio[0].share(film)
 
     async def fetch() -> None:
@@ -101,7 +101,7 @@ def test_asyncio(trio: list[Network], film: Path) -> None:
                 try:
                     assert await peer.fetch(said, path, PATIENCE, note) == str(path)
                     break
-                except FileError:  # the first one is still letting go of it
+                except FileError:  # the first fetch is still releasing the file
                     assert asyncio.get_running_loop().time() < wait
             assert path.read_bytes() == film.read_bytes()
             assert await peer.unshare(said)
@@ -110,8 +110,7 @@ def test_asyncio(trio: list[Network], film: Path) -> None:
     asyncio.run(fetch())
 
 
-def test_restarted(trio: list[Network], film: Path, tmp_path: Path) -> None:
-    """A peer on a data directory shares after a restart what it has shared before."""
+def test_shared_files_survive_a_restart_with_a_data_directory(trio: list[Network], film: Path, tmp_path: Path) -> None:
     with Network(config=TEST, data_dir=tmp_path / "data") as peer:
         said = peer.share(film)
     with Network(config=TEST, data_dir=tmp_path / "data") as peer:
@@ -123,8 +122,10 @@ def test_restarted(trio: list[Network], film: Path, tmp_path: Path) -> None:
         assert peer.shared == []
 
 
-def test_sleeping_disk(trio: list[Network], film: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """While the disk of one file wakes up its holder gives others, and hears what is said; then the file comes, too."""
+def test_stalled_disk_read_blocks_neither_other_files_nor_requests(
+    trio: list[Network], film: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The stalled file arrives once the disk responds."""
     alice, bob, carol = trio
     asleep = alice.share(film)
     awake = film.with_name("awake")
@@ -162,8 +163,7 @@ with Network(config=TEST) as peer:
 """
 
 
-def test_killed(trio: list[Network], film: Path, tmp_path: Path) -> None:
-    """Who is killed in the middle of it goes on from what was there."""
+def test_killed_download_resumes_from_the_partial_file(trio: list[Network], film: Path, tmp_path: Path) -> None:
     said, copy = trio[0].share(film), tmp_path / "copy"
     command = [sys.executable, "-c", FETCH, str(trio[0].port), said["file"], str(copy)]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as first:
@@ -203,9 +203,10 @@ with peer:
 """
 
 
-@pytest.mark.parametrize("draws_ports", [False, True], ids=["directly", "through the door"])
-def test_homes(peers: Peers, tmp_path: Path, draws_ports: bool) -> None:
-    """Peers behind routers give what they have to public ones, and to each other: directly, or through a public one."""
+@pytest.mark.parametrize("draws_ports", [False, True], ids=["directly", "through the relay"])
+def test_peers_behind_nat_serve_files_directly_or_through_a_relay(
+    peers: Peers, tmp_path: Path, draws_ports: bool
+) -> None:
     why_not = available()
     if why_not:
         pytest.skip(why_not)

@@ -1,4 +1,4 @@
-"""Processes that are forked from one with peers: they live on without a part in them, and are in nobody's way."""
+"""Forked child processes neither take part in the parent's peers nor interfere with them."""
 
 import json
 import os
@@ -15,7 +15,7 @@ import pytest
 from tests.live.processes import wait_until
 from twisted_p2p import Kind, Network
 
-PATIENCE = 60.0  # seconds for something to happen: what hangs must fail
+PATIENCE = 60.0  # seconds; turns a hang into a failure
 
 SERVER = """
 import json, os, signal, sys
@@ -67,13 +67,13 @@ reactor.run()
 
 @pytest.fixture
 def other() -> "Iterator[Network]":
-    """Somebody else."""
+    """Yield a peer for the program under test to join."""
     with Network() as peer:
         yield peer
 
 
-def test_server_is_killed(other: Network, tmp_path: Path) -> None:
-    """A worker that outlives its server holds nothing of the peer: others see that go at once, and it can be back."""
+def test_forked_worker_does_not_hold_the_killed_parents_sockets_or_lock(other: Network, tmp_path: Path) -> None:
+    """The neighbour sees the link close at once, and the peer can restart."""
     folder = tmp_path / "peer"
     arguments = [sys.executable, "-c", SERVER, str(other.port), str(folder)]
     with subprocess.Popen(arguments, stdout=subprocess.PIPE, text=True) as server:
@@ -86,7 +86,7 @@ def test_server_is_killed(other: Network, tmp_path: Path) -> None:
             other.on_change(lambda change: ends.put(change.reason) if change.kind is Kind.LINK_DOWN else None)
             server.kill()
             server.wait()
-            # One that the worker had inherited would only be silent.
+            # If the worker had inherited the connection, it would go silent instead of closing.
             assert ends.get(timeout=PATIENCE) == "closed"
             again.start(port)
             assert again.peer == identity
@@ -96,8 +96,7 @@ def test_server_is_killed(other: Network, tmp_path: Path) -> None:
             again.stop()
 
 
-def test_twisted_program(other: Network, tmp_path: Path) -> None:
-    """A Twisted program may start processes of any kind; its peer goes on, and is not theirs."""
+def test_twisted_node_survives_child_processes_and_is_unusable_in_them(other: Network, tmp_path: Path) -> None:
     heard: queue.Queue[Any] = queue.Queue()
     other.on_message(lambda message: heard.put(message.message))
     arguments = [sys.executable, "-c", TWISTED, str(other.port), str(tmp_path / "peer")]

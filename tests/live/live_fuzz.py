@@ -1,4 +1,4 @@
-"""python -m tests.fuzz, as CONTRIBUTING.md has it."""
+"""The command `python -m tests.fuzz`, as described in CONTRIBUTING.md."""
 
 from __future__ import annotations
 
@@ -12,13 +12,12 @@ from tests.live.processes import python_environment
 
 
 def run(folder: Path, *arguments: str | Path) -> subprocess.CompletedProcess[str]:
-    """What it prints, and its exit code."""
+    """Run the fuzzer, and return its output and exit code."""
     command = [sys.executable, "-m", "tests.fuzz", *map(str, arguments)]
     return subprocess.run(command, cwd=folder, env=python_environment(folder), capture_output=True, text=True)
 
 
-def test_runs(tmp_path: Path) -> None:
-    """It makes as many inputs as it is told, says how fast and in how much memory, and ends with 0."""
+def test_fuzzer_performs_the_requested_runs_and_reports_speed_and_memory(tmp_path: Path) -> None:
     done = run(tmp_path, "framing", "--runs", "2000")
     assert done.returncode == 0, done.stderr
     line = r"framing: 2000 runs, \d+ a second, at most \d+ MiB resident, [+-]\d+\.\d MiB since a tenth of the runs\n"
@@ -26,22 +25,19 @@ def test_runs(tmp_path: Path) -> None:
     assert [*tmp_path.iterdir()] == []
 
 
-def test_replay(tmp_path: Path) -> None:
-    """An input that was kept is run again by its file; one that fails shows where."""
+def test_saved_inputs_can_be_replayed(tmp_path: Path) -> None:
     files = sorted(TARGETS["core"].folder.iterdir())[:2]
     done = run(tmp_path, "core", "--replay", *files)
     assert (done.returncode, done.stdout) == (0, "".join(f"{file}: fine\n" for file in files)), done.stderr
 
 
-def test_unknown(tmp_path: Path) -> None:
-    """A target that is none is refused, with the names of those that there are."""
+def test_unknown_target_is_rejected_with_the_list_of_targets(tmp_path: Path) -> None:
     done = run(tmp_path, "fuzzy")
     assert done.returncode == 2
     assert ", ".join(TARGETS) in " ".join(done.stderr.split())
 
 
-def test_finding(tmp_path: Path) -> None:
-    """What is found ends the run with 1; its input is saved, and a command is printed that repeats it."""
+def test_finding_exits_1_saves_the_input_and_prints_a_replay_command(tmp_path: Path) -> None:
     program = (
         "import sys; from tests.fuzz import framing, __main__;"
         "framing.LineSplitter._is_too_long = lambda self, *line: False;"

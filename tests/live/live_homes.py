@@ -1,9 +1,9 @@
-"""Peers at home behind routers, with default settings; with --full as many as a group of friends may have, and longer.
+"""Peers behind NAT routers, with default settings. With --full, the networks are larger and run for longer.
 
     python -m pytest -s tests/live/live_homes.py --full
 
-The Internet and the homes are network namespaces. Where these are not permitted the tests are skipped. Each test prints
-what it has measured.
+The Internet and the private networks are network namespaces; the tests are skipped where those are not permitted. Each
+test prints its measurements.
 """
 
 from __future__ import annotations
@@ -25,13 +25,13 @@ from tests.live.talk import QUIET, Talk, spread
 from tests.released import RELEASES, unpack
 
 JOIN = 15.0
-"""Seconds after which nobody may be without a link any more."""
+"""Seconds after which every peer must have a link."""
 MINUTE = 60.0
 
 
 @attrs.frozen
 class Crowd:
-    """How many homes a door has, and for how long they talk."""
+    """The number of NATed peers per relay, and the duration of their traffic."""
 
     homes: int
     seconds: float
@@ -42,7 +42,7 @@ Internet = Callable[[int, Sequence[int]], Homes]
 
 @pytest.fixture
 def internet(network: LiveNetwork) -> Iterator[Internet]:
-    """Makes an internet for the peers of `network`: so many public hosts, and so many machines in each home."""
+    """Yield a factory that takes the number of public hosts and the number of machines behind each NAT."""
     why_not = available()
     if why_not:
         pytest.skip(why_not)
@@ -53,7 +53,7 @@ def internet(network: LiveNetwork) -> Iterator[Internet]:
         return made[-1].__enter__()
 
     yield make
-    # Those who leave properly would wait for one another.
+    # Kill the peers, because in a graceful shutdown they would wait for each other.
     network.destroy()
     for homes in made:
         homes.__exit__()
@@ -61,12 +61,12 @@ def internet(network: LiveNetwork) -> Iterator[Internet]:
 
 @pytest.fixture
 def crowd(request: pytest.FixtureRequest) -> Crowd:
-    """Fourteen homes for two minutes with --full."""
+    """Return the test size: with --full, fourteen NATed peers for two minutes."""
     return Crowd(14, 2 * MINUTE) if request.config.getoption("full") else Crowd(5, 20.0)
 
 
 def start(network: LiveNetwork, lab: Homes) -> tuple[list[TwistdPeer], list[TwistdPeer]]:
-    """A peer on each host, joined through the first public one. Returns the public ones, and those at home."""
+    """Start a peer on each host, joining through the first public host. Return the public and the NATed peers."""
     genesis = network.start("--genesis", host=lab.public[0])
     genesis.wait("ready")
     public = [genesis, *(network.start("--join", genesis.address, host=host) for host in lab.public[1:])]
@@ -78,7 +78,7 @@ def start(network: LiveNetwork, lab: Homes) -> tuple[list[TwistdPeer], list[Twis
 
 
 def without_link(peer: TwistdPeer, since: float) -> float:
-    """Seconds since then in which a peer had no neighbour."""
+    """Return the seconds after `since` during which the peer had no neighbour."""
     neighbours, alone, left = set[str](), 0.0, since
     for event in [*peer.events, {"event": "now", "at": time.time()}]:
         if not neighbours:
@@ -92,51 +92,54 @@ def without_link(peer: TwistdPeer, since: float) -> float:
 
 
 def ended(peers: Sequence[TwistdPeer]) -> list[Event]:
-    """The ends of neighbour links, each as often as it was told."""
+    """Return the peers' link-down events. A link appears once for each end that reported it."""
     return [event for peer in peers for event in peer.find("link-down")]
 
 
 def check_steady(peers: Sequence[TwistdPeer], since: float) -> None:
-    """Nobody was told to have failed, or was without a link; and fewer than one link a peer has ended."""
+    """Assert that no peer was declared failed or isolated, and that fewer than one link per peer closed."""
     accused = [(peer.name, event["peer"][:8]) for peer in peers for event in peer.find("failed")]
     alone = {peer.name: round(lost, 1) for peer in peers if (lost := without_link(peer, since))}
     ends = len(ended(peers)) / 2
-    print(f"\n{len(peers)} peers: {len(accused)} told to have failed, {ends:g} links ended, without a link: {alone}")
+    print(f"\n{len(peers)} peers: {len(accused)} failure reports, {ends:g} links closed, isolated: {alone}")
     assert not accused
     assert not alone
     assert ends < len(peers)
 
 
 def cpu(peer: TwistdPeer) -> float:
-    """Seconds of a core that it has taken so far."""
+    """Return the CPU seconds that the peer has used."""
     fields = Path(f"/proc/{peer.popen.pid}/stat").read_text(encoding="ascii").rpartition(")")[2].split()
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
 
 def say_and_check(network: LiveNetwork, seconds: float) -> None:
-    """They talk for so long, and all hear everything once and in order."""
+    """Broadcast for `seconds`, and check that every peer receives every message once and in order."""
     with Talk(network, spread(network.alive)) as talk:
         end = time.monotonic() + seconds
         while time.monotonic() < end:
             talk.go_on()
-    wait_until(lambda: not talk.violations(), "all that was said", QUIET)
+    wait_until(lambda: not talk.violations(), "all messages", QUIET)
 
 
-def test_one_public(internet: Internet, network: LiveNetwork, crowd: Crowd) -> None:
-    """A rented server, and friends at home, who need no option but its address: all hear all, and nobody is missed."""
+def test_nat_peers_with_one_public_peer_are_stable_and_receive_everything(
+    internet: Internet, network: LiveNetwork, crowd: Crowd
+) -> None:
+    """The NATed peers need no option except the public peer's address."""
     check_one_public(internet(1, [1] * crowd.homes), network, crowd)
 
 
-def test_many_homes(internet: Internet, network: LiveNetwork, request: pytest.FixtureRequest) -> None:
-    """The same with forty homes."""
+def test_forty_nat_peers_with_one_public_peer_are_stable(
+    internet: Internet, network: LiveNetwork, request: pytest.FixtureRequest
+) -> None:
     if not request.config.getoption("full"):
-        pytest.skip("played with --full")
+        pytest.skip("requires --full")
     many = Crowd(40, MINUTE)
     check_one_public(internet(1, [1] * many.homes), network, many)
 
 
 def check_one_public(lab: Homes, network: LiveNetwork, crowd: Crowd) -> None:
-    """All join, talk, and are steady."""
+    """Check that all peers join, exchange messages and keep their links."""
     began = time.time()
     [genesis], homes = start(network, lab)
     print(f"\njoined after {time.time() - began:.1f} s")
@@ -149,8 +152,9 @@ def check_one_public(lab: Homes, network: LiveNetwork, crowd: Crowd) -> None:
     assert not genesis.find("hidden")
 
 
-def test_few_at_home(internet: Internet, network: LiveNetwork, crowd: Crowd) -> None:
-    """Most have public addresses, four do not: nobody is missed but one at home that is killed, and it by everybody."""
+def test_only_the_killed_nat_peer_is_declared_failed_in_a_mostly_public_network(
+    internet: Internet, network: LiveNetwork, crowd: Crowd
+) -> None:
     lab = internet(12 if crowd.homes > 10 else 4, [1] * 4)
     _, homes = start(network, lab)
     since = time.time() + JOIN
@@ -159,13 +163,15 @@ def test_few_at_home(internet: Internet, network: LiveNetwork, crowd: Crowd) -> 
     victim, began = homes[-1], time.monotonic()
     network.kill(victim)
     network.wait_everyone_saw("failed", about=victim.peer)
-    print(f"one at home was killed, and found everywhere after {time.monotonic() - began:.1f} s")
+    print(f"all peers detected the killed NATed peer after {time.monotonic() - began:.1f} s")
     accused = {event["peer"] for peer in network.alive for event in peer.find("failed")}
     assert accused == {victim.peer}
 
 
-def test_half_released(internet: Internet, network: LiveNetwork, tmp_path: Path, crowd: Crowd) -> None:
-    """Half of the peers, at home and public, are of the first release: all hear all, and nobody is refused for it."""
+def test_first_release_and_current_peers_interoperate_across_nat(
+    internet: Internet, network: LiveNetwork, tmp_path: Path, crowd: Crowd
+) -> None:
+    """Half of the peers, both public and NATed, run the first release. No link is refused."""
     code = unpack(RELEASES[0] / "code.tar.xz", tmp_path / "code")
     lab = internet(2, [1] * (crowd.homes // 2 * 2))
     began = [*lab.public, *(host for [host] in lab.homes)]
@@ -184,8 +190,9 @@ def test_half_released(internet: Internet, network: LiveNetwork, tmp_path: Path,
     assert not [line for peer in network.alive for line in peer.output.splitlines() if "No link with" in line]
 
 
-def test_genesis_comes_back(internet: Internet, network: LiveNetwork, tmp_path: Path) -> None:
-    """The only public peer dies and comes back: soon after, all at home have their link again, and hear one another."""
+def test_nat_peers_reconnect_soon_after_the_only_public_peer_restarts(
+    internet: Internet, network: LiveNetwork, tmp_path: Path
+) -> None:
     lab = internet(1, [1] * 4)
     options = "--genesis", "--data-dir", str(tmp_path / "genesis")
     genesis = network.start(*options, host=lab.public[0])
@@ -193,19 +200,20 @@ def test_genesis_comes_back(internet: Internet, network: LiveNetwork, tmp_path: 
     homes = [network.start("--join", genesis.address, host=home[0]) for home in lab.homes]
     wait_until(network.directories_complete, "complete directories", QUIET)
     network.kill(genesis)
-    wait_until(lambda: not any(peer.neighbours() for peer in homes), "nobody has a link")
+    wait_until(lambda: not any(peer.neighbours() for peer in homes), "all links are down")
     time.sleep(MINUTE / 4)
     again = network.start(*options, host=lab.public[0])
     again.wait("ready")
     began = time.monotonic()
     wait_until(lambda: all(peer.neighbours() for peer in homes), "all have a link again", QUIET)
-    print(f"\nall at home were back {time.monotonic() - began:.1f} s after the genesis")
+    print(f"\nall NATed peers reconnected {time.monotonic() - began:.1f} s after the genesis restarted")
     assert time.monotonic() - began < JOIN
     network.talk("back again")
 
 
-def test_forwarded(internet: Internet, network: LiveNetwork) -> None:
-    """A router opens a port while its peer runs: soon others can dial that one, and join and talk through it."""
+def test_peer_becomes_reachable_when_its_router_starts_forwarding_a_port(
+    internet: Internet, network: LiveNetwork
+) -> None:
     lab = internet(1, [1, 1, 1])
     genesis = network.start("--genesis", host=lab.public[0])
     genesis.wait("ready")
@@ -226,15 +234,16 @@ def test_forwarded(internet: Internet, network: LiveNetwork) -> None:
     network.talk("by way of home")
 
 
-def test_one_home(internet: Internet, network: LiveNetwork) -> None:
-    """Three machines in one home find each other, and go on talking while their uplink is cut."""
+def test_peers_behind_one_nat_keep_communicating_while_the_uplink_is_down(
+    internet: Internet, network: LiveNetwork
+) -> None:
     lab = internet(1, [3, 1])
     genesis = network.start("--genesis", host=lab.public[0])
     genesis.wait("ready")
     family = [network.start("--join", genesis.address, "--interface", host.address, host=host) for host in lab.homes[0]]
     network.start("--join", genesis.address, host=lab.homes[1][0])
     ids = {peer.peer for peer in family}
-    wait_until(lambda: all(peer.neighbours() & ids for peer in family), "links at home", QUIET)
+    wait_until(lambda: all(peer.neighbours() & ids for peer in family), "links within the LAN", QUIET)
     wait_until(network.directories_complete, "complete directories", QUIET)
     lab.cut(0)
     family[0].say("are you there?")
@@ -247,9 +256,10 @@ def test_one_home(internet: Internet, network: LiveNetwork) -> None:
     network.talk("all together")
 
 
-def test_map_port(internet: Internet, network: LiveNetwork, peers: Peers) -> None:
-    """With --map-port a peer has its router let others in: soon they can dial it, and when it leaves that is over.
-    After a restart of the router it asks again."""
+def test_map_port_opens_renews_and_removes_a_port_mapping(
+    internet: Internet, network: LiveNetwork, peers: Peers
+) -> None:
+    """The peer renews the mapping after the router restarts, and removes it when leaving."""
     lab = internet(1, [1, 1])
     genesis = network.start("--genesis", host=lab.public[0])
     genesis.wait("ready")
@@ -259,12 +269,12 @@ def test_map_port(internet: Internet, network: LiveNetwork, peers: Peers) -> Non
     lucky = network.start("--join", genesis.address, "--map-port", host=lab.homes[0][0])
     began = time.monotonic()
     found = lucky.wait("reachable", timeout=MINUTE)
-    print(f"\nothers got in {time.monotonic() - began:.1f} s after its start")
+    print(f"\nthe peer was reachable {time.monotonic() - began:.1f} s after it started")
     assert found["ip_addr"] == lab.router(0)
     late = network.start("--join", f"{found['ip_addr']}:{found['port']}", host=lab.homes[1][0])
     late.wait("link-up", peer=lucky.peer)
     opened = router.output.count("opened")
     router.say("announce")
-    router.wait_for(lambda: router.output.count("opened") > opened, "another question for the port")
+    router.wait_for(lambda: router.output.count("opened") > opened, "another port mapping request")
     assert lucky.stop() == -signal.SIGTERM
     router.wait_output("closed")

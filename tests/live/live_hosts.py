@@ -1,9 +1,9 @@
-"""Peers on several hosts, with a network between them that is slow, loses frames, and is cut; with --full on twenty.
+"""Peers on several hosts, under latency, packet loss and partitions. With --full, there are twenty hosts.
 
     python -m pytest -s tests/live/live_hosts.py --full
 
-The hosts are network namespaces. Where these are not permitted the tests are skipped. Each test prints how long it took
-until the network was quiet again, as those of live_faults.py do.
+The hosts are network namespaces; the tests are skipped where those are not permitted. As in live_faults.py, each test
+prints the time to convergence.
 """
 
 from __future__ import annotations
@@ -27,13 +27,13 @@ DELAY, JITTER, LOSS = 0.05, 0.02, 0.05
 
 @pytest.fixture
 def lab(size: Size, network: LiveNetwork) -> Iterator[Lab]:
-    """Hosts for the peers of `network`, with an undisturbed network between them."""
+    """Yield hosts for the peers of `network`, initially without network faults."""
     why_not = available()
     if why_not:
         pytest.skip(why_not)
     with Lab(size.hosts, seed=size.hosts) as lab:
         yield lab
-        # Those who leave properly would wait for one another.
+        # Kill the peers, because in a graceful shutdown they would wait for each other.
         network.destroy()
 
 
@@ -59,7 +59,7 @@ for line in sys.stdin:
 
 
 class Datagrams:
-    """A program on a host that sends datagrams, and tells what comes."""
+    """A process on a host that sends UDP datagrams and reports those it receives."""
 
     def __init__(self, peers: Peers, host: Host) -> None:
         self.address = host.address
@@ -67,29 +67,29 @@ class Datagrams:
         self._sent = 0
 
     def send(self, other: Datagrams, count: int) -> None:
-        """Send so many, 500 a second; returns when they are sent."""
+        """Send `count` datagrams at 500 per second, and wait until they are sent."""
         self._process.say(f"{other.address} {count}")
         self._sent += 1
         self._process.wait_for(lambda: self._process.stdout.count("sent\n") >= self._sent, "all sent")
 
     def ages(self) -> list[float]:
-        """Of all that have come so far, how many seconds they took."""
+        """Return the latency in seconds of each datagram received so far."""
         lines = self._process.stdout.split("\n")[:-1]
         return [json.loads(line)[1] for line in lines if line != "sent"]
 
     def meet(self, other: Datagrams) -> int:
-        """Send until something comes. Returns how many have come to that one so far, once no more are on the way."""
+        """Send until a datagram arrives. Return the number that `other` has received once none is in flight."""
         before = len(other.ages())
 
         def comes() -> bool:
             self.send(other, 1)
             return len(other.ages()) > before
 
-        wait_until(comes, f"a way from {self.address} to {other.address}")
+        wait_until(comes, f"a path from {self.address} to {other.address}")
         return other.drained()
 
     def drained(self) -> int:
-        """How many have come so far, once nothing comes for much longer than most have taken."""
+        """Wait until nothing arrives for several times the median latency, and return the number received."""
         counts = [-1]
 
         def quiet() -> bool:
@@ -101,8 +101,8 @@ class Datagrams:
         return counts[-1]
 
 
-def test_lab(lab: Lab, peers: Peers) -> None:
-    """The network between the hosts delays, loses and cuts as it is told: what the other tests rest on."""
+def test_lab_applies_the_configured_delay_loss_and_partitions(lab: Lab, peers: Peers) -> None:
+    """The other tests rely on this."""
     one, other = (Datagrams(peers, host) for host in lab.hosts[:2])
     one.meet(other)
     one.send(other, 100)
@@ -135,7 +135,7 @@ def test_lab(lab: Lab, peers: Peers) -> None:
 
 
 def start(network: LiveNetwork, hosts: Sequence[Host]) -> list[TwistdPeer]:
-    """A peer on each of the hosts; the first is the genesis."""
+    """Start a peer on each host, with the genesis first."""
     genesis = network.start("--genesis", "--port", "0", host=hosts[0])
     for host in hosts[1:]:
         network.start("--join", genesis.address, host=host)
@@ -144,17 +144,17 @@ def start(network: LiveNetwork, hosts: Sequence[Host]) -> list[TwistdPeer]:
 
 
 def halves(peers: Sequence[TwistdPeer]) -> tuple[Sequence[TwistdPeer], Sequence[TwistdPeer]]:
-    """Those with the genesis, and the others."""
+    """Split the peers into two halves. The first contains the genesis."""
     return peers[: len(peers) // 2], peers[len(peers) // 2 :]
 
 
 def on(peers: Sequence[TwistdPeer]) -> list[Host]:
-    """The hosts on which they are."""
+    """Return the peers' hosts."""
     return [peer.host for peer in peers]
 
 
-def test_loss_and_delay(lab: Lab, network: LiveNetwork, size: Size) -> None:
-    """Every frame takes 50 ± 20 ms, and 5 % are lost: peers join, talk for a while, and nobody is taken for dead."""
+def test_no_peer_is_declared_failed_under_delay_and_packet_loss(lab: Lab, network: LiveNetwork, size: Size) -> None:
+    """The latency is 50 ± 20 ms, and 5 % of frames are lost."""
     lab.delay, lab.jitter, lab.loss = DELAY, JITTER, LOSS
     peers = start(network, lab.hosts)
     with Talk(network, spread(peers)) as talk:
@@ -166,8 +166,7 @@ def test_loss_and_delay(lab: Lab, network: LiveNetwork, size: Size) -> None:
     assert not [event for peer in peers for event in peer.find("failed")]
 
 
-def test_partition(lab: Lab, network: LiveNetwork, size: Size) -> None:
-    """The network is cut in two halves, and both go on talking; once it is healed, all get what the others said."""
+def test_all_messages_arrive_after_a_partition_heals(lab: Lab, network: LiveNetwork, size: Size) -> None:
     peers = start(network, lab.hosts)
     with Talk(network, spread(peers)) as talk:
         talk.go_on()
@@ -177,9 +176,7 @@ def test_partition(lab: Lab, network: LiveNetwork, size: Size) -> None:
     talk.wait_quiet(f"halves cut for {healed - begin:.0f} s", healed)
 
 
-def test_one_way(lab: Lab, network: LiveNetwork, size: Size) -> None:
-    """Nothing gets from one half of the network to the other any more, while the way back is open: both halves go on;
-    when it is healed, all get everything."""
+def test_all_messages_arrive_after_a_one_way_partition_heals(lab: Lab, network: LiveNetwork, size: Size) -> None:
     peers = start(network, lab.hosts)
     with Talk(network, spread(peers)) as talk:
         talk.go_on()
@@ -192,7 +189,7 @@ def test_one_way(lab: Lab, network: LiveNetwork, size: Size) -> None:
 def talk_apart(
     lab: Lab, talk: Talk, one: Sequence[TwistdPeer], other: Sequence[TwistdPeer], seconds: float
 ) -> tuple[float, float]:
-    """Let two halves that are cut off from each other talk for so long, and then all; when it began, and was healed."""
+    """Send in both partitions for `seconds`, then heal the network. Return the start time and the heal time."""
     begin = time.monotonic()
     while time.monotonic() < begin + seconds:
         talk.go_on(among=one)
@@ -205,14 +202,13 @@ def talk_apart(
 
 
 def linked(one: Sequence[TwistdPeer], other: Sequence[TwistdPeer]) -> int:
-    """How many of these have neighbours among those."""
+    """Return how many peers in `one` have a neighbour in `other`."""
     ids = {peer.peer for peer in other}
     return sum(bool(peer.neighbours() & ids) for peer in one)
 
 
-def test_small_frames_only(lab: Lab, peers: Peers) -> None:
-    """Through a tunnel that loses large packets `p2p doctor` says that this may be the reason. When it gets
-    through, the others see the address of its machine."""
+def test_doctor_suggests_an_mtu_problem_when_large_packets_are_dropped(lab: Lab, peers: Peers) -> None:
+    """Once the path works, the genesis sees the address of the doctor's machine."""
     genesis = peers.genesis(host=lab.hosts[0])
     lab.frame_max = 1_200
     doctor = [sys.executable, "-m", "twisted_p2p", "doctor", "--join", genesis.address]

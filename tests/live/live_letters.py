@@ -1,4 +1,4 @@
-"""Two peers at home, each behind a router that lets nobody in, ask each other through a public one."""
+"""Two peers behind separate NATs exchange requests through a public relay."""
 
 from __future__ import annotations
 
@@ -33,8 +33,7 @@ with peer:
 """
 
 
-def test_homes_ask_each_other(peers: Peers) -> None:
-    """Each gets its answer, with a question of nearly the greatest length, and no port is open for it."""
+def test_nat_peers_exchange_near_maximum_size_requests_without_an_open_port(peers: Peers) -> None:
     why_not = available()
     if why_not:
         pytest.skip(why_not)

@@ -1,4 +1,4 @@
-"""What is at its limit: descriptors, the size of a message, what a network can take."""
+"""Behaviour at resource limits: file descriptors, message size and network capacity."""
 
 from __future__ import annotations
 
@@ -26,12 +26,11 @@ needs_linux = pytest.mark.skipif(sys.platform != "linux", reason="needs Linux's 
 MIB = 2**20
 
 
-# --- descriptors
+# --- file descriptors
 
 
 class Crowd:
-    """Strangers who connect to a peer, say nothing, and come again when they are hung up on: they take every descriptor
-    that is free."""
+    """Silent clients that reconnect whenever they are disconnected, and so use up every free descriptor."""
 
     COUNT = 20
     PAUSE = 0.1
@@ -60,14 +59,14 @@ class Crowd:
             self._ended.wait(self.PAUSE)
 
     def go(self) -> None:
-        """All go away."""
+        """Disconnect all clients."""
         self._ended.set()
         for thread in self._threads:
             thread.join()
 
 
 def allow_descriptors(peer: TwistdPeer, count: int) -> int:
-    """From now on it may have only so many open. Returns how many it could have before."""
+    """Limit the peer to `count` open descriptors, and return the previous limit."""
     import resource
 
     before, hard = resource.prlimit(peer.popen.pid, resource.RLIMIT_NOFILE)
@@ -76,9 +75,8 @@ def allow_descriptors(peer: TwistdPeer, count: int) -> int:
 
 
 @needs_linux
-def test_no_descriptor_left(network: LiveNetwork, size: Size) -> None:
-    """A peer may open no file any more, while strangers come and it would dial others: its links go on, it
-    computes no more than it has to, and nobody is taken for dead. Once it may again, newcomers join through it."""
+def test_peer_without_free_descriptors_keeps_its_links_and_recovers(network: LiveNetwork, size: Size) -> None:
+    """The peer does not busy-loop, no other peer is declared failed, and newcomers can join through it afterwards."""
     genesis = network.start("--genesis", "--port", "0")
     network.start_many(size.peers - 1, genesis)
     network.wait_settled()
@@ -99,21 +97,19 @@ def test_no_descriptor_left(network: LiveNetwork, size: Size) -> None:
             talk.joined(network.start("--join", poor.address))
     finally:
         crowd.go()
-    talk.wait_quiet(f"no descriptor left for {restored - begin:.0f} s, {crowd.hung_up} hung up on", restored)
+    talk.wait_quiet(f"no descriptor left for {restored - begin:.0f} s, {crowd.hung_up} clients disconnected", restored)
     assert crowd.hung_up > Crowd.COUNT * size.pause, "there were descriptors left"
     assert busy < 5_000 * effort()
     few = "its descriptors are free again"
     wait_until(lambda: len(os.listdir(f"/proc/{poor.popen.pid}/fd")) < descriptors + LAN.active_max, few)
-    # Whoever would probe it can't get in, and may take it for dead; it refutes that, by the links that it has.
+    # Probes cannot connect, so the peer may be declared failed. It refutes that over its existing links.
     assert {event["peer"] for peer in network.alive for event in peer.find("failed")} <= {poor.peer}
 
 
-# --- the size of a message
+# --- message size
 
 
-def test_oversized_line(peers: Peers) -> None:
-    """A line that makes too large a message is refused at once, with the limit in the text, and nothing of it
-    is sent: what is typed next is the first that the other one hears."""
+def test_oversized_line_is_rejected_with_the_limit_and_not_sent(peers: Peers) -> None:
     genesis = peers.genesis()
     other = peers.peer(join=genesis)
     other.wait("ready")
@@ -123,7 +119,7 @@ def test_oversized_line(peers: Peers) -> None:
     assert [(event["message"], event["seq"]) for event in other.find("message")] == [("next", 1)]
 
 
-# --- what a network can take
+# --- network capacity
 
 
 PUBLISHER = """
@@ -162,16 +158,15 @@ reactor.run()
 
 @pytest.fixture
 def narrow() -> Iterator[Proxy]:
-    """A way that takes 1 MiB a second."""
+    """Yield a proxy limited to 1 MiB/s."""
     proxy = Proxy(0, rate=MIB)
     yield proxy
     proxy.close()
 
 
 @needs_linux
-def test_publisher_above_capacity(peers: Peers, narrow: Proxy) -> None:
-    """A program would publish ten times what its only way to the others takes. Its Deferreds fire late, its
-    memory holds what it has published and no more, and all of that arrives, once and in order."""
+def test_backpressure_slows_a_publisher_at_ten_times_the_link_capacity(peers: Peers, narrow: Proxy) -> None:
+    """Its Deferreds fire late, its memory grows only with what it published, and everything arrives once and in order."""
     size, seconds, rate = 8192, 6, 10 * MIB
     publisher = peers.process(sys.executable, "-c", PUBLISHER, *map(str, (narrow.port, rate, size, seconds)))
     narrow.target = answer(publisher, 0)["port"]
@@ -197,7 +192,7 @@ def test_publisher_above_capacity(peers: Peers, narrow: Proxy) -> None:
 
 
 def answer(process: Process, number: int) -> dict[str, Any]:
-    """Line `number` of what a program prints: one JSON object each."""
+    """Wait for line `number` of the process's output, and parse it as a JSON object."""
 
     def line() -> str:
         lines = process.stdout.split("\n")[:-1]

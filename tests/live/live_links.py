@@ -1,4 +1,4 @@
-"""What may happen to links: dials that cross or find ourselves, ends of every kind, deaths at the worst time."""
+"""Link edge cases: self-dials, simultaneous dials, every kind of disconnection, and badly timed crashes."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ HAS_IPV6 = socket.has_ipv6 and Path("/proc/net/if_inet6").exists()
 
 
 class Watched:
-    """A node on real sockets in this process, with short time-outs; what it is told is kept."""
+    """An in-process node on real sockets, with short timeouts, that records its changes and messages."""
 
     def __init__(self, config: Config = TEST, **options: Any) -> None:
         from twisted.internet import reactor
@@ -54,17 +54,17 @@ class Watched:
 
     @property
     def counts(self) -> Counter[str]:
-        """What its core has counted."""
+        """The core's counters."""
         return self.node.shell.core.turn.counts
 
     @property
     def timers(self) -> int:
-        """How many deadlines its core has."""
+        """The number of pending timers in the core."""
         return len(self.node.shell.core.turn.timers)
 
     @property
     def others(self) -> set[str]:
-        """Who is in its list but itself."""
+        """The ids of the other peers in the directory."""
         return {str(entry["peer"]) for entry in self.node.nodes_in_network} - {self.node.peer}
 
     @property
@@ -73,30 +73,30 @@ class Watched:
 
     @property
     def connections(self) -> dict[int, Any]:
-        """All its connections, whatever they are for."""
+        """All connections, of any purpose."""
         return self.node.shell.connections.links
 
     @property
     def dials_nobody(self) -> bool:
-        """Whether it has no connection, and makes none."""
+        """Whether the node has no connection and no dial in progress."""
         return not (self.connections or self.node.shell.core.links._attempts)
 
     @property
     def connections_so_far(self) -> int:
-        """How many connections it has had, of all kinds."""
+        """The total number of connections since the node started."""
         return self.node.shell.connections._numbers
 
     def told(self, *kinds: Kind) -> list[tuple[Kind, str]]:
-        """The changes of these kinds, with their reasons."""
+        """Return the recorded changes of these kinds, with their reasons."""
         return [(change.kind, change.reason) for change in self.changes if change.kind in kinds]
 
     def break_links(self) -> None:
-        """All its connections are reset."""
+        """Reset all connections."""
         for link in [*self.connections.values()]:
             link.transport.abortConnection()
 
     def crash(self) -> Deferred[None]:
-        """As by kill -9: the kernel closes the sockets, and nothing more is done or told."""
+        """Imitate kill -9: close the sockets without any further action or notification."""
         shell = self.node.shell
         shell._close()
         port, shell._place._listening = shell._place._listening, None
@@ -105,7 +105,7 @@ class Watched:
 
 
 async def until(happened: Callable[[], Any], what: str, timeout: float = TIMEOUT) -> None:
-    """Let the reactor run until this is true; an AssertionError that says `what` if it never is."""
+    """Run the reactor until `happened()` is true. On timeout, raise an AssertionError that names `what`."""
     from twisted.internet import reactor
 
     end = time.monotonic() + timeout
@@ -115,13 +115,13 @@ async def until(happened: Callable[[], Any], what: str, timeout: float = TIMEOUT
 
 
 class Nodes:
-    """Makes nodes, and stops them."""
+    """Starts nodes and stops them after the test."""
 
     def __init__(self) -> None:
         self.all: list[Watched] = []
 
     def start(self, *join: Watched | tuple[str, int], **options: Any) -> Watched:
-        """One more node, which joins through these."""
+        """Start a node that joins through the given nodes or addresses."""
         addresses = [each.address if isinstance(each, Watched) else each for each in join]
         self.all.append(Watched(join=addresses, **options))
         return self.all[-1]
@@ -143,7 +143,7 @@ async def nodes() -> AsyncIterator[Nodes]:
 
 @pytest.fixture
 def proxies() -> Iterator[Callable[[int], Proxy]]:
-    """Makes proxies to a port, and ends them."""
+    """Yield a factory for proxies to a port, and close them afterwards."""
     made: list[Proxy] = []
 
     def make(target: int) -> Proxy:
@@ -155,14 +155,15 @@ def proxies() -> Iterator[Callable[[int], Proxy]]:
         proxy.close()
 
 
-# --- our own address
+# --- self-dials
 
 
 @pytest_twisted.ensureDeferred
-async def test_own_address(nodes: Nodes, proxies: Callable[[int], Proxy]) -> None:
-    """A peer that is told to join itself, by whatever name, finds that out by one dial to each address that the
-    name has, and says so; it dials itself no more, and joins through any other address."""
-    # It must not look for the genesis a second time before it has found itself, however slow it is.
+async def test_peer_detects_its_own_address_with_one_dial_and_joins_through_another(
+    nodes: Nodes, proxies: Callable[[int], Proxy]
+) -> None:
+    """It dials each address of the host name once, reports the problem, and does not dial itself again."""
+    # However slow the peer is, it must not start a second attempt before it has detected the self-dial.
     config = attrs.evolve(TEST, handshake_timeout=TIMEOUT, departed_probe_interval=TIMEOUT)
     genesis = nodes.genesis()
     interface, names = ("::", ["::1", "::ffff:127.0.0.1"]) if HAS_IPV6 else ("127.0.0.1", [])
@@ -178,7 +179,7 @@ async def test_own_address(nodes: Nodes, proxies: Callable[[int], Proxy]) -> Non
         assert {(change.ip_addr, change.port, change.reason) for change in peer.changes} == {
             (*read_contact(*own), "own-address")
         }
-        # Both ends of each connection are ours.
+        # Both ends of each connection belong to this peer.
         assert peer.counts["link_end_own-address"] == 2 * len(addresses_of(own[0]))
         peer.node.join_network(*genesis.address)
     for peer, _ in found:
@@ -186,9 +187,9 @@ async def test_own_address(nodes: Nodes, proxies: Callable[[int], Proxy]) -> Non
 
 
 @pytest_twisted.ensureDeferred
-async def test_genesis_with_its_own_address(nodes: Nodes, proxies: Callable[[int], Proxy]) -> None:
-    """A genesis whose list of genesis peers has its own public address finds itself there once, and dials that no more,
-    while it goes on looking for a peer that it has lost."""
+async def test_genesis_does_not_redial_its_own_address_while_probing_a_lost_peer(
+    nodes: Nodes, proxies: Callable[[int], Proxy]
+) -> None:
     proxy = proxies(0)
     genesis = nodes.genesis(("127.0.0.1", proxy.port))
     proxy.target = genesis.node.port
@@ -197,16 +198,16 @@ async def test_genesis_with_its_own_address(nodes: Nodes, proxies: Callable[[int
     other = nodes.start(genesis)
     await until(lambda: genesis.neighbours == [other.node.peer], "a link")
     await other.crash()
-    await until(lambda: not genesis.others, "the other one has failed")
+    await until(lambda: not genesis.others, "the other peer has failed")
     assert len(proxy.accepted) == dialled
     assert genesis.counts["link_end_own-address"] == ends
 
 
-# --- dials that cross
+# --- simultaneous dials
 
 
 def break_all(peer: SimPeer) -> None:
-    """All connections of a simulated peer break, for both ends in the same instant."""
+    """Break all connections of a simulated peer, at both ends simultaneously."""
     for connection in [*peer.connections.values()]:
         for pipe in connection.ends:
             pipe.closed = True
@@ -215,7 +216,7 @@ def break_all(peer: SimPeer) -> None:
 
 
 def share_one_link(one: SimPeer, other: SimPeer) -> bool:
-    """Whether these two are neighbours on one connection, and on no other."""
+    """Return whether the two peers are neighbours over exactly one connection."""
     ends = [
         (link.peer, peer.connections[link.id])
         for peer in (one, other)
@@ -225,9 +226,8 @@ def share_one_link(one: SimPeer, other: SimPeer) -> bool:
     return [peer for peer, _ in ends] == [other.peer, one.peer] and ends[0][1] is ends[1][1]
 
 
-def test_crossing_dials_simulated() -> None:
-    """Two peers lose their link and dial each other at once, hundreds of times, with delays of all kinds, and
-    talk meanwhile: each time they end with one link, the same for both, and no message is lost or doubled."""
+def test_simulated_simultaneous_dials_leave_one_link_and_lose_no_message() -> None:
+    """The peers reconnect hundreds of times under traffic, with random latencies. No message is duplicated either."""
     world, rng = World(17, latency=(0.05, 0.2)), random.Random(17)
     pairs = [(genesis, world.newcomer(genesis)) for genesis in [world.genesis() for _ in range(sized(15, 50))]]
     world.run(3)
@@ -251,11 +251,10 @@ def test_crossing_dials_simulated() -> None:
 
 
 @pytest_twisted.ensureDeferred
-async def test_crossing_dials(nodes: Nodes) -> None:
-    """On sockets, too, when both ends lose their link in the same instant, fifty times."""
+async def test_simultaneous_dials_on_sockets_leave_one_link_and_lose_no_message(nodes: Nodes) -> None:
     from twisted.internet import reactor
 
-    config = attrs.evolve(TEST, refill_interval=0.01)  # both dial again after 2 ms, in which no handshake is done
+    config = attrs.evolve(TEST, refill_interval=0.01)  # both redial after 2 ms, too soon for a handshake
     pairs = []
     for _ in range(10):
         genesis = nodes.genesis(config=config)
@@ -267,7 +266,7 @@ async def test_crossing_dials(nodes: Nodes) -> None:
             await until(lambda pair=pair: are_linked(pair), "one link, the same for both")
         for peer in nodes.all:
             peer.node.broadcast(f"{number} before")
-        await deferLater(reactor, 0)  # it is being written
+        await deferLater(reactor, 0)  # the write is in progress
         for peer in nodes.all:
             peer.break_links()
             peer.node.broadcast(f"{number} after")
@@ -282,7 +281,7 @@ async def test_crossing_dials(nodes: Nodes) -> None:
 
 
 def are_linked(pair: Sequence[Watched]) -> bool:
-    """Whether these two are neighbours on one connection, and on no other."""
+    """Return whether the two nodes are neighbours over exactly one connection."""
     one, other = pair
     if (one.neighbours, other.neighbours) != ([other.node.peer], [one.node.peer]):
         return False
@@ -298,13 +297,14 @@ def are_linked(pair: Sequence[Watched]) -> bool:
     return (near.getHost(), near.getPeer()) == (far.getPeer(), far.getHost())
 
 
-# --- ends
+# --- disconnections
 
 
 @pytest_twisted.ensureDeferred
-async def test_half_open(nodes: Nodes, proxies: Callable[[int], Proxy]) -> None:
-    """From one moment on nothing gets from one peer to another, and no end is told: the link is down at both
-    once a ping has not been answered in time. When the way is open again they are linked, and what was said arrives."""
+async def test_half_open_link_times_out_at_both_ends_and_recovers(
+    nodes: Nodes, proxies: Callable[[int], Proxy]
+) -> None:
+    """Messages sent during the outage arrive once the path works again."""
     one, two = proxies(0), proxies(0)
     genesis = nodes.genesis(advertise=("127.0.0.1", one.port))
     one.target = genesis.node.port
@@ -321,7 +321,7 @@ async def test_half_open(nodes: Nodes, proxies: Callable[[int], Proxy]) -> None:
     for proxy in (one, two):
         proxy.thaw()
     await until(lambda: genesis.neighbours and other.neighbours, "a new link")
-    await until(lambda: other.heard, "what was said")
+    await until(lambda: other.heard, "the message")
     assert other.heard == ["into the void"]
 
 
@@ -364,9 +364,7 @@ ENDS = {
 
 @pytest.mark.parametrize("is_plain", [True, False])
 @pytest_twisted.ensureDeferred
-async def test_ends(nodes: Nodes, is_plain: bool) -> None:
-    """However a connection ends, the link is down once, without a word as its reason, and no deadline or
-    delayed call is left over."""
+async def test_any_disconnection_reports_link_down_once_and_leaks_no_timer(nodes: Nodes, is_plain: bool) -> None:
     from twisted.internet import reactor
 
     genesis = nodes.genesis(plaintext=is_plain)
@@ -379,8 +377,7 @@ async def test_ends(nodes: Nodes, is_plain: bool) -> None:
         assert genesis.timers <= timers and len(reactor.getDelayedCalls()) <= calls, name
 
 
-def test_ends_of_a_process(peers: Peers) -> None:
-    """A process whose connections have ended in every way tells one link-down for each, and then has nothing to do."""
+def test_process_reports_each_disconnection_once_and_then_idles(peers: Peers) -> None:
     genesis = peers.genesis("--plaintext")
     genesis.wait("ready")
     for end, links in ENDS.values():
@@ -394,12 +391,12 @@ def test_ends_of_a_process(peers: Peers) -> None:
     assert len(genesis.find("link-down")) == len(genesis.find("link-up")) == sum(links for _, links in ENDS.values())
     last.close()
     before = processor_time(genesis.popen.pid)
-    time.sleep(1)  # nothing happens in this second: that is what is measured
+    time.sleep(1)  # measure CPU use during one idle second
     assert processor_time(genesis.popen.pid) - before < 2_000 * effort()
 
 
 def processor_time(pid: int) -> float:
-    """Seconds that a process has computed so far."""
+    """Return the CPU seconds that the process has used."""
     if not Path("/proc/self/stat").exists():
         pytest.skip("needs Linux's /proc")
     fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
@@ -407,15 +404,13 @@ def processor_time(pid: int) -> float:
 
 
 def suspects(members: list[Watched]) -> set[str]:
-    """Who is suspected by any of them."""
+    """Return the ids of the peers that any member suspects."""
     return {peer for each in members for peer in each.node.shell.core.detection.suspicions}
 
 
 @pytest_twisted.ensureDeferred
-async def test_leaves(nodes: Nodes) -> None:
-    """Whoever leaves has left and has not failed. Nobody suspects it, or asks others about it, while all go on
-    probing."""
-    # Ten busy peers in one process are slow: only a refused connection is to make one suspect another.
+async def test_peer_that_leaves_is_never_suspected_or_declared_failed(nodes: Nodes) -> None:
+    # Ten busy peers in one process are slow, so only a refused connection should cause a suspicion.
     patient = {"probe_timeout": TIMEOUT, "dial_timeout": TIMEOUT, "handshake_timeout": TIMEOUT, "ping_timeout": TIMEOUT}
     config = attrs.evolve(TEST, **patient)
     genesis = nodes.genesis(config=config)
@@ -424,11 +419,11 @@ async def test_leaves(nodes: Nodes) -> None:
     for each in members:
         await until(lambda each=each: each.others | {each.node.peer} == ids, "all know each other")
     leaver = members.pop()
-    await until(lambda: leaver.node.peer not in suspects(members), "nobody suspects it")
+    await until(lambda: leaver.node.peer not in suspects(members), "no peer suspects it")
     suspected: set[str] = set()
 
     def is_probed() -> bool:
-        suspected.update(suspects(members))  # each suspicion lasts for many looks
+        suspected.update(suspects(members))  # a suspicion lasts for many polls
         return sum(each.connections_so_far for each in members) >= probes
 
     stopped = leaver.node.stopService()
@@ -441,13 +436,11 @@ async def test_leaves(nodes: Nodes) -> None:
     assert not [change for each in members for change in each.told(Kind.FAILED)]
 
 
-# --- deaths
+# --- crashes
 
 
 @pytest_twisted.ensureDeferred
-async def test_dies_and_comes_back(nodes: Nodes) -> None:
-    """A peer is killed and started again on the same port, fifty times: each time it is back at once, in the lists too,
-    and what it says then arrives."""
+async def test_node_rejoins_and_broadcasts_after_each_of_fifty_crashes(nodes: Nodes) -> None:
     genesis = nodes.genesis()
     steady = [genesis, nodes.start(genesis), nodes.start(genesis)]
     port = free_port()
@@ -457,19 +450,18 @@ async def test_dies_and_comes_back(nodes: Nodes) -> None:
         await victim.crash()
         nodes.all.remove(victim)
         victim = nodes.start(genesis, port=port)
-        await until(lambda victim=victim: victim.told(Kind.READY), f"life {number}")
+        await until(lambda victim=victim: victim.told(Kind.READY), f"restart {number}")
         await victim.node.broadcast(number)
         for peer in steady:
-            await until(lambda peer=peer, number=number: number in peer.heard, f"{number} is heard")
+            await until(lambda peer=peer, number=number: number in peer.heard, f"{number} is received")
             await until(lambda peer=peer, victim=victim: victim.node.peer in peer.others, "it is listed")
     assert [peer.heard for peer in steady] == [list(range(50))] * 3
     last = {peer.node.peer for peer in (*steady, victim)}
     for peer in steady:
-        await until(lambda peer=peer: {peer.node.peer, *peer.others} == last, "the former lives have failed")
+        await until(lambda peer=peer: {peer.node.peer, *peer.others} == last, "the crashed nodes are declared failed")
 
 
-def test_process_dies_and_comes_back(peers: Peers) -> None:
-    """The same with processes and kill -9, five times."""
+def test_process_rejoins_and_broadcasts_after_each_of_five_kills(peers: Peers) -> None:
     genesis = peers.genesis()
     steady = peers.peer(join=genesis)
     port = str(free_port())
@@ -487,9 +479,8 @@ def test_process_dies_and_comes_back(peers: Peers) -> None:
 
 
 @pytest_twisted.ensureDeferred
-async def test_dies_between_list_and_dial(nodes: Nodes) -> None:
-    """Most peers die in the moment in which newcomers are sent to them: these go on to the next, and join."""
-    # The dead refuse connections. All others are one slow process, and are waited for.
+async def test_newcomers_join_when_most_suggested_peers_have_just_crashed(nodes: Nodes) -> None:
+    # Crashed peers refuse connections. The live peers share one slow process, so they need long timeouts.
     config = attrs.evolve(TEST, handshake_timeout=TIMEOUT, dial_timeout=TIMEOUT)
     genesis = nodes.genesis(config=config)
     members = [nodes.start(genesis, config=config) for _ in range(8)]
@@ -504,13 +495,14 @@ async def test_dies_between_list_and_dial(nodes: Nodes) -> None:
         assert each.told(Kind.RETRY) == []
     alive = {each.node.peer for each in nodes.all}
     for each in nodes.all:
-        await until(lambda each=each: each.others | {each.node.peer} == alive, "the living, and nobody else")
+        await until(lambda each=each: each.others | {each.node.peer} == alive, "only the live peers are listed")
 
 
 @pytest_twisted.ensureDeferred
-async def test_genesis_comes_late(nodes: Nodes, proxies: Callable[[int], Proxy]) -> None:
-    """Twenty peers wait for their genesis: they dial it ever more rarely, and not all at once; once it has appeared,
-    each joins by its next dial."""
+async def test_peers_back_off_with_jitter_and_join_once_the_genesis_appears(
+    nodes: Nodes, proxies: Callable[[int], Proxy]
+) -> None:
+    """Each of the twenty peers joins with its next dial."""
     proxy = proxies(0)
     config = attrs.evolve(LAN, handshake_timeout=TIMEOUT, dial_timeout=TIMEOUT)
     waiting = [nodes.start(("127.0.0.1", proxy.port), config=config) for _ in range(20)]
@@ -524,9 +516,9 @@ async def test_genesis_comes_late(nodes: Nodes, proxies: Callable[[int], Proxy])
     start, tries = time.monotonic(), [len(each.told(Kind.RETRY)) for each in waiting]
     for each in waiting:
         await until(lambda each=each: each.told(Kind.READY), "joined")
-    # One more may have been under way in vain.
+    # One more failing attempt may have been in progress.
     assert all(len(each.told(Kind.RETRY)) <= tried + 1 for each, tried in zip(waiting, tries, strict=True))
-    # Those that the genesis has no room for ask it again after a pause.
+    # Peers that the full genesis refuses retry after a pause.
     rounds = 1 + (time.monotonic() - start) / LAN.refused_pause
     assert len(proxy.accepted) - len(first) <= 3 * len(waiting) * rounds
     assert busiest_second(proxy.accepted) <= 3 * len(waiting)
@@ -534,5 +526,5 @@ async def test_genesis_comes_late(nodes: Nodes, proxies: Callable[[int], Proxy])
 
 
 def busiest_second(times: Sequence[float]) -> int:
-    """The greatest number of these within any second."""
+    """Return the maximum number of timestamps in any one-second window."""
     return max(sum(begin <= at < begin + 1 for at in times) for begin in times)

@@ -1,4 +1,4 @@
-"""Where the library's messages go: in programs that know nothing of Twisted's log, and where it is set up."""
+"""Routing of the library's log messages, with and without Twisted's logging configured."""
 
 from __future__ import annotations
 
@@ -45,8 +45,9 @@ FAILURE = "A callback of the application failed"
     ],
     ids=["nothing", "logging", "observer", "twisted"],
 )
-def test_logger(setup: str, begins: tuple[str, str]) -> None:
-    """Errors and warnings come once, with their levels, by the logger that the program has set up."""
+def test_errors_and_warnings_reach_the_configured_logger_once_with_their_level(
+    setup: str, begins: tuple[str, str]
+) -> None:
     program = [sys.executable, "-c", PROGRAM.format(setup=setup)]
     said = subprocess.run(program, capture_output=True, text=True, timeout=60, check=True).stderr.splitlines()
     for text, begin in zip((FAILURE, WARNING), begins, strict=True):

@@ -1,4 +1,4 @@
-"""What the package does on macOS alone, run on Linux by a Python that looks like that of macOS (`tests/macos`)."""
+"""macOS-specific behaviour, tested on Linux with a Python that imitates macOS (`tests/macos`)."""
 
 from __future__ import annotations
 
@@ -23,18 +23,18 @@ MACOS = ("env", f"PYTHONPATH={PATH}", sys.executable)
 
 
 def run_peer(peers: Peers, port: int, *options: str | Path, before: tuple[str, ...] = ()) -> Process:
-    """`p2p run`, as on macOS."""
+    """Start `p2p run` on the imitated macOS."""
     return peers.process(*before, *MACOS, "-m", "twisted_p2p", "run", "--port", str(port), *options)
 
 
 def messages(file: Path) -> list[dict[str, Any]]:
-    """The messages in a file of events."""
+    """Return the message events in an events file."""
     events = [json.loads(line) for line in file.read_text().splitlines()] if file.exists() else []
     return [event for event in events if event["event"] == "message"]
 
 
-def test_example(tmp_path: Path) -> None:
-    """A program with peers runs, and each of its event loops is that of kqueue, which has no limit of connections."""
+def test_example_runs_on_the_kqueue_reactor(tmp_path: Path) -> None:
+    """Unlike select, kqueue does not limit the number of connections."""
     program = (ROOT / "docs/examples/hello.py").read_text() + (
         "\nimport gc\n"
         "from twisted.internet.interfaces import IReactorCore\n"
@@ -46,8 +46,7 @@ def test_example(tmp_path: Path) -> None:
     assert "{'KQueueReactor'}" in told.stdout
 
 
-def test_once_after_a_kill(peers: Peers, tmp_path: Path) -> None:
-    """A peer that was killed goes on in its stream, so that others get each of its messages once."""
+def test_killed_peer_continues_its_stream_without_duplicates(peers: Peers, tmp_path: Path) -> None:
     port, events = free_port(), tmp_path / "events"
     genesis = run_peer(peers, 0, "--genesis", "--events", events)
     at = genesis.wait_output("To start another peer").partition("--join ")[2].split()[0]
@@ -64,8 +63,7 @@ def test_once_after_a_kill(peers: Peers, tmp_path: Path) -> None:
     assert len({event["epoch"] for event in found}) == 1
 
 
-def test_open_files(peers: Peers) -> None:
-    """A peer has more than the 256 open files with which macOS starts a program, as far as the system allows it."""
+def test_peer_raises_the_default_open_file_limit_of_256(peers: Peers) -> None:
     hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     wanted = 10_240 if hard == resource.RLIM_INFINITY else min(10_240, hard)
     peer = run_peer(peers, 0, "--genesis", before=("sh", "-c", 'ulimit -S -n 256 && exec "$@"', "sh"))
@@ -79,24 +77,22 @@ def test_output_to_dev_null_does_not_count_as_closed() -> None:
     assert subprocess.run([*MACOS, "-c", program], stdout=subprocess.DEVNULL, timeout=TIMEOUT).returncode == 0
 
 
-def test_port_of_another_program() -> None:
-    """A port on which another program listens is taken, and one where connections have just ended is free."""
+def test_listening_port_counts_as_taken_but_time_wait_does_not() -> None:
     with socket.create_server(("0.0.0.0", 0)) as server:
         port = server.getsockname()[1]
         with socket.create_connection(("127.0.0.1", port)) as client:
             accepted, _ = server.accept()
-            accepted.close()  # whoever closes first has the port for a while longer
+            accepted.close()  # the side that closes first enters TIME_WAIT
             assert client.recv(1) == b""
         assert posix._answers(socket.AF_INET, "127.0.0.1", port)
         assert posix._answers(socket.AF_INET, "", port)
     assert not posix._answers(socket.AF_INET, "127.0.0.1", port)
     assert not posix.is_taken(socket.AF_INET, "127.0.0.1", port)
     with socket.socket() as probe, pytest.raises(OSError):
-        probe.bind(("127.0.0.1", port))  # which is what a probe without SO_REUSEADDR finds
+        probe.bind(("127.0.0.1", port))  # a probe without SO_REUSEADDR would report the port as taken
 
 
-def test_started_twice(peers: Peers) -> None:
-    """Whoever starts a second peer on a port is told that it is taken."""
+def test_second_peer_on_a_port_reports_address_in_use(peers: Peers) -> None:
     port = free_port()
     run_peer(peers, port, "--genesis").wait_output("is up")
     second = run_peer(peers, port, "--genesis", "--ephemeral")

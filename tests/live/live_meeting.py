@@ -1,6 +1,6 @@
-"""Two people meet: at home, from two homes, and in each of the ways in which that fails.
+"""Peer discovery and joining, within a LAN and across NATs, and the diagnosis of each failure.
 
-Homes and the Internet are network namespaces. Where these are not permitted the tests are skipped.
+The private networks and the Internet are network namespaces. The tests are skipped where those are not permitted.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from twisted_p2p.nodes.catchingup import LINKED_WITHIN
 
 @pytest.fixture
 def lab(peers: Peers) -> Iterator[Homes]:
-    """One home with two machines, and another one with a single machine."""
+    """Yield two private networks, with two machines and one machine."""
     why_not = available()
     if why_not:
         pytest.skip(why_not)
@@ -31,25 +31,24 @@ def lab(peers: Peers) -> Iterator[Homes]:
 
 
 def p2p(peers: Peers, host: Host, *words: str) -> Process:
-    """The command `p2p` on a host."""
+    """Run the command `p2p` on a host."""
     return peers.process(*host.command, sys.executable, "-m", "twisted_p2p", *words)
 
 
 def told(peers: Peers, host: Host, address: str) -> str:
-    """What `p2p doctor` says on a host of a peer that can't be joined."""
+    """Return the output of `p2p doctor` on `host` for an address that cannot be joined."""
     doctor = p2p(peers, host, "doctor", "--join", f"{address}:{PORT}")
     assert doctor.wait_end() == 1, doctor.output
     return doctor.stdout
 
 
 def drop(host: Host) -> None:
-    """A firewall on a host that lets nobody in, and says nothing."""
+    """Make the host's firewall silently drop connections to the peer's port."""
     rules = f"table ip fire {{ chain in {{ type filter hook input priority 0; tcp dport {PORT} drop; }}; }}"
     subprocess.run([*host.command, "nft", "-f", "-"], input=rules, text=True, check=True)
 
 
-def test_why_not(lab: Homes, peers: Peers) -> None:
-    """Each way in which two people fail to meet has a sentence of its own."""
+def test_doctor_gives_a_specific_diagnosis_for_each_connection_failure(lab: Homes, peers: Peers) -> None:
     (ann, bob), (carl,) = lab.homes
     alone = p2p(peers, ann, "run", "--genesis")
     alone.wait_output("is up")
@@ -64,8 +63,7 @@ def test_why_not(lab: Homes, peers: Peers) -> None:
     assert "no network by which" in told(peers, bob, ann.address)
 
 
-def test_lan(lab: Homes, peers: Peers) -> None:
-    """With one word others reach a peer, at an address that it finds out by itself, also when that changes."""
+def test_lan_peer_detects_its_address_and_follows_a_change(lab: Homes, peers: Peers) -> None:
     ann, bob = lab.homes[0]
     one = p2p(peers, ann, "run", "--genesis", "--lan")
     one.wait_output("is up")
@@ -80,8 +78,7 @@ def test_lan(lab: Homes, peers: Peers) -> None:
     assert (one.stop(), two.stop()) == (0, 0)
 
 
-def test_without_network(lab: Homes, peers: Peers) -> None:
-    """A laptop that is in no network can start its peer, and is found once it is in one."""
+def test_peer_started_offline_is_reachable_once_the_interface_is_up(lab: Homes, peers: Peers) -> None:
     ann, bob = lab.homes[0]
     ip("-n", ann.command[-1], "link", "set", "eth0", "down")
     one = p2p(peers, ann, "run", "--genesis", "--lan")
@@ -93,12 +90,12 @@ def test_without_network(lab: Homes, peers: Peers) -> None:
 
 
 def run(peers: Peers, host: Host, *options: str) -> Process:
-    """`p2p run` on a host, without any address."""
+    """Start `p2p run` on a host, without a join address."""
     return p2p(peers, host, "run", *options)
 
 
 def check_all_hear_all(processes: list[Process]) -> None:
-    """Each shows what the others say from now on."""
+    """Send a message from each process, and wait until all the other processes print it."""
     for number, process in enumerate(processes):
         process.say(f"word of {number}")
     for process in processes:
@@ -107,8 +104,7 @@ def check_all_hear_all(processes: list[Process]) -> None:
                 process.wait_output(f"word of {number}")
 
 
-def test_terminals(lab: Homes, peers: Peers) -> None:
-    """`p2p run` typed in three terminals, one after the other."""
+def test_three_peers_on_one_machine_form_a_network_without_options(lab: Homes, peers: Peers) -> None:
     machine = lab.homes[0][0]
     first = run(peers, machine)
     first.wait_output("Nobody else is here yet, so this peer begins the network p2p, at 127.0.0.1:")
@@ -119,8 +115,7 @@ def test_terminals(lab: Homes, peers: Peers) -> None:
     assert "Nobody answers" not in first.stderr
 
 
-def test_laptops(lab: Homes, peers: Peers) -> None:
-    """The same on two laptops in one home, started together; one with another key is left alone, as is another home."""
+def test_lan_peers_find_each_other_but_not_peers_with_another_key_or_lan(lab: Homes, peers: Peers) -> None:
     ann, bob = lab.homes[0]
     key = peers.folder / "network.key"
     key.write_text("0123456789abcdef" * 4)
@@ -146,8 +141,7 @@ with Network(**eval(sys.argv[1])) as peer:
 """
 
 
-def test_programs(lab: Homes, peers: Peers) -> None:
-    """Programs with `join_network()` find each other, and the peer of a terminal, on one machine and in one home."""
+def test_programs_discover_programs_and_command_line_peers_on_the_lan(lab: Homes, peers: Peers) -> None:
     ann, bob = lab.homes[0]
     places = (ann, "{}"), (ann, "{'lan': True}"), (bob, "{'lan': True}")
     programs = [peers.process(*host.command, sys.executable, "-c", PROGRAM, given) for host, given in places]
@@ -168,8 +162,9 @@ with Network(lan=True, data_dir=sys.argv[1]) as peer:
 """
 
 
-def test_killed_friend(lab: Homes, peers: Peers, tmp_path: Path) -> None:
-    """A program whose only friend was killed on another machine goes on as soon as that machine has said so."""
+def test_catch_up_ends_as_soon_as_the_only_known_peer_refuses_the_connection(
+    lab: Homes, peers: Peers, tmp_path: Path
+) -> None:
 
     def start(host: Host) -> Process:
         words = sys.executable, "-c", FRIEND, tmp_path / host.address, str(LINKED_WITHIN - 1)
@@ -184,8 +179,7 @@ def test_killed_friend(lab: Homes, peers: Peers, tmp_path: Path) -> None:
     start(lab.homes[0][1])
 
 
-def test_invitation(lab: Homes, peers: Peers) -> None:
-    """A friend pastes one line, whatever the name and the key of the network are."""
+def test_invitation_alone_joins_a_network_with_a_custom_name_and_key(lab: Homes, peers: Peers) -> None:
     ann, bob = lab.homes[0]
     key = peers.folder / "network.key"
     key.write_text("0123456789abcdef" * 4)
@@ -206,11 +200,12 @@ def test_invitation(lab: Homes, peers: Peers) -> None:
     check_all_hear_all([first, second, program])
 
 
-def test_examples(lab: Homes, peers: Peers, tmp_path: Path) -> None:
-    """The examples find each other on two machines by one word: a chat, a blockchain, and a folder."""
+def test_chat_blockchain_and_files_examples_connect_with_the_lan_option(
+    lab: Homes, peers: Peers, tmp_path: Path
+) -> None:
 
     def pair(program: str, ready: str, *arguments: str) -> list[Process]:
-        """The example on both machines. An argument may name a folder for each."""
+        """Start the example on both machines. In an argument, `{}` is replaced by the machine's index."""
         started = []
         for place, host in enumerate(lab.homes[0]):
             words = [word.format(place) for word in arguments]

@@ -1,4 +1,4 @@
-"""The small peer of docs/internals/protocol/core.md: without twisted_p2p, and a member all the same. And that page's examples."""
+"""The standalone minimal peer and the worked examples of docs/internals/protocol/core.md."""
 
 import hmac
 import json
@@ -17,8 +17,8 @@ from twisted_p2p.store.identity import Ed25519Signer
 MINIMAL_PEER = ROOT / "docs" / "examples" / "minimal_peer.py"
 PROTOCOL = ROOT / "docs" / "internals/protocol/core.md"
 
-# Two nodes, of which the second says how far it has counted. Their time-outs are short, so that who does not answer
-# pings or probes is soon gone.
+# Two nodes, the second of which broadcasts a counter. Their timeouts are short, so a peer that ignores pings or probes
+# is soon removed.
 NETWORK = """
 import sys
 from twisted.internet import reactor, task
@@ -41,8 +41,7 @@ reactor.run()
 """
 
 
-def test_minimal_peer(peers: Peers) -> None:
-    """It joins, hears and is heard, answers pings and probes, and leaves properly."""
+def test_minimal_peer_joins_exchanges_messages_answers_probes_and_leaves(peers: Peers) -> None:
     network = peers.process(sys.executable, "-c", NETWORK, name="network")
     port = re.search(r"^port (\d+)$", network.wait_output("port "), re.MULTILINE)
     assert port is not None
@@ -50,7 +49,7 @@ def test_minimal_peer(peers: Peers) -> None:
     small = peers.process(sys.executable, MINIMAL_PEER, f"127.0.0.1:{port[1]}", "Hello from outside", name="small")
     network.wait_output("genesis heard Hello from outside")
     network.wait_output("other heard Hello from outside")
-    # It begins with what is said after its join, and misses nothing. Twenty numbers take three ping time-outs.
+    # It receives every message sent after it joined. Twenty numbers span three ping timeouts.
     small.wait_for(lambda: len(numbers_in(small.stdout)) >= 20, "20 numbers")
     numbers = numbers_in(small.stdout)
     assert numbers == list(range(numbers[0], numbers[0] + len(numbers)))
@@ -67,8 +66,7 @@ def numbers_in(output: str) -> list[int]:
     return [int(number) for number in re.findall(r'^[0-9a-f]{8}: "number (\d+)"$', output, re.MULTILINE)]
 
 
-def test_worked_examples() -> None:
-    """Every hex value of the examples is what the shipped code makes."""
+def test_worked_examples_match_the_implementation() -> None:
     first, second = (Ed25519Signer(SigningKey(bytes(range(n, n + 32)))) for n in (0, 32))
     a, b, began = first.peer, second.peer, 1617555967119
     nonces = "ffeeddccbbaa99887766554433221100", "00112233445566778899aabbccddeeff"
@@ -93,7 +91,7 @@ def test_worked_examples() -> None:
     for line in (key.hex(), spelled, made):
         assert f"\n    {line}\n" in page, line
     assert f"of {len(text)} bytes" in page
-    shown = page.replace("\n    ", "")  # signatures take two lines
+    shown = page.replace("\n    ", "")  # signatures span two lines
     assert f"A = {a}" in page and f"B = {b}" in page
     signatures = {}
     for name, (signer, text) in texts.items():
@@ -116,8 +114,7 @@ def test_worked_examples() -> None:
         assert f"| `{digest.hashes()[3]}` | `{digest.root()}` |" in page
 
 
-def test_titles() -> None:
-    """Every frame of the wire has its place on the pages."""
+def test_every_frame_type_is_documented() -> None:
     pages = "".join(page.read_text(encoding="utf-8") for page in PROTOCOL.parent.glob("*.md"))
     for kind in wire.Frame.__args__:
         assert f"`{kind.__struct_config__.tag}`" in pages

@@ -1,4 +1,4 @@
-"""A network of twenty twistd processes lives through what happens to networks."""
+"""A network of twenty twistd processes under churn."""
 
 from __future__ import annotations
 
@@ -10,9 +10,10 @@ from tests.live.processes import free_port
 PEERS = 20
 
 
-def test_life_of_a_network(network: LiveNetwork) -> None:
-    """Twenty join at once; one is killed and has failed, one is stopped and has left; the genesis dies, and the others
-    go on and take in a newcomer; the genesis returns with nothing, and all is one network again."""
+def test_network_survives_crashes_departures_and_a_genesis_restart(network: LiveNetwork) -> None:
+    """A killed peer is reported as failed, and a stopped peer as left. A newcomer joins while the genesis is down, and
+    the genesis returns without any state.
+    """
     genesis = network.start("--genesis", "--port", str(free_port()))
     network.start_many(PEERS - 1, genesis)
     network.wait_settled()
@@ -43,8 +44,8 @@ def test_life_of_a_network(network: LiveNetwork) -> None:
         assert "Traceback" not in peer.output
 
 
-def test_a_sample_each(network: LiveNetwork) -> None:
-    """With --max-known nobody knows everybody, and a broadcast reaches them all; who knows everybody is refused."""
+def test_broadcast_reaches_all_peers_with_partial_directories(network: LiveNetwork) -> None:
+    """A peer without --max-known is refused."""
     genesis = network.start("--genesis", "--port", "0", "--max-known", "16")
     for _ in range(PEERS - 1):
         network.start("--join", genesis.address, "--max-known", "16")

@@ -1,4 +1,4 @@
-"""Each way of installing the package makes `twistd p2p` known, and leaves Twisted whole."""
+"""Every installation method registers `twistd p2p` and leaves Twisted's own files intact."""
 
 import configparser
 import os
@@ -20,11 +20,11 @@ from tests.live.loopback import outside
 pytestmark = pytest.mark.xdist_group("packaging")
 
 ROOT = Path(__file__).resolve().parents[2]
-TIMEOUT = 300.0  # seconds for one command: what hangs must fail
+TIMEOUT = 300.0  # seconds per command; turns a hang into a failure
 
 
 def run(*command: str | Path, cwd: Path, **settings: str) -> str:
-    """Run a command that must succeed, untouched by the environment of the tests. Returns what it printed."""
+    """Run a command without the tests' PYTHON* variables, assert that it succeeds, and return its output."""
     kept = {name: value for name, value in os.environ.items() if not name.startswith("PYTHON")}
     done = subprocess.run(
         [str(word) for word in command],
@@ -36,7 +36,7 @@ def run(*command: str | Path, cwd: Path, **settings: str) -> str:
         text=True,
         timeout=TIMEOUT,
     )
-    assert done.returncode == 0, f"{done.args} ended with {done.returncode}:\n{done.stdout}"
+    assert done.returncode == 0, f"{done.args} exited with {done.returncode}:\n{done.stdout}"
     return done.stdout
 
 
@@ -45,7 +45,7 @@ def pip(*arguments: str | Path, cwd: Path, **settings: str) -> None:
 
 
 def unwanted(folder: str, names: list[str]) -> list[str]:
-    """What a fresh checkout would not have."""
+    """Return the names that a fresh checkout would not contain."""
     pattern = re.compile(
         r"\.(?!ci$).*|.*\.egg-info|__pycache__|_trial_temp.*|build|dist|dropin\.cache|twistd\..*|tests\..*"
     )
@@ -64,7 +64,7 @@ def needs_to_build() -> list[str]:
 
 
 def setting(section: str, name: str) -> str:
-    """What setup.cfg says."""
+    """Return a value from setup.cfg."""
     config = configparser.ConfigParser()
     config.read(ROOT / "setup.cfg", encoding="utf-8")
     return config[section][name]
@@ -72,7 +72,7 @@ def setting(section: str, name: str) -> str:
 
 @attrs.frozen
 class Built:
-    """The distributions, built as a release builds them, and settings with which pip needs no network."""
+    """The distributions, built as for a release, and the environment variables for running pip offline."""
 
     tree: Path
     sdist: Path
@@ -82,9 +82,9 @@ class Built:
 
 @pytest.fixture(scope="module")
 def built(tmp_path_factory: pytest.TempPathFactory) -> Built:
-    """Build sdist and wheel from a copy of the tree, in which Twisted has left its plugin cache.
+    """Build the sdist and wheel from a copy of the tree that contains Twisted's plugin cache.
 
-    What is needed is fetched here, once; each environment then installs it for itself from the same folder.
+    The dependencies are downloaded once, here. Each environment installs them from the same folder.
     """
     folder = tmp_path_factory.mktemp("built")
     wheels = folder / "wheels"
@@ -107,8 +107,7 @@ def built(tmp_path_factory: pytest.TempPathFactory) -> Built:
     return Built(tree, sdist, wheel, offline)
 
 
-def test_wheel_contents(built: Built) -> None:
-    """The wheel brings the plugin and the types, and no file of Twisted's own that it would overwrite."""
+def test_wheel_contains_plugin_and_type_marker_but_no_twisted_files(built: Built) -> None:
     with zipfile.ZipFile(built.wheel) as archive:
         names = archive.namelist()
     assert "twisted/plugins/p2p_plugin.py" in names
@@ -117,8 +116,7 @@ def test_wheel_contents(built: Built) -> None:
     assert [name for name in names if name.startswith("tests")] == []
 
 
-def test_wheel_is_complete(built: Built) -> None:
-    """Every module of the package is in the wheel, and every file of the page."""
+def test_wheel_contains_every_module_and_static_file(built: Built) -> None:
     with zipfile.ZipFile(built.wheel) as archive:
         names = [name for name in archive.namelist() if name.startswith("twisted_p2p/")]
     files = [*(ROOT / "twisted_p2p").rglob("*.py"), *(ROOT / "twisted_p2p" / "web" / "static").iterdir()]
@@ -126,8 +124,7 @@ def test_wheel_is_complete(built: Built) -> None:
     assert sorted(packed) == sorted(path.relative_to(ROOT).as_posix() for path in files)
 
 
-def test_sdist_contents(built: Built) -> None:
-    """The source distribution has tests, docs and scripts, each folder whole, and nothing that a tool has left."""
+def test_sdist_contains_tests_docs_and_scripts_but_no_build_artefacts(built: Built) -> None:
     with tarfile.open(built.sdist) as archive:
         names = {member.name.partition("/")[2] for member in archive if member.isfile()}
     folders = {name.partition("/")[0] for name in names if "/" in name}
@@ -139,8 +136,7 @@ def test_sdist_contents(built: Built) -> None:
     assert [name for name in names if name.endswith(("dropin.cache", ".pyc"))] == []
 
 
-def test_description(built: Built) -> None:
-    """What an index shows of the package has no links or pictures that only a checkout has."""
+def test_package_description_has_no_relative_links(built: Built) -> None:
     with zipfile.ZipFile(built.wheel) as archive:
         (name,) = (name for name in archive.namelist() if name.endswith(".dist-info/METADATA"))
         metadata = message_from_bytes(archive.read(name))
@@ -151,13 +147,12 @@ def test_description(built: Built) -> None:
 
 
 @pytest.mark.parametrize("way", ["tree", "editable", "wheel"])
-def test_twistd_lists_p2p(way: str, built: Built, tmp_path: Path) -> None:
-    """After `pip install .`, `pip install -e .` or from the wheel, twistd lists p2p, and p2p loads."""
+def test_twistd_lists_and_loads_the_plugin_after_installation(way: str, built: Built, tmp_path: Path) -> None:
     tree = copy_tree(tmp_path / "tree")
     venv.create(tmp_path / "venv", symlinks=True)
     programs = tmp_path / "venv" / "bin"
     what = {"tree": ["."], "editable": ["-e", "."], "wheel": [built.wheel]}[way]
-    # Of all that is installed here little is imported: it is compiled then.
+    # Skip byte-compilation, because few of the installed modules are ever imported.
     pip("--python", programs / "python", "install", "-q", "--no-compile", *what, cwd=tree, **built.offline)
     if way != "editable":
         shutil.rmtree(tree)
@@ -179,9 +174,8 @@ with Network() as peer:
 """
 
 
-def test_pyinstaller(built: Built, tmp_path: Path) -> None:
-    """A program of one folder, made by PyInstaller for somebody who has no Python, shows the page and its version."""
-    # PyInstaller finds the hook by the metadata of the installed package.
+def test_pyinstaller_bundle_serves_the_page_and_reports_its_version(built: Built, tmp_path: Path) -> None:
+    # PyInstaller finds the hook through the installed package's metadata.
     installed = tmp_path / "installed"
     pip("install", "-q", "--no-deps", "--no-compile", "--target", installed, built.wheel, cwd=tmp_path)
     (tmp_path / "chat.py").write_text(FROZEN, encoding="utf-8")

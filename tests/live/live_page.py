@@ -1,4 +1,4 @@
-"""The web page in a real Chromium, where there is one."""
+"""The web page in a real Chromium, if one is installed."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.live.browser import PROGRAM, Browser
 from tests.live.processes import TIMEOUT, Peers, TwistdPeer, wait_until
 from twisted_p2p import BadAddress, CannotListen, Network
 
-NEEDS_BROWSER = pytest.mark.skipif(PROGRAM is None, reason="there is no Chromium here")
+NEEDS_BROWSER = pytest.mark.skipif(PROGRAM is None, reason="Chromium is not installed")
 
 
 NICK = "<u>ann</u>"
@@ -30,14 +30,13 @@ HARMLESS = r"""import("/static/words.js").then(({plain, line, said}) => [
 
 
 def page_of(peer: TwistdPeer) -> str:
-    """The address of a peer's page."""
+    """Return the URL of a peer's page."""
     found = peer.wait_for(lambda: re.search(r"See the network at (\S+?)\.?\s", peer.stdout + peer.stderr), "its page")
     return str(found[1])
 
 
 @NEEDS_BROWSER
-def test_page(peers: Peers, tmp_path: Path) -> None:
-    """Whoever opens the page sees the peers, types a message that arrives, and reads others' texts as they are."""
+def test_page_lists_peers_sends_messages_and_escapes_remote_text(peers: Peers, tmp_path: Path) -> None:
     genesis = peers.genesis("--web", "0", name="genesis")
     others = [peers.peer("--about", f"nick={NICK}", join=genesis, name=f"other{number}") for number in range(2)]
     for other in others:
@@ -57,14 +56,14 @@ def test_page(peers: Peers, tmp_path: Path) -> None:
         others[0].say(markup)
         page.wait("document.getElementById('lines').textContent.includes('onerror')")
         assert page.run("document.querySelectorAll('#lines img, #lines i, #lines u').length") == 0
-        # Both others have the same nick, so the beginning of the id follows it.
+        # Both peers have the same nick, so the page appends an id prefix.
         assert f"{NICK} {others[0].peer[:4]}" in page.text
         assert "\u202e" not in page.text
         assert page.run("document.title").startswith("All is well")
 
         assert page.run(HARMLESS) == ["a\nb\tc", "a b", "abc", '{"a":[1,"x"]}']
 
-        # A message of another day has its date, also on this page.
+        # A message from another day is shown with its date.
         clock = "import('/static/words.js').then(({clock}) => [clock(Date.now() / 1000), clock(1e9)])"
         today, earlier = page.run(clock)
         assert (len(today), len(earlier), earlier[:8]) == (8, 19, "2001-09-"), (today, earlier)
@@ -75,16 +74,17 @@ def test_page(peers: Peers, tmp_path: Path) -> None:
         page.run("document.querySelectorAll('#people td button')[1].click()")
         page.run("[...document.querySelectorAll('#card button')].at(-1).click()")
         page.type("psst")
-        heard = wait_until(lambda: [other for other in others if other.find("direct", message="psst")], "a word to one")
+        heard = wait_until(
+            lambda: [other for other in others if other.find("direct", message="psst")], "a direct message"
+        )
         assert len(heard) == 1
-        # That is known from the map: how far each peer is, along the tree.
+        # The latency comes from the network map, which has each peer's distance along the broadcast tree.
         page.wait("document.getElementById('summary').textContent.includes('is with all in')")
         assert page.complaints == []
 
 
 @NEEDS_BROWSER
-def test_dictionaries(tmp_path: Path) -> None:
-    """A tab shows the dictionaries that the peer uses, as they change, and what others write stays text."""
+def test_dictionary_tab_updates_live_and_escapes_remote_text(tmp_path: Path) -> None:
     with Network() as peer, Network() as other, Browser(tmp_path) as browser:
         other.join_network("127.0.0.1", peer.port)
         page = browser.open(peer.open_page())
@@ -106,22 +106,22 @@ def test_dictionaries(tmp_path: Path) -> None:
 
 
 class Stranger(http.server.BaseHTTPRequestHandler):
-    """A page of another site, at another port of this machine."""
+    """Serves a page from a different origin: another port on this machine."""
 
     def do_GET(self) -> None:
-        """An empty page."""
+        """Send an empty page."""
         self.send_response(200)
         self.send_header("Content-Type", "text/html")
         self.end_headers()
         self.wfile.write(b"<title>another site</title>")
 
     def log_message(self, *_: object) -> None:
-        """Not at all."""
+        """Suppress request logging."""
 
 
 @pytest.fixture
 def stranger() -> Iterator[str]:
-    """The address of such a page."""
+    """Yield the URL of a page with a different origin."""
     with http.server.ThreadingHTTPServer(("127.0.0.1", 0), Stranger) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()
         yield f"http://127.0.0.1:{server.server_port}/"
@@ -142,8 +142,9 @@ ATTEMPTS = """(async () => {
 
 
 @NEEDS_BROWSER
-def test_strangers(peers: Peers, tmp_path: Path, stranger: str) -> None:
-    """Another page in the same browser can neither read nor send; where there is a token, the page asks for it."""
+def test_cross_origin_page_cannot_read_or_send_and_token_is_prompted_for(
+    peers: Peers, tmp_path: Path, stranger: str
+) -> None:
     token, secret = tmp_path / "token", "0123456789abcdef0123"
     token.write_text(secret)
     token.chmod(0o600)
@@ -170,8 +171,9 @@ def test_strangers(peers: Peers, tmp_path: Path, stranger: str) -> None:
 
 
 @NEEDS_BROWSER
-def test_own_pages(peers: Peers, tmp_path: Path, stranger: str) -> None:
-    """The page of the examples shows and sends messages. A page of a permitted site can do that, too, and no other."""
+def test_custom_page_and_permitted_origin_can_send_but_other_origins_cannot(
+    peers: Peers, tmp_path: Path, stranger: str
+) -> None:
     folder = Path(__file__).parents[2] / "docs" / "examples" / "own-page"
     genesis = peers.genesis("--web", "0", "--web-folder", str(folder), "--web-origin", stranger, name="genesis")
     other = peers.peer("--about", "nick=bob", join=genesis, name="other")
@@ -194,14 +196,13 @@ def test_own_pages(peers: Peers, tmp_path: Path, stranger: str) -> None:
 
 
 def status_at(address: str) -> Any:
-    """What a program is told that asks there."""
+    """Return the JSON response of /api/status at `address`."""
     connection = http.client.HTTPConnection(urlsplit(address).netloc, timeout=TIMEOUT)
     connection.request("GET", "/api/status")
     return json.load(connection.getresponse())
 
 
-def test_program() -> None:
-    """A program that opens a page gets its address; the page is gone with the peer."""
+def test_open_page_serves_until_the_peer_stops_and_validates_its_arguments() -> None:
     with Network() as peer:
         address = peer.open_page()
         assert status_at(address)["peer"] == peer.peer
@@ -213,7 +214,7 @@ def test_program() -> None:
         for method, body in (("GET", (folder / "index.html").read_bytes()), ("HEAD", b"")) * 2:
             connection.request(method, "/own/index.html")
             assert connection.getresponse().read() == body
-        # Browsers ask for parts of films.
+        # Browsers send range requests for videos.
         for wanted, size in (("bytes=1-9", 9), ("bytes=1-9,20-29", None)):
             connection.request("GET", "/own/index.html", headers={"Range": wanted})
             answer = connection.getresponse()

@@ -1,4 +1,4 @@
-"""The process of a peer: whose files it reads, what it says of its key, and what others can do to its terminal."""
+"""Process-level security of a peer: terminal escape injection, key secrecy, and running unprivileged."""
 
 from __future__ import annotations
 
@@ -28,17 +28,17 @@ from twisted_p2p.core import wire
 
 NOBODY = 65534
 CONTROLS = re.compile(rb"[\x00-\x08\x0b-\x1f\x7f]")
-"""What no output may have: all control characters but tab and newline."""
+"""Characters forbidden in any output: all ASCII control characters except tab and newline."""
 ORDERS = re.compile("[\x80-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069]")
-"""Beyond ASCII: further control characters, line ends, and what reorders a line."""
+"""Forbidden non-ASCII characters: C1 controls, line separators and bidirectional formatting."""
 EVIL = "\x1b[2J\x1b]0;owned\x07\x9b31m\r\x08\x7f\u202e\u2066\u2028\u0085 seen\nspoofed joined (10.0.0.1:1)"
 
 
-# --- what comes from the network
+# --- input from the network
 
 
 def harmless(peer: TwistdPeer) -> str:
-    """All that a peer has printed, logged and written as events, of which nothing controls a terminal."""
+    """Return the peer's output, log and events, after asserting that they contain no control characters."""
     outputs = [path.read_bytes() for path in (peer.stdout_path, peer.stderr_path, peer.events_path)]
     for output in outputs:
         assert not CONTROLS.search(output), CONTROLS.findall(output)
@@ -48,18 +48,17 @@ def harmless(peer: TwistdPeer) -> str:
 
 
 EPOCH = int(time.time() * 1000)
-"""The date at which the stream of the peer was begun: an old one would be taken for a forgotten stream."""
+"""The epoch of the test peer's stream. It is recent, because an old epoch would be treated as a forgotten stream."""
 
 
 def bundle(peer: RawPeer, seq: int, *groups: object) -> bytes:
-    """A bundle that a peer has signed, with these as its messages."""
+    """Return a bundle of `groups`, signed by `peer`."""
     body = json.dumps(groups, ensure_ascii=False, separators=(",", ":")).encode()
     sig = peer.signer.sign(wire.bundle_bytes("p2p", peer.peer, EPOCH, seq, body))
     return wire.bundle_line(peer.peer, EPOCH, seq, sig, body) + b"\n"
 
 
-def test_messages_control_no_terminal(peers: Peers) -> None:
-    """Text and time of a message are shown without what a terminal obeys; what is no message at all is not shown."""
+def test_messages_are_shown_without_control_characters_and_invalid_ones_are_dropped(peers: Peers) -> None:
     genesis = peers.genesis("--plaintext")
     evil = RawPeer(genesis.port)
     evil.become_neighbour()
@@ -78,8 +77,7 @@ def test_messages_control_no_terminal(peers: Peers) -> None:
     evil.close()
 
 
-def test_strangers_control_no_log(peers: Peers) -> None:
-    """Nor do first bytes, names, hosts and reasons: what is no frame is quoted nowhere."""
+def test_invalid_bytes_and_frame_fields_put_no_control_characters_in_the_log(peers: Peers) -> None:
     for options in ((), ("--plaintext",)):
         genesis = peers.genesis(*options)
         for first in (b"GET /\x1b[2J\x07 HTTP/1.0\r\n\r\n", b"SSH-\x1b]0;owned\x07\r\n", EVIL.encode() + b"\n"):
@@ -96,7 +94,7 @@ def test_strangers_control_no_log(peers: Peers) -> None:
 
 
 def odd_frames(genesis: TwistdPeer) -> None:
-    """Frames in whose fields there is what no name, host or reason may have, each on a connection of its own."""
+    """Send frames with invalid names, hosts and reasons, each on its own connection."""
     for odd in (
         {"title": "#BYE", "reason": EVIL},
         {"title": EVIL, "reason": EVIL},
@@ -116,8 +114,7 @@ def odd_frames(genesis: TwistdPeer) -> None:
         raw.close()
 
 
-def test_whom_one_joins_controls_no_terminal(peers: Peers) -> None:
-    """Whoever is at the address that one joins may say what it likes: the reason that is told is one of ours."""
+def test_refusal_reason_from_a_seed_address_is_not_printed_verbatim(peers: Peers) -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         server.settimeout(TIMEOUT)
         joiner = peers.peer("--plaintext", "--join", f"127.0.0.1:{server.getsockname()[1]}")
@@ -133,7 +130,7 @@ def test_whom_one_joins_controls_no_terminal(peers: Peers) -> None:
 
 
 def forms_of(seed: bytes) -> list[bytes]:
-    """How a key could stand in a text."""
+    """Return the encodings in which a key could appear in text."""
     encoded = base64.b64encode(seed).rstrip(b"=")
     return [
         seed,
@@ -147,8 +144,7 @@ def forms_of(seed: bytes) -> list[bytes]:
     ]
 
 
-def test_key_is_told_nobody(peers: Peers) -> None:
-    """The key is in its file, for its owner alone, and in no output, event, log, argument or other file."""
+def test_private_key_appears_only_in_its_owner_only_file(peers: Peers) -> None:
     data = peers.folder / "data"
     genesis = peers.genesis("--data-dir", str(data))
     other = peers.peer(join=genesis, name="other")
@@ -171,8 +167,7 @@ def test_key_is_told_nobody(peers: Peers) -> None:
         assert file.name == "version" or not stat.S_IMODE(file.stat().st_mode) & 0o077, file
 
 
-def test_damaged_key_is_not_quoted(peers: Peers) -> None:
-    """Who finds the key's file damaged, or readable for others, says so without what is in it."""
+def test_error_for_a_damaged_or_exposed_key_does_not_quote_it(peers: Peers) -> None:
     data = peers.folder / "data"
     genesis = peers.genesis("--data-dir", str(data))
     genesis.wait("ready")
@@ -194,15 +189,15 @@ def test_damaged_key_is_not_quoted(peers: Peers) -> None:
 
 AS_NOBODY = ("setpriv", f"--reuid={NOBODY}", f"--regid={NOBODY}", "--clear-groups", "--no-new-privs")
 READS_ALL = ("--inh-caps=-all,+dac_read_search", "--ambient-caps=-all,+dac_read_search")
-"""The right to read what is closed to it, such as a Python in root's home; none to write."""
+"""Grants the capability to read any file, such as a Python in root's home directory, but not to write."""
 
 
 @attrs.frozen
 class Nobody:
-    """A user to whom nothing here belongs but one folder.
+    """An unprivileged user who owns only one folder.
 
     Attributes:
-        command: what starts a program as that user.
+        command: The command prefix that runs a program as this user.
     """
 
     command: tuple[str, ...]
@@ -211,11 +206,11 @@ class Nobody:
 
 @pytest.fixture
 def nobody() -> Iterator[Nobody]:
-    """One, if it can be had."""
+    """Yield the user `nobody`, or skip the test if switching users is impossible."""
     if os.geteuid() != 0:
-        pytest.skip("only root can start a program as somebody else")
+        pytest.skip("only root can run a program as another user")
     if shutil.which("setpriv") is None:
-        pytest.skip("there is no setpriv here")
+        pytest.skip("setpriv is not installed")
     folder = Path(tempfile.mkdtemp(prefix="p2p-nobody-"))
     os.chown(folder, NOBODY, NOBODY)
     try:
@@ -231,8 +226,9 @@ def nobody() -> Iterator[Nobody]:
         shutil.rmtree(folder)
 
 
-def test_unprivileged(peers: Peers, nobody: Nobody) -> None:
-    """A user without any rights runs a peer with a data directory, and is told in one line if that is not its own."""
+def test_unprivileged_user_runs_a_peer_and_gets_one_error_line_for_a_foreign_directory(
+    peers: Peers, nobody: Nobody
+) -> None:
     folder, events = nobody.folder, nobody.folder / "events"
     command = [*nobody.command, *twisted_command("twistd", "-n"), "p2p", "-g", "--port", "0", "--data-dir"]
     peer = peers.process(*command, folder / "data", "--events", events, name="nobody")
@@ -260,8 +256,7 @@ def test_unprivileged(peers: Peers, nobody: Nobody) -> None:
         shutil.rmtree(roots)
 
 
-def test_default_interface(peers: Peers) -> None:
-    """Who says nothing of it listens on this machine's own address alone."""
+def test_peer_listens_only_on_loopback_by_default(peers: Peers) -> None:
     genesis = peers.genesis("--network", secrets.token_hex(4))
     genesis.wait("ready")
     listening = set()
@@ -311,8 +306,7 @@ print(heard == [*range(2000)], gaps, answers == [-number for number in range(10)
 """
 
 
-def test_threads_refused(nobody: Nobody) -> None:
-    """While the system refuses new threads again and again, each message is handled, and each question answered."""
+def test_messages_and_requests_are_handled_while_thread_creation_fails_intermittently(nobody: Nobody) -> None:
     done = subprocess.run(
         [*nobody.command, sys.executable, "-c", SQUEEZED], capture_output=True, text=True, timeout=2 * TIMEOUT
     )

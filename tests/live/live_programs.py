@@ -1,4 +1,4 @@
-"""The command `p2p` and a peer that a Python program runs, as a `Network` with a data directory."""
+"""The command `p2p` controlling a `Network` that a Python program runs with a data directory."""
 
 from __future__ import annotations
 
@@ -14,14 +14,13 @@ from twisted_p2p.web.running import make_entry, running_folder
 
 @pytest.fixture
 def peer(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Network]:
-    """A peer in this process, with a home folder of its own."""
+    """Yield an in-process peer with its own state directory."""
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
     with Network(data_dir=tmp_path / "data", about={"nick": "ann"}, config=TEST) as peer:
         yield peer
 
 
-def test_status(peer: Network, tmp_path: Path) -> None:
-    """`p2p` finds the peer without an option, by its port and by its folder."""
+def test_command_finds_the_peer_by_default_by_port_and_by_folder(peer: Network, tmp_path: Path) -> None:
     for found in (find_peer(None, None), find_peer(None, peer.port), find_peer(str(tmp_path / "data"), None)):
         status = found.ask("GET", "/api/status")
         assert (status["peer"], status["nick"]) == (peer.peer, "ann")
@@ -29,15 +28,13 @@ def test_status(peer: Network, tmp_path: Path) -> None:
     assert {check["check"] for check in find_peer(None, None).ask("GET", "/api/doctor")} >= {"joined", "disk"}
 
 
-def test_page(peer: Network) -> None:
-    """`p2p status` shows the address of the page that the program has opened."""
+def test_status_shows_the_url_of_the_page_that_the_program_opened(peer: Network) -> None:
     assert find_peer(None, None).ask("GET", "/api/status")["page"] == ""
     address = peer.open_page()
     assert find_peer(None, None).ask("GET", "/api/status")["page"] == address
 
 
-def test_other_first(peer: Network, tmp_path: Path) -> None:
-    """If a peer of `p2p run` is there, too, it is still the one that is meant."""
+def test_command_prefers_a_p2p_run_peer_over_a_programs_peer(peer: Network, tmp_path: Path) -> None:
     with Network(data_dir=tmp_path / "other", config=TEST) as other:
         with pytest.raises(NoPeer, match="2 peers run here"):
             find_peer(None, None)
@@ -47,14 +44,13 @@ def test_other_first(peer: Network, tmp_path: Path) -> None:
         assert find_peer(None, peer.port).ask("GET", "/api/status")["peer"] == peer.peer
 
 
-def test_leave(peer: Network) -> None:
-    """`p2p leave` stops the peer, and the program hears why. It can start it again."""
+def test_leave_stops_the_peer_with_a_reason_and_the_program_can_restart_it(peer: Network) -> None:
     first = peer.peer
     for _ in range(2):
         assert find_peer(None, None).ask("POST", "/api/leave", {})["peer"] == first
         with pytest.raises(NotRunning, match="p2p leave has stopped this peer"):
             peer.broadcast("too late")
-        peer.stop()  # waits for the end of the stop that `p2p leave` has begun
+        peer.stop()  # waits for the shutdown that `p2p leave` started
         with pytest.raises(NoPeer, match="No peer runs here"):
             find_peer(None, None)
         peer.start()

@@ -1,4 +1,4 @@
-"""The page behind nginx, set up as docs/operate/nginx.conf shows, where there is nginx."""
+"""The web page behind nginx, configured as in docs/operate/nginx.conf. Skipped if nginx is not installed."""
 
 from __future__ import annotations
 
@@ -44,16 +44,16 @@ http {{
 }}
 """
 
-pytestmark = pytest.mark.skipif(NGINX is None, reason="there is no nginx here (Debian's package nginx-light has it)")
+pytestmark = pytest.mark.skipif(NGINX is None, reason="nginx is not installed (apt-get install nginx-light)")
 
 
 @attrs.frozen
 class Front:
-    """A peer with a page, and nginx before it.
+    """A peer whose web page is behind an nginx reverse proxy.
 
     Attributes:
-        port: where nginx answers, and adds the token to each request.
-        buffering: where it adds none, and keeps answers although the peer asks it not to.
+        port: The port on which nginx adds the token to each request.
+        buffering: The port on which nginx adds no token, and buffers responses although the peer asks it not to.
     """
 
     peer: TwistdPeer
@@ -61,7 +61,7 @@ class Front:
     buffering: int
 
     def request(self, method: str, path: str, value: object = None, **headers: str) -> http.client.HTTPResponse:
-        """What a program gets that has the password. `headers`: more of them, or others."""
+        """Send a request with the nginx password, and return the response. `headers` add to or override the defaults." """
         trusting = ssl.create_default_context()
         trusting.check_hostname, trusting.verify_mode = False, ssl.CERT_NONE
         connection = http.client.HTTPSConnection("127.0.0.1", self.port, context=trusting, timeout=TIMEOUT)
@@ -72,7 +72,7 @@ class Front:
 
 
 def write_certificate(folder: Path) -> None:
-    """A certificate for nobody in particular, and its key."""
+    """Write a self-signed certificate and its key."""
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "p2p.example")])
     now = datetime.datetime.now(datetime.timezone.utc)
@@ -86,7 +86,7 @@ def write_certificate(folder: Path) -> None:
 
 @pytest.fixture
 def front(peers: Peers, tmp_path: Path) -> Iterator[Front]:
-    """nginx with the settings of the page, but for folders and ports."""
+    """Start nginx with the documented configuration, changing only paths and ports."""
     assert NGINX is not None
     token = tmp_path / "token"
     token.write_text(TOKEN)
@@ -116,11 +116,11 @@ def front(peers: Peers, tmp_path: Path) -> Iterator[Front]:
         nginx.wait(TIMEOUT)
 
 
-def test_program(front: Front) -> None:
-    """A message comes as soon as it is sent. The password of nginx is asked for; the token only if nginx adds none."""
+def test_proxy_streams_events_and_requires_the_password_and_token(front: Front) -> None:
+    """The client must send the token only if nginx does not add it."""
     with front.request("GET", "/api/events?own=1") as events:
         assert b'"cursor"' in events.readline() + events.readline()
-        # The browser's address has the port; what nginx tells the peer has another one.
+        # The browser's origin includes the port, which differs from the port that nginx reports to the peer.
         origin = {"Origin": f"https://p2p.example:{front.port}", "Sec-Fetch-Site": "same-origin"}
         assert front.request("POST", "/api/messages", {"value": "hello"}, **origin).status == 200
         while not (line := events.readline()).startswith(b"data: "):
@@ -134,8 +134,8 @@ def test_program(front: Front) -> None:
     assert plain.request("GET", "/api/status", **{"P2P-Token": TOKEN}).status == 200
 
 
-def test_other_sites(front: Front) -> None:
-    """A browser adds a saved password to what pages of other sites ask for: they are refused all the same."""
+def test_cross_site_requests_are_refused_despite_a_valid_password(front: Front) -> None:
+    """A browser adds a saved password to cross-site requests too."""
     for site in ("cross-site", "same-site"):
         assert front.request("GET", "/api/status", **{"Sec-Fetch-Site": site}).status == 403
     for headers in ({"Origin": "https://evil.example"}, {"Origin": "null"}, {"Sec-Fetch-Site": "cross-site"}):
@@ -146,14 +146,14 @@ def test_other_sites(front: Front) -> None:
     assert (answer.status, answer.getheader("Access-Control-Allow-Origin")) == (403, None)
 
 
-@pytest.mark.skipif(PROGRAM is None, reason="there is no Chromium here")
-def test_own_page(front: Front, peers: Peers, tmp_path: Path) -> None:
-    """A page of one's own, without a word about the token, sends and shows messages. What another site sends is not
-    sent, although the browser has the password."""
+@pytest.mark.skipif(PROGRAM is None, reason="Chromium is not installed")
+def test_custom_page_works_without_the_token_but_another_site_cannot_send(
+    front: Front, peers: Peers, tmp_path: Path
+) -> None:
     other = peers.peer(join=front.peer, name="other")
     front.peer.wait("joined", peer=other.peer)
     with Browser(tmp_path, "--ignore-certificate-errors") as browser:
-        # The same folder by another name is another site. The browser keeps the password for both.
+        # The same folder under another host name is a different site. The browser saves the password for both.
         for host in ("127.0.0.1", "localhost"):
             browser.open(f"https://ann:{PASSWORD}@{host}:{front.port}/own/").wait("document.forms.length")
         page, foreign = (browser.open(f"https://{host}:{front.port}/own/") for host in ("127.0.0.1", "localhost"))
@@ -170,9 +170,10 @@ def test_own_page(front: Front, peers: Peers, tmp_path: Path) -> None:
         assert [each["message"] for each in other.find("message")] == ["tea"]
 
 
-@pytest.mark.skipif(PROGRAM is None, reason="there is no Chromium here")
-def test_page(front: Front, peers: Peers, tmp_path: Path) -> None:
-    """The page sends and shows messages. Where nginx keeps them back it says so, in place of "All is well"."""
+@pytest.mark.skipif(PROGRAM is None, reason="Chromium is not installed")
+def test_page_works_through_the_proxy_and_warns_if_events_are_buffered(
+    front: Front, peers: Peers, tmp_path: Path
+) -> None:
     other = peers.peer(join=front.peer, name="other")
     front.peer.wait("joined", peer=other.peer)
     with Browser(tmp_path, "--ignore-certificate-errors") as browser:
@@ -185,13 +186,13 @@ def test_page(front: Front, peers: Peers, tmp_path: Path) -> None:
         other.say("hello to you")
         page.wait("document.getElementById('lines').textContent.includes('hello to you')")
         assert page.run("document.title").startswith("All is well")
-        # A page asks nothing while another one hides it.
+        # A page sends no requests while it is in the background.
         held = browser.open(f"https://{login}:{front.buffering}/#{TOKEN}")
         held.wait("document.getElementById('needs').textContent.includes('New messages do not get here')")
         assert not held.run("document.title").startswith("All is well")
 
 
-@pytest.mark.skipif(PROGRAM is None, reason="there is no Chromium here")
+@pytest.mark.skipif(PROGRAM is None, reason="Chromium is not installed")
 def test_pages_survive_a_peer_restart(front: Front, peers: Peers, tmp_path: Path) -> None:
     """While nginx answers 502, the peer's page reports the outage. The example page resumes without duplicates."""
     port = page_of(front.peer).rstrip("/").rpartition(":")[2]

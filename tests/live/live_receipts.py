@@ -1,4 +1,4 @@
-"""Who has a message, and what everybody answers, on real sockets: in a plain program, and in one with asyncio."""
+"""Delivery receipts and `ask_all` over real sockets, with the blocking and asyncio APIs."""
 
 import asyncio
 from collections.abc import Iterator
@@ -8,18 +8,17 @@ import pytest
 from tests.live.together import together
 from twisted_p2p import TEST, AsyncNetwork, Kind, Network, NotRunning, Receipt, UnknownMessage
 
-PATIENCE = 60.0  # seconds for something to happen: what hangs must fail
+PATIENCE = 60.0  # seconds; turns a hang into a failure
 
 
 @pytest.fixture
 def peers() -> Iterator[list[Network]]:
-    """Four peers of one network."""
+    """Yield four connected peers."""
     with together(4) as running:
         yield running
 
 
-def test_plain(peers: list[Network]) -> None:
-    """`who_has` waits until all have it; `progress` is called before it returns, and may raise."""
+def test_who_has_waits_for_all_peers_and_propagates_progress_errors(peers: list[Network]) -> None:
     alice, *others = peers
     seen: list[Receipt] = []
     receipt = alice.who_has(alice.broadcast("hello"), PATIENCE, seen.append)
@@ -36,8 +35,7 @@ def test_plain(peers: list[Network]) -> None:
         alice.who_has(last, progress=fail)
 
 
-def test_ask_all(peers: list[Network]) -> None:
-    """`ask_all` returns what everybody has answered; a callback may itself ask."""
+def test_ask_all_returns_every_response_and_works_inside_a_callback(peers: list[Network]) -> None:
     alice, *others = peers
     for number, peer in enumerate(others):
         peer.on_direct(lambda question, number=number: question.message + number, topic="add")
@@ -47,8 +45,7 @@ def test_ask_all(peers: list[Network]) -> None:
     assert others[0].ask(alice.peer, None, topic="how many", timeout=PATIENCE) == 3
 
 
-def test_wrong(peers: list[Network]) -> None:
-    """What somebody else has said, or nobody, is refused; so is a question to a peer that does not run."""
+def test_who_has_rejects_foreign_or_invalid_ids_and_a_stopped_peer(peers: list[Network]) -> None:
     alice, bob, *_ = peers
     with pytest.raises(UnknownMessage, match="has broadcast"):
         alice.who_has(bob.broadcast("hello"))
@@ -60,8 +57,7 @@ def test_wrong(peers: list[Network]) -> None:
         alice.who_has(sent)
 
 
-def test_asyncio() -> None:
-    """The same, awaited; `progress` may be a coroutine function."""
+def test_asyncio_who_has_and_ask_all_work_with_a_coroutine_progress_callback() -> None:
 
     async def main() -> None:
         async with AsyncNetwork(config=TEST) as alice, AsyncNetwork(config=TEST) as bob:

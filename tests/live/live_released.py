@@ -1,4 +1,4 @@
-"""Peers of a release and today's are one network."""
+"""Interoperability between the current code and released versions."""
 
 from __future__ import annotations
 
@@ -17,8 +17,9 @@ from twisted_p2p import FileAbsent, Network
 
 
 @pytest.mark.parametrize("release", RELEASES, ids=lambda release: release.name)
-def test_together(network: LiveNetwork, tmp_path: Path, release: Path) -> None:
-    """Each joins through the other, all know all, and everybody hears everybody; who leaves has not failed."""
+def test_released_and_current_peers_join_exchange_messages_and_leave(
+    network: LiveNetwork, tmp_path: Path, release: Path
+) -> None:
     code = unpack(release / "code.tar.xz", tmp_path / "code")
     old = Host(command=("env", f"PYTHONPATH={code}"))
     genesis = network.start("--genesis", "--port", "0", host=old)
@@ -44,12 +45,11 @@ with Network() as peer:
     print(peer.fetch(sys.argv[2], "film") if hasattr(peer, "fetch") else "no files", flush=True)
     input()
 """
-"""A program for any release. It joins, and fetches a file as soon as it is told to."""
+"""A program for any release: it joins, and fetches a file when it reads a line of input."""
 
 
 @pytest.mark.parametrize("release", RELEASES, ids=lambda release: release.name)
-def test_file(tmp_path: Path, release: Path) -> None:
-    """Whoever shares a file sees that a peer of a release has all of it; one that knows no files is not waited for."""
+def test_who_has_counts_a_released_downloader_and_skips_releases_without_files(tmp_path: Path, release: Path) -> None:
     environment = {**os.environ, "PYTHONPATH": str(unpack(release / "code.tar.xz", tmp_path / "code"))}
     with Network() as peer:
         film = peer.share(bytes(1_000_000))
@@ -83,12 +83,12 @@ with Network() as peer:
     print("fetched", flush=True)
     input()
 """
-"""A program for a release with files. It shares some, and fetches those that it is given."""
+"""A program for releases with file transfer: it shares files, and fetches those named on its input."""
 
 
 @pytest.mark.parametrize("release", [each for each in RELEASES if each not in BEFORE_1], ids=lambda each: each.name)
 def test_files_travel_in_both_directions(tmp_path: Path, release: Path) -> None:
-    """A released peer serves and fetches files by requests and on a link for pieces, and its denial is understood."""
+    """Covers transfers by requests and over a piece link, and the released peer's reply for an absent file."""
     environment = {**os.environ, "PYTHONPATH": str(unpack(release / "code.tar.xz", tmp_path / "code"))}
     sizes = [1, 2, 3, 300_000, 5_000_000]
     with Network() as peer:
@@ -106,8 +106,10 @@ def test_files_travel_in_both_directions(tmp_path: Path, release: Path) -> None:
 
 
 @pytest.mark.parametrize("release", BEFORE_1, ids=lambda release: release.name)
-def test_dictionary(network: LiveNetwork, tmp_path: Path, release: Path) -> None:
-    """A peer of a release carries what is written to a dictionary, and shows it as messages; ours show nothing."""
+def test_release_without_dictionaries_forwards_writes_and_shows_them_as_messages(
+    network: LiveNetwork, tmp_path: Path, release: Path
+) -> None:
+    """Current peers do not show the writes as messages."""
     old = Host(command=("env", f"PYTHONPATH={unpack(release / 'code.tar.xz', tmp_path / 'code')}"))
     between = network.start("--genesis", "--port", "0", host=old)
     ours = network.start("--join", between.address)
@@ -119,7 +121,7 @@ def test_dictionary(network: LiveNetwork, tmp_path: Path, release: Path) -> None
         there = other.dictionary("scores")
         there.when_complete()
         one.dictionary("scores")["ann"] = 3
-        wait_until(lambda: dict(there) == {"ann": 3}, "what was written")
+        wait_until(lambda: dict(there) == {"ann": 3}, "the write")
         shown = between.wait("message", peer=one.peer)["message"]
         assert (shown[0], shown[2]) == ("ann", 3)
         one.broadcast("seen")

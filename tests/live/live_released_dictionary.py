@@ -1,4 +1,4 @@
-"""Dictionaries between today's peers and those of the releases that have dictionaries, in both roles."""
+"""Dictionary synchronisation between the current code and the releases that support it, in both directions."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ Evaluate = Callable[[str], str]
 
 @pytest.fixture(params=[each for each in RELEASES if each not in BEFORE_1], ids=lambda release: release.name)
 def old(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Evaluate]:
-    """A function that evaluates an expression in a peer of a release."""
+    """Yield a function that evaluates an expression in a released peer's process."""
     code = unpack(request.param / "code.tar.xz", tmp_path / "code")
     with subprocess.Popen(
         [sys.executable, "-c", OLD_PEER],
@@ -66,7 +66,7 @@ def test_new_peer_fetches_from_an_old_holder(old: Evaluate) -> None:
 
 
 def test_old_peer_fetches_from_a_new_holder(old: Evaluate, tmp_path: Path) -> None:
-    """The new peer has the dictionary only in its store, and its reply for an unknown one does no harm."""
+    """The new peer has the dictionary only on disk. Its reply for an unknown dictionary is harmless."""
     with Network(genesis=True, data_dir=tmp_path / "new") as peer:
         copy = peer.dictionary("d")
         copy.update({f"k{n}": str(n) * 40 for n in range(3000)})

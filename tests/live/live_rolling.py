@@ -1,7 +1,7 @@
-"""An update of all peers one after another, as Kubernetes does it: the commands of docs/operate, on hosts of their own.
+"""A Kubernetes-style rolling update, using the commands in docs/operate with one host per peer.
 
-Each host is a network namespace, where one name stands for all. Without these the test is skipped. Two peers; with
---full six, as in docs/operate/kubernetes.yaml.
+Each host is a network namespace in which one name resolves to all hosts. The test is skipped without namespaces. It
+uses two peers, or with --full six, as in docs/operate/kubernetes.yaml.
 """
 
 from __future__ import annotations
@@ -23,12 +23,12 @@ from twisted_p2p.cli.client import NoPeer, Peer, Refused
 
 OPERATE = ROOT / "docs" / "operate"
 NETNS = Path("/etc/netns")
-"""What `ip netns exec` shows in place of the files in /etc."""
+"""The files that `ip netns exec` mounts over those in /etc."""
 
 
 @attrs.define
 class Pod:
-    """One peer with the host and the folder that it always has."""
+    """A peer with a fixed host and data directory."""
 
     name: str
     host: Host
@@ -38,7 +38,7 @@ class Pod:
 
     @property
     def command(self) -> list[str]:
-        """That of the container and the StatefulSet."""
+        """The command line from the Containerfile and the StatefulSet."""
         (entry,) = re.findall(r"^ENTRYPOINT (.+)$", (OPERATE / "Containerfile").read_text(), re.MULTILINE)
         (more,) = re.findall(r"^ +args: (.+)$", (OPERATE / "kubernetes.yaml").read_text(), re.MULTILINE)
         program, *words = [*json.loads(entry), *json.loads(more)]
@@ -54,20 +54,20 @@ class Pod:
         return Peer(self.folder)
 
     def is_ready(self) -> bool:
-        """As the probe of Kubernetes finds it."""
+        """Return the result of the Kubernetes readiness probe."""
         try:
             return bool(self.peer.ask("GET", "/readyz"))
         except (NoPeer, Refused):
             return False
 
     def knows(self, count: int) -> bool:
-        """Whether so many peers are in its network."""
+        """Return whether the peer's network has `count` peers."""
         return bool(self.peer.ask("GET", "/api/status")["peers"] == count)
 
 
 @pytest.fixture
 def pods(request: pytest.FixtureRequest, tmp_path: Path, peers: Peers) -> Iterator[list[Pod]]:
-    """Hosts that find all of them by the name p2p."""
+    """Yield pods on hosts where the name p2p resolves to all of them."""
     why_not = available()
     if why_not:
         pytest.skip(why_not)
@@ -88,9 +88,9 @@ def pods(request: pytest.FixtureRequest, tmp_path: Path, peers: Peers) -> Iterat
                 shutil.rmtree(folder)
 
 
-@pytest.mark.real_start  # by `ip netns exec`, which shows them their names
-def test_rolling_update(pods: list[Pod], peers: Peers) -> None:
-    """Each peer is started anew once the one before is ready. Nobody misses a message, or gets one twice."""
+@pytest.mark.real_start  # `ip netns exec` provides the hosts file
+def test_rolling_update_loses_and_duplicates_no_message(pods: list[Pod], peers: Peers) -> None:
+    """Each peer restarts once the previous peer is ready."""
     for pod in pods:
         pod.process = peers.process(*pod.command, name=pod.name)
     for pod in pods:

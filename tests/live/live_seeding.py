@@ -1,4 +1,4 @@
-"""The seeding of unit tests, seen through real test runners."""
+"""Seeding of unit tests, checked with real test runners."""
 
 from __future__ import annotations
 

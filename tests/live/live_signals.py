@@ -1,4 +1,4 @@
-"""Signals while a peer starts: none is lost, and none ends it that should not."""
+"""Signals during startup are neither lost nor unexpectedly fatal."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ CONTAINER = Host(command=("unshare", "--pid", "--fork", "--kill-child", "--mount
 
 
 def blocks(pid: int, number: signal.Signals) -> bool:
-    """Whether a process has a signal wait."""
+    """Return whether the process has blocked the signal."""
     try:
         status = Path(f"/proc/{pid}/status").read_text()
     except OSError:
@@ -25,17 +25,18 @@ def blocks(pid: int, number: signal.Signals) -> bool:
 
 
 def child(peer: TwistdPeer) -> int:
-    """The process that a command like `unshare` has started."""
+    """Return the pid of the process started by a wrapper such as `unshare`."""
     children = Path(f"/proc/{peer.popen.pid}/task/{peer.popen.pid}/children")
     return int(peer.wait_for(lambda: children.read_text().split(), "the process in the container")[0])
 
 
 @pytest.mark.real_start
-@pytest.mark.skipif(not Path("/proc/self/status").exists(), reason="it is seen in /proc that a peer has begun to load")
-def test_reload_at_once(peers: Peers) -> None:
-    """Who restarts a peer, and has it read its files again at once, has a peer that runs and has read them."""
+@pytest.mark.skipif(
+    not Path("/proc/self/status").exists(), reason="needs /proc to detect that the peer has started loading"
+)
+def test_sighup_during_startup_reloads_instead_of_killing_the_peer(peers: Peers) -> None:
     peer = peers.genesis("--data-dir", "data")
-    peer.wait_for(lambda: blocks(peer.popen.pid, signal.SIGHUP), "it waits for signals")
+    peer.wait_for(lambda: blocks(peer.popen.pid, signal.SIGHUP), "it has blocked signals")
     peer.send_signal(signal.SIGHUP)
     peer.wait_output("SIGHUP: who may join, and who is banned, was read again.")
     assert not blocks(peer.popen.pid, signal.SIGHUP)
@@ -43,9 +44,9 @@ def test_reload_at_once(peers: Peers) -> None:
 
 
 @pytest.mark.real_start
-@pytest.mark.skipif(not Path("/proc/self/status").exists(), reason="it is seen in /proc that signals wait")
-def test_blocked_before(peers: Peers) -> None:
-    """With `env --block-signal` a signal waits from the very beginning, while Python itself is being loaded."""
+@pytest.mark.skipif(not Path("/proc/self/status").exists(), reason="needs /proc to detect blocked signals")
+def test_sighup_blocked_by_the_parent_is_handled_after_startup(peers: Peers) -> None:
+    """`env --block-signal` defers the signal even while Python itself is loading."""
     peer = peers.genesis("--data-dir", "data", host=Host(command=("env", "--block-signal=HUP,TERM")))
     peer.wait_for(lambda: blocks(peer.popen.pid, signal.SIGHUP), "env has blocked it")
     peer.send_signal(signal.SIGHUP)
@@ -53,13 +54,12 @@ def test_blocked_before(peers: Peers) -> None:
     assert peer.stop() == -signal.SIGTERM
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root makes a container")
-def test_stop_at_once(peers: Peers) -> None:
-    """A container that is stopped while its peer is still being loaded ends by itself."""
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can create a container")
+def test_container_exits_on_sigterm_during_startup(peers: Peers) -> None:
     peer = peers.genesis(host=CONTAINER)
     inner = child(peer)
-    # `unshare` itself has SIGTERM wait for a moment.
-    peer.wait_for(lambda: blocks(inner, signal.SIGHUP) and blocks(inner, signal.SIGTERM), "it waits for signals")
+    # `unshare` itself briefly blocks SIGTERM.
+    peer.wait_for(lambda: blocks(inner, signal.SIGHUP) and blocks(inner, signal.SIGTERM), "it has blocked signals")
     os.kill(inner, signal.SIGTERM)
     peer.wait_end()
 
@@ -82,7 +82,7 @@ from twisted.scripts.twistd import run
 sys.argv[:] = ["twistd", "-n", "--pidfile=", "p2p", "--genesis", "--port", "0"]
 run()
 """
-"""Runs a peer, and presses Ctrl-C when a module is imported."""
+"""Runs a peer, and sends it SIGINT when a given module is imported."""
 
 
 @pytest.mark.parametrize(
@@ -95,8 +95,8 @@ run()
         ("twistd", "twisted.internet.reactor", -signal.SIGINT),
     ],
 )
-def test_interrupted_at_once(tmp_path: Path, program: str, module: str, code: int) -> None:
-    """Ctrl-C while a peer is being loaded ends it without a traceback; one that has begun takes leave."""
+def test_ctrl_c_during_startup_exits_without_a_traceback(tmp_path: Path, program: str, module: str, code: int) -> None:
+    """A peer that has already started leaves gracefully."""
     ended = subprocess.run(
         [sys.executable, "-c", PRESSED, module, program],
         env=python_environment(tmp_path),

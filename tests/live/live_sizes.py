@@ -1,27 +1,23 @@
-"""The checks of tests/bench/sizes.py, each in a size that a test may have. The command without options does more."""
+"""Scaled-down runs of the checks in tests/bench/sizes.py, whose defaults are larger."""
 
 from __future__ import annotations
 
 from tests.bench.sizes import main
 
 
-def test_join() -> None:
-    """A newcomer takes a directory of 1,000 peers and the positions of 1,000 streams, in lines within the limit."""
+def test_newcomer_receives_1000_records_and_streams_within_the_line_limit() -> None:
     assert main(["join", "--records", "1000"]) == 0
 
 
-def test_message() -> None:
-    """The largest message that may be sent reaches all others whole, once; one byte more is refused, with the
-    limit in the text, and nothing is sent."""
+def test_largest_message_arrives_once_and_one_more_byte_is_rejected() -> None:
+    """The error states the limit, and nothing is sent."""
     assert main(["message"]) == 0
 
 
-def test_reader_stopped_shortly() -> None:
-    """A reader stands still for as long as its links bear, and no longer than it takes to be declared failed:
-    nobody else notices, or keeps anything for it but the log; it gets all that it has missed."""
+def test_briefly_suspended_reader_catches_up_without_affecting_other_peers() -> None:
+    """The pause is too short for the reader to be declared failed. Other peers retain nothing for it except their logs."""
     assert main(["stopped-reader", "--seconds", "8", "--rate", "100", "--size", "16384"]) == 0
 
 
-def test_reader_stopped_for_long() -> None:
-    """The same, when it has been declared failed meanwhile."""
+def test_reader_suspended_until_declared_failed_catches_up() -> None:
     assert main(["stopped-reader", "--until-failed", "--rate", "100", "--size", "16384"]) == 0

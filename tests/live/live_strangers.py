@@ -1,4 +1,4 @@
-"""What strangers may do to a peer's port: sit on it, speak something else, send junk, claim to be another."""
+"""Unauthenticated clients on a peer's port: idle connections, other protocols, junk and impersonation."""
 
 from __future__ import annotations
 
@@ -25,12 +25,12 @@ MEGABYTE = 1_000_000
 
 
 def connect(peer: TwistdPeer) -> socket.socket:
-    """A stranger's connection to a peer; whatever takes long on it fails."""
+    """Open a raw connection to the peer, with a timeout on every operation."""
     return socket.create_connection(("127.0.0.1", peer.port), TIMEOUT)
 
 
 def rest_of(client: socket.socket) -> bytes:
-    """All that comes until the other end closes; then it is closed at this end, too."""
+    """Read until the remote end closes, then close the socket and return the data."""
     data = b""
     with contextlib.suppress(ConnectionError):
         while more := client.recv(65536):
@@ -40,7 +40,7 @@ def rest_of(client: socket.socket) -> bytes:
 
 
 def drip(client: socket.socket) -> bytes:
-    """Send a byte each half second until the other end closes. Returns what came."""
+    """Send a byte every half second until the remote end responds or closes. Return the data received."""
     client.settimeout(0.5)
     while True:
         try:
@@ -50,12 +50,12 @@ def drip(client: socket.socket) -> bytes:
 
 
 def is_silent(client: socket.socket) -> bool:
-    """Whether nothing has come, and the other end has not closed."""
+    """Return whether the connection is still open and has received nothing."""
     return not select.select([client], [], [], 0)[0]
 
 
 def seconds_to_join(peer: Network, genesis: TwistdPeer) -> float:
-    """How long a join takes."""
+    """Join the genesis, and return the duration in seconds."""
     begun = time.monotonic()
     peer.join_network(port=genesis.port, timeout=TIMEOUT)
     took = time.monotonic() - begun
@@ -64,7 +64,7 @@ def seconds_to_join(peer: Network, genesis: TwistdPeer) -> float:
 
 
 def open_sockets(peer: TwistdPeer) -> int:
-    """How many sockets a process has open, the one that listens included."""
+    """Return the number of open sockets in the process, including the listening socket."""
     count = 0
     for descriptor in Path(f"/proc/{peer.popen.pid}/fd").iterdir():
         with contextlib.suppress(FileNotFoundError):
@@ -73,17 +73,17 @@ def open_sockets(peer: TwistdPeer) -> int:
 
 
 def memory(peer: TwistdPeer) -> int:
-    """The bytes that a process has had in memory at most."""
+    """Return the peak resident memory of the process in bytes."""
     status = Path(f"/proc/{peer.popen.pid}/status").read_text()
     return int(re.findall(r"VmHWM:\s+(\d+) kB", status)[0]) * 1024
 
 
 PLAIN = "--plaintext"
-"""Strangers without TLS get furthest with a peer that speaks none either."""
+"""Clients without TLS get furthest against a plaintext peer."""
 
 
 def still_good(peer: TwistdPeer, is_plain: bool = True) -> None:
-    """A peer goes on, and whoever comes is served at once."""
+    """Assert that the peer is running and serves a new connection promptly."""
     if is_plain:
         friend = RawPeer(peer.port)
         friend.shake_hands()
@@ -101,10 +101,10 @@ needs_proc = pytest.mark.skipif(not Path("/proc/self/status").exists(), reason="
 
 @needs_proc
 @pytest.mark.parametrize("is_plain", [True, False])
-def test_silent_clients(peers: Peers, is_plain: bool) -> None:
-    """500 clients connect and never introduce themselves: a peer joins at once all the same. The eldest go at once for
-    those who come after them, the last ones at the deadline of the handshake, also who says a byte now and then; each
-    is told why, but for TLS where that was expected. It takes little memory, and leaves nothing open."""
+def test_500_silent_clients_do_not_delay_a_join_or_leak_resources(peers: Peers, is_plain: bool) -> None:
+    """The oldest clients are evicted at once for newer ones. The rest are closed at the handshake timeout, even if they
+    send an occasional byte. In plaintext mode each receives the reason.
+    """
     genesis = peers.genesis(*[PLAIN] * is_plain)
     genesis.wait("ready")
     genesis.wait_output("/control'")
@@ -118,10 +118,10 @@ def test_silent_clients(peers: Peers, is_plain: bool) -> None:
         client.sendall(b"{" if is_plain else b"\x16")
     with Network(plaintext=is_plain) as peer:
         assert seconds_to_join(peer, genesis) < 5 * usual + LAN.handshake_timeout / 2
-        # The peer that joined may have taken the place of some more of them.
+        # The joining peer may have evicted a few more clients.
         early, late = clients[: -LAN.max_handshakes], clients[8 - LAN.max_handshakes :]
         ends = [rest_of(client) for client in early]
-        # On a slow machine the deadline of the first ones may come before the last ones do.
+        # On a slow machine, the first clients may time out before the last ones connect.
         is_late = time.monotonic() - start > LAN.handshake_timeout - 1
         assert is_silent(late[-1]) or time.monotonic() - crowded > LAN.handshake_timeout - 1
         if is_plain:
@@ -147,9 +147,10 @@ SPOKEN = {
 
 
 @pytest.mark.parametrize("is_plain", [True, False])
-def test_other_protocols(peers: Peers, is_plain: bool) -> None:
-    """Who speaks HTTP, TLS, SSH or our own first version is hung up on at once, in the middle of a line too; one line
-    in the log says who spoke what, and nothing that it sent is in it. TLS without our key in it is not ours either."""
+def test_client_with_another_protocol_is_disconnected_at_once_and_logged(peers: Peers, is_plain: bool) -> None:
+    """This applies even in the middle of a line. One log line names the client and its protocol, without quoting its
+    data.
+    """
     genesis = peers.genesis(*[PLAIN] * is_plain)
     genesis.wait("ready")
     for spoke, said in SPOKEN.items():
@@ -169,8 +170,7 @@ def test_other_protocols(peers: Peers, is_plain: bool) -> None:
     still_good(genesis, is_plain)
 
 
-def test_many_of_other_protocols(peers: Peers) -> None:
-    """Who comes again and again does not fill the log."""
+def test_repeated_wrong_protocol_client_does_not_flood_the_log(peers: Peers) -> None:
     genesis = peers.genesis(PLAIN)
     genesis.wait("ready")
     for _ in range(10 * LINES):
@@ -178,13 +178,13 @@ def test_many_of_other_protocols(peers: Peers) -> None:
         client.sendall(SPOKEN["HTTP, not p2p"])
         rest_of(client)
     still_good(genesis)
-    # One that comes all the time, as a health check does, is told once an hour.
+    # A client that keeps returning, such as a health check, is logged once an hour.
     assert genesis.stdout.count("hung up") == 1
 
 
 JUNK = [
-    b"x" * 4 * MEGABYTE,  # one line without an end
-    b"[" * 4 * MEGABYTE,  # the same, and it could be JSON
+    b"x" * 4 * MEGABYTE,  # one unterminated line
+    b"[" * 4 * MEGABYTE,  # the same, but a valid JSON prefix
     b"".join(
         b'{"title":"#NEW","junk":"%b"}\n' % (b"x" * MEGABYTE) for _ in range(4)
     ),  # unknown frames, which are ignored
@@ -193,7 +193,7 @@ JUNK = [
 
 
 def send_junk(port: int, sent: list[int]) -> None:
-    """20 times 4 MB, half of it as a stranger and half of it on an open link."""
+    """Send 4 MB twenty times, alternately before and after a handshake."""
     for number in range(20):
         sender = RawPeer(port)
         with contextlib.suppress(ConnectionError):
@@ -204,9 +204,8 @@ def send_junk(port: int, sent: list[int]) -> None:
         sent.append(number)
 
 
-def test_junk(peers: Peers) -> None:
-    """Others send 80 times 4 MB of junk, by four connections at a time: meanwhile a neighbour's 20 pings are answered,
-    and it stays connected."""
+def test_neighbour_stays_connected_and_gets_pongs_during_a_junk_flood(peers: Peers) -> None:
+    """Four concurrent connections send 80 × 4 MB."""
     genesis = peers.genesis(PLAIN)
     friend = RawPeer(genesis.port)
     friend.become_neighbour()
@@ -221,8 +220,7 @@ def test_junk(peers: Peers) -> None:
     still_good(genesis)
 
 
-def test_claimed_id(peers: Peers) -> None:
-    """Who shows another peer's record, and does not have its key, is refused; that peer's own link is not touched."""
+def test_impersonator_is_refused_without_affecting_the_real_peers_link(peers: Peers) -> None:
     genesis = peers.genesis(PLAIN)
     other = peers.peer(PLAIN, join=genesis)
     genesis.wait("link-up", peer=other.peer)

@@ -1,4 +1,4 @@
-"""Others who hold links and do nothing useful with them, or not what they should; with TLS, as peers are by default."""
+"""Peers that hold TLS links idle, ignore pings or violate the handshake order."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from twisted_p2p import TEST, Kind
 from twisted_p2p.core import wire
 
 ROOM = 40
-"""Links that a peer with little room has."""
+"""The link limit of the peer under test."""
 
 
 @pytest_twisted.async_yield_fixture
@@ -29,7 +29,7 @@ async def nodes() -> AsyncIterator[Nodes]:
     await made.stop()
 
 
-# --- frames at the wrong time
+# --- frames out of order
 
 
 def second_hello(raw: RawPeer) -> None:
@@ -50,9 +50,7 @@ def proof_where_tls_proves(raw: RawPeer) -> None:
 
 
 @pytest.mark.parametrize("speak", [second_hello, hello_after_data, data_before_hello, proof_where_tls_proves])
-def test_out_of_order(peers: Peers, speak: Callable[[RawPeer], None]) -> None:
-    """Whoever does not keep to the order of the handshake is told so and hung up on, and is nobody's
-    neighbour."""
+def test_out_of_order_handshake_is_rejected_with_bad_frame(peers: Peers, speak: Callable[[RawPeer], None]) -> None:
     genesis = peers.genesis()
     genesis.wait("ready")
     raw = RawPeer(genesis.port, is_plain=False)
@@ -65,9 +63,8 @@ def test_out_of_order(peers: Peers, speak: Callable[[RawPeer], None]) -> None:
     assert "raceback" not in genesis.output
 
 
-def test_claimed_id(peers: Peers) -> None:
-    """Who shows its own key in TLS and then another peer's record is refused; that peer's link is not touched,
-    and goes on."""
+def test_record_that_does_not_match_the_tls_key_is_refused(peers: Peers) -> None:
+    """The link of the record's real owner is unaffected."""
     genesis = peers.genesis()
     other = peers.peer(join=genesis)
     genesis.wait("link-up", peer=other.peer)
@@ -84,11 +81,11 @@ def test_claimed_id(peers: Peers) -> None:
         assert len(peer.find("link-up")) == 1 and peer.find("link-down") == []
 
 
-# --- those who talk, and do not answer
+# --- peers that send but do not respond
 
 
 def talk_without_answers(raw: RawPeer) -> float:
-    """Be a neighbour that asks for answers, and gives none that were asked for; how long that went."""
+    """Act as a neighbour that sends pings and only unsolicited pongs. Return the seconds until disconnection."""
     raw.become_neighbour()
     begun = time.monotonic()
     raw.socket.settimeout(0.05)
@@ -96,16 +93,14 @@ def talk_without_answers(raw: RawPeer) -> float:
         while time.monotonic() < begun + TIMEOUT:
             time.sleep(0.05)
             raw.send(wire.Ping(7), wire.Pong(0), wire.Pong(1_000_000))
-            with contextlib.suppress(TimeoutError):  # nothing has come
+            with contextlib.suppress(TimeoutError):  # no data yet
                 if not raw.socket.recv(65_536):
                     break
     return time.monotonic() - begun
 
 
 @pytest_twisted.ensureDeferred
-async def test_answers_nothing(nodes: Nodes) -> None:
-    """A neighbour that pings all the time, and answers pings by numbers that were not asked for, is dropped at
-    the deadline of the first ping, though it talks."""
+async def test_neighbour_with_only_unsolicited_pongs_is_dropped_at_the_ping_timeout(nodes: Nodes) -> None:
     genesis = nodes.genesis()
     took = await deferToThread(lambda: talk_without_answers(RawPeer(genesis.node.port, is_plain=False)))
     await until(lambda: genesis.told(Kind.LINK_DOWN), "down")
@@ -114,11 +109,11 @@ async def test_answers_nothing(nodes: Nodes) -> None:
     assert genesis.counts["pong_unasked"] > 10
 
 
-# --- those who hold links
+# --- peers that hold idle links
 
 
 def hold(port: int, count: int) -> list[RawPeer]:
-    """So many links, each by another key, open and idle."""
+    """Open `count` idle links, each with a different key."""
     held = []
     for _ in range(count):
         held.append(RawPeer(port, is_plain=False))
@@ -127,9 +122,7 @@ def hold(port: int, count: int) -> list[RawPeer]:
 
 
 @pytest_twisted.ensureDeferred
-async def test_all_links_held(nodes: Nodes) -> None:
-    """Others hold more links to a peer than it has room for, again and again: its neighbour stays, and a
-    newcomer joins through it while they do."""
+async def test_idle_links_beyond_the_limit_neither_evict_a_neighbour_nor_block_a_join(nodes: Nodes) -> None:
     genesis = nodes.genesis(config=attrs.evolve(TEST, max_links=ROOM))
     friend = nodes.start(genesis)
     await until(lambda: friend.told(Kind.READY), "a neighbour")

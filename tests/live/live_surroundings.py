@@ -1,4 +1,4 @@
-"""The command `p2p` where cron, scripts and full disks run it: streams that are closed, full or not read to the end."""
+"""The command `p2p` in cron jobs and scripts: closed streams, full disks and broken pipes."""
 
 from __future__ import annotations
 
@@ -22,20 +22,20 @@ FULL = Path("/dev/full")
 
 @attrs.frozen
 class Ann:
-    """A peer whose folder has a space and a quotation mark in its name."""
+    """A peer whose data directory has a space and a quotation mark in its name."""
 
     peers: Peers
     process: Process
     folder: Path
 
     def ask(self, command: str, **more: str) -> subprocess.CompletedProcess[str]:
-        """What a shell makes of a command to this peer."""
+        """Run a shell command with P2P_DATA_DIR set to this peer's directory."""
         return shell(self.folder, command, P2P_DATA_DIR=str(self.folder / "ann's data"), **more)
 
 
 @pytest.fixture(scope="module")
 def ann(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ann]:
-    """She is started once, and has a friend."""
+    """Start the peer and one neighbour, once per module."""
     folder = tmp_path_factory.mktemp("surroundings")
     peers = Peers(folder)
     run = (*P2P, "run", "--port", "0", "--no-console", "--about")
@@ -48,8 +48,7 @@ def ann(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ann]:
 
 
 @pytest.mark.parametrize("closed", ["<&-", ">&-", "2>&-", "<&- >&- 2>&-"])
-def test_closed(ann: Ann, closed: str) -> None:
-    """Whatever stream is closed, a command does what it says, and its code tells."""
+def test_command_works_and_sets_its_exit_code_with_closed_standard_streams(ann: Ann, closed: str) -> None:
     said = f"said {closed}"
     assert ann.ask(f"p2p send '{said}' {closed}").returncode == 0
     assert said in ann.ask("p2p follow --own --after 0 | grep -m1 -F " + f"'{said}'").stdout
@@ -58,17 +57,15 @@ def test_closed(ann: Ann, closed: str) -> None:
     assert "Traceback" not in ended.stdout + ended.stderr
 
 
-def test_closed_input(ann: Ann) -> None:
-    """What was to come by standard input is missed, in words."""
+def test_send_reports_closed_standard_input(ann: Ann) -> None:
     ended = ann.ask("p2p send <&-")
     assert (ended.returncode, ended.stderr.count("\n")) == (2, 1)
     assert "Standard input is closed" in ended.stderr
 
 
-@pytest.mark.skipif(not FULL.exists(), reason="this system has no disk that is always full")
+@pytest.mark.skipif(not FULL.exists(), reason="this system has no /dev/full")
 @pytest.mark.parametrize("command", ["status", "peers --json", "--help", "run --help"])
-def test_full(ann: Ann, command: str) -> None:
-    """Where the result can't be written one line says why, and that is no success."""
+def test_unwritable_output_gives_one_error_line_and_exit_code_1(ann: Ann, command: str) -> None:
     ended = ann.ask(f"p2p {command} > {FULL}")
     assert (ended.returncode, ended.stderr) == (
         1,
@@ -77,27 +74,25 @@ def test_full(ann: Ann, command: str) -> None:
 
 
 @pytest.mark.parametrize("command", ["status", "--help", "run --help", "follow --after 0"])
-def test_unread(ann: Ann, command: str) -> None:
-    """A pipe that nobody reads ends the command without a word, also one that waits for what does not come."""
+def test_broken_pipe_ends_the_command_silently_even_while_it_waits(ann: Ann, command: str) -> None:
     ended = ann.ask(f"p2p {command} | true; exit ${{PIPESTATUS[0]}}")
     assert (ended.returncode, ended.stdout, ended.stderr) == (0, "", "")
 
 
-def test_found(ann: Ann) -> None:
-    """A script waits for a message by grep, which ends with that message and not with the next one."""
+def test_follow_exits_as_soon_as_grep_has_matched(ann: Ann) -> None:
+    """It must not wait for the next message to notice the closed pipe."""
     assert ann.ask("p2p send 'backup done'").returncode == 0
     ended = ann.ask("p2p follow --own --after 0 --json | grep -m1 'backup done'")
     assert json.loads(ended.stdout)["message"] == "backup done"
 
 
-def test_line_by_line(ann: Ann) -> None:
-    """A line is sent as soon as it is there: the second one here only comes once the first was heard."""
+def test_send_lines_sends_each_line_immediately(ann: Ann) -> None:
+    """The second line is produced only after the first has been received."""
     heard = "p2p follow --own --after 0 | grep -m1 -o 'at once'"
     assert ann.ask(f"{{ echo 'at once'; {heard}; }} | p2p send --lines").returncode == 0
 
 
-def test_locale(ann: Ann) -> None:
-    """Letters arrive as they were typed where the locale has none but a to z."""
+def test_non_ascii_text_survives_an_ascii_locale(ann: Ann) -> None:
     plain = {"LC_ALL": "POSIX", "PYTHONCOERCECLOCALE": "0", "PYTHONUTF8": "0"}
     assert ann.ask("p2p send --topic größe ünï", **plain).returncode == 0
     found = ann.ask("p2p follow --own --after 0 --topic größe --json | head -1", **plain)
@@ -107,8 +102,7 @@ def test_locale(ann: Ann) -> None:
     assert (ended.returncode, "no text in UTF-8" in ended.stderr) == (2, True)
 
 
-def test_large(ann: Ann) -> None:
-    """What is too much for one message is refused with what helps; many long lines are sent in parts."""
+def test_oversized_input_is_rejected_with_advice_but_many_long_lines_are_batched(ann: Ann) -> None:
     ended = ann.ask("head -c 3000000 /dev/zero | tr '\\0' a | p2p send")
     assert (ended.returncode, "p2p share FILE" in ended.stderr) == (1, True)
     (ann.folder / "lines").write_text("".join(f"{number}{'é' * 5_000}\n" for number in range(600)), encoding="utf-8")
@@ -117,8 +111,8 @@ def test_large(ann: Ann) -> None:
     assert found.stdout.split() == [str(number) for number in range(600)]
 
 
-def test_restarted_elsewhere(ann: Ann) -> None:
-    """A peer that was killed, and started again on another port, is one peer, though its old link is there still."""
+def test_stale_registry_link_does_not_count_as_another_peer(ann: Ann) -> None:
+    """Such a link remains when a peer is killed and restarted on another port."""
     running = ann.folder / "state" / "twisted-p2p" / "running"
     old = running / "p2p-1"
     old.symlink_to(ann.folder / "ann's data")
@@ -129,8 +123,7 @@ def test_restarted_elsewhere(ann: Ann) -> None:
     assert not old.is_symlink()
 
 
-def test_nobody(ann: Ann) -> None:
-    """A folder that has no peer is named so that its name can be copied; one that is missing is said to be so."""
+def test_errors_quote_a_folder_without_a_peer_and_report_a_missing_folder(ann: Ann) -> None:
     (ann.folder / "an empty one").mkdir(exist_ok=True)
     ended = ann.ask("p2p status --data-dir 'an empty one'")
     assert ended.returncode == 3

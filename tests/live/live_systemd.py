@@ -1,4 +1,4 @@
-"""The units in docs: systemd accepts them, and a peer needs nothing that they take away."""
+"""The systemd units in docs are valid, and their sandboxing permits everything that a peer needs."""
 
 from __future__ import annotations
 
@@ -24,40 +24,38 @@ UNIT = ROOT / "docs" / "twisted-p2p.service"
 ARCHIVE = UNIT.with_name("twisted-p2p-archive.service")
 INSTALLED = "/opt/twisted-p2p/bin/twistd"
 EXPOSURE = 2.0
-"""systemd's own measure, from 0 to 10; a service without any of these settings has 9.6."""
+"""The maximum systemd exposure score, on a scale of 0 to 10. A service without hardening scores 9.6."""
 
 
 def setting(name: str, unit: Path = UNIT) -> list[str]:
-    """The values of a setting, in the order in which the unit has them."""
+    """Return the values of a setting, in the unit's order."""
     text = unit.read_text().replace("\\\n", " ")
     return re.findall(rf"^{name}=(.*)$", text, re.MULTILINE)
 
 
 def analyze(*arguments: str | Path) -> subprocess.CompletedProcess[str]:
-    """systemd-analyze, where it is installed."""
+    """Run systemd-analyze, or skip the test if it is not installed."""
     if shutil.which("systemd-analyze") is None:
-        pytest.skip("there is no systemd-analyze here (apt-get install systemd)")
+        pytest.skip("systemd-analyze is not installed (apt-get install systemd)")
     return subprocess.run(["systemd-analyze", *arguments], capture_output=True, text=True)
 
 
 @pytest.fixture(params=[UNIT, ARCHIVE], ids=["peer", "archive"])
 def unit(tmp_path: Path, request: pytest.FixtureRequest) -> Path:
-    """A unit, with a program that is there."""
+    """Return a copy of the unit that refers to an existing executable."""
     file = tmp_path / request.param.name
-    # systemd-analyze wants a command to be there; what it does is not run.
+    # systemd-analyze requires the executable to exist, but does not run it.
     text = request.param.read_text().replace(INSTALLED, twisted_command("twistd")[0])
     file.write_text(text.replace(INSTALLED.replace("twistd", "p2p"), twisted_command("twistd")[0]))
     return file
 
 
-def test_is_valid(unit: Path) -> None:
-    """systemd-analyze verify has nothing to say."""
+def test_unit_passes_systemd_analyze_verify(unit: Path) -> None:
     done = analyze("verify", unit)
     assert (done.returncode, done.stdout, done.stderr) == (0, "", "")
 
 
-def test_network_key(unit: Path) -> None:
-    """With the line for the network's key the unit is valid, too; what is to be added to the command is an option."""
+def test_unit_is_valid_with_the_network_key_credential_and_its_option_parses(unit: Path) -> None:
     text = unit.read_text()
     assert text.count("\n#LoadCredential=network.key:") == 1
     unit.write_text(text.replace("\n#LoadCredential=", "\nLoadCredential="))
@@ -70,15 +68,13 @@ def test_network_key(unit: Path) -> None:
     assert options["network-key-file"] == "/run/credentials/p2p/network.key"
 
 
-def test_comes_back() -> None:
-    """It is started again after whatever has ended it, a SIGHUP that came too early included, without a limit."""
+def test_unit_restarts_without_limit_after_a_failure_or_early_sighup() -> None:
     assert setting("Restart") == ["on-failure"]
     assert setting("RestartForceExitStatus") == ["SIGHUP"]
     assert setting("StartLimitIntervalSec") == ["0"]
 
 
-def test_is_hardened(unit: Path) -> None:
-    """systemd-analyze security rates it as OK."""
+def test_unit_exposure_score_is_within_the_limit(unit: Path) -> None:
     done = analyze("security", "--offline=true", "--no-pager", unit)
     found = re.search(r"Overall exposure level for .*: ([0-9.]+)", done.stdout)
     assert found is not None, done.stdout + done.stderr
@@ -86,8 +82,7 @@ def test_is_hardened(unit: Path) -> None:
     assert float(found[1]) <= EXPOSURE
 
 
-def test_options() -> None:
-    """What it starts is a peer, with options that there are; it keeps its things where systemd lets it write."""
+def test_unit_has_valid_options_and_stores_data_in_the_state_directory() -> None:
     [line] = setting("ExecStart")
     words = shlex.split(line)
     assert words[:3] == [INSTALLED, "-n", "p2p"]
@@ -97,8 +92,7 @@ def test_options() -> None:
     assert setting("StateDirectory") == ["twisted-p2p"]
 
 
-def test_archive() -> None:
-    """The unit of an archive differs only in what it starts, and where that keeps its things."""
+def test_archive_unit_differs_only_in_its_command_and_directories() -> None:
     [line] = setting("ExecStart", ARCHIVE)
     program, command, *words = shlex.split(line)
     assert (program, command) == (INSTALLED.replace("twistd", "p2p"), "archive")
@@ -112,7 +106,7 @@ def test_archive() -> None:
 
 
 def calls_of(name: str) -> set[str]:
-    """The system calls of one of systemd's sets, those of the sets in it included."""
+    """Return the system calls in a systemd filter set, including nested sets."""
     found = set[str]()
     for line in analyze("syscall-filter", name).stdout.splitlines()[1:]:
         word = line.strip()
@@ -124,7 +118,7 @@ def calls_of(name: str) -> set[str]:
 
 
 def allowed_calls() -> set[str]:
-    """What SystemCallFilter leaves."""
+    """Return the system calls that SystemCallFilter permits."""
     allowed = set[str]()
     for line in setting("SystemCallFilter"):
         for name in line.removeprefix("~").split():
@@ -132,8 +126,8 @@ def allowed_calls() -> set[str]:
     return allowed
 
 
-def test_ready(peers: Peers, tmp_path: Path) -> None:
-    """Once it says that it is ready, a reload does no harm; later it says when it has joined, and that it leaves."""
+def test_peer_notifies_systemd_when_ready_joined_and_stopping(peers: Peers, tmp_path: Path) -> None:
+    """A reload is safe as soon as the peer has sent READY=1."""
     assert setting("Type") == ["notify"]
     path = tmp_path / "notify"
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as supervisor:
@@ -160,9 +154,9 @@ def command_of(unit: Path, state: Path) -> list[str]:
 
 @pytest.mark.parametrize("unit", [UNIT, ARCHIVE], ids=["peer", "archive"])
 def test_units_command_uses_only_permitted_system_calls(peers: Peers, unit: Path) -> None:
-    """The unit's own command discovers a peer, talks and leaves, within its system call and address family filters."""
+    """Covers discovery, messaging and shutdown, and the address family filter too."""
     if shutil.which("strace") is None:
-        pytest.skip("there is no strace here (apt-get install strace)")
+        pytest.skip("strace is not installed (apt-get install strace)")
     if why_not := available():
         pytest.skip(why_not)
     trace, events = peers.folder / "trace", peers.folder / "events"
@@ -175,14 +169,14 @@ def test_units_command_uses_only_permitted_system_calls(peers: Peers, unit: Path
         peer.wait_for(lambda: '"ready"' in events.read_text(), "it has joined")
         genesis.say("hello")
         peer.wait_for(lambda: '"hello"' in events.read_text(), "the message")
-        # strace keeps signals to itself.
+        # strace does not forward signals.
         strace = peer.popen.pid
         os.kill(int(Path(f"/proc/{strace}/task/{strace}/children").read_text().split()[0]), signal.SIGTERM)
         peer.wait_end()
     text = trace.read_text(errors="replace")
     made = set(re.findall(r"^\d+ +(\w+)\(", text, re.MULTILINE))
     assert made >= {"bind", "listen", "connect", "epoll_wait", "flock", "fsync"}, made
-    # SQLite gives its files the owner of the database where root runs it, and only there.
+    # SQLite calls fchown to give its files the database's owner, but only when run as root.
     allowed = allowed_calls() | ({"fchown"} if os.geteuid() == 0 else set())
     assert made <= allowed, made - allowed
     [families] = setting("RestrictAddressFamilies", unit)

@@ -1,4 +1,4 @@
-"""The commands of docs/guides/quickstart.md, typed into two terminals, show what the page shows."""
+"""The commands in docs/guides/quickstart.md, run in two terminals, produce the documented output."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ _SAME = (
     (r" --join \S+", ""),
     (r"(127\.0\.0\.1):\d+", r"\1"),
 )
-"""What differs from run to run."""
+"""Patterns that vary between runs, and their replacements."""
 
 
 def lines(text: str) -> list[str]:
-    """The lines of a text without what differs from run to run."""
+    """Return the non-empty lines of `text`, with the varying parts normalised."""
     for pattern, name in _SAME:
         text = re.sub(pattern, name, text)
     return [line.strip() for line in text.splitlines() if line.strip()]
@@ -37,14 +37,14 @@ def by_stream(shown: list[str]) -> list[str]:
 
 
 def terminal(peers: Peers, host: Host, command: str, name: str) -> Process:
-    """A terminal in which this command was typed."""
+    """Run `command` in a pseudo-terminal."""
     program = command.replace("p2p", f"NO_COLOR=1 {sys.executable} -m twisted_p2p", 1)
     return peers.process(*host.command, "script", "--quiet", "--flush", "--command", program, "/dev/null", name=name)
 
 
 @pytest.fixture
 def host() -> Iterator[Host]:
-    """A machine on which no other peer runs, where one can be made; else this one."""
+    """Yield an isolated host without other peers if possible, or else the local host."""
     if available():
         yield HERE
     else:
@@ -52,9 +52,8 @@ def host() -> Iterator[Host]:
             yield lab.hosts[0]
 
 
-@pytest.mark.skipif(not shutil.which("script"), reason="no program here that makes a terminal")
-def test_tutorial(peers: Peers, host: Host) -> None:
-    """Both terminals show what the tutorial shows, but for times, ids and ports."""
+@pytest.mark.skipif(not shutil.which("script"), reason="script is not installed")
+def test_terminals_match_the_quickstart_except_for_times_ids_and_ports(peers: Peers, host: Host) -> None:
     command, shown_first, shown_second = (
         next(block for block in BLOCKS if mark in block) for mark in ("    p2p run\n", " left (", "Joined the network")
     )

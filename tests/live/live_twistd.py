@@ -1,4 +1,4 @@
-"""The program as a user runs it: two commands in one folder, lines piped in, signals, options that are wrong."""
+"""`twistd p2p` from the user's side: startup, events, piped input, signals and invalid options."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ HEX = re.compile("[0-9a-f]{64}")
 
 
 def pair(peers: Peers) -> tuple[TwistdPeer, TwistdPeer]:
-    """A genesis and a peer that know each other."""
+    """Start a genesis and a second peer, and wait until they know each other."""
     genesis = peers.genesis(name="genesis")
     other = peers.peer(join=genesis, name="other")
     genesis.wait("joined", peer=other.peer)
@@ -29,12 +29,11 @@ def pair(peers: Peers) -> tuple[TwistdPeer, TwistdPeer]:
     return genesis, other
 
 
-# --- two commands
+# --- startup
 
 
 @pytest.mark.real_start
-def test_two_commands(peers: Peers) -> None:
-    """Two commands in one folder, without pid files: each shows the other, and what is typed at one, at the other."""
+def test_two_peers_in_one_folder_exchange_typed_lines_without_pid_files(peers: Peers) -> None:
     before = set(os.listdir(peers.folder))
     genesis, other = pair(peers)
     genesis.say("hello", "  grüße 🎉")
@@ -48,12 +47,11 @@ def test_two_commands(peers: Peers) -> None:
     assert re.search(line, shown, re.MULTILINE)
     assert f"-- {genesis.peer[:8]} joined ({genesis.address})" in shown
     made = set(os.listdir(peers.folder)) - before
-    # "state" is the home of all that peers keep: while they run, their control sockets are there.
+    # "state" is the peers' state directory, which holds their control sockets while they run.
     assert {name for name in made if name.partition(".")[2] not in ("stdout", "stderr", "events")} == {"state"}
 
 
-def test_banner_names_the_next_command(peers: Peers) -> None:
-    """The command that a genesis prints starts a peer that joins it."""
+def test_command_in_the_banner_starts_a_peer_that_joins(peers: Peers) -> None:
     genesis = peers.genesis("--network", "our-own")
     shown = genesis.wait_output("To start another peer")
     assert f"This peer is {genesis.peer}." in shown
@@ -63,8 +61,7 @@ def test_banner_names_the_next_command(peers: Peers) -> None:
     genesis.wait("joined", peer=other.peer)
 
 
-def test_several_genesis_peers(peers: Peers) -> None:
-    """A genesis may join another one; who is given both reaches the network through either."""
+def test_newcomer_joins_through_either_of_two_genesis_peers(peers: Peers) -> None:
     first = peers.genesis()
     second = peers.genesis(join=first)
     first.wait("joined", peer=second.peer)
@@ -73,10 +70,9 @@ def test_several_genesis_peers(peers: Peers) -> None:
     second.wait("joined", peer=third.peer)
 
 
-def test_ipv6(peers: Peers) -> None:
-    """Peers listen at an IPv6 address, and join through it; the banner writes it with brackets."""
+def test_peers_join_over_ipv6_and_the_banner_brackets_the_address(peers: Peers) -> None:
     if not socket.has_ipv6 or not Path("/proc/net/if_inet6").exists():
-        pytest.skip("no IPv6 here")
+        pytest.skip("IPv6 is not available")
     genesis = peers.genesis("--interface", "::1")
     assert f"--join [::1]:{genesis.port}" in genesis.wait_output("To start another peer")
     other = peers.peer("--interface", "::1", "--join", f"[::1]:{genesis.port}")
@@ -85,8 +81,7 @@ def test_ipv6(peers: Peers) -> None:
     genesis.wait_messages("six")
 
 
-def test_twist(peers: Peers) -> None:
-    """`twist p2p` is the same program."""
+def test_peer_runs_under_twist(peers: Peers) -> None:
     genesis = peers.genesis(program=("twist",))
     other = peers.peer(join=genesis, program=("twist",))
     other.say("hello")
@@ -95,8 +90,7 @@ def test_twist(peers: Peers) -> None:
     genesis.wait("left", peer=other.peer)
 
 
-def test_daemon(peers: Peers) -> None:
-    """As a daemon it runs on, with a pid file of its own, and leaves when its process is told to end."""
+def test_daemon_writes_its_own_pid_file_and_leaves_on_sigterm(peers: Peers) -> None:
     genesis = peers.genesis()
     daemon = peers.peer(join=genesis, program=("twistd",))
     assert daemon.wait_end() == 0, daemon.output
@@ -111,8 +105,8 @@ def test_daemon(peers: Peers) -> None:
 # --- events
 
 
-def test_events(peers: Peers) -> None:
-    """Each event has just the fields that are documented, and none is about the peer itself."""
+def test_events_have_exactly_the_documented_fields(peers: Peers) -> None:
+    """Only the `ready` event refers to the local peer."""
     start = time.time()
     genesis, other = pair(peers)
     genesis.wait("link-up")
@@ -144,8 +138,7 @@ def test_events(peers: Peers) -> None:
     assert start <= message["time"] <= message["at"]
 
 
-def test_killed_peer_failed(peers: Peers) -> None:
-    """A peer that is killed is told to have failed, not to have left."""
+def test_killed_peer_is_reported_as_failed_not_left(peers: Peers) -> None:
     genesis, other = pair(peers)
     other.send_signal(signal.SIGKILL)
     assert set(genesis.wait("failed", peer=other.peer)) == {"event", "at", "peer"}
@@ -153,8 +146,7 @@ def test_killed_peer_failed(peers: Peers) -> None:
 
 
 @pytest.mark.parametrize("program", ["twistd -n", "twist"])
-def test_events_on_standard_output(program: str, peers: Peers) -> None:
-    """With --events - standard output has JSON lines and nothing else; the log goes to standard error."""
+def test_events_on_stdout_move_the_log_to_stderr(program: str, peers: Peers) -> None:
     command = [*twisted_command(*PROGRAMS[program]), "p2p", "--genesis", "--port", "0", "--events", "-"]
     process = peers.process(*command)
     process.wait_output("This peer is")
@@ -170,8 +162,7 @@ def test_events_on_standard_output(program: str, peers: Peers) -> None:
     assert "This peer is" in process.stderr and '"event"' not in process.stderr
 
 
-def test_no_console(peers: Peers) -> None:
-    """With --no-console nothing is read from standard input, and messages are not shown."""
+def test_no_console_ignores_stdin_and_prints_no_messages(peers: Peers) -> None:
     genesis = peers.genesis("--no-console")
     other = peers.peer(join=genesis)
     genesis.say("into the void")
@@ -186,8 +177,7 @@ def test_no_console(peers: Peers) -> None:
 # --- standard input
 
 
-def test_piped_before_join(peers: Peers) -> None:
-    """What is piped in at the very start is broadcast once the peer has joined."""
+def test_input_piped_before_joining_is_broadcast_afterwards(peers: Peers) -> None:
     genesis = peers.genesis()
     lines = peers.folder / "lines"
     lines.write_bytes(b"a\nb\r\n\nlast without an end")
@@ -198,8 +188,7 @@ def test_piped_before_join(peers: Peers) -> None:
 
 
 @pytest.mark.parametrize("kind", ["null", "closed", "pipe"])
-def test_end_of_input(kind: str, peers: Peers) -> None:
-    """Without standard input, or at its end, a peer goes on."""
+def test_peer_keeps_running_when_stdin_is_closed_or_at_eof(kind: str, peers: Peers) -> None:
     genesis = peers.genesis()
     if kind == "closed":
         events = peers.folder / "closed.events"
@@ -218,8 +207,7 @@ def test_end_of_input(kind: str, peers: Peers) -> None:
     assert other.stop() == -signal.SIGTERM
 
 
-def test_many_lines(peers: Peers) -> None:
-    """A file of 20,000 lines arrives complete and in order."""
+def test_20000_piped_lines_arrive_complete_and_in_order(peers: Peers) -> None:
     genesis = peers.genesis()
     lines = peers.folder / "lines"
     wanted = [f"{number:05} {'x' * 60}" for number in range(20_000)]
@@ -230,8 +218,8 @@ def test_many_lines(peers: Peers) -> None:
     assert [each["message"] for each in genesis.find("message")] == wanted
 
 
-def test_flags_of_descriptors_stay(peers: Peers) -> None:
-    """Programs that share standard input find it as it was: it still blocks."""
+def test_stdin_stays_blocking(peers: Peers) -> None:
+    """Other programs may share the descriptor."""
     genesis = peers.genesis()
     genesis.wait("ready")
     genesis.say("x")
@@ -239,8 +227,7 @@ def test_flags_of_descriptors_stay(peers: Peers) -> None:
     assert os.get_blocking(genesis.popen.stdin.fileno())
 
 
-def test_control_characters(peers: Peers) -> None:
-    """What others say can neither control the terminal nor forge a line of the log."""
+def test_control_characters_in_messages_are_not_printed(peers: Peers) -> None:
     genesis, other = pair(peers)
     genesis.say("\x1b[2J\x07evil\x9b5m\x85 \u202eback")
     other.wait_messages("\x1b[2J\x07evil\x9b5m\x85 \u202eback")
@@ -248,15 +235,14 @@ def test_control_characters(peers: Peers) -> None:
     assert set(shown) & set("\x1b\x07\x9b\x85\u202e") == set()
 
 
-# --- the end
+# --- shutdown
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGQUIT])
-def test_leaves_on_a_signal(number: signal.Signals, peers: Peers) -> None:
-    """On a signal what was just said still goes out, the other shows that the peer left, and the process dies by it."""
+def test_signal_flushes_messages_leaves_and_terminates_the_process(number: signal.Signals, peers: Peers) -> None:
     genesis, other = pair(peers)
     other.say("goodbye")
-    other.send_signal(number)  # and once more, as the impatient do
+    other.send_signal(number)  # `stop` repeats the signal, like an impatient user
     code = other.stop(number)
     assert code == -(signal.SIGTERM if number == signal.SIGQUIT else number)
     genesis.wait("left", peer=other.peer)
@@ -266,8 +252,7 @@ def test_leaves_on_a_signal(number: signal.Signals, peers: Peers) -> None:
     genesis.wait_output(f"{other.peer[:8]} left")
 
 
-def test_hang_up_without_terminal(peers: Peers) -> None:
-    """A service that is told to read its settings again (SIGHUP) has none, says so, and goes on."""
+def test_sighup_with_nothing_to_reload_is_logged_and_the_peer_continues(peers: Peers) -> None:
     genesis, other = pair(peers)
     other.send_signal(signal.SIGHUP)
     other.wait_output("SIGHUP: there is nothing to read again")
@@ -275,8 +260,7 @@ def test_hang_up_without_terminal(peers: Peers) -> None:
     genesis.wait_messages("still here")
 
 
-def test_leaves_while_trying_to_join(peers: Peers) -> None:
-    """Who has not joined yet ends as promptly."""
+def test_peer_exits_promptly_while_still_trying_to_join(peers: Peers) -> None:
     peer = peers.peer("--join", f"127.0.0.1:{free_port()}")
     peer.wait_output("Trying again")
     assert peer.stop(signal.SIGINT) == -signal.SIGINT
@@ -284,7 +268,7 @@ def test_leaves_while_trying_to_join(peers: Peers) -> None:
     assert peer.events == []
 
 
-# --- what goes wrong
+# --- errors
 
 WRONG = {
     "port": ("--port x", "'x' is no port"),
@@ -305,8 +289,7 @@ WRONG = {
 
 @pytest.mark.parametrize("wrong", WRONG)
 @pytest.mark.parametrize("program", PROGRAMS)
-def test_wrong_options(program: str, wrong: str, peers: Peers) -> None:
-    """What is wrong with an option is said in one line on standard error; the exit code is 1."""
+def test_invalid_option_gives_one_error_line_and_exit_code_1(program: str, wrong: str, peers: Peers) -> None:
     options, said = WRONG[wrong]
     process = peers.process(*twisted_command(*PROGRAMS[program]), "p2p", *options.split())
     assert process.wait_end() == 1
@@ -316,8 +299,7 @@ def test_wrong_options(program: str, wrong: str, peers: Peers) -> None:
 
 
 @pytest.mark.parametrize("program", PROGRAMS)
-def test_taken_port(program: str, peers: Peers) -> None:
-    """A port that somebody has ends the program with a clear line and exit code 1."""
+def test_port_in_use_gives_a_clear_error_and_exit_code_1(program: str, peers: Peers) -> None:
     with socket.socket() as holder:
         holder.bind(("127.0.0.1", 0))
         holder.listen()
@@ -326,22 +308,20 @@ def test_taken_port(program: str, peers: Peers) -> None:
         assert process.wait_end() == 1
     assert f"Cannot listen on 127.0.0.1 port {port}" in process.stderr
     assert "raceback" not in process.output
-    # To its own line about a daemon twistd adds where the log is.
+    # For a daemon, twistd adds a line that points to the log.
     assert process.stderr.count("\n") == (2 if program == "twistd" else 1)
-    # What began the daemon ends before the daemon does.
-    wait_until(lambda: not list(peers.folder.glob("*.pid")), "no file with a process id")
+    # The parent process exits before the daemon does.
+    wait_until(lambda: not list(peers.folder.glob("*.pid")), "the pid file to be removed")
 
 
 @pytest.mark.parametrize("program", ["twistd -n", "twist"])
-def test_events_file_cannot_be_opened(program: str, peers: Peers) -> None:
-    """An events file that can't be written is said in one line; the exit code is 1."""
+def test_unwritable_events_file_gives_one_error_line_and_exit_code_1(program: str, peers: Peers) -> None:
     process = peers.process(*twisted_command(*PROGRAMS[program]), "p2p", "--events", "/nonexistent/events")
     assert process.wait_end() == 1
     assert process.stderr == "p2p: Can't write events to /nonexistent/events: No such file or directory.\n"
 
 
-def test_events_into_a_pipe(peers: Peers) -> None:
-    """A named pipe does for the events; its reader may go away, and the next one goes on from there."""
+def test_events_fifo_continues_with_the_next_reader(peers: Peers) -> None:
     fifo = peers.folder / "fifo"
     os.mkfifo(fifo)
     process = peers.process(*twisted_command("twistd", "-n"), "p2p", "-g", "-p", "0", "--events", fifo)
@@ -357,8 +337,7 @@ def test_events_into_a_pipe(peers: Peers) -> None:
         assert json.loads(reader.readline())["peer"] == other.peer
 
 
-def test_genesis_later(peers: Peers) -> None:
-    """A genesis that is not there yet is tried again and again, which is said; then the peer joins."""
+def test_peer_logs_retries_and_joins_once_the_genesis_starts(peers: Peers) -> None:
     port = free_port()
     early = peers.peer("--join", f"127.0.0.1:{port}")
     said = f"Nobody answers at 127.0.0.1:{port}; is the genesis running? Trying again in "
@@ -371,8 +350,7 @@ def test_genesis_later(peers: Peers) -> None:
     early.wait_output("Joined the network")
 
 
-def test_name_does_not_resolve(peers: Peers) -> None:
-    """A name that does not resolve yet is tried again, too, and another address meanwhile."""
+def test_unresolvable_name_is_retried_while_other_addresses_are_used(peers: Peers) -> None:
     genesis = peers.genesis()
     peer = peers.peer("--join", "nowhere.invalid:5050")
     peer.wait_for(lambda: re.search(r"name in nowhere\.invalid:5050.* Trying again in", peer.stdout), "an attempt")
@@ -380,16 +358,14 @@ def test_name_does_not_resolve(peers: Peers) -> None:
     genesis.wait("joined", peer=other.peer)
 
 
-def test_another_network(peers: Peers) -> None:
-    """A genesis of another network refuses, and the reason is said."""
+def test_genesis_of_a_different_network_refuses_with_a_reason(peers: Peers) -> None:
     genesis = peers.genesis("--network", "one")
     peer = peers.peer("--network", "two", join=genesis)
     peer.wait_output(f"The peer at {genesis.address} is not in the network two, but in another one")
     assert peer.find("ready") == [] and genesis.find("joined") == []
 
 
-def test_not_a_peer(peers: Peers) -> None:
-    """What listens at the genesis's address may be anything: it is said, and tried again."""
+def test_non_peer_at_the_join_address_is_reported_and_retried(peers: Peers) -> None:
     with socket.socket() as server:
         server.bind(("127.0.0.1", 0))
         server.listen()
@@ -400,8 +376,7 @@ def test_not_a_peer(peers: Peers) -> None:
         connection.close()
 
 
-def test_help_and_version(tmp_path: Path) -> None:
-    """--help shows every option with its default, --version our own version."""
+def test_help_lists_the_options_and_version_names_the_package(tmp_path: Path) -> None:
     command, environment = [*twisted_command("twistd"), "p2p"], python_environment(tmp_path)
     shown = subprocess.run([*command, "--help"], env=environment, cwd=ROOT, capture_output=True, text=True)
     assert shown.returncode == 0

@@ -1,4 +1,4 @@
-"""Peers on Windows: its own Python runs under Wine (`tests/wine`), in one network with peers on this system."""
+"""Peers on Windows Python under Wine (`tests/wine`), in one network with native peers."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ from tests.live.processes import ROOT, Peers, Process, free_port, python_environ
 
 WINDOWS = str(ROOT / "tests/wine/python")
 PATIENCE = 300.0
-"""Seconds for anything to happen there: on a busy machine a start alone takes a minute."""
+"""Seconds to wait for any event. On a busy machine, startup alone takes a minute."""
 HOME = Path(os.environ.get("WINPYTHON_HOME") or Path.home() / ".cache/winpython")
 
 pytestmark = [
     pytest.mark.skipif(
         not (shutil.which("wine") and (HOME / "installed.txt").exists()),
-        reason="there is no Python for Windows: tests/wine/setup installs it",
+        reason="Python for Windows is not installed: run tests/wine/setup",
     ),
     pytest.mark.real_start,
     pytest.mark.xdist_group("windows"),
@@ -35,18 +35,18 @@ pytestmark = [
 
 @pytest.fixture(autouse=True)
 def one_network() -> Iterator[None]:
-    """All sockets of Windows are those of one process, which Wine starts when it is first needed, and others share."""
+    """Use the host's network namespace, because one shared Wine server process owns all Windows sockets."""
     with outside():
         yield
 
 
 def drive(path: Path) -> str:
-    """A path of this system, as Windows has it."""
+    """Convert a native path to a Windows path."""
     return f"Z:{path}"
 
 
 def call(python: str, *words: object, code: int = 0, folder: Path) -> str:
-    """Run a program to its end; what it prints."""
+    """Run a program, check its exit code, and return its output."""
     done = subprocess.run(
         [python, *map(str, words)],
         stdin=subprocess.DEVNULL,
@@ -61,7 +61,7 @@ def call(python: str, *words: object, code: int = 0, folder: Path) -> str:
 
 
 def kill(process: Process) -> None:
-    """End a program on Windows, whatever it does. It is a child of the one that we have started, and in its group."""
+    """Kill a Windows program. It is a child of the started process, in the same process group."""
     with contextlib.suppress(ProcessLookupError):
         os.killpg(process.popen.pid, signal.SIGKILL)
     process.destroy()
@@ -72,11 +72,11 @@ Run = Callable[..., Process]
 
 @pytest.fixture
 def run_windows(peers: Peers) -> Iterator[Run]:
-    """Starts `p2p run` on Windows, with a port and a data directory, and ends whatever is left."""
+    """Yield a function that starts `p2p run` on Windows, and kill the remaining processes afterwards."""
     started: list[Process] = []
 
     def run(port: int, folder: Path, *options: str, program: tuple[str, ...] = ("-m", "twisted_p2p")) -> Process:
-        # With UTF-8 in its pipes, where Windows has an encoding for each country.
+        # Force UTF-8 on the pipes, where Windows would use the locale's code page.
         command = ("env", "PYTHONUTF8=1", WINDOWS, *program, "run", "--port", str(port), "--data-dir", drive(folder))
         started.append(peers.process(*command, *options))
         return started[-1]
@@ -87,28 +87,28 @@ def run_windows(peers: Peers) -> Iterator[Run]:
 
 
 def run_here(peers: Peers, port: int, join: int, *options: str | Path) -> Process:
-    """`p2p run` on this system."""
+    """Start a native `p2p run`."""
     return peers.process(
         *(sys.executable, "-m", "twisted_p2p", "run", "--port", str(port)), "--join", f"127.0.0.1:{join}", *options
     )
 
 
 def told(events: Path) -> list[dict[str, object]]:
-    """The messages in a file of events."""
+    """Return the message events in an events file."""
     found = [json.loads(line) for line in events.read_text(encoding="utf-8").splitlines()]
     return [each for each in found if each["event"] == "message"]
 
 
-def test_example(tmp_path: Path) -> None:
-    """A program with peers of its own prints on Windows what it prints here."""
+def test_example_prints_the_same_on_windows(tmp_path: Path) -> None:
     example = ROOT / "docs/examples/hello.py"
     on_windows, here = (call(python, example, folder=tmp_path) for python in (WINDOWS, sys.executable))
     assert len(here.splitlines()) > 1
     assert sorted(on_windows.splitlines()) == sorted(here.splitlines())
 
 
-def test_once_after_a_kill(peers: Peers, run_windows: Run, tmp_path: Path) -> None:
-    """A peer on Windows that was killed is the same again, has what it has missed, and repeats and loses nothing."""
+def test_killed_peer_keeps_its_identity_and_catches_up_without_loss_or_duplicates(
+    peers: Peers, run_windows: Run, tmp_path: Path
+) -> None:
     port, other, events = free_port(), free_port(), tmp_path / "events"
     windows = run_windows(port, tmp_path / "data", "--genesis")
     windows.wait_output("is up", PATIENCE)
@@ -138,8 +138,7 @@ def test_once_after_a_kill(peers: Peers, run_windows: Run, tmp_path: Path) -> No
     assert here.stop(signal.SIGINT) == 0
 
 
-def test_files(peers: Peers, run_windows: Run, tmp_path: Path) -> None:
-    """Files go both ways, with whatever is in them."""
+def test_binary_files_transfer_intact_in_both_directions(peers: Peers, run_windows: Run, tmp_path: Path) -> None:
     port, other = free_port(), free_port()
     run_windows(port, tmp_path / "data", "--genesis").wait_output("is up", PATIENCE)
     run_here(peers, other, port, "--data-dir", tmp_path / "here").wait_output("Joined the network", PATIENCE)
@@ -170,8 +169,7 @@ sys.exit(main(sys.argv[1:]))
 """
 
 
-def test_closed_window(peers: Peers, run_windows: Run, tmp_path: Path) -> None:
-    """A peer whose window is closed takes leave: the others do not see it fail."""
+def test_closing_the_console_window_leaves_gracefully(peers: Peers, run_windows: Run, tmp_path: Path) -> None:
     port = free_port()
     program = tmp_path / "closed.py"
     program.write_text(CLOSED)
@@ -185,8 +183,8 @@ def test_closed_window(peers: Peers, run_windows: Run, tmp_path: Path) -> None:
     windows.wait_end(PATIENCE)
 
 
-def test_key_of_others(tmp_path: Path) -> None:
-    """A network key that others can read is refused, with the command that hides it; a private one is taken."""
+def test_exposed_network_key_is_refused_with_an_icacls_command(tmp_path: Path) -> None:
+    """A private key file is accepted."""
     key = tmp_path / "network.key"
     key.write_text("0123456789abcdef" * 4)
     run = (WINDOWS, "-m", "twisted_p2p", "run", "--genesis", "--port", "0", "--network-key-file", drive(key))
@@ -194,12 +192,11 @@ def test_key_of_others(tmp_path: Path) -> None:
     said = call(*run, code=1, folder=tmp_path)
     assert "make it yours alone, by: icacls" in said
     key.chmod(0o600)
-    # It ends at once since there is no such interface, which it looks for after the key.
+    # The peer exits at once because the interface does not exist, which it checks after the key.
     assert "Cannot listen on 192.0.2.1" in call(*run, "--interface", "192.0.2.1", code=1, folder=tmp_path)
 
 
-def test_port_taken(run_windows: Run, tmp_path: Path) -> None:
-    """A second peer on one port is told that it is taken."""
+def test_second_peer_on_a_port_reports_that_it_cannot_listen(run_windows: Run, tmp_path: Path) -> None:
     port = free_port()
     run_windows(port, tmp_path / "data", "--genesis").wait_output("is up", PATIENCE)
     second = ("-m", "twisted_p2p", "run", "--genesis", "--ephemeral", "--port", port)
