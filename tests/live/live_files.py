@@ -49,7 +49,7 @@ def test_file_arrives_intact_from_any_holder_over_piece_links(trio: list[Network
     assert Path(place) == folder / "film.mkv"
     assert Path(place).read_bytes() == film.read_bytes()
     assert told[-1].done == SIZE
-    with pytest.raises(FileError, match="is there already"):
+    with pytest.raises(FileError, match="already exists"):
         bob.fetch(said, folder)
     alice.stop()
     assert carol.fetch(said, timeout=PATIENCE) == film.read_bytes()
@@ -189,7 +189,7 @@ with peer:
     print("shared", peer.share(path)["file"], flush=True)
     for line in sys.stdin:
         if line == "wait\\n":
-            while not threaded(peer).current().node.shell.core.between_homes.direct:
+            while not threaded(peer).current().node.shell.core.direct_links.link_count:
                 time.sleep(0.1)
             print("direct", flush=True)
             continue
@@ -203,9 +203,9 @@ with peer:
 """
 
 
-@pytest.mark.parametrize("draws_ports", [False, True], ids=["directly", "through the relay"])
+@pytest.mark.parametrize("symmetric_nat", [False, True], ids=["directly", "through the relay"])
 def test_peers_behind_nat_serve_files_directly_or_through_a_relay(
-    peers: Peers, tmp_path: Path, draws_ports: bool
+    peers: Peers, tmp_path: Path, symmetric_nat: bool
 ) -> None:
     why_not = available()
     if why_not:
@@ -214,7 +214,7 @@ def test_peers_behind_nat_serve_files_directly_or_through_a_relay(
     for name, size in sizes.items():
         (tmp_path / name).write_bytes(os.urandom(size))
     with Homes(public=1, machines=[1, 1]) as lab:
-        for home in range(2) if draws_ports else ():
+        for home in range(2) if symmetric_nat else ():
             lab.draw_ports(home)
 
         def start(host: Host, name: str, *join: str) -> Process:
@@ -228,7 +228,7 @@ def test_peers_behind_nat_serve_files_directly_or_through_a_relay(
         public = start(lab.public[0], "public")
         shared = {"public": file_of(public)}
         homes = [start(lab.homes[n][0], name, lab.public[0].address) for n, name in enumerate(("ann", "bob"))]
-        if not draws_ports:
+        if not symmetric_nat:
             homes[0].say("wait")
             homes[0].wait_output("direct")
         shared |= {home.name: file_of(home) for home in homes}
@@ -239,4 +239,4 @@ def test_peers_behind_nat_serve_files_directly_or_through_a_relay(
         public.say("relayed")
         public.wait_output("relayed ")
         relayed = int(public.stdout.rsplit("relayed ", 1)[1])
-        assert relayed > sizes["bob"] if draws_ports else relayed == 0
+        assert relayed > sizes["bob"] if symmetric_nat else relayed == 0

@@ -214,7 +214,7 @@ def test_doctor_suggests_an_mtu_problem_when_large_packets_are_dropped(lab: Lab,
     doctor = [sys.executable, "-m", "twisted_p2p", "doctor", "--join", genesis.address]
     told = peers.process(*lab.hosts[1].command, *doctor)
     assert told.wait_end() == 1, told.output
-    assert "ok   port" in told.output and "loses large packets" in told.output
+    assert "ok   port" in told.output and "drops large packets" in told.output
     lab.frame_max = 1_500 + 14
     told = peers.process(*lab.hosts[1].command, *doctor)
     assert told.wait_end() == 0, told.output

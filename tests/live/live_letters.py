@@ -21,7 +21,7 @@ with peer:
         peer.join_network(rest[0], 5050)
     print("joined", flush=True)
     for line in sys.stdin:
-        while True:  # news of somebody who has just joined takes a moment
+        while True:  # a new peer's record takes a moment to arrive
             others = {peer.about(node["peer"]).get("nick"): node["peer"] for node in peer.nodes_in_network}
             if line.strip() in others:
                 break

@@ -166,7 +166,7 @@ def narrow() -> Iterator[Proxy]:
 
 @needs_linux
 def test_backpressure_slows_a_publisher_at_ten_times_the_link_capacity(peers: Peers, narrow: Proxy) -> None:
-    """Its Deferreds fire late, its memory grows only with what it published, and everything arrives once and in order."""
+    """Deferreds fire late, memory grows only with the published data, and everything arrives once and in order."""
     size, seconds, rate = 8192, 6, 10 * MIB
     publisher = peers.process(sys.executable, "-c", PUBLISHER, *map(str, (narrow.port, rate, size, seconds)))
     narrow.target = answer(publisher, 0)["port"]

@@ -471,7 +471,7 @@ def test_process_rejoins_and_broadcasts_after_each_of_five_kills(peers: Peers) -
         victim.send_signal(signal.SIGKILL)
         victim.wait_end()
         victim = peers.peer("--port", port, join=genesis)
-        victim.wait_output("It listens at")
+        victim.wait_output("Listening on")
         victim.wait("ready")
         victim.say(f"life {number}")
         for peer in (genesis, steady):

@@ -23,20 +23,20 @@ def fail(message):
 with Network(config=TEST) as one, Network(config=TEST) as other:
     other.on_message(fail)
     other.join_network("127.0.0.1", one.port)
-    one.broadcast("hello")  # it may still wait in the thread of this peer when the call returns
+    one.broadcast("hello")  # may still be queued in the peer's thread when the call returns
     heard.wait(60)
     other.when_caught_up()  # the callback has returned, so its error is logged
-    Logger(namespace="p2p").warn("as refusals are")  # and all else that `p2p run` prints
+    Logger(namespace="p2p").warn("as refusals are")  # the namespace of everything that `p2p run` prints
     print(len([*other.messages(after=10**15, timeout=0)]))
 """
 FORMAT = "%(levelname)s %(name)s %(filename)s %(message)s"
 BASIC = f"logging.basicConfig(level=logging.DEBUG, format={FORMAT!r})"
-WARNING = "is beyond this peer's log"
-FAILURE = "A callback of the application failed"
+WARNING = "is beyond the end of this peer's log"
+FAILURE = "An application callback failed"
 
 
 @pytest.mark.parametrize(
-    ("setup", "begins"),
+    ("setup", "prefixes"),
     [
         ("", ("", "The cursor")),
         (BASIC, ("CRITICAL twisted_p2p threadcaller.py ", "WARNING twisted_p2p reader.py The cursor")),
@@ -46,13 +46,13 @@ FAILURE = "A callback of the application failed"
     ids=["nothing", "logging", "observer", "twisted"],
 )
 def test_errors_and_warnings_reach_the_configured_logger_once_with_their_level(
-    setup: str, begins: tuple[str, str]
+    setup: str, prefixes: tuple[str, str]
 ) -> None:
     program = [sys.executable, "-c", PROGRAM.format(setup=setup)]
     said = subprocess.run(program, capture_output=True, text=True, timeout=60, check=True).stderr.splitlines()
-    for text, begin in zip((FAILURE, WARNING), begins, strict=True):
+    for text, begin in zip((FAILURE, WARNING), prefixes, strict=True):
         lines = [line for line in said if text in line and line.startswith(begin)]
         assert len(lines) == 1, said
     for text in (WARNING, "as refusals are"):
         [line] = [line for line in said if text in line]
-        assert line.startswith(begins[1].partition(" reader.py")[0].removesuffix("The cursor"))
+        assert line.startswith(prefixes[1].partition(" reader.py")[0].removesuffix("The cursor"))

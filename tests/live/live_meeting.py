@@ -5,6 +5,7 @@ The private networks and the Internet are network namespaces. The tests are skip
 
 from __future__ import annotations
 
+import re
 import signal
 import subprocess
 import sys
@@ -53,14 +54,14 @@ def test_doctor_gives_a_specific_diagnosis_for_each_connection_failure(lab: Home
     alone = p2p(peers, ann, "run", "--genesis")
     alone.wait_output("is up")
     assert "start it with --lan" in told(peers, bob, ann.address)
-    assert "another one" not in told(peers, bob, ann.address)
+    assert not re.search("a different (one|network)|address of another peer", told(peers, bob, ann.address))
     assert "the peer behind it needs --map-port" in told(peers, carl, lab.router(0))
-    assert f"no way to {ann.address}" not in told(peers, carl, carl.address)
-    assert f"no way to {bob.address}" in told(peers, carl, bob.address)
+    assert f"No route to {ann.address}" not in told(peers, carl, carl.address)
+    assert f"No route to {bob.address}" in told(peers, carl, bob.address)
     drop(ann)
     assert "a firewall there or a router drops connections" in told(peers, bob, ann.address)
     ip("-n", bob.command[-1], "link", "set", "eth0", "down")
-    assert "no network by which" in told(peers, bob, ann.address)
+    assert "no network through which" in told(peers, bob, ann.address)
 
 
 def test_lan_peer_detects_its_address_and_follows_a_change(lab: Homes, peers: Peers) -> None:
@@ -107,12 +108,12 @@ def check_all_hear_all(processes: list[Process]) -> None:
 def test_three_peers_on_one_machine_form_a_network_without_options(lab: Homes, peers: Peers) -> None:
     machine = lab.homes[0][0]
     first = run(peers, machine)
-    first.wait_output("Nobody else is here yet, so this peer begins the network p2p, at 127.0.0.1:")
+    first.wait_output("No other peer was found, so this peer creates the network p2p at 127.0.0.1:")
     others = [run(peers, machine) for _ in range(2)]
     for other in others:
         other.wait_output("Joined the network p2p")
     check_all_hear_all([first, *others])
-    assert "Nobody answers" not in first.stderr
+    assert "No peer is reachable" not in first.stderr
 
 
 def test_lan_peers_find_each_other_but_not_peers_with_another_key_or_lan(lab: Homes, peers: Peers) -> None:
@@ -124,7 +125,7 @@ def test_lan_peers_find_each_other_but_not_peers_with_another_key_or_lan(lab: Ho
     both = [run(peers, host, "--lan") for host in (ann, bob)]
     check_all_hear_all(both)
     for stranger in strangers:
-        stranger.wait_output("Nobody else is here yet")
+        stranger.wait_output("No other peer was found")
         assert "word of" not in stranger.stdout
 
 

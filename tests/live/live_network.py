@@ -55,5 +55,5 @@ def test_broadcast_reaches_all_peers_with_partial_directories(network: LiveNetwo
     known = [len(peer.find("joined")) - len(peer.find("forgotten")) for peer in network.alive]
     assert max(known) <= 16
     other = network.start("--join", genesis.address)
-    other.wait_output("use --max-known for both, or none")
+    other.wait_output("use --max-known for both, or for neither")
     network.gone(other)

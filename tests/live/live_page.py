@@ -24,14 +24,15 @@ NEEDS_BROWSER = pytest.mark.skipif(PROGRAM is None, reason="Chromium is not inst
 NICK = "<u>ann</u>"
 
 
-HARMLESS = r"""import("/static/words.js").then(({plain, line, said}) => [
-  plain("a\nb\tc\x1b\x07\x9b\u202e\u2066\u200f"), line(" a\n b\x00"), said("a\u202db\u2069c"), said({a: [1, "x"]}),
+HARMLESS = r"""import("/static/words.js").then(({plain, line, formatValue}) => [
+  plain("a\nb\tc\x1b\x07\x9b\u202e\u2066\u200f"), line(" a\n b\x00"), formatValue("a\u202db\u2069c"),
+  formatValue({a: [1, "x"]}),
 ])"""
 
 
 def page_of(peer: TwistdPeer) -> str:
     """Return the URL of a peer's page."""
-    found = peer.wait_for(lambda: re.search(r"See the network at (\S+?)\.?\s", peer.stdout + peer.stderr), "its page")
+    found = peer.wait_for(lambda: re.search(r"The web page is at (\S+?)\.?\s", peer.stdout + peer.stderr), "its page")
     return str(found[1])
 
 
@@ -44,13 +45,13 @@ def test_page_lists_peers_sends_messages_and_escapes_remote_text(peers: Peers, t
     with Browser(tmp_path) as browser:
         page = browser.open(page_of(genesis))
         page.wait("document.getElementById('summary').textContent.startsWith('3 peers.')")
-        assert page.run("document.title").startswith("All is well")
+        assert page.run("document.title").startswith("No problems")
 
         page.run("document.getElementById('text').focus()")
         page.type("hello <i>all</i>")
         for other in others:
             other.wait_messages("hello <i>all</i>")
-        page.wait("document.getElementById('lines').textContent.includes('all 2 have it')")
+        page.wait("document.getElementById('lines').textContent.includes('delivered to all 2 peers')")
 
         markup = "<img src=x onerror=\"document.title='taken'\"> \u202eback"
         others[0].say(markup)
@@ -59,7 +60,7 @@ def test_page_lists_peers_sends_messages_and_escapes_remote_text(peers: Peers, t
         # Both peers have the same nick, so the page appends an id prefix.
         assert f"{NICK} {others[0].peer[:4]}" in page.text
         assert "\u202e" not in page.text
-        assert page.run("document.title").startswith("All is well")
+        assert page.run("document.title").startswith("No problems")
 
         assert page.run(HARMLESS) == ["a\nb\tc", "a b", "abc", '{"a":[1,"x"]}']
 
@@ -79,7 +80,7 @@ def test_page_lists_peers_sends_messages_and_escapes_remote_text(peers: Peers, t
         )
         assert len(heard) == 1
         # The latency comes from the network map, which has each peer's distance along the broadcast tree.
-        page.wait("document.getElementById('summary').textContent.includes('is with all in')")
+        page.wait("document.getElementById('summary').textContent.includes('Broadcast latency:')")
         assert page.complaints == []
 
 
@@ -88,7 +89,7 @@ def test_dictionary_tab_updates_live_and_escapes_remote_text(tmp_path: Path) -> 
     with Network() as peer, Network() as other, Browser(tmp_path) as browser:
         other.join_network("127.0.0.1", peer.port)
         page = browser.open(peer.open_page())
-        page.wait("document.getElementById('headline').textContent === 'All is well'")
+        page.wait("document.getElementById('headline').textContent === 'No problems'")
         assert page.run("document.getElementById('tab-shared').hidden")
         peer.dictionary("scores").when_complete()
         theirs = other.dictionary("scores")
@@ -101,7 +102,7 @@ def test_dictionary_tab_updates_live_and_escapes_remote_text(tmp_path: Path) -> 
         theirs["ann"] = "forty"
         del theirs["<u>bob</u>"]
         page.wait("document.getElementById('shared').textContent.endsWith('annforty')")
-        assert page.run("document.title").startswith("All is well")
+        assert page.run("document.title").startswith("No problems")
         assert page.complaints == []
 
 
@@ -219,9 +220,9 @@ def test_open_page_serves_until_the_peer_stops_and_validates_its_arguments() -> 
             connection.request("GET", "/own/index.html", headers={"Range": wanted})
             answer = connection.getresponse()
             assert (answer.status, len(answer.read())) == (206, size or int(answer.headers["Content-Length"]))
-        with pytest.raises(ValueError, match="no folder"):
+        with pytest.raises(ValueError, match="not an existing folder"):
             peer.open_page(folder=folder / "nothing")
-        with pytest.raises(BadAddress, match="no site"):
+        with pytest.raises(BadAddress, match="not a valid origin"):
             peer.open_page(origins="localhost:3000")
     with pytest.raises(ConnectionRefusedError):
         status_at(address)

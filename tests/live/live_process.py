@@ -88,7 +88,7 @@ def test_invalid_bytes_and_frame_fields_put_no_control_characters_in_the_log(pee
         if options:
             odd_frames(genesis)
         genesis.say("still here")
-        genesis.wait_output("hung up")
+        genesis.wait_output("Closed the connection")
         assert genesis.stop() == -signal.SIGTERM
         assert "SSH, not p2p" in harmless(genesis)
 
@@ -123,7 +123,7 @@ def test_refusal_reason_from_a_seed_address_is_not_printed_verbatim(peers: Peers
             client.sendall(json.dumps({"title": "#BYE", "reason": EVIL}, ensure_ascii=False).encode() + b"\n")
             joiner.wait_output("Trying again")
     joiner.stop()
-    assert "does not speak as a peer does" in harmless(joiner)
+    assert "does not use the peer protocol" in harmless(joiner)
 
 
 # --- the key
@@ -250,7 +250,7 @@ def test_unprivileged_user_runs_a_peer_and_gets_one_error_line_for_a_foreign_dir
         assert refused.wait_end() == 1
         lines = (refused.stdout + refused.stderr).splitlines()
         assert lines == [
-            f"p2p: The data directory {roots} may not be used by this program: let it read and write there."
+            f"p2p: Permission denied for the data directory {roots}. Give this program read and write access to it."
         ]
     finally:
         shutil.rmtree(roots)

@@ -36,7 +36,7 @@ def test_status_shows_the_url_of_the_page_that_the_program_opened(peer: Network)
 
 def test_command_prefers_a_p2p_run_peer_over_a_programs_peer(peer: Network, tmp_path: Path) -> None:
     with Network(data_dir=tmp_path / "other", config=TEST) as other:
-        with pytest.raises(NoPeer, match="2 peers run here"):
+        with pytest.raises(NoPeer, match="2 peers are running on this machine"):
             find_peer(None, None)
         running_folder().mkdir(parents=True, exist_ok=True)
         make_entry(running_folder() / f"p2p-{other.port}", tmp_path / "other")
@@ -48,10 +48,10 @@ def test_leave_stops_the_peer_with_a_reason_and_the_program_can_restart_it(peer:
     first = peer.peer
     for _ in range(2):
         assert find_peer(None, None).ask("POST", "/api/leave", {})["peer"] == first
-        with pytest.raises(NotRunning, match="p2p leave has stopped this peer"):
+        with pytest.raises(NotRunning, match="stopped by the command `p2p leave`"):
             peer.broadcast("too late")
         peer.stop()  # waits for the shutdown that `p2p leave` started
-        with pytest.raises(NoPeer, match="No peer runs here"):
+        with pytest.raises(NoPeer, match="No peer is running on this machine"):
             find_peer(None, None)
         peer.start()
         assert peer.peer == first

@@ -61,7 +61,7 @@ class Front:
     buffering: int
 
     def request(self, method: str, path: str, value: object = None, **headers: str) -> http.client.HTTPResponse:
-        """Send a request with the nginx password, and return the response. `headers` add to or override the defaults." """
+        """Send a request with the nginx password, and return the response. `headers` override the defaults."""
         trusting = ssl.create_default_context()
         trusting.check_hostname, trusting.verify_mode = False, ssl.CERT_NONE
         connection = http.client.HTTPSConnection("127.0.0.1", self.port, context=trusting, timeout=TIMEOUT)
@@ -185,11 +185,11 @@ def test_page_works_through_the_proxy_and_warns_if_events_are_buffered(
         other.wait_messages("hello")
         other.say("hello to you")
         page.wait("document.getElementById('lines').textContent.includes('hello to you')")
-        assert page.run("document.title").startswith("All is well")
+        assert page.run("document.title").startswith("No problems")
         # A page sends no requests while it is in the background.
         held = browser.open(f"https://{login}:{front.buffering}/#{TOKEN}")
-        held.wait("document.getElementById('needs').textContent.includes('New messages do not get here')")
-        assert not held.run("document.title").startswith("All is well")
+        held.wait("document.getElementById('needs').textContent.includes('New messages are not reaching this page')")
+        assert not held.run("document.title").startswith("No problems")
 
 
 @pytest.mark.skipif(PROGRAM is None, reason="Chromium is not installed")
@@ -207,12 +207,12 @@ def test_pages_survive_a_peer_restart(front: Front, peers: Peers, tmp_path: Path
         assert front.request("POST", "/api/messages", {"value": "tea", "topic": "orders"}).status == 200
         example.wait("document.querySelector('ul')?.textContent.includes('tea')")
         builtin = browser.open(f"{login}/")
-        builtin.wait("document.title.startsWith('All is well')")
+        builtin.wait("document.title.startsWith('No problems')")
         peer.stop()
-        builtin.wait("document.title.startsWith('This peer does not answer')")
+        builtin.wait("document.title.startsWith('This peer is not responding')")
         wait_until(lambda: "topic=orders" in (tmp_path / "nginx.log").read_text(), "a 502 for the example page")
         peers.genesis(*options, name="after")
-        builtin.wait("!document.title.startsWith('This peer does not answer')")
+        builtin.wait("!document.title.startsWith('This peer is not responding')")
         assert front.request("POST", "/api/messages", {"value": "milk", "topic": "orders"}).status == 200
         example.wait("document.querySelector('ul').textContent.includes('milk')")
         assert example.run("document.querySelectorAll('li').length") == 2

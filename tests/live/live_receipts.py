@@ -47,7 +47,7 @@ def test_ask_all_returns_every_response_and_works_inside_a_callback(peers: list[
 
 def test_who_has_rejects_foreign_or_invalid_ids_and_a_stopped_peer(peers: list[Network]) -> None:
     alice, bob, *_ = peers
-    with pytest.raises(UnknownMessage, match="has broadcast"):
+    with pytest.raises(UnknownMessage, match="has not broadcast that message"):
         alice.who_has(bob.broadcast("hello"))
     with pytest.raises(ValueError, match="64 hex digits"):
         alice.who_has("hello")

@@ -25,7 +25,7 @@ def test_peer_on_a_foreign_lan_stays_apart_until_the_lan_is_trusted(lab, peers):
     (in_cafe, beside_it), (usual_place,) = lab.homes
     options = "--lan", "--data-dir", str(peers.folder / "laptop")
     laptop = run(peers, usual_place, *options)
-    laptop.wait_output("Nobody else is here yet")
+    laptop.wait_output("No other peer was found")
     friend = run(peers, usual_place, "--lan")
     friend.wait_output("Joined the network")
     assert (friend.stop(), laptop.stop()) == (0, 0)

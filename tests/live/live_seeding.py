@@ -53,7 +53,7 @@ def test_all_runners_draw_the_same_values_and_print_the_seed(tmp_path: Path) -> 
 
 @pytest.mark.parametrize("runner", ["trial -j 2", "pytest"])
 def test_printed_command_reproduces_a_failure_under_another_seed(tmp_path: Path, runner: str) -> None:
-    """The command runs the one test, which fails with the values that it had among the others."""
+    """The command runs the one test, which fails with the values that it had in the full run."""
     output = run_python(tmp_path, RUNNERS[runner], P2P_TEST_SEED="other seed")
     [command] = re.findall(r"^ +(P2P_TEST_SEED=.*test_exception)$", output, re.MULTILINE)
     words = shlex.split(command)

@@ -38,7 +38,7 @@ def test_sighup_during_startup_reloads_instead_of_killing_the_peer(peers: Peers)
     peer = peers.genesis("--data-dir", "data")
     peer.wait_for(lambda: blocks(peer.popen.pid, signal.SIGHUP), "it has blocked signals")
     peer.send_signal(signal.SIGHUP)
-    peer.wait_output("SIGHUP: who may join, and who is banned, was read again.")
+    peer.wait_output("SIGHUP: reloaded the access rules and bans.")
     assert not blocks(peer.popen.pid, signal.SIGHUP)
     assert peer.stop() == -signal.SIGTERM
 
@@ -50,7 +50,7 @@ def test_sighup_blocked_by_the_parent_is_handled_after_startup(peers: Peers) -> 
     peer = peers.genesis("--data-dir", "data", host=Host(command=("env", "--block-signal=HUP,TERM")))
     peer.wait_for(lambda: blocks(peer.popen.pid, signal.SIGHUP), "env has blocked it")
     peer.send_signal(signal.SIGHUP)
-    peer.wait_output("SIGHUP: who may join, and who is banned, was read again.")
+    peer.wait_output("SIGHUP: reloaded the access rules and bans.")
     assert peer.stop() == -signal.SIGTERM
 
 

@@ -15,7 +15,7 @@ def test_largest_message_arrives_once_and_one_more_byte_is_rejected() -> None:
 
 
 def test_briefly_suspended_reader_catches_up_without_affecting_other_peers() -> None:
-    """The pause is too short for the reader to be declared failed. Other peers retain nothing for it except their logs."""
+    """The pause is too short for failure detection. Other peers retain nothing for the reader except their logs."""
     assert main(["stopped-reader", "--seconds", "8", "--rate", "100", "--size", "16384"]) == 0
 
 

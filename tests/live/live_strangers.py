@@ -163,9 +163,9 @@ def test_client_with_another_protocol_is_disconnected_at_once_and_logged(peers: 
         assert not is_plain or json.loads(rest_of(client))["reason"] == "bad-frame"
         assert is_plain or rest_of(client) == b""
         assert time.monotonic() - start < LAN.handshake_timeout
-        shown = genesis.wait_output(f"A client at {host} port {port} spoke {spoke}")
+        shown = genesis.wait_output(f"Closed the connection from {host} port {port}: the client used {spoke}")
         [line] = [line for line in shown.splitlines() if f"port {port}" in line]
-        assert line.endswith(": hung up.") and line.isprintable()
+        assert line.endswith((f"{spoke}.", f"{spoke}, which is no longer supported.")) and line.isprintable()
     assert set(genesis.stdout) & {chr(code) for code in range(32)} <= {"\n"}
     still_good(genesis, is_plain)
 
@@ -179,7 +179,7 @@ def test_repeated_wrong_protocol_client_does_not_flood_the_log(peers: Peers) -> 
         rest_of(client)
     still_good(genesis)
     # A client that keeps returning, such as a health check, is logged once an hour.
-    assert genesis.stdout.count("hung up") == 1
+    assert genesis.stdout.count("Closed the connection") == 1
 
 
 JUNK = [

@@ -69,7 +69,7 @@ def test_unwritable_output_gives_one_error_line_and_exit_code_1(ann: Ann, comman
     ended = ann.ask(f"p2p {command} > {FULL}")
     assert (ended.returncode, ended.stderr) == (
         1,
-        "p2p: The output can't be written: No space left on device.\n",
+        "p2p: Cannot write the output: No space left on device.\n",
     )
 
 
@@ -99,7 +99,7 @@ def test_non_ascii_text_survives_an_ascii_locale(ann: Ann) -> None:
     assert json.loads(found.stdout)["message"] == "ünï"
     assert ann.ask("p2p peers zoë", **plain).returncode == 0
     ended = ann.ask(r"p2p send $'\xfc'")
-    assert (ended.returncode, "no text in UTF-8" in ended.stderr) == (2, True)
+    assert (ended.returncode, "not valid UTF-8" in ended.stderr) == (2, True)
 
 
 def test_oversized_input_is_rejected_with_advice_but_many_long_lines_are_batched(ann: Ann) -> None:
@@ -118,7 +118,7 @@ def test_stale_registry_link_does_not_count_as_another_peer(ann: Ann) -> None:
     old.symlink_to(ann.folder / "ann's data")
     os.utime(old, (0, 0), follow_symlinks=False)
     ended = shell(ann.folder, "p2p status")
-    assert "2 peers run here" in ended.stderr
+    assert "2 peers are running on this machine" in ended.stderr
     assert "(ann, in p2p)" in ended.stderr
     assert not old.is_symlink()
 
@@ -128,6 +128,6 @@ def test_errors_quote_a_folder_without_a_peer_and_report_a_missing_folder(ann: A
     ended = ann.ask("p2p status --data-dir 'an empty one'")
     assert ended.returncode == 3
     assert f"p2p run --data-dir '{ann.folder / 'an empty one'}'" in ended.stderr
-    assert "There is no folder" in ann.ask("p2p status --data-dir nowhere").stderr
+    assert "does not exist" in ann.ask("p2p status --data-dir nowhere").stderr
     assert "P2P_DATA_DIR" not in ended.stderr
-    assert "The variable P2P_DATA_DIR names" in shell(ann.folder, "p2p status", P2P_DATA_DIR="nowhere").stderr
+    assert "P2P_DATA_DIR selected this folder" in shell(ann.folder, "p2p status", P2P_DATA_DIR="nowhere").stderr

@@ -140,7 +140,7 @@ def test_peer_notifies_systemd_when_ready_joined_and_stopping(peers: Peers, tmp_
         assert said == ["READY=1"]
         peer.send_signal(signal.SIGHUP)
         said.append(supervisor.recv(1_000).decode())
-        assert said[-1] == "STATUS=Joined the network p2p: 2 peers, this one included."
+        assert said[-1] == "STATUS=Joined the network p2p: 2 peers, including this peer."
         peer.stop()
         assert supervisor.recv(1_000) == b"STOPPING=1"
 

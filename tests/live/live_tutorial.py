@@ -58,7 +58,7 @@ def test_terminals_match_the_quickstart_except_for_times_ids_and_ports(peers: Pe
         next(block for block in BLOCKS if mark in block) for mark in ("    p2p run\n", " left (", "Joined the network")
     )
     first = terminal(peers, host, command.strip(), "first")
-    first.wait_output("Nobody else is here yet")
+    first.wait_output("No other peer was found")
     second = terminal(peers, host, command.strip(), "second")
     second.wait_output("Joined the network")
     first.wait_output(" joined (")

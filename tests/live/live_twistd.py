@@ -255,7 +255,7 @@ def test_signal_flushes_messages_leaves_and_terminates_the_process(number: signa
 def test_sighup_with_nothing_to_reload_is_logged_and_the_peer_continues(peers: Peers) -> None:
     genesis, other = pair(peers)
     other.send_signal(signal.SIGHUP)
-    other.wait_output("SIGHUP: there is nothing to read again")
+    other.wait_output("SIGHUP: nothing to reload")
     other.say("still here")
     genesis.wait_messages("still here")
 
@@ -271,8 +271,8 @@ def test_peer_exits_promptly_while_still_trying_to_join(peers: Peers) -> None:
 # --- errors
 
 WRONG = {
-    "port": ("--port x", "'x' is no port"),
-    "port-range": ("--port 65536", "'65536' is no port"),
+    "port": ("--port x", "'x' is not a valid port"),
+    "port-range": ("--port 65536", "'65536' is not a valid port"),
     "join": ("--join nowhere", "HOST:PORT"),
     "join-port": ("--join nowhere:0", "HOST:PORT"),
     "join-ipv6": ("--join ::1:5050", "[::1]:5050"),
@@ -318,7 +318,7 @@ def test_port_in_use_gives_a_clear_error_and_exit_code_1(program: str, peers: Pe
 def test_unwritable_events_file_gives_one_error_line_and_exit_code_1(program: str, peers: Peers) -> None:
     process = peers.process(*twisted_command(*PROGRAMS[program]), "p2p", "--events", "/nonexistent/events")
     assert process.wait_end() == 1
-    assert process.stderr == "p2p: Can't write events to /nonexistent/events: No such file or directory.\n"
+    assert process.stderr == "p2p: Cannot write events to /nonexistent/events: No such file or directory.\n"
 
 
 def test_events_fifo_continues_with_the_next_reader(peers: Peers) -> None:
@@ -340,7 +340,7 @@ def test_events_fifo_continues_with_the_next_reader(peers: Peers) -> None:
 def test_peer_logs_retries_and_joins_once_the_genesis_starts(peers: Peers) -> None:
     port = free_port()
     early = peers.peer("--join", f"127.0.0.1:{port}")
-    said = f"Nobody answers at 127.0.0.1:{port}; is the genesis running? Trying again in "
+    said = f"No peer is reachable at 127.0.0.1:{port}; is the genesis running? Trying again in "
     early.wait_for(lambda: early.stdout.count(said) >= 2, "two attempts")
     first, second = [float(after) for after in re.findall(re.escape(said) + r"([\d.]+) s", early.stdout)[:2]]
     assert 0.2 <= first <= 0.8 and 0.4 <= second <= 1.6
@@ -361,7 +361,7 @@ def test_unresolvable_name_is_retried_while_other_addresses_are_used(peers: Peer
 def test_genesis_of_a_different_network_refuses_with_a_reason(peers: Peers) -> None:
     genesis = peers.genesis("--network", "one")
     peer = peers.peer("--network", "two", join=genesis)
-    peer.wait_output(f"The peer at {genesis.address} is not in the network two, but in another one")
+    peer.wait_output(f"The peer at {genesis.address} is not in the network two, but in a different one")
     assert peer.find("ready") == [] and genesis.find("joined") == []
 
 
@@ -372,7 +372,7 @@ def test_non_peer_at_the_join_address_is_reported_and_retried(peers: Peers) -> N
         peer = peers.peer("--join", f"127.0.0.1:{server.getsockname()[1]}")
         connection = server.accept()[0]
         connection.sendall(b"220 mail.example.org ESMTP\r\n")
-        peer.wait_output("does not speak as a peer does; is it the right port? Trying again")
+        peer.wait_output("does not use the peer protocol; is it the right port? Trying again")
         connection.close()
 
 

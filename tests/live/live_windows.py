@@ -160,7 +160,7 @@ import ctypes, sys, threading
 from twisted_p2p.cli.command import main
 
 def close():
-    # What Windows calls, in a new thread, when the window of a console is closed.
+    # Windows calls this in a new thread when the console window is closed.
     sys.stdin.readline()
     ctypes.WinDLL("kernelbase").CtrlRoutine(2)
 
@@ -190,7 +190,7 @@ def test_exposed_network_key_is_refused_with_an_icacls_command(tmp_path: Path) -
     run = (WINDOWS, "-m", "twisted_p2p", "run", "--genesis", "--port", "0", "--network-key-file", drive(key))
     key.chmod(0o644)
     said = call(*run, code=1, folder=tmp_path)
-    assert "make it yours alone, by: icacls" in said
+    assert "restrict it to your user with: icacls" in said
     key.chmod(0o600)
     # The peer exits at once because the interface does not exist, which it checks after the key.
     assert "Cannot listen on 192.0.2.1" in call(*run, "--interface", "192.0.2.1", code=1, folder=tmp_path)
