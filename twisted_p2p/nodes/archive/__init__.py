@@ -1,1 +1,1 @@
-"""An archive: a peer that stores all messages in a database, without a time limit."""
+"""Archives: peers that store all messages in a database indefinitely, and the clients that read them."""

@@ -40,20 +40,20 @@ RANGE_BYTES = 100
 CHANGES_MAX = 3
 """How often a page may change during its transfer before its blocks no longer count as progress."""
 _STEP = 50
-"""Signatures that are checked in one turn of the event loop."""
+"""The number of signatures that are verified in one turn of the event loop."""
 
 Signed = tuple[bytes, Bundle]
-"""A bundle, and the line by which its origin has signed it."""
+"""The signed line of a bundle, and the decoded bundle."""
 
 
 def place_of(signed: Signed) -> Place:
-    """Where a bundle belongs, among those of all streams."""
+    """Return the origin, epoch and seq of a bundle, which order it among all streams."""
     bundle = signed[1]
     return bundle.origin, bundle.epoch, bundle.seq
 
 
 def size_of(bundles: Sequence[Signed]) -> int:
-    """Return the bytes of the signed lines."""
+    """Return the total size of the signed lines, in bytes."""
     return sum(len(line) for line, _ in bundles)
 
 
@@ -63,29 +63,29 @@ class Asker:
 
     node: Node
     _bundle_bytes: float = attrs.field(default=1_024.0, init=False)
-    """The average size of a bundle in the last page, as it travelled."""
+    """The average size on the wire of a bundle in the last page."""
 
     def archives(self) -> list[str]:
         """Return the other live members that claim to be archives."""
-        # Most records lack the word, and need not be parsed.
+        # A substring test avoids parsing most records.
         peers = [record.peer for record in self.node.shell.core.membership.others() if ARCHIVE in record.more]
         return [peer for peer in peers if ARCHIVE in self.node.about(peer).get(ROLES, "").split(",")]
 
     async def page(self, source: Source, after: int) -> tuple[list[Signed], Answer]:
-        """The bundles behind a number of the archive, in the order in which it got them."""
+        """Fetch a page of the bundles after number `after`, in the order in which the archive stored them."""
         count = self._page_count(source)
         bundles, answer = await self._bundles(source, {"after": after} | ({"until": after + count} if count else {}))
         if count and not bundles and answer.total > after + count:
             # Numbers may be unused. An archive answers a request for only such numbers as if it had no more bundles.
             bundles, answer = await self._bundles(source, {"after": after})
-        # An empty page is the end: else it could go on like that for ever.
+        # An empty page must be the last, or an archive could send empty pages forever.
         is_end = answer.last >= answer.total
         if answer.last < after or (bundles and answer.last == after) or not (bundles or is_end):
             raise BadReply("a page that does not advance")
         return bundles, answer
 
     async def part(self, source: Source, ranges: Sequence[Range]) -> tuple[list[Signed], list[Range]]:
-        """What the archive has of some ranges, in order; and the ranges that it has not looked at yet."""
+        """Fetch a page of bundles from `ranges`. Return them in order, with the ranges that remain to be requested."""
         count = self._page_count(source)
         if count:
             asked, ranges = split(ranges, count)
@@ -100,7 +100,7 @@ class Asker:
         bundles, answer = await self._bundles(source, {"ranges": msgspec.to_builtins(asked)})
         places = [place_of(each) for each in bundles]
         left = list(asked[answer.last :])
-        # The first range that is left is the last one of which the page may have bundles.
+        # The page may include bundles of the first unfinished range, but of no later range.
         if not are_within(places, asked[: answer.last + 1]) or (left and not places):
             raise BadReply("other bundles than the requested ones")
         if left and places[-1] >= left[0][:3]:
@@ -108,14 +108,16 @@ class Asker:
         return bundles, [each for each in left if each.size > 0] + rest
 
     async def held(self, source: Source) -> AsyncIterator[list[Range]]:
-        """All ranges that the archive has, in order, some at a time. Raises Unsupported for the oldest archives."""
+        """Yield the archive's inventory as ordered batches of ranges. Raises UnsupportedRequest for the oldest
+        archives.
+        """
         behind, is_end = ("", 0, 0), False
         while not is_end:
             try:
                 held = read_held(await source.ask({"behind": behind}, Held), behind)
             except ValueError as error:
                 raise BadReply(str(error)) from None
-            # Whoever has more says as much as fits. So nobody can keep us for long with a little at a time.
+            # Only a full batch has a successor, so an archive cannot prolong the listing with small batches.
             is_end = len(held) < HELD_RANGES and sum(each.size for each in held) < HELD_BUNDLES
             if held:
                 yield held
@@ -126,7 +128,7 @@ class Asker:
         return 0 if source.page_size >= PAGE_MAX else max(1, int(source.page_size / self._bundle_bytes))
 
     async def _bundles(self, source: Source, question: dict[str, Any]) -> tuple[list[Signed], Answer]:
-        """A page, which may take several answers, with each bundle's signature checked."""
+        """Fetch a page, which may take several responses, and verify the signature of each bundle."""
         changes = 0
         # The work function is not restarted, because it would report the same progress again.
         while (page := await self._try_bundles(source, question, changes < CHANGES_MAX)) is None:
@@ -153,7 +155,7 @@ class Asker:
                 if more.size != answer.size:
                     return None
                 if not data:
-                    raise ValueError("a page without its end")
+                    raise ValueError("a truncated page")
                 packed += data
             bundles: list[Signed] = await in_steps(self.node.shell.clock, self._checked(unpack(bytes(packed))))
         except (BadFrame, ValueError) as error:
@@ -163,7 +165,7 @@ class Asker:
         return bundles, answer
 
     def _checked(self, lines: Sequence[bytes]) -> Generator[None, None, list[Signed]]:
-        """The bundles of these lines, each with the signature of its origin. Raises ValueError, BadFrame."""
+        """Decode the lines and verify their signatures, yielding between batches. Raises ValueError, BadFrame."""
         spread, found = self.node.shell.core.spread, list[Signed]()
         for number, line in enumerate(lines, 1):
             frame = decode_bundle(line)

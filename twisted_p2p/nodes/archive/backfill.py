@@ -1,4 +1,4 @@
-"""Adds to an archive what other archives have and it lacks, as after it was down for longer than the logs keep."""
+"""Backfills missing bundles from other archives, for example after an outage that outlasted the logs' retention."""
 
 from __future__ import annotations
 
@@ -33,17 +33,17 @@ IDLE_FACTOR = 20
 """The pause after a comparison that found nothing, as a multiple of its duration. This bounds the load on large
 databases."""
 PARALLEL_MAX = 8
-"""Comparisons that run at a time."""
+"""The maximum number of concurrent comparisons."""
 
 _log = Logger(namespace="p2p")
 
 
 @attrs.define(eq=False)
 class Mender:
-    """Compares an archive with each other one, periodically and independently, so that none can block the others.
+    """Compares this archive with each other archive, periodically and independently, so that none blocks the rest.
 
     Args:
-        call: calls what waits for the database.
+        call: runs a blocking database function outside the reactor's thread.
     """
 
     node: Node
@@ -59,7 +59,7 @@ class Mender:
         self._asker = Asker(self.node)
 
     def start(self, delay: float = START_DELAY) -> None:
-        """Begin after `delay` seconds."""
+        """Start the periodic checks after `delay` seconds."""
         self._timer = self.node.shell.clock.callLater(delay, self._check)
 
     def stop(self) -> None:
@@ -70,7 +70,7 @@ class Mender:
             running.cancel()
 
     def compare_again(self) -> None:
-        """Something is missing, which any other archive may have."""
+        """Make all comparisons due, because bundles are missing that any other archive may have."""
         self._due.clear()
 
     def _check(self) -> None:
@@ -106,16 +106,14 @@ class Mender:
         elif isinstance(outcome, Unknown) and not outcome.invalid:
             delay = TIMEOUT
         elif isinstance(outcome, Obtained) and outcome.value:
-            self.node.puller.health.log(
-                f"{outcome.value} bundles that were missing here have come from another archive."
-            )
+            self.node.puller.health.log(f"Backfilled {outcome.value} missing bundles from another archive.")
         elif isinstance(outcome, Obtained):
             delay = max(PERIOD, IDLE_FACTOR * (now - began))
         if archive in self._due:  # else `compare_again` was called meanwhile
             self._due[archive] = now + delay
 
     async def _compare(self, source: Source) -> int:
-        """Add what the source has and this archive lacks. Returns the number of new bundles."""
+        """Store the bundles that the source has and this archive lacks, and return their number."""
         count = 0
         async for held in self._asker.held(source):
             left = await self.call(partial(self.database.lacking, held))
@@ -129,7 +127,7 @@ class Mender:
                 source.progress(size_of(found))
                 is_there = is_there or bool(found)
             if not is_there:
-                # Else it could go on like that for ever.
+                # Otherwise an invented inventory could prolong the comparison forever.
                 raise BadReply("none of the bundles that its inventory lists")
         return count
 
@@ -139,6 +137,6 @@ def _job_for(archive: str) -> Job:
 
 
 def _as_line(signed: Signed) -> Message:
-    """A bundle as `Node.lines` gives it."""
+    """Convert a bundle to the form that `Node.lines` returns."""
     line, bundle = signed
     return Message(line, 0.0, bundle.origin, bundle.epoch, bundle.seq, "", replayed=True)

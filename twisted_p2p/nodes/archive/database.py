@@ -1,4 +1,4 @@
-"""What an archive has in its database. Its calls take time, so they are made in a thread of their own."""
+"""Reads and writes an archive's database. All calls block, so they run in a worker thread."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from twisted_p2p.nodes.messages import Message
 __all__ = ["Database", "DatabaseAway", "OtherCopy", "Page", "WrongDatabase", "open_database", "open_sqlite"]
 
 _SLICE = 2_000
-"""Bundles of a page at most."""
+"""The maximum number of bundles in a page."""
 _HOLES = """
 SELECT before, seq FROM (
     SELECT seq, lag(seq, 1, CAST(%s AS BIGINT)) OVER (ORDER BY seq) AS before FROM (
@@ -30,7 +30,7 @@ SELECT before, seq FROM (
     ) AS there
 ) AS pairs WHERE seq > before + 1
 """
-"""The bundles before and behind each hole in a part of a stream."""
+"""Selects the seqs before and after each hole in a range of a stream."""
 _HELD = """
 SELECT origin, epoch, min(seq), max(seq) FROM (
     SELECT origin, epoch, seq, seq - row_number() OVER (PARTITION BY origin, epoch ORDER BY seq) AS run FROM (
@@ -39,19 +39,19 @@ SELECT origin, epoch, min(seq), max(seq) FROM (
     ) AS behind
 ) AS numbered GROUP BY origin, epoch, run ORDER BY origin, epoch, min(seq) LIMIT %s
 """
-"""The runs of bundles without a hole behind a place: within a run, seq and number grow alike."""
+"""Selects the runs of consecutive bundles after a position. Within a run, seq minus row number is constant."""
 
 
 class OtherCopy(P2PError):
-    __doc__ = "The database is not as this archive has left it: a backup was put back, or a replica is behind."
+    __doc__ = "The archive's database has changed unexpectedly: a backup was restored, or a replica is lagging."
 
 
 class Page(NamedTuple):
-    """Some bundles, in the order in which they were archived.
+    """A page of bundles, in the order in which they were archived.
 
     Attributes:
-        lines: what their origins have signed.
-        last: the number of the last bundle of the page. If the page is empty, nothing is behind this number.
+        lines: the signed lines.
+        last: the number of the last bundle of the page. If the page is empty, no bundle follows this number.
         total: the number of the last bundle in the archive.
     """
 
@@ -62,13 +62,13 @@ class Page(NamedTuple):
 
 @attrs.define(eq=False)
 class Database:
-    """What an archive has stored. It connects when it is needed, and again after each failure.
+    """An archive's database. It connects on first use, and reconnects after each failure.
 
-    All calls raise DatabaseAway where the database does not answer, and WrongDatabase where to wait is of no use. Only
-    one thread may use it at a time.
+    All calls raise DatabaseUnavailable for a temporary failure, and WrongDatabase if retrying cannot help. Only one
+    thread may use it at a time.
 
     Args:
-        network: of which it is the archive.
+        network: the network whose messages it stores.
     """
 
     _driver: Driver
@@ -77,11 +77,11 @@ class Database:
 
     @property
     def name(self) -> str:
-        """What users are told of its address, without a password."""
+        """The address for display, without a password."""
         return self._driver.name
 
     def cursor_of(self, peer: str) -> int:
-        """The cursor in a peer's log up to which all is archived; 0: nothing is."""
+        """Return the cursor up to which a peer's log is archived, or 0 if none of it is."""
         with self._reading():
             return self._cursor_of(peer)
 
@@ -90,25 +90,27 @@ class Database:
         return int(found[0][0]) if found else 0
 
     def is_new(self) -> bool:
-        """Whether no peer's log is archived here yet."""
+        """Return whether no peer's log has been archived in this database yet."""
         with self._reading():
             return not self._ask("SELECT count(*) FROM p2p_cursors WHERE cursor > 0")[0][0]
 
     def write(self, peer: str, items: Sequence[Message | Gap], cursor: int, since: int | None = None) -> int:
-        """Add what follows in a peer's log, up to this cursor: all of it, or nothing. What is there already stays.
+        """Atomically store the next items of a peer's log and advance its cursor. Stored bundles stay unchanged.
 
         Args:
-            items: gaps, and bundles whose values are their lines (`Node.lines`). A gap whose `first` is 0 begins behind
-                the last bundle of its stream that is here.
-            since: the cursor behind which the items begin; None: that is not compared with the one that is stored.
+            items: gaps, and bundles whose values are their lines (`Node.lines`). A gap whose `first` is 0 starts after
+                the last stored bundle of its stream.
+            since: the cursor that precedes the items, or None to skip the comparison with the stored cursor.
+
         Returns:
-            How many bundles were added to `p2p_gaps`: those of the gaps, and those missing before any of the bundles.
+            The number of bundles added to `p2p_gaps`: those of the gaps, and those missing before any of the bundles.
+
         Raises:
-            OtherCopy: the stored cursor is another one, so that something would be missing.
+            CursorMismatch: the stored cursor differs from `since`, so bundles would be missing.
         """
         bundles, gaps = _bundles_and_gaps(items)
         with self._writing():
-            # It is `cursor` where these were written before, and only the answer to the commit was lost.
+            # The stored cursor equals `cursor` if an earlier attempt committed but its acknowledgement was lost.
             if since is not None and self._cursor_of(peer) not in (since, cursor):
                 raise OtherCopy()
             self._insert(bundles)
@@ -122,7 +124,7 @@ class Database:
         return lost
 
     def add(self, items: Sequence[Message | Gap]) -> int:
-        """Add bundles and gaps as `write` does, but without moving a cursor. How many bundles were not here yet."""
+        """Store bundles and gaps like `write`, without moving a cursor. Return the number of new bundles."""
         bundles, gaps = _bundles_and_gaps(items)
         with self._writing():
             first = self._insert(bundles)
@@ -130,9 +132,9 @@ class Database:
             return int(self._ask("SELECT count(*) FROM p2p_bundles WHERE number >= %s", first)[0][0])
 
     def know(self, peers: Mapping[str, Mapping[str, str]]) -> None:
-        """Keep what peers say about themselves, by their ids, in the place of what they have said before."""
+        """Store the metadata of peers, given by peer id, replacing any earlier metadata."""
         rows = [
-            # No text of PostgreSQL can have the character NUL.
+            # PostgreSQL text cannot contain NUL.
             (peer, about.get("nick", "").replace("\0", "") or None, msgspec.json.encode(about).decode())
             for peer, about in peers.items()
         ]
@@ -140,7 +142,7 @@ class Database:
             self._add(self._driver.dialect.add_peer, rows)
 
     def _insert(self, bundles: Sequence[Message]) -> int:
-        """Add bundles, but for those that are here already. The number of the first one."""
+        """Insert the bundles that are not stored yet, and return the first number that was allocated."""
         self._ask("UPDATE p2p_archive SET last = last + %s", len(bundles))
         first = int(self._ask("SELECT last FROM p2p_archive")[0][0]) - len(bundles) + 1
         self._add(
@@ -157,7 +159,7 @@ class Database:
         return first
 
     def _fill_gaps(self, bundles: Sequence[Message]) -> None:
-        """Take these bundles out of the table of gaps: some may come late, as from a second archive."""
+        """Remove these bundles from the table of gaps. Bundles may arrive late, for example from another archive."""
         if not self._ask("SELECT EXISTS (SELECT 1 FROM p2p_gaps)")[0][0]:
             return
         extents = dict[tuple[str, int], tuple[int, int]]()
@@ -200,10 +202,10 @@ class Database:
         return gap._replace(first=(self._ask(there, gap.origin, gap.epoch, gap.last)[0][0] or 0) + 1)
 
     def page(self, after: int, room: int, until: int | None = None) -> Page:
-        """The bundles behind a number, as many as have room in so many bytes, but one at least.
+        """Return the bundles after number `after` that fit in `max_bytes`, but at least one.
 
         Args:
-            until: the number of the last one that is wanted.
+            until: the number of the last bundle to include.
         """
         with self._reading():
             total = int(self._ask("SELECT last FROM p2p_archive")[0][0])
@@ -214,9 +216,9 @@ class Database:
         return Page(lines, until if lines else max(after, total), total)
 
     def _end_of(self, after: int, room: int) -> int:
-        """The number of the last bundle that has room in a page.
+        """Return the number of the last bundle that fits in a page.
 
-        It asks for the lengths alone: a database would load and send all lines before the first one is counted.
+        Only the lengths are selected, because the database would otherwise load and send all candidate lines.
         """
         wanted = "SELECT number, length(line) FROM p2p_bundles WHERE number > %s ORDER BY number LIMIT %s"
         found = self._ask(wanted, after, _SLICE)
@@ -224,9 +226,7 @@ class Database:
         return int(found[max(1, count) - 1][0]) if found else after
 
     def part(self, ranges: Sequence[Range], room: int) -> tuple[list[bytes], int]:
-        """The bundles of some ranges, as many as have room in so many bytes, but one at least; and how many of the
-        ranges that are wholly.
-        """
+        """Return the lines in `ranges` that fit in `max_bytes` (at least one), and the number of finished ranges."""
         lines = list[bytes]()
         among = "FROM p2p_bundles WHERE origin = %s AND epoch = %s AND seq >= %s AND seq <= %s ORDER BY seq LIMIT %s"
         with self._reading():
@@ -242,12 +242,12 @@ class Database:
         return lines, len(ranges)
 
     def held(self, behind: Place) -> list[Range]:
-        """The next ranges of bundles that are here, in the order of origins, epochs and seqs; none: that is the end."""
+        """Return the next stored ranges, ordered by origin, epoch and seq. An empty list marks the end."""
         with self._reading():
             return [Range(*found) for found in self._ask(_HELD, *behind, HELD_BUNDLES, HELD_RANGES)]
 
     def lacking(self, ranges: Sequence[Range]) -> list[Range]:
-        """What of these ranges is not here."""
+        """Return the parts of `ranges` that are not stored."""
         with self._reading():
             return self._lacking(ranges)
 
@@ -259,7 +259,7 @@ class Database:
         ]
 
     def close(self) -> None:
-        """Close the connection; the next call makes another one."""
+        """Close the connection. The next call reconnects."""
         connection, self._connection = self._connection, None
         if connection is not None:
             with contextlib.suppress(*self._driver.errors):
@@ -275,12 +275,10 @@ class Database:
 
     @contextlib.contextmanager
     def _transaction(self, begin: Sequence[str]) -> Iterator[None]:
-        """What is asked within it is done as a whole, or not at all."""
+        """Run the enclosed statements in one transaction, connecting if necessary and converting driver errors."""
         try:
             if self._connection is not None and not self._driver.is_there():
-                raise WrongDatabase(
-                    f"{self.name} was moved away or replaced while it was open. Start the archive again."
-                )
+                raise WrongDatabase(f"{self.name} was moved away or replaced while it was open. Restart the archive.")
             with contextlib.ExitStack() as transaction:
                 if not self._reuse_connection(transaction, begin):
                     self._connection = self._driver.connect()
@@ -323,7 +321,7 @@ class Database:
         self._ask("COMMIT")
 
     def _migrate(self) -> None:
-        """Make the tables, or make them those of today. A database that has them need not be writable."""
+        """Create the tables or migrate them to the current schema. An up-to-date database need not be writable."""
         steps = self._driver.dialect.steps
         with self._whole(self._driver.dialect.read):
             if self._version() == len(steps):
@@ -339,14 +337,16 @@ class Database:
                 self._ask("UPDATE p2p_archive SET version = %s", len(steps))
 
     def _version(self) -> int:
-        """How many of the steps were done. Raises WrongDatabase."""
+        """Return the number of migration steps that have been applied. Raises WrongDatabase."""
         if not self._ask(self._driver.dialect.has_tables)[0][0]:
             return 0
         ((version, network),) = self._ask("SELECT version, network FROM p2p_archive")
         if network != self.network:
-            raise WrongDatabase(f"{self.name} has the archive of the network {network}: give another database.")
+            raise WrongDatabase(f"{self.name} contains the archive of the network {network}. Use another database.")
         if version > len(self._driver.dialect.steps):
-            raise WrongDatabase(f"{self.name} was made by a newer version of this program: upgrade this one.")
+            raise WrongDatabase(
+                f"{self.name} was created by a newer version of twisted_p2p. Upgrade this installation."
+            )
         return int(version)
 
     def _ask(self, statement: str, *values: object) -> list[Any]:
@@ -358,7 +358,7 @@ class Database:
             self._connection.cursor().executemany(self._written(statement), rows)
 
     def _written(self, statement: str) -> str:
-        """A statement as the driver wants it: psycopg writes a parameter %s, and sqlite3 writes it ?."""
+        """Convert the placeholders to the driver's style: %s for psycopg, ? for sqlite3."""
         return statement.replace("%s", "?") if self._driver.dialect is SQLITE else statement
 
 
@@ -368,15 +368,15 @@ def _bundles_and_gaps(items: Sequence[Message | Gap]) -> tuple[list[Message], li
 
 
 def _fitting(lengths: Sequence[int], room: int) -> int:
-    """How many lines of these lengths have room together, from the first one on."""
+    """Return how many of the leading `lengths` fit in `max_bytes` together."""
     return sum(1 for end in accumulate(lengths) if end <= room)
 
 
 def open_sqlite(path: str, network: str) -> Database:
-    """An archive in a file, which is made when it is needed."""
+    """Return the archive in an SQLite file, which is created on first use."""
     return Database(sqlite_driver(path), network)
 
 
 def open_database(address: str, network: str) -> Database:
-    """The archive at sqlite:///FILE or postgresql://...; nothing is connected yet. Raises WrongDatabase."""
+    """Return the archive at sqlite:///FILE or postgresql://..., without connecting. Raises WrongDatabase."""
     return Database(driver_of(address), network)

@@ -1,4 +1,4 @@
-"""How an archive connects to its database, which is in SQLite or in PostgreSQL."""
+"""Connects an archive to SQLite or PostgreSQL, and classifies the errors of each driver."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ from twisted_p2p.store.paths import full_path
 
 
 class DatabaseAway(P2PError):
-    __doc__ = "The database of the archive does not answer."
+    __doc__ = "The archive's database is unavailable."
 
 
 class WrongDatabase(P2PError):
-    __doc__ = "The database can't be that of this archive."
+    __doc__ = "The database cannot be used for this archive."
 
 
 @attrs.frozen
@@ -28,10 +28,10 @@ class Driver:
     """Connects to one database.
 
     Attributes:
-        name: what users are told of its address, without a password.
-        connect: makes a connection. Raises one of `errors`, DatabaseAway, WrongDatabase.
-        errors: what a connection raises.
-        is_there: whether what is written by an open connection still goes where others find it.
+        name: the address for display, without a password.
+        connect: opens a connection. Raises one of `errors`, DatabaseUnavailable, WrongDatabase.
+        errors: the exception classes that a connection raises.
+        is_same_file: whether the path still refers to the file that the connection has open.
         is_closed: whether the server has closed a connection on which a statement has just failed.
     """
 
@@ -43,7 +43,7 @@ class Driver:
     is_closed: Callable[[Any], bool] = lambda connection: False
 
     def explain(self, error: Exception) -> P2PError:
-        """An error of a connection as DatabaseAway, or as WrongDatabase where to wait is of no use."""
+        """Convert a driver error to DatabaseUnavailable, or to WrongDatabase if retrying cannot help."""
         for words, text in self.dialect.hopeless:
             if words in str(error):
                 return WrongDatabase(f"{self.name} {text}")
@@ -54,17 +54,17 @@ class Driver:
 
 
 def _reason(error: Exception) -> str:
-    """What a driver complains of, in one line. PostgreSQL quotes our own statement behind it, which says nothing."""
+    """Return a driver's error message as one line, without the statement that PostgreSQL appends."""
     said = getattr(getattr(error, "diag", None), "message_primary", None) or str(error)
     return " ".join(said.split()) or type(error).__name__
 
 
 def sqlite_driver(path: str) -> Driver:
-    """For a file, which is made when it is needed."""
+    """Return the driver for an SQLite file, which is created on first use."""
     opened = list[int]()
 
     def file_now() -> list[int]:
-        """Which file has the name; an empty list, if there is none."""
+        """Return the device and inode of the file at `path`, or an empty list if there is none."""
         try:
             found = os.stat(path)
         except FileNotFoundError:
@@ -73,7 +73,7 @@ def sqlite_driver(path: str) -> Driver:
 
     def connect() -> sqlite3.Connection:
         if not os.path.isdir(os.path.dirname(path) or "."):
-            raise DatabaseAway(f"there is no folder {os.path.dirname(path)}")
+            raise DatabaseAway(f"the folder {os.path.dirname(path)} does not exist")
         connection = sqlite3.connect(path, timeout=PATIENCE, isolation_level=None, check_same_thread=False)
         connection.execute("PRAGMA journal_mode = WAL")
         connection.execute("PRAGMA synchronous = NORMAL")
@@ -84,7 +84,7 @@ def sqlite_driver(path: str) -> Driver:
 
 
 def postgresql_driver(address: str) -> Driver:
-    """For a database of PostgreSQL. Raises WrongDatabase where psycopg is missing or the address is written wrongly."""
+    """Return the driver for a PostgreSQL URL. Raises WrongDatabase if psycopg is missing or the URL is invalid."""
     try:
         import psycopg
 
@@ -101,14 +101,14 @@ def postgresql_driver(address: str) -> Driver:
         found = connection.execute("SHOW server_encoding").fetchone()
         if found != ("UTF8",):
             connection.close()
-            raise WrongDatabase(f"{name} can't hold all characters: make it with createdb --encoding=UTF8.")
+            raise WrongDatabase(f"{name} does not use UTF-8. Create the database with createdb --encoding=UTF8.")
         return connection
 
     return Driver(name, POSTGRESQL, connect, (psycopg.Error,), is_closed=lambda connection: connection.closed)
 
 
 def driver_of(address: str) -> Driver:
-    """For sqlite:///FILE or postgresql://...; nothing is connected yet. Raises WrongDatabase."""
+    """Return the driver for sqlite:///FILE or postgresql://..., without connecting. Raises WrongDatabase."""
     scheme, found, rest = address.partition("://")
     scheme = scheme.lower()
     if found and scheme in ("postgresql", "postgres"):
@@ -116,6 +116,6 @@ def driver_of(address: str) -> Driver:
     if found and scheme == "sqlite" and rest.startswith("/") and rest != "/":
         path = full_path(unquote(rest[1:]))
         if os.path.isdir(path):
-            raise WrongDatabase(f"{path} is a folder: say which file in it.")
+            raise WrongDatabase(f"{path} is a folder. Specify a database file.")
         return sqlite_driver(path)
-    raise WrongDatabase("A database is written sqlite:///FILE or postgresql://USER@HOST/NAME.")
+    raise WrongDatabase("Invalid database URL: expected sqlite:///FILE or postgresql://USER@HOST/NAME.")

@@ -1,4 +1,4 @@
-"""Gets from further archives the bundles that one archive lacks, and keeps the order of each stream."""
+"""Fetches the bundles that one archive lacks from other archives, preserving the order of each stream."""
 
 from __future__ import annotations
 
@@ -15,24 +15,24 @@ from twisted_p2p.nodes.archive.selection import ArchiveSelection
 from twisted_p2p.nodes.pull.source import Source
 
 _END = ("~", 0, 0)
-"""A place behind all others: the ids of origins have only the characters 0 to 9 and a to f."""
+"""A position that sorts after all others, because origins consist of hexadecimal digits."""
 
 
 @attrs.define(eq=False, repr=False)
 class Merger:
-    """Reads several archives as one. What it gives are lists of bundles, none of them empty.
+    """Reads several archives as one, and yields non-empty lists of bundles.
 
-    Within a stream the bundles come in the order of their numbers, though an archive that got some of them late has
-    these on a later page.
+    The bundles of each stream are yielded in seq order, even if an archive received some late and has them on a later
+    page.
     """
 
     _archives: ArchiveSelection
 
     async def complete(self, page: Sequence[Signed], have: Mapping[Stream, int]) -> AsyncIterator[list[Signed]]:
-        """The bundles of a page, and before each of them those that are missing in its stream, if any archive has them.
+        """Yield the bundles of a page, each preceded by the missing bundles of its stream that any archive has.
 
         Args:
-            have: the last seq of each stream that is there already.
+            have: the last seq that the caller already has, by stream.
         """
         ends, holes = dict[Stream, int](), list[Range]()
         whole, broken = list[Signed](), list[Signed]()
@@ -53,7 +53,7 @@ class Merger:
                 yield part
 
     async def fetch(self, ranges: Sequence[Range], denied: frozenset[str] = frozenset()) -> AsyncIterator[list[Signed]]:
-        """The bundles of some ranges, in order, from all archives together. Those that it leaves out are gaps.
+        """Yield the bundles of `ranges` in order, from all archives combined. Omitted bundles are gaps.
 
         Args:
             denied: the archives that have already reported having none of these bundles.
@@ -65,7 +65,7 @@ class Merger:
             if obtained is None:
                 return
             found, left = obtained.value
-            # What is missing before the place where the archive will go on.
+            # This archive lacks the bundles that it omitted before the position at which it will continue.
             end = left[0][:3] if left else _END
             lacking = [each for each in without(asked, map(place_of, found)) if each[:3] < end]
             async for part in self._merged(found, self.fetch(_before(lacking, end), denied | {obtained.peer})):
@@ -83,7 +83,7 @@ class Merger:
     async def _merged(
         self, found: Sequence[Signed], others: AsyncIterator[list[Signed]]
     ) -> AsyncIterator[list[Signed]]:
-        """Bundles that are there already, and others that are still to come, in one order. Both are in order."""
+        """Merge the sorted bundles in `found` with the sorted batches that `others` yields."""
         begin = 0
         async for part in others:
             end = bisect_right(found, place_of(part[-1]), key=place_of)

@@ -1,4 +1,4 @@
-"""Reads everything from the first message on: first from archives, then from the log, each message once."""
+"""Reads the whole history without duplicates: first from archives, then from the local log."""
 
 from __future__ import annotations
 
@@ -34,21 +34,21 @@ if TYPE_CHECKING:
 __all__ = ["BadArchive", "HistoryProgress", "HistoryReader", "NoArchive"]
 
 LATE = 5.0
-"""Seconds that an archive may take to store a message. What was said just before this peer joined comes so late."""
+"""Seconds that an archive may take to store a message, such as one sent just before this peer joined."""
 LATE_INTERVAL = 0.5
 """Seconds between two requests for such a message."""
 CONFIRMATIONS_MAX = 3
 """How often all archives are asked for the bundles before the log, which may keep dropping more meanwhile."""
 LATE_BUNDLES_MAX = 100_000
-"""Bundles within reported gaps that an archive may still send."""
+"""The maximum number of bundles within reported gaps that an archive may still send."""
 STREAMS_MAX = 1_000_000
-"""Streams that an archive may have: the reader keeps a number for each."""
+"""The maximum number of streams in an archive, because the reader stores a seq for each."""
 _EVER = 1e12
-"""An age in seconds that no message in a log has."""
+"""An age in seconds that exceeds that of any message in a log."""
 
 
 class HistoryProgress(msgspec.Struct, frozen=True):
-    """How much of an archive has been read: `done` of `total` bundles."""
+    """The progress of reading an archive: `done` of `total` bundles."""
 
     done: int
     total: int
@@ -58,7 +58,7 @@ class HistoryProgress(msgspec.Struct, frozen=True):
 
 
 def before_log(node: Node) -> list[Range]:
-    """Of each stream that a node knows, the bundles before those that its log has."""
+    """Return, for each stream that the node knows, the range of bundles that precedes its log."""
     core = node.shell.core
     begins = core.log.history(0.0, _EVER, None)
     return [
@@ -69,11 +69,11 @@ def before_log(node: Node) -> list[Range]:
 
 @attrs.define(eq=False, repr=False)
 class HistoryReader:
-    """Reads messages and gaps from the first message of the network on. `Node.all_messages` returns it.
+    """Reads the network's whole history of messages and gaps. Returned by `Node.all_messages`.
 
-    It first reads an archive, and gets from the others what that one lacks. It checks the sender's signature of each
-    bundle: an archive can leave out messages, but not invent any. These messages have the cursor 0. Then it reads this
-    peer's log, whose cursors work with `messages(after=cursor)`.
+    The reader first reads one archive, and fetches what that archive lacks from the other archives. It verifies the
+    sender's signature on each bundle, so an archive can omit messages but cannot forge them. Archived messages have the
+    cursor 0. The reader then continues with this peer's log, whose cursors work with `messages(after=cursor)`.
     """
 
     log = Logger()  # public API, for subclasses
@@ -83,21 +83,21 @@ class HistoryReader:
     _topic: str | None
     _progress: Callable[[HistoryProgress], object]
     _as_lines: bool = False
-    """Whether each bundle is one message, whose value is its signed line, as of `Node.lines`. For a new archive."""
+    """Whether to return each bundle as one message with its signed line, like `Node.lines`. Used by a new archive."""
     _have: dict[Stream, int] = attrs.field(factory=dict, init=False)
-    """The last seq of each stream that was given, or told as a gap."""
+    """By stream, the last seq that was delivered or reported as a gap."""
     _given: int = attrs.field(default=0, init=False)
-    """How many bundles archives have brought."""
+    """The number of new bundles that were received from archives."""
     _gap_bundles: int = attrs.field(default=0, init=False)
-    """How many bundles were reported as gaps between those."""
+    """The number of bundles that were reported as gaps between the received bundles."""
     _archives: ArchiveSelection = attrs.field(init=False)
     _merger: Merger = attrs.field(init=False)
     _after: dict[str, int] = attrs.field(factory=dict, init=False)
     """The number of the last bundle that was read in each archive."""
     _repeated: Counter[str] = attrs.field(factory=Counter, init=False)
-    """How many bundles in the pages of each archive had been given before."""
+    """By archive, the number of bundles in its pages that had already been delivered."""
     _finished: set[str] = attrs.field(factory=set, init=False)
-    """The archives that have nothing beyond what was given, or are skipped."""
+    """The archives that have no undelivered bundles, or were skipped."""
     _exhausted: str = attrs.field(default="", init=False)
     """The last archive that was read to its end."""
     _deadline: float = attrs.field(default=math.inf, init=False)
@@ -105,7 +105,7 @@ class HistoryReader:
     _confirmed: list[list[Range]] = attrs.field(factory=list, init=False)
     """The bundles before the log that were still missing, each time after all archives were asked for them."""
     _parts: AsyncIterator[list[Item]] | None = attrs.field(default=None, init=False)
-    """What `_history` gives; None: it has not begun, or has failed."""
+    """The iterator from `_history`; None before the first read and after a failure."""
     _live: MessageReader | None = attrs.field(default=None, init=False)
     """Reads the log of this peer, once the archives have been read."""
     _items: deque[Item] = attrs.field(factory=deque, init=False)
@@ -124,7 +124,7 @@ class HistoryReader:
 
     @property
     def is_live(self) -> bool:
-        """Whether the archive has been read, so that the items now come from this peer's log."""
+        """Whether the archives have been read, so that items now come from this peer's log."""
         return self._live is not None
 
     @property
@@ -133,7 +133,7 @@ class HistoryReader:
         return dict(self._archives.skipped)
 
     def close(self) -> None:
-        """Close the reader. Calls that are waiting for it get nothing more."""
+        """Close the reader. Pending calls return no further items."""
         self._closed = True
         self._archives.close()
         if self._live is not None:
@@ -143,7 +143,7 @@ class HistoryReader:
         return self
 
     async def __anext__(self) -> Item:
-        """The next message or gap, as soon as there is one. Raises what `next_batch` raises."""
+        """Wait for the next message or gap, and return it. Raises the same errors as `next_batch`."""
         if not self._items:
             self._items.extend(await self.next_batch())
         if not self._items:
@@ -151,13 +151,14 @@ class HistoryReader:
         return self._items.popleft()
 
     async def next_batch(self, timeout: float | None = None) -> list[Item]:
-        """Return some messages and gaps. The list is empty once the reader has been closed or has ended.
+        """Return the next batch of messages and gaps. The list is empty once the reader is closed or has ended.
 
         Args:
-            timeout: once the archive has been read, return an empty list after so many seconds without an item.
+            timeout: once the archives have been read, the seconds to wait for an item before returning an empty list.
+
         Raises:
-            PeerAway: there is no archive.
-            P2PError: no archive has answered; the next call tries again.
+            PeerAway: the network has no archive.
+            P2PError: no archive responded. The next call retries.
         """
         while not self._closed:
             if self._live is None:
@@ -174,7 +175,7 @@ class HistoryReader:
     # --- archives
 
     async def _next_part(self) -> list[Item]:
-        """What archives have next; after the last of it the log is read."""
+        """Return the next items from the archives. After the last of them, the reader switches to the log."""
         if self._parts is None:
             self._parts = self._history()
         try:
@@ -182,14 +183,14 @@ class HistoryReader:
         except StopAsyncIteration:
             return []
         except BaseException as error:
-            # An iterator that has failed has ended. The next one goes on from where this one was.
+            # A generator cannot continue after an exception. The next generator resumes at the same position.
             self._parts = None
             if self._closed and isinstance(error, P2PError | CancelledError):
                 return []
             raise
 
     async def _history(self) -> AsyncIterator[list[Item]]:
-        """All that archives have, and at the end the gaps: what none of them has."""
+        """Yield everything that the archives have, and finally the gaps that none of them can fill."""
         clock = self._node.shell.clock
         if self._node.is_joining:
             await self._node.when_ready()
@@ -203,33 +204,33 @@ class HistoryReader:
             elif lacking and lacking not in self._confirmed and len(self._confirmed) < CONFIRMATIONS_MAX:
                 async for part in self._merger.fetch(lacking):
                     yield self._take_all(part)
-                    # Meanwhile the log has gone on, and the archive may be behind again.
+                    # The log has advanced meanwhile, so the archive may be lagging again.
                     self._deadline = clock.seconds() + LATE
                 self._confirmed.append(self._not_had(lacking))
             else:
-                # There was no other turn of the event loop since the answer came. So nothing is missed in between: all
-                # that arrives from now on is in the log.
+                # The event loop has not run since the last response, so no bundle can be missed: all later bundles are
+                # in the log.
                 yield self._go_live(lacking)
                 return
 
     def _go_live(self, lacking: Sequence[Range]) -> list[Item]:
-        """Read the log from now on; the gaps before it."""
+        """Switch to reading the log, and return the gaps that precede it."""
         node = self._node
         self._live = node.lines(0) if self._as_lines else node.messages(after=0, own=self._own, topic=self._topic)
         self._have.update({(origin, epoch): last for origin, epoch, _, last in lacking})
         return [Gap(*each) for each in lacking if self._is_wanted(each.origin)]
 
     def _lacking(self) -> list[Range]:
-        """What was said before our log begins, and has not come from an archive."""
+        """Return the ranges that precede the local log and that no archive has delivered."""
         return self._not_had(before_log(self._node))
 
     def _not_had(self, ranges: Sequence[Range]) -> list[Range]:
-        """Return the parts of these ranges that follow what was given."""
+        """Return the parts of `ranges` that follow the delivered bundles."""
         found = [each._replace(first=max(each.first, self._have.get(each[:2], 0) + 1)) for each in ranges]
         return [each for each in found if each.size > 0]
 
     async def _read_archives(self) -> AsyncIterator[list[Signed]]:
-        """Read one archive to its end, and then what each other one has beyond that."""
+        """Read one archive to its end, and then the additional bundles of each other archive."""
         archives = self._archives
         while True:
             page = await self._next_page()
@@ -277,7 +278,7 @@ class HistoryReader:
         bundles, answer = await self._archives.asker.page(source, self._after.get(source.peer, 0))
         if len(self._have) > STREAMS_MAX:
             raise BadReply(f"more than {STREAMS_MAX:,} streams")
-        # A second archive repeats what the first one has given, but each bundle only once.
+        # A second archive repeats what the first has delivered, but each bundle only once.
         repeats_max = self._given + min(self._gap_bundles, LATE_BUNDLES_MAX)
         if self._repeated[source.peer] + self._count_repeated(bundles) > repeats_max:
             # Its database may have been replaced, so a later attempt starts at its first page.
@@ -297,7 +298,7 @@ class HistoryReader:
             return BadArchive(f"No archive has sent a valid page: {outcome}. Check these archives.")
         return NoAnswer(f"No archive has sent a page within {TIMEOUT:g} s: {outcome}. Try again later.")
 
-    # --- what one archive lacks
+    # --- further archives
 
     @property
     def _skip_timeout(self) -> float:
@@ -310,7 +311,7 @@ class HistoryReader:
             self._archives.skip(outcome, is_away=not self._given)
 
     async def _compare_next(self) -> AsyncIterator[list[Signed]]:
-        """What one more archive has, and was not given yet."""
+        """Yield the undelivered bundles of one more archive."""
         outcome = await self._archives.first(self._inventory, self._finished, self._skip_timeout)
         if not isinstance(outcome, Obtained):
             self._give_up_on(outcome)
@@ -322,7 +323,7 @@ class HistoryReader:
             self._finished.add(outcome.peer)
 
     async def _inventory(self, source: Source) -> list[Range] | None:
-        """Return the ranges that the source has and that were not given yet; None: it has to be read page by page."""
+        """Return the source's undelivered ranges, or None if the source has to be read page by page."""
         lacking, size = list[Range](), 0
         try:
             async for held in self._archives.asker.held(source):
@@ -330,17 +331,17 @@ class HistoryReader:
                 lacking += new
                 size += sum(each.size for each in new)
                 if size > self._given:
-                    # The archives that were read have less than half of all messages. Pages give the others in the
-                    # order in which they arrived, and ranges do not.
+                    # The archives read so far have less than half of all messages. Pages deliver the rest in order of
+                    # arrival, whereas ranges do not.
                     return None
                 if new != held:
-                    # The inventory advances through bundles that were given, so this kind of progress is finite.
+                    # The inventory advances through delivered bundles, so this kind of progress is finite.
                     source.progress(RANGE_BYTES)
         except Unsupported:
             return None
         return lacking
 
-    # --- what is given
+    # --- delivery
 
     def _is_wanted(self, origin: str) -> bool:
         return self._own or origin != self._node.peer
@@ -349,7 +350,7 @@ class HistoryReader:
         return [item for line, bundle in bundles for item in self._take(line, bundle)]
 
     def _take(self, line: bytes, bundle: Bundle) -> list[Item]:
-        """The messages of a bundle, if they were not given yet, behind the gap before it, if there is one."""
+        """Return the messages of an undelivered bundle, preceded by the gap before it, if there is one."""
         stream = bundle.origin, bundle.epoch
         last, self._have[stream] = self._have.get(stream, 0), max(self._have.get(stream, 0), bundle.seq)
         if bundle.seq <= last:
@@ -368,7 +369,7 @@ class HistoryReader:
         return items
 
     def _not_given(self, item: Item) -> list[Item]:
-        """What of an item of the log was not in an archive, too."""
+        """Return the part of a log item that no archive has already delivered."""
         last = self._have.get((item.origin, item.epoch), 0)
         if isinstance(item, Message):
             return [item] if item.seq > last else []

@@ -1,4 +1,4 @@
-"""Pages of an archive, as they are requested and sent."""
+"""The wire format of archive requests and responses, and the server that handles the requests."""
 
 from __future__ import annotations
 
@@ -22,22 +22,22 @@ from twisted_p2p.nodes.pull.replies import Count, PeerId
 from twisted_p2p.nodes.wireerrors import ARCHIVE_BAD_REQUEST, ARCHIVE_FILLING
 
 TOPIC = "p2p-archive"
-"""The topic of questions for pages."""
+"""The topic of archive requests."""
 ROLES, ARCHIVE = "roles", "archive"
-"""The fact by which others find an archive, and the word in it."""
+"""The metadata key and the role by which an archive advertises itself."""
 PAGE_BYTES = 524_288
-"""Bytes of the lines of a page; a longer line is a page by itself."""
+"""The maximum total size of a page's lines, in bytes. A longer line gets a page of its own."""
 BLOCK = 180_000
-"""Bytes of a packed page in one answer. In Base64 they are 240,000, for which an answer has room."""
+"""The bytes of a compressed page per response. In Base64 these are 240,000 bytes, which fit in a response."""
 AT_ONCE = 8
-"""Peers that are answered at the same time. Each of them may ask one question at a time."""
+"""The number of peers that are served concurrently. Each may have one open request."""
 RANGES_MAX = 100
-"""Ranges that may be asked for at once."""
+"""The maximum number of ranges in one request."""
 LINES_MAX = 100_000
-"""Lines of a page that are taken from an archive. No archive sends more than some thousands."""
+"""The maximum number of lines in a received page. An honest archive sends a few thousand at most."""
 PACKED_MAX = 16 * 1024 * 1024
-"""Bytes of a page that are taken from an archive, packed or not."""
-_BUSY = "This archive is busy: ask again in a moment."
+"""The maximum size of a received page in bytes, before and after decompression."""
+_BUSY = "The archive is busy. Try again in a moment."
 
 
 Number = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
@@ -45,12 +45,12 @@ Number = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
 
 
 class PageQuestion(msgspec.Struct):
-    """Which page is wanted.
+    """A request for a page of bundles in archive order.
 
     Attributes:
-        after: the number of the last bundle that is there already.
-        until: the number of the last bundle of the page, where more of a page is wanted that is there in part.
-        begin: how many bytes of the packed page are there already.
+        after: the number of the last bundle that the client already has.
+        until: the number of the page's last bundle. It fixes the page's end when the client continues a transfer.
+        begin: the byte offset in the compressed page.
     """
 
     after: Number
@@ -59,26 +59,26 @@ class PageQuestion(msgspec.Struct):
 
 
 class RangesQuestion(msgspec.Struct):
-    """Which bundles are wanted, by their streams. `begin` is as for a page."""
+    """A request for ranges of bundles. `begin` is the byte offset in the compressed page."""
 
     ranges: Annotated[list[tuple[PeerId, Number, Number, Number]], msgspec.Meta(max_length=RANGES_MAX)]
     begin: Number = 0
 
 
 class HeldQuestion(msgspec.Struct):
-    """Asks which bundles there are behind a place, in the order of origins, epochs and seqs."""
+    """A request for the ranges that are stored after a position, ordered by origin, epoch and seq."""
 
     behind: tuple[Annotated[str, msgspec.Meta(pattern="^([0-9a-f]{64})?\\Z")], Number, Number]
 
 
 class Answer(msgspec.Struct):
-    """Some of a packed page.
+    """One block of a compressed page.
 
     Attributes:
-        last: the number of the last bundle of the page; to a question for ranges, how many of these it has wholly.
-        total: the number of the last bundle in the archive; to a question for ranges, how many were asked for.
-        size: bytes of the packed page.
-        data: in Base64.
+        last: the number of the page's last bundle. For a request for ranges, the number of finished ranges.
+        total: the number of the archive's last bundle. For a request for ranges, the number of requested ranges.
+        size: the size of the compressed page, in bytes.
+        data: the block, in Base64.
     """
 
     last: Count
@@ -88,63 +88,63 @@ class Answer(msgspec.Struct):
 
 
 class Held(msgspec.Struct):
-    """Ranges of bundles that an archive has: of each its origin, epoch, first and last seq."""
+    """The ranges that an archive has, each as origin, epoch, first seq and last seq."""
 
     held: list[tuple[PeerId, Count, Count, Count]]
 
 
 def pack(lines: Sequence[bytes]) -> bytes:
-    """Lines as a packed page. The same lines give the same bytes."""
+    """Compress lines into a page. The result is deterministic."""
     return zlib.compress(b"\n".join(lines), 1)
 
 
 def unpack(packed: bytes) -> list[bytes]:
-    """The lines of a page. Raises ValueError where it is none, or is too long."""
+    """Return the lines of a compressed page. Raises ValueError if the page is invalid or too long."""
     reader = zlib.decompressobj()
     try:
         data = reader.decompress(packed, PACKED_MAX)
     except zlib.error as error:
-        raise ValueError(f"a page that can't be unpacked: {error}") from None
+        raise ValueError(f"a page that cannot be decompressed: {error}") from None
     if not reader.eof:
-        raise ValueError("a page that is too long, or has no end")
+        raise ValueError("a page that is too long or truncated")
     if data.count(b"\n") >= LINES_MAX:
-        raise ValueError("a page of too many lines")
+        raise ValueError("a page with too many lines")
     return data.split(b"\n") if data else []
 
 
 def read_answer(value: Any) -> tuple[Answer, bytes]:
-    """An answer, and the bytes in it. Raises ValueError."""
+    """Validate a response, and return it with its decoded block. Raises ValueError."""
     try:
         answer = msgspec.convert(value, Answer)
         data = base64.b64decode(answer.data, validate=True)
     except (msgspec.ValidationError, binascii.Error) as error:
-        raise ValueError(f"no page: {error}") from None
+        raise ValueError(f"an invalid page: {error}") from None
     if answer.size > PACKED_MAX:
         raise ValueError("a page that is too long")
     return answer, data
 
 
 def read_held(value: Any, behind: Place) -> list[Range]:
-    """The ranges that an archive has behind a place. Raises ValueError."""
+    """Validate an inventory of the ranges after a position, and return the ranges. Raises ValueError."""
     try:
         held = [Range(*each) for each in msgspec.convert(value, Held).held]
     except msgspec.ValidationError as error:
-        raise ValueError(f"no ranges: {error}") from None
+        raise ValueError(f"an invalid inventory: {error}") from None
     end = behind
     for each in held:
         if not end < each[:3] <= (each.origin, each.epoch, each.last):
-            raise ValueError("ranges without an order")
+            raise ValueError("ranges that are out of order")
         end = each.origin, each.epoch, each.last
     return held
 
 
 @attrs.define(eq=False)
 class PageServer:
-    """Answers those who ask for pages.
+    """Serves requests for pages and inventories.
 
     Args:
-        call: calls what waits for the database.
-        is_filling: tells whether this archive is new, and has only a part of the messages so far.
+        call: runs a blocking database function outside the reactor's thread.
+        is_filling: returns whether this archive is new and still copying the history.
     """
 
     database: Database
@@ -153,9 +153,9 @@ class PageServer:
     _asking: set[str] = attrs.field(factory=set)
 
     def answer(self, direct: Direct) -> Deferred[dict[str, Any]]:
-        """A page, or what the archive has. Raises AskError."""
+        """Respond with a block of a page, or with an inventory. Raises AskError."""
         try:
-            # An older version ignores fields that it does not know. So a new kind of question has no field `after`.
+            # Older versions ignore unknown fields, so a new kind of request must not have the field `after`.
             kinds = {"ranges": RangesQuestion, "behind": HeldQuestion}
             asked = direct.message if isinstance(direct.message, dict) else {}
             question = msgspec.convert(asked, next((kinds[name] for name in kinds if name in asked), PageQuestion))
@@ -169,12 +169,12 @@ class PageServer:
         answered: Deferred[dict[str, Any]] = Deferred()
 
         def done(result: dict[str, Any] | Failure) -> None:
-            # A peer that has withdrawn its question has to wait, too, until the database has finished with that.
+            # A cancelled request also occupies its peer's slot until the database has finished with it.
             self._asking.discard(direct.origin)
             if answered.called:
                 return
             if isinstance(result, Failure) and result.check(DatabaseAway, WrongDatabase):
-                result = Failure(AskError("The database of this archive does not answer."))
+                result = Failure(AskError("The archive's database is unavailable."))
             answered.callback(result)
 
         self.call(lambda: self._find(question)).addBoth(done)

@@ -1,4 +1,4 @@
-"""Keeps the table of peers of an archive: who is who, also after they have left."""
+"""Records the nicknames and metadata of peers in the archive, where they remain after the peers have left."""
 
 from __future__ import annotations
 
@@ -14,22 +14,22 @@ from twisted_p2p.nodes.archive.worker import Call
 from twisted_p2p.nodes.node import Node
 
 EVERY = 10.0
-"""Seconds between two looks at the directory."""
+"""Seconds between two scans of the directory."""
 
 
 @attrs.define(eq=False)
 class Census:
-    """Writes what the peers that are here say about themselves, when that is news.
+    """Writes the metadata of live peers to the database whenever it changes.
 
     Args:
-        call: calls what waits for the database.
+        call: runs a blocking database function outside the reactor's thread.
     """
 
     node: Node
     database: Database
     call: Call
     _known: dict[str, str] = attrs.field(factory=dict, init=False)
-    """What each peer that is here said when that was written last, as it travels."""
+    """The last stored metadata of each live peer, in its wire encoding."""
     _looking: LoopingCall = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -37,11 +37,11 @@ class Census:
         self._looking.clock = self.node.shell.clock
 
     def start(self) -> None:
-        """Look at once, and again and again."""
+        """Scan the directory now, and then periodically."""
         self._looking.start(EVERY)
 
     def stop(self) -> None:
-        """Write nothing more."""
+        """Stop scanning."""
         if self._looking.running:
             self._looking.stop()
 
@@ -58,6 +58,6 @@ class Census:
             if not isinstance(result, Failure):
                 self._known = here
             else:
-                result.trap(P2PError)  # The writer tells that the database is away.
+                result.trap(P2PError)  # the writer reports database outages
 
         return self.call(lambda: self.database.know(news)).addBoth(written)

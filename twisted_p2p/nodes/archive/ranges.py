@@ -1,4 +1,4 @@
-"""Ranges of bundles in streams: what somebody has of them, and what is missing."""
+"""Set operations on ranges of bundles within streams."""
 
 from __future__ import annotations
 
@@ -10,18 +10,18 @@ from itertools import pairwise
 from typing import NamedTuple
 
 HELD_RANGES = 1_000
-"""Ranges in which an archive says at once what it has, at most."""
+"""The maximum number of ranges in one inventory response."""
 HELD_BUNDLES = 20_000
-"""Bundles that it looks at for that, at most, so that it takes some milliseconds."""
+"""The maximum number of bundles that one inventory query scans, so that it takes only milliseconds."""
 
 Place = tuple[str, int, int]
 """Origin, epoch and seq of a bundle."""
 
 
 class Range(NamedTuple):
-    """The bundles `first` to `last` of one stream.
+    """The bundles `first` to `last` of one stream, inclusive.
 
-    Lists of ranges are in the order of their places, and no bundle is in two ranges of a list.
+    Lists of ranges are sorted by position, and their ranges do not overlap.
     """
 
     origin: str
@@ -31,12 +31,12 @@ class Range(NamedTuple):
 
     @property
     def size(self) -> int:
-        """How many bundles these are."""
+        """The number of bundles in the range."""
         return self.last - self.first + 1
 
 
 def without(ranges: Iterable[Range], places: Iterable[Place]) -> Iterator[Range]:
-    """What is left of some ranges without some of their bundles. Both are in order."""
+    """Yield `ranges` without the bundles at `positions`. Both arguments must be sorted."""
     taken = deque(places)
     for each in ranges:
         first = each.first
@@ -50,7 +50,7 @@ def without(ranges: Iterable[Range], places: Iterable[Place]) -> Iterator[Range]
 
 
 def are_within(places: Sequence[Place], ranges: Sequence[Range]) -> bool:
-    """Whether these places are in order, without a repetition, and each of them is in one of the ranges."""
+    """Return whether `positions` are strictly ascending and all lie within `ranges`."""
     for place in places:
         number = bisect(ranges, (*place, math.inf)) - 1
         if number < 0 or not ranges[number][:3] <= place <= (*ranges[number][:2], ranges[number].last):

@@ -1,4 +1,4 @@
-"""Turns the signed line of a bundle into rows that people can query."""
+"""Converts the signed line of a bundle to rows that users can query."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ _encode = msgspec.json.Encoder().encode
 
 
 class Row(NamedTuple):
-    """A message as the table has it.
+    """One message in the table `p2p_messages`.
 
     Attributes:
-        place: from 0 on, among the messages of its bundle that can be read.
-        value: JSON.
+        place: the zero-based index among the decodable messages of its bundle.
+        value: the value as JSON.
     """
 
     place: int
@@ -28,15 +28,16 @@ class Row(NamedTuple):
 
 
 def messages_in(line: bytes) -> list[Message]:
-    """The messages of a bundle, as an application gets them."""
+    """Decode the messages of a bundle as an application receives them."""
     bundle = read_bundle(line)
     return decode(Bundle(bundle.origin, bundle.epoch, bundle.seq, bundle.messages, replayed=True))
 
 
 def rows_of(line: bytes) -> list[Row]:
-    """The rows of the table `p2p_messages` for a bundle.
+    """Return the rows of the table `p2p_messages` for a bundle.
 
-    A topic loses its characters NUL, since no text of PostgreSQL can have one. Only foreign programs send such topics.
+    NUL characters are removed from topics, because PostgreSQL text cannot contain them. Only other implementations send
+    such topics.
     """
     return [
         Row(place, message.topic.replace("\0", ""), message.time, _encode(message.message).decode())

@@ -1,6 +1,6 @@
-"""The tables of an archive in SQLite and PostgreSQL, and how older ones are converted.
+"""The archive's schema and migrations for SQLite and PostgreSQL.
 
-A step of `steps` is never changed once it was released: a change of the tables is a new step behind it.
+Never change a released migration in `steps`. To change the tables, append a new step.
 """
 
 from __future__ import annotations
@@ -10,23 +10,22 @@ import attrs
 from twisted_p2p.nodes.archive.sheet import POSTGRESQL_SHEET, SQLITE_SHEET
 
 PATIENCE = 10
-"""Seconds that a database may take to answer a dial, and for which the archive waits there for other programs."""
+"""Seconds to wait for a database connection, and for locks that other programs hold."""
 
 
 @attrs.frozen
 class Dialect:
-    """What differs between the two databases. All parameters are written `%s`.
+    """The SQL that differs between the two databases. All placeholders are written `%s`.
 
     Attributes:
-        read: begins a transaction that only reads.
-        write: begins a transaction of which only one runs at a time, so that numbers are committed in their order.
-        has_tables: asks whether the database has the tables of an archive.
-        steps: the statements that make the tables of the first version, those that make these into the tables of the
-            second version, and so on.
-        hopeless: words in an error after which to wait is of no use, and what users are told of the database then.
-        passing: words in other errors, and what users are told instead.
-        add_peer: adds a peer with its nick and its facts, or puts these in the place of older ones.
-        add_message: adds a message, if its bundle was new. Its value is NULL if the database can't read it.
+        read: starts a read-only transaction.
+        write: starts an exclusive write transaction, so that bundle numbers are committed in order.
+        has_tables: queries whether the database has the tables of an archive.
+        steps: the migrations: the statements that create version 1, those that convert it to version 2, and so on.
+        fatal_errors: substrings of errors for which retrying cannot help, each with the text to show to users.
+        transient_errors: substrings of temporary errors, each with the text to show instead.
+        add_peer: inserts or updates a peer's nickname and metadata.
+        add_message: inserts a message if its bundle was new. The value is NULL if the database cannot parse it.
     """
 
     read: tuple[str, ...]
@@ -79,19 +78,19 @@ SQLITE = Dialect(
         "origin, epoch, seq FROM p2p_bundles WHERE number = %s"
     ),
     hopeless=(
-        ("not a database", "is no database of SQLite, and stays as it is: give another file."),
-        ("malformed", "is damaged: put a copy in its place, or move it away and begin anew."),
+        ("not a database", "is not an SQLite database, and was left unchanged. Use another file."),
+        ("malformed", "is damaged. Restore it from a backup, or move it away to start with an empty archive."),
     ),
-    passing=(("database is locked", "another program is writing to it, and does not commit"),),
+    passing=(("database is locked", "another program is writing to it and has not committed"),),
 )
 
-# PostgreSQL itself waits for ever. A setting for this transaction alone: behind a pooler the connection to the server
-# serves other programs, too.
+# By default, PostgreSQL waits for locks forever. The setting is local to the transaction, because a pooler shares the
+# server connection with other programs.
 _PATIENT = f"SET LOCAL lock_timeout = '{PATIENCE}s'"
 
 POSTGRESQL = Dialect(
     read=("BEGIN READ ONLY", _PATIENT),
-    # The number is a name for the lock. All archives in one database must use one and the same.
+    # The number identifies the advisory lock. All archives in one database must use the same number.
     write=("BEGIN", _PATIENT, "SELECT pg_advisory_xact_lock(8101115112)"),
     has_tables="SELECT count(*) FROM (SELECT to_regclass('p2p_archive') AS name) AS found WHERE name IS NOT NULL",
     steps=(
@@ -103,7 +102,7 @@ POSTGRESQL = Dialect(
             "topic TEXT NOT NULL, origin TEXT NOT NULL, epoch BIGINT NOT NULL, seq BIGINT NOT NULL, "
             "time DOUBLE PRECISION NOT NULL, value JSONB, PRIMARY KEY (bundle, place))",
             *_INDEXES,
-            # jsonb refuses some values that are JSON, as those with a character NUL. One of them must stop nothing.
+            # jsonb rejects some valid JSON, such as strings with NUL. Such a value must not stop the archive.
             "CREATE FUNCTION p2p_value(text TEXT) RETURNS JSONB LANGUAGE plpgsql AS "
             "'BEGIN RETURN text::jsonb; EXCEPTION WHEN OTHERS THEN RETURN NULL; END'",
         ),
@@ -117,7 +116,7 @@ POSTGRESQL = Dialect(
     passing=(
         (
             "lock timeout",
-            "another program has locked its tables, and does not commit. SELECT * FROM pg_stat_activity shows which",
+            "another program has locked its tables and has not committed. SELECT * FROM pg_stat_activity shows which",
         ),
     ),
 )

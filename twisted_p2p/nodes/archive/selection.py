@@ -27,7 +27,7 @@ T = TypeVar("T")
 
 
 class NoArchive(PeerAway):
-    __doc__ = "There is no archive in this network that can be reached: p2p archive starts one."
+    __doc__ = "No archive is reachable in this network. Start one with p2p archive."
 
 
 class BadArchive(P2PError):

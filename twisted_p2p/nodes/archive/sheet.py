@@ -1,6 +1,6 @@
-"""The view `p2p_sheet` of an archive: messages as a person wants them in a spreadsheet, with the names of senders.
+"""Defines the view `p2p_sheet`, which formats messages for spreadsheets, with the names of their senders.
 
-It belongs to a released step of the schema, so a change of it is a new step there.
+The view is part of a released migration, so changing it requires a new step in the schema.
 """
 
 from __future__ import annotations
@@ -13,17 +13,17 @@ FROM p2p_messages LEFT JOIN p2p_peers ON peer = origin
 
 
 def _as_text(text: str) -> str:
-    """Text that spreadsheets would take for a formula gets an apostrophe before it, as people type it there."""
+    """Return SQL that prefixes an apostrophe to text that a spreadsheet would evaluate as a formula."""
     return f"CASE WHEN substr({text}, 1, 1) IN ('=', '+', '-', '@', '\t', '\r') THEN '''' || {text} ELSE {text} END"
 
 
 def _view(time: str, kind: str, string: str, text: str, other: str) -> str:
-    """The view, in the words of one database.
+    """Return the statement that creates the view, from the SQL expressions of one dialect.
 
     Args:
         time: the time of a message as text.
-        kind: what kind of JSON its value is; `string` is the word for a string.
-        text: the text of a string.
+        kind: the JSON type of its value; `string` is the dialect's name for the string type.
+        text: the content of a string value.
         other: any other value as text.
     """
     return _VIEW.format(
@@ -42,7 +42,7 @@ SQLITE_SHEET = _view(
     other="value",
 )
 POSTGRESQL_SHEET = _view(
-    # A sender may say any time, and one that PostgreSQL does not know would end the whole query.
+    # A sender can claim any time, and a time outside PostgreSQL's range would fail the whole query.
     time=(
         "CASE WHEN time BETWEEN 0 AND 253402300799 "
         "THEN to_char(to_timestamp(time) AT TIME ZONE 'UTC', 'YYYY-MM-DD HH24:MI:SS.MS') END"

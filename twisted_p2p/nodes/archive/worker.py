@@ -1,4 +1,4 @@
-"""A thread for a database, which does one task after another, so that the reactor never waits."""
+"""Runs blocking database calls sequentially in a worker thread, so that the reactor never blocks."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from twisted.python.failure import Failure
 T = TypeVar("T")
 
 Call = Callable[[Callable[[], Any]], Deferred[Any]]
-"""Calls a function that waits for a database; the Deferred gets what it returns or raises."""
+"""Runs a blocking database function, and returns a Deferred of its result or exception."""
 
 
 class Worker:
-    """Calls functions in a thread of its own.
+    """Calls functions in a dedicated thread.
 
-    Nobody waits for the end of this thread: its database may never answer, and the process is to end all the same.
+    The thread is never joined: the process must be able to exit even if the database never responds.
     """
 
     def __init__(self, reactor: Any) -> None:
@@ -30,13 +30,13 @@ class Worker:
         threading.Thread(target=self._work, name="p2p archive", daemon=True).start()
 
     def call(self, function: Callable[[], T]) -> Deferred[T]:
-        """Call a function when its turn has come."""
+        """Queue a function, and return a Deferred of its result."""
         called: Deferred[T] = Deferred()
         self._calls.put((function, called))
         return called
 
     def stop(self) -> None:
-        """Call no further function. The result of the one that is running is dropped."""
+        """Discard the queued calls, and the result of the running call."""
         with self._lock:
             self._is_over = True
         self._calls.put(None)
@@ -46,10 +46,10 @@ class Worker:
             function, called = call
             try:
                 result = function()
-            except Exception:  # noqa: BLE001  # the caller gets it by the Deferred
+            except Exception:  # noqa: BLE001  # the Deferred passes it to the caller
                 result = Failure()
-            # After `stop` the reactor may be gone. To wake it would write to a file descriptor that may belong to
-            # somebody else by then.
+            # After `stop`, the reactor may be gone. Waking it would write to a file descriptor that may have been
+            # reused.
             with self._lock:
                 if not self._is_over:
                     self._reactor.callFromThread(called.callback, result)

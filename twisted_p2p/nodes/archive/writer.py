@@ -1,4 +1,4 @@
-"""Writes everything that arrives in a node's log into the database of an archive."""
+"""Copies everything that arrives in a node's log to the archive's database."""
 
 from __future__ import annotations
 
@@ -25,16 +25,16 @@ from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.reader import Item, MessageReader
 
 SOONEST, LATEST = 1.0, 30.0
-"""Seconds until a database that can't be used is tried again: after the first failure, and after many."""
+"""The initial and maximum delay, in seconds, before an unavailable database is retried."""
 SLOW = 20.0
-"""Seconds after which a database that has not answered yet counts as away."""
+"""Seconds without a response after which the database is reported as unavailable."""
 IDLE = 30.0
-"""Seconds without a message after which the archive looks whether a backup was put back."""
+"""Seconds without a message after which the archive checks whether a backup was restored."""
 TOLD_AGAIN = 600.0
-"""Seconds between two lines in the log that say that the database can't be used."""
+"""Seconds between two warnings that the database is unavailable."""
 
 FILL_TOLD = 30.0
-"""Seconds between two lines in the log about how far a new archive has been filled from another one."""
+"""Seconds between two log lines about the progress of a new archive's backfill."""
 HEAD_START = 30.0
 """Seconds for which a new archive stores only older bundles, so that a short backfill keeps the order of arrival."""
 
@@ -45,16 +45,16 @@ _log = Logger(namespace="p2p")
 
 @attrs.define(eq=False)
 class Writer:
-    """Follows one node, and archives each bundle once.
+    """Follows one node's log, and archives each bundle once.
 
-    The database also keeps a cursor: how far the node's log is archived. It is written in one transaction with the
-    bundles. So after a crash, of the archive or of the database, the writer goes on behind the last bundle that is
-    stored. While the database can't be used, the log keeps what arrives.
+    The database also stores the cursor up to which the log is archived, in the same transaction as the bundles. After a
+    crash of the archive or the database, the writer therefore resumes after the last stored bundle. While the database
+    is unavailable, the log buffers new bundles.
 
     Args:
         clock: the node's reactor.
-        call: calls what waits for the database.
-        give_up: called with the reason when the archive can't go on, as with the database of another network.
+        call: runs a blocking database function outside the reactor's thread.
+        give_up: called with the reason for a fatal error, such as a database that belongs to another network.
     """
 
     node: Node
@@ -73,27 +73,27 @@ class Writer:
     _archived: int = 0
     """The number of the last entry that is archived."""
     is_filling: bool = True
-    """Whether this archive is new, and does not have yet all that another archive has."""
+    """Whether this archive is new and still copying the history from another archive."""
     away: str = ""
-    """Why the database can't be used now; "": it can."""
+    """Why the database is unavailable, or "" if it is available."""
     _told: float = 0.0
-    """When it was told last that the database is away."""
+    """When the outage was last logged."""
     _fill_told: float = 0.0
     _gap_lines: Budget = attrs.field(factory=lambda: Budget("{n} further gaps were not logged: see p2p_gaps."))
     _is_dropping: bool = False
-    """Whether the log file says already that messages are lost because the database can't be used."""
+    """Whether the loss of messages during the current outage has been logged."""
 
     def __attrs_post_init__(self) -> None:
         self._mender = Mender(self.node, self.database, self.call)
         self._census = Census(self.node, self.database, self.call)
 
     def start(self) -> None:
-        """Begin, once the node listens."""
+        """Start archiving as soon as the node is listening."""
         self.node.on_change(self._on_change)
         self._following = Deferred.fromCoroutine(self._follow()).addErrback(self._failed)
 
     def stop(self) -> None:
-        """Write nothing more; what is not there yet is in the log, for the next start."""
+        """Stop writing. Unarchived bundles stay in the log for the next start."""
         self.node.remove_callback(self._on_change)
         for running in (self._following, self._filling):
             if running is not None:
@@ -109,8 +109,8 @@ class Writer:
 
     async def _follow(self) -> None:
         await self.node.when_listening()
-        # A new archive begins with the oldest message that the log has now. If the log drops that before the database
-        # can be used for the first time, it is noted as a gap.
+        # A new archive starts with the oldest message that the log has now. If the log drops that message before the
+        # database first becomes available, a gap is recorded.
         oldest = cursor_behind(max(0, self._log_kept.first - 1))
         self._read = self._archived = self._log_kept.last
         if await self._insist(self.database.is_new):
@@ -128,27 +128,27 @@ class Writer:
                 return
             except OtherCopy:
                 _log.warn(
-                    "The archive's database {name} is an older copy than a moment ago. What came since then is added "
-                    "again, as far as the log has it.",
+                    "The archive's database {name} has reverted to an older state. Archiving the missing messages "
+                    "again, as far as the log still has them.",
                     name=self.database.name,
                 )
                 self._mender.compare_again()
-                # Where two archives take each other for a backup, as with copies of one data directory.
+                # Avoid a busy loop if two archives overwrite each other's cursor, as with copied data directories.
                 await pause(self.clock, SOONEST)
 
     async def _copy_log(self, oldest: int) -> None:
-        """Archive the log from where the database ends, for as long as this peer runs. Raises OtherCopy.
+        """Archive the log from the stored cursor until the node stops. Raises CursorMismatch.
 
         Args:
-            oldest: the cursor with which to begin where the database has none of this log.
+            oldest: the cursor at which to start if the database has none for this log.
         """
         archived = await self._insist(lambda: self.database.cursor_of(self.node.peer))
         reader = self.node.lines(archived or oldest)
         if reader.cursor < archived:
-            # The log is an older copy, or a new one. What is archived already stays as it is.
+            # The log was restored from a backup or is new. Archived bundles stay unchanged.
             reader = self.node.lines(oldest)
         self._read = self._archived = reader.cursor >> CURSOR_BITS
-        _log.info("All messages are archived in {name}.", name=self.database.name)
+        _log.info("Archiving all messages in {name}.", name=self.database.name)
         while True:
             if self._has_joined:
                 self._has_joined = False
@@ -165,18 +165,18 @@ class Writer:
                 raise OtherCopy()
 
     def _named(self, items: Sequence[Item]) -> list[Item]:
-        """These items, with exact gaps in place of those that do not say which bundles the log has dropped unread."""
+        """Return `items`, with exact gaps in place of those that do not identify the bundles that the log dropped."""
         named = [item for item in items if item.origin]
         if len(named) < len(items):
             named += self._gaps_before_log()
         return named
 
     def _gaps_before_log(self) -> list[Gap]:
-        # The first bundle of each gap is 0: the database begins it behind the last bundle that it has.
+        # With `first` set to 0, the database starts each gap after its last stored bundle.
         return [Gap(each.origin, each.epoch, 0, each.last) for each in before_log(self.node) if each.size > 0]
 
     async def _fill(self) -> None:
-        """Store all that other archives have, as a newcomer reads it. Then start the periodic repair."""
+        """Copy the history from the other archives with a HistoryReader, and then start the periodic repair."""
         reader = HistoryReader(self.node, True, None, self._tell_filling, as_lines=True)
         delay = START_DELAY
         try:
@@ -197,15 +197,15 @@ class Writer:
         now = self.clock.seconds()
         if now - self._fill_told >= FILL_TOLD:
             self._fill_told = now
-            _log.info("This archive is filled from another one: {progress}.", progress=progress)
+            _log.info("Copying the history from another archive: {progress}.", progress=progress)
 
     async def _next(self, reader: MessageReader) -> list[Item]:
-        """What follows in the log; nothing after a while without a message, or when the node has stopped."""
+        """Return the next log items, or an empty list after `IDLE_INTERVAL` or when the node has stopped."""
         while True:
             try:
                 return await reader.next_batch(IDLE)
             except LogDamaged as error:
-                _log.error("{error} So it is in the archive.", error=error)
+                _log.error("{error} The archive is also missing the damaged part.", error=error)
 
     async def _add(self, items: Sequence[Item]) -> None:
         """Store items that do not come from the node's log."""
@@ -213,16 +213,16 @@ class Writer:
             await self._insist(lambda: self.database.add(items))
 
     async def _write(self, items: Sequence[Item], cursor: int, since: int) -> None:
-        """Store some items of the log, and log how many bundles are lost. Raises OtherCopy."""
+        """Store items of the log, and log the number of lost bundles. Raises CursorMismatch."""
         peer = self.node.peer
         lost = await self._insist(lambda: self.database.write(peer, items, cursor, since))
         if lost and not self.is_filling:
             if self._gap_lines.take(self.clock.seconds()):
-                _log.warn("{n} bundles could not be had any more, and are not in the archive: see p2p_gaps.", n=lost)
+                _log.warn("{n} bundles are no longer available and are missing from the archive: see p2p_gaps.", n=lost)
             self._mender.compare_again()
 
     async def _insist(self, function: Callable[[], T]) -> T:
-        """Call a function of the database again and again, until the database can be used."""
+        """Call a database function, retrying with exponential backoff until the database is available."""
         wait = SOONEST
         while True:
             try:
@@ -236,8 +236,8 @@ class Writer:
                 return result
 
     async def _call(self, function: Callable[[], T]) -> T:
-        """Call it once. If the database neither answers nor refuses for a while, that counts as away, too."""
-        late = LoopingCall(self._is_away, "it does not answer")
+        """Call a database function once, and report an outage if it does not return within `SLOW_CALL_TIMEOUT`."""
+        late = LoopingCall(self._is_away, "it does not respond")
         late.clock = self.clock
         late.start(SLOW, now=False)
         try:
@@ -247,13 +247,13 @@ class Writer:
             late.stop()
 
     def _is_away(self, why: str) -> None:
-        """Note that the database can't be used. The log file says so at once, and again after a while."""
+        """Record an outage. Log it immediately, and then every `OUTAGE_LOG_INTERVAL` seconds."""
         now = self.clock.seconds()
         if not self.away or now - self._told >= TOLD_AGAIN:
             self._told = now
             _log.warn(
-                "The archive's database {name} can't be used: {why}. It is tried again and again, and the log keeps "
-                "what comes (bundles so far: {n}).",
+                "The archive's database {name} is unavailable: {why}. Retrying; the log buffers new messages "
+                "(bundles so far: {n}).",
                 name=self.database.name,
                 why=why.rstrip(".?"),
                 n=self.waiting,
@@ -263,18 +263,20 @@ class Writer:
 
     def _is_back(self) -> None:
         if self.away:
-            _log.info("The archive's database can be used again.")
+            _log.info("The archive's database is available again.")
         self.away, self._is_dropping = "", False
 
     def _tell_dropped(self) -> None:
-        """The node's log has a limit. Say so as soon as it drops messages that are not archived."""
+        """Log an error as soon as the log's retention limit drops messages that are not archived."""
         if self._log_kept.first > self._read + 1 and not self._is_dropping:
             self._is_dropping = True
-            _log.error("The log is full, and drops messages that are not archived yet. Bring back the database.")
+            _log.error(
+                "The log is full and is dropping messages that are not archived yet. Make the database available again."
+            )
 
     @property
     def waiting(self) -> int:
-        """How many entries of the log are not archived yet."""
+        """The number of log entries that are not archived yet."""
         log, archived = self._log_kept, self._archived
         return log.last - archived - sum(max(0, after - max(before, archived)) for before, after in log.jumps)
 
@@ -288,4 +290,4 @@ class Writer:
             self.give_up(str(failure.value))
         elif not failure.check(CancelledError):
             _log.failure("Messages are no longer archived", failure)
-            self.give_up("The archive has stopped, see above.")
+            self.give_up("The archive has stopped because of the error logged above.")

@@ -1,1 +1,1 @@
-"""Dictionaries that all peers of a network share."""
+"""Shared dictionaries: last-writer-wins CRDTs, replicated by broadcast and repaired by anti-entropy."""

@@ -1,4 +1,4 @@
-"""Answers the questions of other peers about a dictionary, within limits."""
+"""Serves other peers' requests for one dictionary, with concurrency and rate limits."""
 
 from __future__ import annotations
 
@@ -17,20 +17,20 @@ from twisted_p2p.nodes.files.waiting import pause
 from twisted_p2p.nodes.wireerrors import DICTIONARY_BUSY, DICTIONARY_FULL
 
 AT_ONCE = 8
-"""Peers that are answered at the same time. Each of them may ask one question at a time."""
+"""The number of peers that are served concurrently. Each may have one open request."""
 BURST, RATE = 8_000_000, 8_000_000
-"""Bytes of pages that are handled at once, and then in a second: what takes a third of a processor core."""
+"""The token bucket for pages: its burst in bytes, and its rate in bytes/s. This rate takes a third of a CPU core."""
 _SMALL, _PAGE_MIN, _PAGE = 10_000, 65_536, 180_000
-"""What a question for sums counts, and one for a page at least and at most."""
-_WRONG = "That is no question about a dictionary."
+"""Costs in bytes: of a request for hashes, and the minimum and maximum of a request for a page."""
+_WRONG = "Invalid dictionary request."
 
 
 @attrs.define(eq=False, repr=False)
 class Answering:
-    """Answers for one copy of a dictionary.
+    """The server side of the dictionary protocol, for one replica.
 
     Attributes:
-        is_complete: whether this peer has all that the others had when it asked them last.
+        is_complete: whether the replica includes everything that the other members had in the latest round.
     """
 
     replica: Replica
@@ -43,10 +43,10 @@ class Answering:
         return self.is_complete and not self.replica.is_full
 
     async def answer(self, direct: Direct) -> Any:
-        """Answer a question. Raises AskError."""
+        """Return the response to a request. Raises AskError."""
         question, peer = direct.message, direct.origin
         if self.replica.is_unread:
-            raise AskError(DICTIONARY_BUSY)  # the entries in memory would count as all that this peer has
+            raise AskError(DICTIONARY_BUSY)  # the requester would mistake the entries in memory for the whole replica
         if question == "who":
             await self._take_turn(_SMALL)
             return [self._is_complete_holder, self.replica.entries.root()]
@@ -77,12 +77,12 @@ class Answering:
                 try:
                     self.replica.learn(unpack(page))
                 except ValueError:
-                    raise AskError("That is no page.") from None
+                    raise AskError("Invalid dictionary page.") from None
                 return None
         raise AskError(_WRONG)
 
     async def _take_turn(self, size: int) -> None:
-        """Wait until there is time for so much work. Raises NotRunning if the copy is closed meanwhile."""
+        """Wait until the rate limit allows `size` bytes. Raises NotRunning if the replica is closed meanwhile."""
         clock = self.replica.clock
         wait = self._work.spend(size, clock.seconds())
         if wait:
@@ -90,7 +90,7 @@ class Answering:
         self.replica.check_open()
 
     def _page(self, parts: list[int], after: str, limit: int) -> list[Any]:
-        """A page of entries, and where it ends: how many parts are done, and the last key of the next one."""
+        """Return a page, the number of parts that it completes, and its last key in the next part."""
         page = Packer(limit)
         for done, number in enumerate(parts):
             part = self.replica.entries.parts[number].copy()
@@ -103,7 +103,7 @@ class Answering:
 
 
 def _are_parts(parts: list[Any]) -> bool:
-    """Whether these are numbers of parts, each one once, in order."""
+    """Return whether `parts` are valid part numbers in strictly ascending order."""
     return (
         all(type(part) is int and 0 <= part < PARTS for part in parts)
         and len(parts) <= PARTS

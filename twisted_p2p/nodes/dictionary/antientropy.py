@@ -26,11 +26,11 @@ if TYPE_CHECKING:
 STALL = 60.0
 """Seconds without new data after which an exchange fails."""
 NAMES_MAX = 100
-"""Names in one request for roots."""
+"""The maximum number of names in one request for root hashes."""
 OLD_PEER_NAMES = 4
-"""Dictionaries that are compared in one turn with a peer that has no catalogue."""
+"""The number of dictionaries that are compared in one turn with a peer that has no catalogue."""
 RETRY_TURNS = 5
-"""One failed round is repeated in this many turns."""
+"""One failed round is retried once in this many turns."""
 _Hash = Annotated[str, msgspec.Meta(max_length=32)]
 
 
@@ -127,7 +127,7 @@ class AntiEntropy:
             self._puller.health.clear(self._failed.pop(key))
 
     async def _find_differing(self, ours: str, copies: list[Opened], source: Source) -> tuple[str, list[Opened]]:
-        """Return the digest of the source, and the dictionaries of which it has another state."""
+        """Return the source's digest, and the dictionaries whose state differs from the source's."""
         theirs: str = await ask_summary(
             self._shell, source, "digest", Annotated[_Hash, msgspec.Meta(min_length=1)], 1_024
         )

@@ -1,4 +1,4 @@
-"""Tells callbacks what others have changed in a dictionary."""
+"""Delivers the changes of a dictionary to application callbacks."""
 
 from __future__ import annotations
 
@@ -13,16 +13,16 @@ from twisted_p2p.net.boundedlog import RateLimitedLog
 from twisted_p2p.nodes.callbacks import call
 
 AT_ONCE = 100
-"""How many changes a callback gets before everything else has its turn."""
+"""The number of changes that a callback receives before control returns to the event loop."""
 
 
 class Change(NamedTuple):
-    """What has become of a key of a dictionary.
+    """A change to one key of a shared dictionary.
 
     Attributes:
-        key: the key.
-        value: its value now; None if it was deleted.
-        writer: the id of the peer that has written this.
+        key: the key that changed.
+        value: the current value, or None if the key was deleted.
+        writer: the id of the peer that made the change.
         is_deleted: whether the key was deleted.
     """
 
@@ -33,14 +33,14 @@ class Change(NamedTuple):
 
 
 class Changes:
-    """The changes of which one callback has not heard yet. Of several changes of a key it gets the last one.
+    """The undelivered changes for one callback, coalesced so that it receives only the latest change of each key.
 
-    So a callback that is slow takes no more memory than the keys.
+    A slow callback therefore costs no more memory than the keys.
 
     Args:
-        callback: gets each Change.
-        current: returns what there is of a key now; None: nothing that the callback wants.
-        later: calls a function where the callback is to run, in a moment. The function may return a coroutine.
+        callback: receives each Change.
+        current: returns the current state of a key, or None if the callback is not interested in it.
+        later: schedules a function in the thread or loop of the callback. The function may return a coroutine.
     """
 
     def __init__(
@@ -56,12 +56,12 @@ class Changes:
         self._current, self._later = current, later
         self._keys: OrderedDict[str, None] = OrderedDict()
         self._is_due = False
-        """Whether `_tell` is going to be called."""
+        """Whether a call of `_deliver` is scheduled."""
         self._result: Any = None
         self._log = RateLimitedLog(Logger())
 
     def add(self, key: str) -> None:
-        """A key has changed."""
+        """Queue a changed key for delivery."""
         self._keys[key] = None
         self._tell_later()
 
@@ -71,8 +71,8 @@ class Changes:
             self._later(self._tell)
 
     def _tell(self) -> Awaitable[None] | None:
-        """Call the callback. Returns a coroutine if the callback is a coroutine function."""
-        # Keys are added in another thread. What comes from now on calls this function again.
+        """Deliver queued changes. Return a coroutine to await if the callback is asynchronous."""
+        # Another thread adds keys. Clear the flag first, so that any later key schedules a new delivery.
         self._is_due = False
         for _ in range(AT_ONCE):
             change = self._next()
@@ -97,7 +97,7 @@ class Changes:
             self._tell_later()
 
     def _next(self) -> Change | None:
-        """The next change that the callback wants; None: there is none."""
+        """Return the next change that is of interest to the callback, or None."""
         while not self.is_removed:
             try:
                 key, _ = self._keys.popitem(last=False)
@@ -110,5 +110,5 @@ class Changes:
 
 
 def change_of(key: str, writer: str, value: bytes) -> Change:
-    """The Change by which an entry is told."""
+    """Convert an entry to a Change."""
     return Change(key, msgspec.json.decode(value) if value else None, writer, not value)

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 BACKGROUND_STALL = 30.0
 """Seconds without progress after which a round that no caller waits for is abandoned. Anti-entropy retries it."""
 HOLDERS_MAX = 100
-"""Known holders that are remembered for anti-entropy."""
+"""The maximum number of known holders that are remembered for anti-entropy."""
 LANES = 8
 """Concurrent exchanges after the first one. While a dictionary is being written, most members have different roots."""
 NO_ROOM = "the local copy is full"
@@ -79,7 +79,7 @@ class Comparing:
         self.skipped: dict[str, str] = {}
         self._unmerged: dict[str, str] = {}
         self._invalidations, self._completed = 0, -1
-        """How often the copy may have missed writes, and that number when the latest successful call began."""
+        """How often the copy may have missed writes, and that count at the start of the latest successful call."""
         self._calls: list[Deferred[None]] = []
         self._background: Deferred[None] | None = None
         self._watchdog: IDelayedCall | None = None

@@ -1,4 +1,4 @@
-"""The entries of a dictionary at one peer: which one counts, and sums by which two peers compare what they have."""
+"""The state of a dictionary: a last-writer-wins map with tombstones, and the hashes that anti-entropy compares."""
 
 from __future__ import annotations
 
@@ -11,27 +11,27 @@ from typing import NamedTuple
 from twisted_p2p.errors import DictionaryFull
 
 PARTS = 1024
-"""The keys are divided into so many parts, each with a sum of its own."""
+"""The number of parts (hash buckets) into which the keys are divided. Each part has its own hash."""
 LAST = 2**53 - 1
-"""The highest stamp: JavaScript can't express higher numbers exactly."""
+"""The maximum timestamp: the largest integer that JavaScript represents exactly."""
 ROOM = 256 * 1024 * 1024
-"""How many bytes of memory a dictionary may take, deleted keys included, before this peer adds nothing more to it.
+"""The memory limit of a dictionary for local writes, in bytes, including tombstones.
 
-Of other peers it takes twice that: several may have written at the same time.
+The limit for remote writes is twice as high, because several peers may have written concurrently.
 """
 _AROUND = 250
-"""What an entry takes in memory besides its key and value."""
+"""The memory that an entry takes in addition to its key and value, in bytes."""
 _LISTINGS, _GONE_MAX = 100, 4 * 1024 * 1024
-"""Threads for which deleted values are kept while they go through the keys, and bytes that are kept for each."""
+"""The number of iterating threads for which deleted values are retained, and the bytes retained per thread."""
 
 
 class Entry(NamedTuple):
-    """What counts of a key. Entries are compared as tuples, and the highest one wins at every peer.
+    """One version of a key. Entries compare as tuples, and the highest wins at every peer.
 
     Attributes:
-        stamp: milliseconds since 1970 by the writer's clock, and always more than in the entry that it replaces.
-        writer: the id of the peer that has written it.
-        value: as JSON; b"": the key is deleted.
+        stamp: milliseconds since 1970 by the writer's clock; always greater than in the entry that it replaces.
+        writer: the id of the peer that wrote the entry.
+        value: the value as JSON, or b"" for a tombstone.
     """
 
     stamp: int
@@ -40,18 +40,18 @@ class Entry(NamedTuple):
 
 
 def part_of(key: str) -> int:
-    """The number of the part to which a key belongs."""
+    """Return the number of the part that contains `key`."""
     return zlib.crc32(key.encode()) % PARTS
 
 
 def sum_of(key: str, entry: Entry) -> int:
-    """The checksum of an entry. The sum of a part is the XOR of these."""
+    """Return the hash of an entry. The hash of a part is the XOR of the hashes of its entries."""
     said = b"%b\0%d\0%b\0%b" % (key.encode(), entry.stamp, entry.writer.encode(), entry.value)
     return int.from_bytes(blake2b(said, digest_size=8).digest(), "big")
 
 
 def root_of(sums: bytes) -> str:
-    """The hash over the sums of all parts."""
+    """Return the root hash over the hashes of all parts."""
     return blake2b(sums, digest_size=16).hexdigest()
 
 
@@ -60,46 +60,46 @@ def _size(key: str, entry: Entry) -> int:
 
 
 class _Gone:
-    """Values that others have deleted since a thread has asked for the keys."""
+    """The values that other threads have deleted since one thread listed the keys."""
 
     def __init__(self) -> None:
         self.values: dict[str, bytes] = {}
         self._room = _GONE_MAX
 
     def add(self, key: str, value: bytes) -> None:
-        """Keep a value, if there is room."""
+        """Retain a value, unless the size limit has been reached."""
         self._room -= _AROUND + len(value)
         if self._room > 0:
             self.values[key] = value
 
 
 class Entries:
-    """All entries of a dictionary. Every method may be called in any thread.
+    """All entries of a dictionary. Every method is thread-safe.
 
-    An exception of a signal handler may end a change in the middle. The next call then counts everything anew.
+    An exception from a signal handler can interrupt an update. The next call then recomputes all derived state.
     """
 
     def __init__(self) -> None:
         self.parts: list[dict[str, Entry]] = [{} for _ in range(PARTS)]
-        self.lock = threading.RLock()  # reentrant, because a signal handler may use the dictionary, too
+        self.lock = threading.RLock()  # reentrant, because a signal handler may also use the dictionary
         self._sums = [0] * PARTS
         self._live = self._size = 0
         self._is_torn = False
         self._root: str | None = None
         self._order: list[str] = []
         self._changed: dict[str, None] = {}
-        """Keys that were set or deleted since `_order` was made."""
+        """The keys that were added or deleted since `_order` was built."""
         self._gone: dict[int, _Gone] = {}
-        """By the id of the thread."""
+        """Indexed by thread id."""
 
     def get(self, key: str) -> Entry | None:
-        """The entry of a key, also if it is deleted."""
+        """Return the entry of a key, which may be a tombstone, or None."""
         return self.parts[part_of(key)].get(key)
 
     def value(self, key: str) -> bytes:
-        """The value of a key; b"": there is none.
+        """Return the value of a key as JSON, or b"" if it has none.
 
-        `dict(...)` first asks for all keys, and then for each value. If another thread deletes a key in between, this
+        `dict(...)` lists the keys and then looks up each value. If another thread deletes a key in between, this method
         still returns its last value, once.
         """
         entry = self.get(key)
@@ -112,7 +112,7 @@ class Entries:
         return b"" if gone is None else gone.values.pop(key, b"")
 
     def has(self, key: str) -> bool:
-        """Whether a key is there, and not deleted."""
+        """Return whether a key exists and is not deleted."""
         entry = self.get(key)
         if entry is not None and entry.value:
             return True
@@ -120,11 +120,11 @@ class Entries:
         return False
 
     def keys(self) -> list[str]:
-        """The keys that are not deleted, in the order of their texts, which is the same at all peers."""
+        """Return the keys that are not deleted, in sorted order, which is the same at all peers."""
         with self.lock:
             self._gone.pop(threading.get_ident(), None)
             if self._changed:
-                # Python sorts two sorted lists that follow each other in one pass.
+                # Timsort merges two concatenated sorted runs in one pass.
                 kept = [key for key in self._order if key not in self._changed]
                 found = {key: self.get(key) for key in self._changed}
                 kept += sorted(key for key, entry in found.items() if entry is not None and entry.value)
@@ -142,10 +142,10 @@ class Entries:
             return sorted(key for part in self.parts for key in part)
 
     def take(self, key: str, entry: Entry, room: int = ROOM) -> bool:
-        """Take an entry, if it is higher than the one that is there. Returns whether it was.
+        """Store an entry if it is higher than the current entry of the key, and return whether it was stored.
 
         Raises:
-            DictionaryFull: it would need more than `room`.
+            DictionaryFull: the dictionary would exceed `max_bytes`.
         """
         with self.lock:
             self._mend()
@@ -190,7 +190,7 @@ class Entries:
             self._is_torn = False
 
     def _mend(self) -> None:
-        """Count everything anew, if a change was ended in the middle."""
+        """Recompute the counts, hashes and key order if an update was interrupted."""
         if self._is_torn:
             entries = [item for part in self.parts for item in part.items()]
             self._live = sum(bool(entry.value) for _, entry in entries)
@@ -208,17 +208,17 @@ class Entries:
 
     @property
     def is_blank(self) -> bool:
-        """Whether there are no entries, not even of deleted keys."""
+        """Whether there are neither entries nor tombstones."""
         return not any(self.parts)
 
     def sums(self) -> bytes:
-        """The sums of all parts, of 8 bytes each."""
+        """Return the concatenated hashes of all parts, 8 bytes each."""
         with self.lock:
             self._mend()
             return b"".join([each.to_bytes(8, "big") for each in self._sums])
 
     def root(self) -> str:
-        """The sum of everything. Two peers that have the same entries have the same one."""
+        """Return the root hash. It is equal at peers that have the same entries."""
         with self.lock:
             self._mend()
             if self._root is None:

@@ -21,7 +21,7 @@ FEATURE = "dictionary"
 _SUMS = struct.Struct(f">{PARTS}Q")
 _SUMS_BYTES = 16_384
 _STEP = 500
-"""Entries that are merged in one turn of the reactor."""
+"""The number of entries that are merged in one turn of the reactor."""
 _WIDTH_GROWTH = 4
 
 
@@ -63,7 +63,7 @@ class Exchange:
         self.verified_root: str | None = None
         self.is_complete = False
         self._received = [0] * PARTS
-        """The sum of the received entries of each part."""
+        """For each part, the hash of the received entries."""
         self._lacking: list[str] = []
         """Keys whose local entry is higher than that of the source."""
         # An honest source may have to repeat all local entries before it reaches a new one.
@@ -86,7 +86,7 @@ class Exchange:
         if not mismatched:
             self.verified_root = root_of(reply.sums)
             return
-        # A part may have been written since its sum was sent. Its page is then newer than that sum.
+        # The source may have changed a part after sending its hash. The page is then newer than that hash.
         _, newer = await self._ask_sums("")
         if newer is None or any(newer[number] == theirs[number] for number in mismatched):
             raise BadReply("its entries do not match the checksums that it advertises")
@@ -160,17 +160,17 @@ class Exchange:
 
 
 def check_progress(rows: Rows, left: list[int], done: object, after: str, last: object) -> None:
-    """Check that a page leads on, so that no peer can keep us for ever. Raises ValueError."""
+    """Check that a page advances, so that a peer cannot prolong a transfer forever. Raises ValueError."""
     if type(done) is not int or not 0 <= done <= len(left) or type(last) is not str:
-        raise ValueError("That is no page.")
+        raise ValueError("The page has an invalid end position.")
     places = {number: place for place, number in enumerate(left[: done + 1])}
     before = 0, after
     for key, _ in rows:
         place = places.get(part_of(key), -1), key
         if place <= before:
-            raise ValueError("That page is not in order.")
+            raise ValueError("The page's keys are out of order.")
         before = place
     if last and before != (done, last):
-        raise ValueError("That page does not end where it says.")
+        raise ValueError("The page does not end at its declared last key.")
     if not (done or rows):
-        raise ValueError("That page leads nowhere.")
+        raise ValueError("The page does not advance.")

@@ -40,7 +40,7 @@ class Batch:
 
 
 def read_batch(log: IMessageLog, after: int) -> Batch:
-    """Read some entries that follow the entry with the number `after`. Raises LogError."""
+    """Read a batch of the log entries after number `after`. Raises LogError."""
     entries, writes = log.entries(after, BATCH), dict[str, list[Message]]()
     has_gap = after < log.first - 1
     for entry in entries:
@@ -129,7 +129,7 @@ class LogFollower:
                 batch = read_batch(self._waiters.log, self._last)
             except LogError as error:
                 if not self._is_failing:
-                    self._log.error("The dictionaries can't read the log, and retry: {error}", error=error)
+                    self._log.error("Cannot read dictionary writes from the log; retrying: {error}", error=error)
                 self._is_failing = True
             else:
                 self._is_failing, self._last = False, batch.last

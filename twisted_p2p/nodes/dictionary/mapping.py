@@ -1,4 +1,4 @@
-"""A dictionary as a program uses it: reads and writes one copy of it, from any thread."""
+"""The application's interface to a shared dictionary: a thread-safe mapping over the local replica."""
 
 from __future__ import annotations
 
@@ -26,10 +26,10 @@ _REFUSALS = LogError, NotRunning
 
 
 class SharedMapping(MutableMapping[str, Any]):
-    """Reads and writes like a dict. Every value that you get is a copy of your own.
+    """A `dict`-like view of a replica. Every lookup returns a new copy of the value.
 
     Args:
-        publish: broadcasts a message. It may wait while the network can't take more.
+        publish: broadcasts a message. It may block under backpressure.
     """
 
     def __init__(self, replica: Replica, publish: Callable[[Prepared], object]) -> None:
@@ -56,7 +56,7 @@ class SharedMapping(MutableMapping[str, Any]):
         return len(self._replica.entries)
 
     def __iter__(self) -> Iterator[str]:
-        """The keys in the order of their texts, which is the same at all peers."""
+        """Iterate over the keys in sorted order, which is the same at all peers."""
         return iter(self._replica.entries.keys())
 
     def __setitem__(self, key: str, value: Any) -> None:
@@ -66,7 +66,7 @@ class SharedMapping(MutableMapping[str, Any]):
         self.pop(key)
 
     def pop(self, key: str, default: Any = _MISSING) -> Any:
-        """Delete a key, and return its value. If several threads do this at once, one of them gets the value."""
+        """Delete a key and return its value. If several threads pop the same key, only one receives the value."""
         sent, before = (None, b"")
         if isinstance(key, str) and key:
             sent, before = self._write(key, None, is_deleted=True, only=True)
@@ -78,7 +78,7 @@ class SharedMapping(MutableMapping[str, Any]):
         return msgspec.json.decode(before)
 
     def popitem(self) -> tuple[str, Any]:
-        """Delete the first key, and return it with its value. Raises KeyError if there is none."""
+        """Delete the first key and return it with its value. Raises KeyError if the dictionary is empty."""
         for key in self:
             value = self.pop(key, _MISSING)
             if value is not _MISSING:
@@ -86,12 +86,12 @@ class SharedMapping(MutableMapping[str, Any]):
         raise KeyError("The dictionary is empty.")
 
     def clear(self) -> None:
-        """Delete all keys that are there now."""
+        """Delete all keys that currently exist in the local copy."""
         for key in self:
             self.pop(key, None)
 
     def setdefault(self, key: str, default: Any = None) -> Any:
-        """Set a key that is not there. Returns its value."""
+        """Return the value of a key, after setting it to `default` if it does not exist."""
         sent, before = self._write(key, default, only=False)
         if sent is None:
             return msgspec.json.decode(before)
@@ -99,13 +99,13 @@ class SharedMapping(MutableMapping[str, Any]):
         return self[key]
 
     def remove_callback(self, callback: Callable[[Change], Any]) -> bool:
-        """Never call `callback` again. Returns whether it was there."""
+        """Unregister `callback`, and return whether it was registered."""
         return self._replica.forget(callback)
 
     def _write(
         self, key: object, value: Any, is_deleted: bool = False, only: bool | None = None
     ) -> tuple[Prepared | None, bytes]:
-        """As `Replica.write`."""
+        """Apply a local write: see `Replica.write`."""
         return self._replica.write(key, value, is_deleted, only)
 
     def _send(self, message: Prepared | None) -> None:
@@ -124,13 +124,13 @@ class SharedMapping(MutableMapping[str, Any]):
 
 
 class NodeDictionary(SharedMapping):
-    """A dictionary that all peers share, for a Twisted program. `Node.dictionary` makes it.
+    """A shared dictionary for Twisted programs, returned by `Node.dictionary`.
 
         scores = node.dictionary("scores")
         await scores.when_complete()
         scores["ann"] = 3
 
-    Otherwise it is like a `Dictionary`.
+    In all other respects it behaves like a `Dictionary`.
     """
 
     def __init__(self, opened: Opened) -> None:
@@ -141,12 +141,12 @@ class NodeDictionary(SharedMapping):
         return self._replica.node.broadcast_prepared([message]).addErrback(self._replica.failed)
 
     def set(self, key: str, value: Any) -> Deferred[str]:
-        """Set a key. Returns a Deferred of the message's id, which fires when the message has been sent.
+        """Set a key. Return a Deferred that fires with the message id once the message has been sent.
 
-        If you wait for it, messages never fill your memory.
+        Waiting for the Deferred applies backpressure, so that unsent messages cannot fill the memory.
         """
         message, _ = self._write(key, value)
-        assert message is not None  # nothing was asked of the key
+        assert message is not None  # the write was unconditional
 
         def refused(failure: Failure) -> Failure:
             if failure.check(*_REFUSALS):
@@ -158,7 +158,7 @@ class NodeDictionary(SharedMapping):
         return accepted.addCallbacks(lambda _: message.id, refused)
 
     def when_complete(self, timeout: float | None = 30.0) -> Deferred[None]:
-        """Wait until this peer has all that the others had when you call this: see `Dictionary.when_complete`."""
+        """Wait until the local copy includes all that other peers have now: see `Dictionary.when_complete`."""
         return self._opened.when_complete(read_seconds("timeout", timeout))
 
     @property
@@ -167,20 +167,20 @@ class NodeDictionary(SharedMapping):
         return {**self._opened.comparing.skipped}
 
     def close(self) -> None:
-        """Store the dictionary, and release its memory: see `Dictionary.close`."""
+        """Store the dictionary and release its memory: see `Dictionary.close`."""
         if not self._replica.is_ended():
             self._replica.node.dictionaries.close(self._opened)
 
     def remove(self) -> None:
-        """Close the dictionary, and delete the copy of this peer: see `Dictionary.remove`."""
+        """Close the dictionary and delete the local copy: see `Dictionary.remove`."""
         self._replica.node.dictionaries.remove(self.name)
 
     def who_has(self, key: str, timeout: float | None = 10.0) -> Deferred[Receipt]:
-        """Find out which peers have what this peer has last written to a key: see `Dictionary.who_has`."""
+        """Find out which peers have received this peer's latest write to a key: see `Dictionary.who_has`."""
         return self._replica.node.who_has(self._replica.sent(key), timeout)
 
     def on_change(self, callback: Callable[[Change], object]) -> None:
-        """Call `callback` with each Change that another peer has made: see `Dictionary.on_change`."""
+        """Call `callback` with each Change that another peer makes: see `Dictionary.on_change`."""
         check_callback("on_change", callback)
         clock = self._replica.clock
         self._replica.listen(callback, lambda tell: clock.callLater(0, tell))

@@ -1,4 +1,4 @@
-"""`Opened`: one dictionary that a node has in memory."""
+"""Holds the components of one dictionary that a node has loaded into memory."""
 
 from __future__ import annotations
 
@@ -23,8 +23,8 @@ class Opened:
     """A dictionary in memory.
 
     Attributes:
-        replica, answering, comparing: what keeps this peer's copy.
-        is_kept: it stays in memory and is compared with other peers. Otherwise it was loaded only for a request.
+        replica, server, rounds: the local copy, and the components that serve it and complete it.
+        is_pinned: it stays in memory and takes part in anti-entropy. Otherwise it was loaded only for a request.
         borrowers: the number of requests that are using it.
         was_borrowed: whether a request has used it since the latest turn of anti-entropy.
     """
@@ -40,11 +40,11 @@ class Opened:
 
     @property
     def has_faces(self) -> bool:
-        """Whether the program has asked for the dictionary."""
+        """Whether the application has opened the dictionary."""
         return bool(self._faces)
 
     def face(self, kind: type[T], make: Callable[[], T]) -> T:
-        """The one object of a class by which one kind of program uses this dictionary. It is made if needed."""
+        """Return this dictionary's only facade of class `kind`, creating it with `make` on first use."""
         if kind not in self._faces:
             self._faces[kind] = make()
         found: T = self._faces[kind]
@@ -80,7 +80,7 @@ class Opened:
             self.comparing.complete_in_background()
 
     def when_complete(self, timeout: float | None) -> Deferred[None]:
-        """As `NodeDictionary.when_complete`."""
+        """Run a round: see `NodeDictionary.when_complete`."""
         return self.comparing.when_complete(timeout)
 
     def close(self, reason: str, save: bool = True) -> None:

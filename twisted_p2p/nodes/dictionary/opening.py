@@ -31,20 +31,20 @@ if TYPE_CHECKING:
 PERIOD = 60.0
 """Seconds between two turns of anti-entropy, on average."""
 BLANK_MAX = 128
-"""Dictionaries without entries that a node keeps for its HTTP clients. Each takes about 100 kB."""
+"""The maximum number of empty dictionaries that a node retains for HTTP clients. Each takes about 100 kB."""
 NAME_MAX = TOPIC_MAX - len(DICTIONARY)
-"""Characters of a name."""
+"""The maximum length of a name, in characters."""
 MESSAGE_MIN = 131_072
 """The smallest `message_max` with which peers can exchange all entries."""
 
 
 def read_name(value: object) -> str:
-    """Read the name of a dictionary. Names that look the same are the same. Raises TypeError, ValueError."""
+    """Validate a dictionary name and return its normalised Unicode form. Raises TypeError, ValueError."""
     if not isinstance(value, str):
-        raise TypeError(f"The name of a dictionary is a text, and not {value!r}.")
+        raise TypeError(f"A dictionary name must be a string, not {value!r}.")
     name = composed(str(value))
     if not 0 < len(name) <= NAME_MAX or not name.isprintable():
-        raise ValueError(f"The name of a dictionary has 1 to {NAME_MAX} printable characters.")
+        raise ValueError(f"A dictionary name must have 1 to {NAME_MAX} printable characters.")
     return name
 
 
@@ -73,21 +73,21 @@ class Dictionaries:
     # --- opening
 
     def open(self, name: object) -> Opened:
-        """The dictionary with this name. The store and the log are read at once. Raises TypeError, ValueError."""
+        """Return the named dictionary, reading the store and the log synchronously. Raises TypeError, ValueError."""
         opened = self._find(name)
         opened.load()
         opened.keep()
         return opened
 
     async def open_slowly(self, name: object) -> Opened:
-        """Like `open`, but everything else has its turn while much is read."""
+        """Open a dictionary like `open`, but let the reactor run while it loads."""
         async with self.borrow(name) as opened:
             opened.keep()
             return opened
 
     @contextlib.asynccontextmanager
     async def borrow(self, name: object) -> AsyncIterator[Opened]:
-        """Load a dictionary for one request. Unless `keep` is called, one without entries leaves nothing behind."""
+        """Load a dictionary for one request. An empty dictionary leaves no trace unless `pin` is called."""
         opened = self._find(name)
         opened.borrowers += 1
         try:
@@ -100,7 +100,7 @@ class Dictionaries:
                 self.close(opened)
 
     def keep(self, opened: Opened) -> None:
-        """Keep a dictionary for other peers. Beyond `BLANK_MAX` dictionaries without entries, remove the oldest."""
+        """Keep a dictionary open for other peers. Beyond `BLANK_MAX` empty dictionaries, remove the oldest."""
         if opened.is_kept:
             return
         opened.keep()
@@ -110,7 +110,7 @@ class Dictionaries:
                 self.remove(each.replica.name)
 
     def reopen(self, names: Iterable[str]) -> None:
-        """Open these, one after the other. Meanwhile a request for any of them loads it at once."""
+        """Open the named dictionaries in the background, in turn. A request for one of them loads it immediately."""
 
         async def open_all() -> None:
             for name in names:
@@ -127,7 +127,7 @@ class Dictionaries:
         return [each for each in self._opened.values() if each.is_kept]
 
     def counts(self) -> dict[str, int]:
-        """The names of the dictionaries that are open and have keys, and how many."""
+        """Return the number of keys of each open, non-empty dictionary, by name."""
         counts = sorted((each.replica.name, len(each.replica.entries)) for each in self.list_open())
         return {name: count for name, count in counts if count}
 
@@ -138,7 +138,9 @@ class Dictionaries:
         if known not in self._opened:
             limit = node.shell.core.config.message_max
             if limit < MESSAGE_MIN:
-                raise ValueError(f"Dictionaries need a message_max of {MESSAGE_MIN:,} bytes; this peer has {limit:,}.")
+                raise ValueError(
+                    f"Dictionaries need a message_max of at least {MESSAGE_MIN:,} bytes; this peer has {limit:,}."
+                )
             replica = Replica(node, known, parts.encoder.encode, parts.date, node.shell.dictionaries)
             self._opened[known] = Opened(replica, parts, self._follower)
             self._schedule_turn()
@@ -175,7 +177,7 @@ class Dictionaries:
         return exists
 
     def end(self) -> None:
-        """The node stops: store all changes. Nothing is written, stored or compared afterwards."""
+        """Store all changes when the node stops. Nothing is written, stored or compared afterwards."""
         self._is_over = True
         if self._timer is not None:
             self._timer.cancel()
@@ -185,10 +187,10 @@ class Dictionaries:
         for opened in [*self._opened.values()]:
             opened.close(STOPPED)
 
-    # --- other peers
+    # --- serving other peers
 
     def answer(self, direct: Direct) -> Deferred[Any]:
-        """Answer a request whose topic begins with `DICTIONARY`. The Deferred may fail with AskError."""
+        """Handle a request whose topic starts with `DICTIONARY_TOPIC_PREFIX`. The Deferred may fail with AskError."""
         return Deferred.fromCoroutine(self._answer(direct.topic.removeprefix(DICTIONARY), direct))
 
     async def _answer(self, name: str, direct: Direct) -> Any:
@@ -207,7 +209,7 @@ class Dictionaries:
         raise AskError(NO_HANDLER)
 
     def _stored_names(self) -> dict[str, str]:
-        """Raises DataDirError."""
+        """Return the names in the store, each with its last known root hash. Raises DataDirError."""
         if self._stored is None:
             kept = self._node.shell.dictionaries
             self._stored = dict.fromkeys(kept.names() if kept is not None else (), "")
@@ -221,11 +223,11 @@ class Dictionaries:
     def _on_change(self, changed: Changed) -> None:
         if changed.kind is Kind.READY:
             for opened in [*self._opened.values()]:
-                # A network of one had all that there was. Now there are others.
+                # The copy was complete while this peer was alone, but the new members may have more entries.
                 opened.answering.is_complete = False
                 opened.on_missed_writes()
 
-    # --- the one timer
+    # --- periodic work
 
     def _schedule_turn(self) -> None:
         if self._timer is None and self._opened and not self._is_over:

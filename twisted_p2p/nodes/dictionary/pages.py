@@ -1,4 +1,4 @@
-"""Pages of a dictionary, as two peers exchange them."""
+"""Encodes and decodes the pages of entries that peers exchange."""
 
 from __future__ import annotations
 
@@ -13,18 +13,18 @@ import msgspec
 from twisted_p2p.nodes.dictionary.entries import LAST, Entry
 
 KEY_MAX, VALUE_MAX = 1_024, 65_536
-"""Bytes that a key may have as UTF-8, and a value as JSON."""
+"""The maximum size in bytes of a key as UTF-8, and of a value as JSON."""
 PAGE_MAX = 180_000
-"""Bytes of a page before it is packed. In Base64 they are at most 240,000, for which an answer has room."""
+"""The maximum size of a page before compression. In Base64 this is at most 240,000 bytes, which fits in a response."""
 ROW_BYTES = 32
-"""Bytes of a row besides its key and value."""
+"""The size of a row in addition to its key and value, in bytes."""
 
 Rows = list[tuple[str, Entry]]
 _encode, _decode = msgspec.json.encode, msgspec.json.decode
 
 
 class _Row(msgspec.Struct, array_like=True):
-    """An entry. `writer` is its place in the list of the page. Later versions may add fields behind these."""
+    """One entry. `writer` is an index into the page's list of writers. Later versions may append fields."""
 
     key: str
     stamp: int
@@ -41,24 +41,24 @@ _read = msgspec.json.Decoder(_Page).decode
 
 
 def canonical(value: Any) -> bytes:
-    """A value as JSON: the same bytes at every peer. Raises ValueError if there are none."""
+    """Encode a value as JSON, with the same bytes at every peer. Raises ValueError if that is impossible."""
     try:
         return _encode(value)
     except RecursionError:
-        raise ValueError("That is nested too deeply.") from None
+        raise ValueError("The value is nested too deeply.") from None
 
 
 def check(key: object, stamp: object, value: bytes) -> str:
-    """Check what another peer has written, and return its key. Raises ValueError."""
+    """Validate a remote write and return its key. Raises ValueError."""
     if type(key) is not str or not 0 < len(key.encode()) <= KEY_MAX:
-        raise ValueError("That is no key.")
+        raise ValueError("Invalid dictionary key.")
     if type(stamp) is not int or not 0 <= stamp <= LAST or len(value) > VALUE_MAX:
-        raise ValueError("That is no entry.")
+        raise ValueError("The entry has an invalid timestamp or an oversized value.")
     return key
 
 
 class Packer:
-    """Collects entries for a page, until it has `limit` bytes."""
+    """Collects entries into a page of up to `limit` bytes."""
 
     def __init__(self, limit: int = PAGE_MAX) -> None:
         self._limit = min(limit, PAGE_MAX)
@@ -70,7 +70,7 @@ class Packer:
         return len(self._rows)
 
     def add(self, key: str, entry: Entry) -> bool:
-        """Add an entry. Returns whether there was room for it; there always is for the first one."""
+        """Add an entry if it fits, and return whether it did. The first entry always fits."""
         size = len(_encode(key)) + len(entry.value) + ROW_BYTES + (entry.writer not in self._writers) * 67
         if self._rows and self._size + size > self._limit:
             return False
@@ -80,22 +80,22 @@ class Packer:
         return True
 
     def pack(self) -> str:
-        """The page as text."""
+        """Return the page, compressed and in Base64."""
         return base64.b64encode(zlib.compress(_encode([[*self._writers], self._rows]), 1)).decode()
 
 
 def unpack(text: object) -> Rows:
-    """The entries of a page. Raises ValueError if it is none."""
+    """Decode the entries of a page. Raises ValueError if the page is invalid."""
     if not isinstance(text, str):
-        raise ValueError("That is no page.")
+        raise ValueError("The page is not a string.")
     try:
         page = _read(zlib.decompressobj().decompress(base64.b64decode(text), PAGE_MAX + VALUE_MAX))
         if not all(re.fullmatch("[0-9a-f]{64}", writer) for writer in page.writers):
-            raise ValueError("That is no peer.")
+            raise ValueError("A writer in the page is not a valid peer id.")
         writers, rows = [sys.intern(writer) for writer in page.writers], Rows()
         for row in page.rows:
             value = b"" if row.value is msgspec.UNSET else canonical(row.value)
             rows.append((check(row.key, row.stamp, value), Entry(row.stamp, writers[row.writer], value)))
     except (zlib.error, IndexError, RecursionError) as error:
-        raise ValueError(f"That is no page: {error}") from None
+        raise ValueError(f"Cannot decode the page: {error}") from None
     return rows

@@ -28,7 +28,7 @@ class Persistence:
     Only `mark` may be called outside the reactor's thread.
 
     Args:
-        kept: the store; None: nothing is stored.
+        database: the store, or None to store nothing.
         on_loaded: called with the keys that a retried load has added.
 
     Attributes:

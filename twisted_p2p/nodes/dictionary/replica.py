@@ -1,4 +1,4 @@
-"""The copy of a dictionary that one peer has: applies local and remote writes, and stores them."""
+"""The local replica of a dictionary: applies local and remote writes, and stores them."""
 
 from __future__ import annotations
 
@@ -25,9 +25,9 @@ if TYPE_CHECKING:
     from twisted_p2p.store.dictionarydb import KeptEntries
 
 SENT_MAX = 10_000
-"""Keys of which we know the message that has set them. Receipts are kept for so many messages."""
-STOPPED = "This peer was stopped. After its next start, ask it for the dictionary again."
-CLOSED = "This dictionary was closed. Ask the peer for it again."
+"""The number of keys whose latest message id is remembered. Receipts are retained for as many messages."""
+STOPPED = "This peer was stopped. Open the dictionary again after restarting the peer."
+CLOSED = "This dictionary was closed. Open it again to use it."
 
 
 class Write(Prepared):
@@ -45,11 +45,11 @@ class Write(Prepared):
 
 
 class Replica:
-    """One peer's copy of a dictionary. Methods may be called in any thread if they say so, others in the reactor's.
+    """One peer's copy of a dictionary. Call methods in the reactor's thread, unless their section states otherwise.
 
     Attributes:
-        entries: what there is. It may be read in any thread.
-        room: how many bytes of memory this peer may fill.
+        entries: the current state. It may be read in any thread.
+        memory_limit: the bytes of memory that local writes may fill.
     """
 
     log = Logger()
@@ -62,12 +62,12 @@ class Replica:
         date: Callable[[], float],
         kept: KeptEntries | None,
     ) -> None:
-        """Make an empty copy; `loading` reads what is stored.
+        """Create an empty replica. Iterating over `loading` reads the stored entries.
 
         Args:
             encode: converts a value to JSON. Raises NotJSON, MessageTooBig.
             date: returns the time, in seconds since 1970.
-            kept: where to store entries; None: nowhere.
+            database: the store for the entries, or None to store nothing.
         """
         self.node, self.name, self.topic = node, name, DICTIONARY + name
         self.date, self.room = date, ROOM
@@ -78,11 +78,11 @@ class Replica:
         self.is_over = self.is_full = False
         self._persistence = Persistence(name, self.entries, node.shell, kept, self._tell)
         self.loading = self._persistence.load()
-        """Reads what is stored, a step at a time."""
+        """An iterator that reads one batch of stored entries per step."""
         self._encode, self._kept = encode, kept
         self._why_over = STOPPED
         self._refused: OrderedDict[tuple[str, Entry | None], Write] = OrderedDict()
-        """Refused writes that a later write had already replaced. That one may be refused, too."""
+        """Refused writes that a later write had already replaced. The later write may also be refused."""
         self._sent: OrderedDict[str, str] = OrderedDict()
         self._listeners: list[Changes] = []
         self._listening = threading.Lock()
@@ -90,20 +90,22 @@ class Replica:
     # --- writing, in any thread
 
     def write(self, key: object, value: Any, is_deleted: bool = False, only: bool | None = None) -> _Written:
-        """Set or delete a key here. The caller then has to broadcast the result, or to call `roll_back`.
+        """Set or delete a key locally. The caller must then broadcast the message, or call `roll_back`.
 
         Args:
-            only: write only if the key is there (True), or is not there (False).
+            only: write only if the key exists (True), or does not exist (False).
+
         Returns:
-            The message, or None if nothing was written, and the value before, as JSON.
+            The message, or None if nothing was written, and the previous value as JSON.
+
         Raises:
             DictionaryFull, KeyLocked, MessageTooBig, NotJSON, NotRunning, TypeError, ValueError
         """
         if not isinstance(key, str):
-            raise TypeError(f"A key is a text, and not {key!r}.")
+            raise TypeError(f"A key must be a string, not {key!r}.")
         name = canonical(str(key))
         if not 0 < len(key.encode()) <= KEY_MAX:
-            raise ValueError(f"A key has 1 to {KEY_MAX:,} bytes; this one has {len(key.encode()):,}.")
+            raise ValueError(f"A key must have 1 to {KEY_MAX:,} bytes; this key has {len(key.encode()):,}.")
         encoded = b"" if is_deleted else self._encode(value)
         if len(encoded) > VALUE_MAX:
             raise MessageTooBig(len(encoded), VALUE_MAX)
@@ -114,7 +116,7 @@ class Replica:
             before = b"" if old is None else old.value
             if only is not None and bool(before) is not only:
                 return None, before
-            # Whoever has seen a value replaces it, whatever the clocks say.
+            # A write always supersedes the value that its writer has seen, regardless of clock skew.
             stamp = max(int(self.date() * 1000), 0 if old is None else old.stamp + 1)
             if stamp > LAST:
                 raise KeyLocked()
@@ -150,17 +152,17 @@ class Replica:
                 self._sent[key] = write.previous_id
 
     def sent(self, key: str) -> str:
-        """The id of the message by which this peer has last set or deleted a key. Raises KeyError."""
+        """Return the id of the message with this peer's latest write to a key. Raises KeyError."""
         return self._sent[key]
 
     # --- callbacks, in any thread
 
     def listen(self, callback: Callable[[Change], Any], later: Callable[..., object], own: bool = False) -> Changes:
-        """Tell a callback what changes.
+        """Register a callback for changes.
 
         Args:
-            later: calls a function where the callback is to run, as in `Changes`. It is called in the reactor's thread.
-            own: also tell it what this peer writes.
+            later: schedules a function for the callback, as in `ChangeQueue`. It is called in the reactor's thread.
+            own: also report this peer's own writes.
         """
 
         def current(key: str) -> Change | None:
@@ -175,7 +177,7 @@ class Replica:
         return changes
 
     def forget(self, callback: Callable[[Change], Any]) -> bool:
-        """Never call a callback again. Returns whether it was there."""
+        """Unregister a callback, and return whether it was registered."""
         with self._listening:
             found = [each for each in self._listeners if each.callback == callback]
             self._listeners = [each for each in self._listeners if each not in found]
@@ -188,10 +190,10 @@ class Replica:
             for key in keys:
                 listener.add(key)
 
-    # --- entries of others
+    # --- remote writes
 
     def learn(self, rows: Rows) -> int:
-        """Take the entries that are higher than ours, and store them. Return their size in bytes."""
+        """Merge and store the entries that are higher than the local ones. Return their size in bytes."""
         seen, size = [], 0
         for key, entry in rows:
             if is_deep(entry.value, DEPTH):
@@ -201,11 +203,13 @@ class Replica:
                 if self.entries.take(key, entry, 2 * self.room):
                     self._persistence.mark(key)
                     size += len(key) + len(entry.value) + ROW_BYTES
-                    if entry.value or (old is not None and old.value):  # else it was deleted before we knew it
+                    if entry.value or (old is not None and old.value):  # skip tombstones of unknown keys
                         seen.append(key)
             except DictionaryFull as error:
                 if not self.is_full:
-                    self.log.error("{name}: {error} Others have written more.", name=self.name, error=error)
+                    self.log.error(
+                        "{name}: {error} Some writes from other peers are dropped.", name=self.name, error=error
+                    )
                 self.is_full = True
         self.save()
         self._tell(seen)
@@ -219,20 +223,20 @@ class Replica:
         if messages:
             rows = [row for message in messages if (row := row_of(message)) is not None]
             self.learn(rows)
-            # Callbacks hear of our own writes only now, since this is the reactor's thread.
+            # Local writes are reported only now, because listeners must be notified in the reactor's thread.
             self._tell([key for key, entry in rows if entry.writer == self.node.peer])
 
     def check_open(self) -> None:
-        """Raises NotRunning if the dictionary was closed, or the node has stopped."""
+        """Raise NotRunning if the dictionary was closed or the node has stopped."""
         if self.is_ended():
             raise NotRunning(self._why_over)
 
     def is_ended(self) -> bool:
-        """Whether the dictionary was closed, the node has stopped, or its process was killed in a simulation."""
+        """Return whether the dictionary was closed, the node has stopped, or a simulation has killed the process."""
         self.is_over = self.is_over or (self._kept is not None and self._kept.is_over)
         return self.is_over
 
-    # --- on disk
+    # --- persistence
 
     def save(self) -> None:
         """Store the changed entries, and how far the log was read. After an error, a timer retries."""
@@ -277,16 +281,16 @@ class Replica:
         self._persistence.close(save)
 
     def failed(self, failure: Failure) -> None:
-        """Log the failure of something that runs for as long as the node."""
+        """Log the failure of a background operation, unless it was caused by shutdown."""
         if not failure.check(NotRunning) and not self.is_ended():
-            self.log.failure("The dictionary {name} fails", failure, name=self.name)
+            self.log.failure("A background operation of the dictionary {name} failed", failure, name=self.name)
 
 
 _Written = tuple[Write | None, bytes]
 
 
 def row_of(message: Message) -> tuple[str, Entry] | None:
-    """The entry that a broadcast sets; None if its sender has said something else."""
+    """Return the key and entry that a broadcast writes, or None if the message is not a valid write."""
     match message.message:
         case [key, stamp, *rest]:
             try:

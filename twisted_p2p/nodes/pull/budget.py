@@ -11,11 +11,11 @@ from twisted.internet.defer import Deferred
 from twisted_p2p.nodes.pull.job import Job
 
 REQUESTS_MAX = 16
-"""Open requests per peer. A peer accepts 64; the rest is left to the application."""
+"""The maximum number of open requests per peer. A peer accepts 64; the rest is left to the application."""
 BULK_MAX = 12
-"""Open bulk requests per peer, so that a look-up never waits behind stalled transfers."""
+"""The maximum number of open bulk requests per peer, so that a look-up never waits behind stalled transfers."""
 BYTES_MAX = 64 * 2**20
-"""The sum of the size limits of all open bulk requests."""
+"""The maximum total of the reply size limits of all open bulk requests, in bytes."""
 
 
 @attrs.define(eq=False, repr=False)

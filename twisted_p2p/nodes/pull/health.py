@@ -18,7 +18,7 @@ FAILURES_REPORTED = 3
 FAILURES_KEPT = 3_600.0
 """Seconds after which the failures of a job that has not run again are forgotten."""
 JOBS_MAX = 256
-"""Failed jobs that are remembered."""
+"""The maximum number of failed jobs that are remembered."""
 EVENTS = ("requests", "retries", "bad_replies", "hedges", "obtained", "absent", "unknown", "skipped", "verified_bytes")
 """The names of the counters of each feature."""
 

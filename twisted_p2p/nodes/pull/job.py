@@ -1,4 +1,4 @@
-"""`Job`, the description of what is pulled, and the outcomes of a job."""
+"""Defines the settings of a pull job, and its possible outcomes."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from twisted_p2p.nodes.pull.failures import SourceError
 
 T = TypeVar("T")
 NAMED_MAX = 5
-"""Peers that one error message names."""
+"""The maximum number of peers that one error message names."""
 
 
 @attrs.frozen

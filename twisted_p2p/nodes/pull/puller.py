@@ -38,7 +38,7 @@ T = TypeVar("T")
 def redial_soon(shell: IPeerShell, peer: str) -> None:
     """Shorten the dial backoff from an earlier outage. It may outlast the deadline of a member that is back."""
     entry = shell.core.membership.entries.get(peer)
-    # A hidden peer is reached through a relay for as long as the backoff lasts.
+    # A peer that is not publicly reachable is contacted through a relay for as long as the backoff lasts.
     if entry is not None and not standing_of(entry.record.more).is_hidden:
         shell.core.links.dials.shorten_pause(entry.record)
 

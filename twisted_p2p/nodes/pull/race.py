@@ -1,4 +1,4 @@
-"""`Race`: obtains data from the first of several sources that delivers it, with hedging and fail-over."""
+"""Obtains data from the first of several sources that delivers it, with hedged requests and failover."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`Round`: pulls from every live member, and accounts for each of them."""
+"""Pulls from every live member, and accounts for each of them."""
 
 from __future__ import annotations
 
@@ -120,11 +120,11 @@ class Round(Run[RoundResult]):
             self._send_poll()
 
     def _needs_poll(self, now: float) -> bool:
-        """A member that cannot be dialled, as behind a firewall, may still be reached through the overlay."""
+        """Return whether to poll: a member that cannot be dialled may still be reachable through the overlay."""
         silent = [source for source in self._sources.values() if not source.has_replied and source.hedge_at <= now]
         if not self._has_polled:
             return bool(silent)
-        # Beside a complete holder the member is skipped soon, which is cheaper than a request to all peers.
+        # Once a complete holder is merged, the member is skipped soon, which is cheaper than polling all peers.
         return now >= self._repoll_at and not self._complete and any(source.is_unreachable for source in silent)
 
     def _grant_turns(self, now: float) -> None:

@@ -28,7 +28,7 @@ Work = Callable[[Source], Awaitable[Any]]
 
 
 class Run(Generic[R]):
-    """The base of `Race` and `Round`, which decide which sources start and when the job ends.
+    """The base of `SourceRace` and `Round`, which decide which sources start and when the job ends.
 
     Attributes:
         result: fires with the outcome. Cancel it to end the job.

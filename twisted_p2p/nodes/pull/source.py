@@ -1,4 +1,4 @@
-"""`Source`: one peer as a job sees it, with typed requests, retries and progress deadlines."""
+"""Sends a job's requests to one peer, with typed replies, retries and progress deadlines."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ RETRY_FIRST, RETRY_MAX = 0.25, 5.0
 FRUITLESS_MAX = 2_048
 """Consecutive replies without verified progress that a source may send by default."""
 REASON_MAX = 200
-"""Characters of a reason that are kept, since a peer may have chosen them."""
+"""The maximum length of a reason in characters, since a peer may have chosen the text."""
 NO_REPLY, NO_PROGRESS = "no reply", "its replies bring too little new data"
 _TIMEOUT_GROWTH_MAX = 8
 _REFUSALS: dict[str, type[SourceError]] = {TOO_MANY_REQUESTS: Busy, NO_HANDLER: Unsupported, TOO_OLD: Unsupported}
@@ -36,7 +36,7 @@ _REFUSALS: dict[str, type[SourceError]] = {TOO_MANY_REQUESTS: Busy, NO_HANDLER: 
 
 @attrs.frozen(eq=False, repr=False)
 class Context:
-    """What all jobs of one node share."""
+    """The components that all jobs of one node share."""
 
     clock: Any
     rng: random.Random

@@ -10,11 +10,11 @@ from typing import Any
 import attrs
 
 RECORDS_MAX = 4_096
-"""Peers that are remembered per feature."""
+"""The maximum number of peers that are remembered per feature."""
 PENALTY_FIRST, PENALTY_MAX = 1.0, 300.0
 """Seconds for which a source is asked last, after its first failure and at most. The time doubles."""
 PAGE_MIN, PAGE_FIRST, PAGE_MAX = 4_096, 16_384, 262_144
-"""Bytes of a page. The first one takes two seconds at 64 kbit/s."""
+"""The minimum, initial and maximum page size in bytes. The initial page takes two seconds at 64 kbit/s."""
 PAGE_SECONDS = 2.0
 """The time that one page should take, so that it does not delay the pings on its link."""
 _GROWTH = 4
