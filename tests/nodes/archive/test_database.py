@@ -1,4 +1,4 @@
-"""The database of an archive, in SQLite: what people can query, and what a crash leaves of it."""
+"""Tests of an archive's SQLite database: schema, queries, transactions and errors."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ ANN, BOB, US = "a" * 64, "b" * 64, "c" * 64
 
 
 def bundle(seq: int, *values: Any, origin: str = ANN, topic: str = "", time: float = 5.0) -> Message:
-    """What `Node.lines` gives of a bundle with these messages."""
+    """Return a bundle with these messages, in the form that `Node.lines` returns."""
     encoder = Encoder(1_000_000, 1_000_000)
     groups = encoder.groups([encoder.prepare(value, time, topic) for value in values])
     line = bundle_line(origin, 7, seq, "0" * 128, b"[" + b",".join(groups) + b"]")
@@ -47,19 +47,18 @@ class DatabaseTests(SynchronousTestCase):
         self.database = self.opened()
 
     def opened(self, network: str = "p2p") -> Database:
-        """The archive, as another process would open it."""
+        """Open the archive with a new connection, as another process would."""
         database = open_sqlite(self.path, network)
         self.addCleanup(database.close)
         return database
 
     def query(self, text: str, *values: object) -> list[Any]:
-        """What somebody reads who has a client of SQLite."""
+        """Run a query as an external SQLite client."""
         connection = sqlite3.connect(self.path)
         self.addCleanup(connection.close)
         return connection.execute(text, values).fetchall()
 
-    def test_messages(self) -> None:
-        """Each message is a row, with its topic, origin, epoch, seq, number in its bundle, time and value."""
+    def test_each_message_is_stored_as_one_row(self) -> None:
         self.database.write(US, [bundle(1, "one", {"two": [2, None]}, topic="news"), bundle(2, 3.5, time=6.0)], 9)
         wanted = "SELECT topic, origin, epoch, seq, place, time, value FROM p2p_messages ORDER BY bundle, place"
         self.assertEqual(
@@ -72,21 +71,19 @@ class DatabaseTests(SynchronousTestCase):
         )
         self.assertEqual(self.query("SELECT place FROM p2p_messages WHERE json_extract(value, '$.two[0]') = 2"), [(1,)])
 
-    def test_indexes(self) -> None:
-        """What people ask for is found by an index: by topic and time, by origin and time, by time."""
+    def test_queries_by_topic_origin_and_time_use_an_index(self) -> None:
         self.database.write(US, [bundle(1, "one")], 9)
         for where in ("topic = ? AND time > 3", "origin = ? AND time > 3", "time > ?"):
             plan = self.query(f"EXPLAIN QUERY PLAN SELECT value FROM p2p_messages WHERE {where}", "x")
             self.assertIn("USING INDEX p2p_messages_", str(plan))
 
-    def test_cursor(self) -> None:
-        """The cursor is written with the messages; a peer that was never there has none."""
+    def test_cursor_is_stored_per_peer_and_defaults_to_zero(self) -> None:
         self.assertEqual(self.database.cursor_of(US), 0)
         self.database.write(US, [bundle(1, "one")], 77)
         self.assertEqual((self.opened().cursor_of(US), self.opened().cursor_of(BOB)), (77, 0))
 
-    def test_other_copy(self) -> None:
-        """Nothing is written behind a hole, as where a backup was put back; the same once more is no hole."""
+    def test_write_with_a_mismatched_cursor_is_refused(self) -> None:
+        """Repeating the latest write is allowed."""
         self.database.write(US, [bundle(1, "one")], 10, since=0)
         self.database.write(US, [bundle(2, "two")], 20, since=10)
         self.database.write(US, [bundle(2, "two")], 20, since=10)
@@ -95,8 +92,7 @@ class DatabaseTests(SynchronousTestCase):
                 self.database.write(US, [bundle(4, "four")], 40, since=since)
         self.assertEqual(self.query("SELECT value FROM p2p_messages"), [('"one"',), ('"two"',)])
 
-    def test_locked(self) -> None:
-        """While another program writes, and does not commit, that is told; what is there can be read."""
+    def test_locked_database_reports_the_lock_and_stays_readable(self) -> None:
         self.patch(drivers, "PATIENCE", 0.01)
         self.database.write(US, [bundle(1, "one")], 1)
         other = sqlite3.connect(self.path, isolation_level=None)
@@ -109,8 +105,8 @@ class DatabaseTests(SynchronousTestCase):
         other.execute("COMMIT")
         waiting.write(US, [bundle(2, "two")], 2)
 
-    def test_read_only(self) -> None:
-        """A database that takes nothing more, as after a failover, still gives its pages."""
+    def test_read_only_database_still_serves_pages(self) -> None:
+        """A database can become read-only after a failover."""
         self.database.write(US, [bundle(1, "one")], 1)
         driver = sqlite_driver(self.path)
 
@@ -125,8 +121,7 @@ class DatabaseTests(SynchronousTestCase):
         with self.assertRaisesRegex(DatabaseAway, "readonly"):
             standby.write(US, [bundle(2, "two")], 2)
 
-    def test_fails_as_a_whole(self) -> None:
-        """Where a part can't be written nothing is, neither messages nor the cursor."""
+    def test_failed_write_stores_neither_messages_nor_cursor(self) -> None:
         self.database.write(US, [bundle(1, "one")], 1)
         self.query("DROP TABLE p2p_gaps")
         with self.assertRaises(DatabaseAway):
@@ -134,16 +129,15 @@ class DatabaseTests(SynchronousTestCase):
         self.assertEqual(self.query("SELECT value FROM p2p_messages"), [('"one"',)])
         self.assertEqual((self.database.cursor_of(US), self.database.page(0, 1000).total), (1, 1))
 
-    def test_twice(self) -> None:
-        """What comes again, as after a log was lost or from a second archive, is there once."""
+    def test_duplicate_bundles_are_stored_once(self) -> None:
         first = [bundle(1, "one"), bundle(2, "two", "three")]
         self.database.write(US, first, 1)
         self.database.write(BOB, [*first, bundle(3, "four")], 1)
         values = self.query("SELECT value FROM p2p_messages ORDER BY bundle, place")
         self.assertEqual(values, [('"one"',), ('"two"',), ('"three"',), ('"four"',)])
 
-    def test_pages(self) -> None:
-        """The signed lines come back byte for byte, by pages that have a bound, over holes in the numbers, too."""
+    def test_pages_are_bounded_and_return_the_exact_signed_lines(self) -> None:
+        """Unused bundle numbers are skipped."""
         bundles = [bundle(seq, "x" * 100, "\0", 10**40) for seq in range(1, 6)]
         self.database.write(US, bundles[:3], 1)
         self.database.write(US, bundles[:3], 1)
@@ -158,8 +152,7 @@ class DatabaseTests(SynchronousTestCase):
         for until in (None, 8, 2**62):
             self.assertEqual(len(self.database.page(0, 1, until).lines), 1)
 
-    def test_sheet(self) -> None:
-        """For a spreadsheet there are times, names and plain texts, none of which becomes a formula there."""
+    def test_sheet_view_shows_names_and_times_and_escapes_formulas(self) -> None:
         self.database.know({ANN: {"nick": "Ann"}, BOB: {"nick": "=HYPERLINK(1)", "roles": "miner"}, US: {}})
         self.database.know({ANN: {"nick": "Ann \0Lee"}})
         self.database.write(US, [bundle(1, 'He said "hi"', -3, {"a": "=1"}, topic="news", time=1.5)], 9)
@@ -180,8 +173,7 @@ class DatabaseTests(SynchronousTestCase):
             [("=HYPERLINK(1)", "miner")],
         )
 
-    def test_documented(self) -> None:
-        """What the manual shows for SQLite finds what it says."""
+    def test_sqlite_queries_in_the_manual_return_the_expected_rows(self) -> None:
         self.database.know({ANN: {"nick": "Ann"}})
         self.database.write(US, [bundle(1, {"price": 99}, {"price": 101}, topic="orders")], 9)
         manual = (Path(__file__).parents[3] / "docs" / "guides/archive.md").read_text()
@@ -191,8 +183,7 @@ class DatabaseTests(SynchronousTestCase):
         rows = [("1970-01-01 00:00:05.000", "Ann", f'{{"price":{price}}}') for price in (99, 101)]
         self.assertEqual(self.query(sheet), rows)
 
-    def test_ranges(self) -> None:
-        """It tells which bundles it has, and which of others it lacks, and gives them by their streams."""
+    def test_stored_and_missing_ranges_are_listed_and_fetched_by_stream(self) -> None:
         self.patch(database, "HELD_RANGES", 2)
         self.patch(database, "HELD_BUNDLES", 3)
         there = [bundle(seq, seq, origin=origin) for origin in (BOB, ANN) for seq in (1, 2, 4, 7, 8, 9, 10)]
@@ -212,14 +203,13 @@ class DatabaseTests(SynchronousTestCase):
         for room, count, done in ((1, 1, 0), (len(lines[0]) * 3, 3, 0), (len(lines[0]) * 5 + 9, 5, 2)):
             self.assertEqual(self.database.part(wanted, room), (lines[:count], done))
 
-    def test_gaps(self) -> None:
-        """What could not be had is noted, and once where the answer to a commit was lost, and it is written again."""
+    def test_gap_written_twice_is_listed_once(self) -> None:
+        """A write is repeated if the acknowledgement of its commit was lost."""
         self.database.write(US, [Gap(ANN, 7, 3, 4, 5)], 1)
         self.database.write(US, [Gap(ANN, 7, 3, 4, 5)], 1)
         self.assertEqual(self.query("SELECT origin, epoch, first, last FROM p2p_gaps"), [(ANN, 7, 3, 4)])
 
-    def test_gaps_of_two(self) -> None:
-        """Of two archives in one database each may have what the other lacks: a gap is what neither has."""
+    def test_shared_database_lists_only_bundles_that_both_archives_lack(self) -> None:
         self.assertEqual(self.database.write(US, [bundle(1, "one"), Gap(ANN, 7, 2, 9, 1), Gap(BOB, 7, 2, 9, 1)], 1), 16)
         found = "SELECT first, last FROM p2p_gaps WHERE origin = ? ORDER BY first"
         self.assertEqual(self.database.write(BOB, [bundle(seq, seq) for seq in (1, 2, 4, 5, 12)], 1), 2)
@@ -228,14 +218,12 @@ class DatabaseTests(SynchronousTestCase):
         self.assertEqual(self.query(found, ANN), [(3, 3), (6, 9), (10, 11), (13, 13)])
         self.assertEqual(self.query(found, BOB), [(2, 9)])
 
-    def test_other_network(self) -> None:
-        """One database is for one network."""
+    def test_database_of_another_network_is_refused(self) -> None:
         self.database.cursor_of(US)
-        with self.assertRaisesRegex(WrongDatabase, "has the archive of the network p2p"):
+        with self.assertRaisesRegex(WrongDatabase, "contains the archive of the network p2p"):
             self.opened("shop").cursor_of(US)
 
-    def test_newer(self) -> None:
-        """An archive of a newer version is left alone."""
+    def test_database_of_a_newer_version_is_refused(self) -> None:
         self.database.cursor_of(US)
         connection = sqlite3.connect(self.path)
         connection.execute("UPDATE p2p_archive SET version = 1000")
@@ -245,30 +233,27 @@ class DatabaseTests(SynchronousTestCase):
             self.opened().cursor_of(US)
 
     @posix_only("Windows does not rename what SQLite has open")
-    def test_away(self) -> None:
-        """A database that can't be reached is no end: the next call tries again."""
+    def test_unavailable_database_is_retried_at_the_next_call(self) -> None:
         folder = Path(self.mktemp())
         database = open_sqlite(str(folder / "archive"), "p2p")
         self.addCleanup(database.close)
-        with self.assertRaisesRegex(DatabaseAway, f"no folder {folder}"):
+        with self.assertRaisesRegex(DatabaseAway, f"folder {folder} does not exist"):
             database.cursor_of(US)
         folder.mkdir()
         self.assertEqual(database.cursor_of(US), 0)
 
-    def test_hopeless(self) -> None:
-        """A file that is something else, or was damaged, is no database for which one waits, and stays as it is."""
+    def test_foreign_or_damaged_file_is_refused_and_left_unchanged(self) -> None:
         self.database.write(US, [bundle(seq, "x" * 3_000) for seq in range(1, 30)], 1)
         self.database.close()
         whole = Path(self.path).read_bytes()
-        for text, data in (("no database of SQLite", b"my diary" * 100), ("damaged", whole[:8_192] + bytes(80_000))):
+        for text, data in (("not an SQLite database", b"my diary" * 100), ("damaged", whole[:8_192] + bytes(80_000))):
             Path(self.path).write_bytes(data)
             with self.assertRaisesRegex(WrongDatabase, text):
                 self.opened().write(US, [bundle(30, "y")], 2)
             self.assertEqual(Path(self.path).read_bytes(), data)
 
     @posix_only("Windows does not rename what SQLite has open")
-    def test_removed(self) -> None:
-        """Nothing is written into a file that was removed or replaced, where nobody would find it."""
+    def test_write_fails_after_the_file_is_moved_or_replaced(self) -> None:
         for is_replaced in (False, True):
             self.path = self.mktemp()
             database = self.opened()
@@ -280,8 +265,8 @@ class DatabaseTests(SynchronousTestCase):
                 database.write(US, [bundle(2, "two")], 2)
 
     @skipUnless(find_spec("psycopg"), "psycopg is not installed; it is part of the dev extra.")
-    def test_postgresql_addresses(self) -> None:
-        """One that is written wrongly is told before anything is dialled, without the password."""
+    def test_invalid_postgresql_url_is_refused_without_showing_the_password(self) -> None:
+        """No connection is attempted."""
         for address in (
             "postgresql://ann:se cret@db/shop",
             "postgresql://ann:se@cret@db/shop",
@@ -294,8 +279,7 @@ class DatabaseTests(SynchronousTestCase):
         for address in ("postgres://ann:x@db:5433/shop", "PostgreSQL://db:5433/shop"):
             self.assertEqual(open_database(address, "p2p").name, "postgresql://db:5433/shop")
 
-    def test_addresses(self) -> None:
-        """An address that is none is told, with the right form."""
+    def test_invalid_url_is_refused_with_the_expected_form(self) -> None:
         for address in ("mysql://x/y", "sqlite://", "sqlite:///", "archive.db"):
             with self.assertRaisesRegex(WrongDatabase, "sqlite:///FILE"):
                 open_database(address, "p2p")

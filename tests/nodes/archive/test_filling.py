@@ -1,4 +1,4 @@
-"""A second archive begins with all that the first one has."""
+"""Tests that a new archive copies the history of an existing archive."""
 
 from __future__ import annotations
 
@@ -19,21 +19,21 @@ from twisted_p2p.testing import MemoryNetwork
 
 @attrs.define
 class Archive:
-    """One in a network in memory."""
+    """An archive in a `MemoryNetwork`."""
 
     node: Node
     path: str
     writer: Writer
 
     def texts(self) -> list[str]:
-        """All messages, in their order."""
+        """Return all messages in archive order."""
         connection = sqlite3.connect(self.path)
         found = connection.execute("SELECT value FROM p2p_messages ORDER BY bundle, place").fetchall()
         connection.close()
         return [value for (value,) in found]
 
     def gaps(self) -> list[tuple[int, int]]:
-        """The first and last bundle of each."""
+        """Return the first and last seq of each gap."""
         connection = sqlite3.connect(self.path)
         found = connection.execute("SELECT first, last FROM p2p_gaps ORDER BY first").fetchall()
         connection.close()
@@ -41,7 +41,7 @@ class Archive:
 
 
 class FillingTests(SynchronousTestCase):
-    """Ann has said fifty numbers, of which the logs keep five, and the first archive all."""
+    """Ann has broadcast fifty numbers. The logs retain five, and the first archive has all of them."""
 
     def setUp(self) -> None:
         self.patch(pages, "PAGE_BYTES", 2_000)
@@ -57,7 +57,7 @@ class FillingTests(SynchronousTestCase):
             self.network.advance(0.05)
 
     def archive(self, path: str = "") -> Archive:
-        """A new peer that archives, in a new database unless there is one."""
+        """Add an archive peer, with a new database unless `path` is given."""
         path = path or self.mktemp()
         node = self.network.node(about={"roles": "archive"})
         database = open_sqlite(path, "p2p")
@@ -69,8 +69,7 @@ class FillingTests(SynchronousTestCase):
         self.addCleanup(writer.stop)
         return Archive(node, path, writer)
 
-    def test_all(self) -> None:
-        """It has each message once, in order, and goes on; a newcomer gets all from it, once the first one is gone."""
+    def test_new_archive_copies_the_history_and_serves_it_alone(self) -> None:
         second = self.archive()
         self.say(50, 60)
         self.network.advance(10)
@@ -81,8 +80,7 @@ class FillingTests(SynchronousTestCase):
         self.network.advance(120)
         self.assertEqual((taking.items, taking.errors), ([*range(70)], []))
 
-    def test_not_yet(self) -> None:
-        """While it is filled newcomers get all from the first one, whichever they ask."""
+    def test_readers_get_the_whole_history_while_a_new_archive_is_incomplete(self) -> None:
         second = self.archive()
         second.writer.stop()
         takings = [Taking(self.network.node().all_messages()) for _ in range(3)]
@@ -90,8 +88,7 @@ class FillingTests(SynchronousTestCase):
         self.assertTrue(second.writer.is_filling)
         self.assertEqual([taking.items for taking in takings], [[*range(50)]] * 3)
 
-    def test_killed(self) -> None:
-        """Killed in the middle of it, it begins once more, and has each message of the first one once."""
+    def test_interrupted_backfill_restarts_without_duplicates(self) -> None:
         connection = sqlite3.connect(self.first.path)
         connection.executescript(
             "DELETE FROM p2p_messages WHERE value = '2'; DELETE FROM p2p_bundles WHERE number = 3;"
@@ -103,13 +100,12 @@ class FillingTests(SynchronousTestCase):
         second.writer.stop()
         self.network.kill(second.node)
         again = self.archive(second.path)
-        # The one that was killed may be asked for what the first one lacks.
+        # The new archive may ask the killed peer for the bundle that the first archive lacks.
         self.network.advance(60)
         self.assertEqual(again.texts(), [f"{number}" for number in range(50) if number != 2])
         self.assertEqual(again.gaps(), [(3, 3)])
 
-    def test_first_away(self) -> None:
-        """Where the first one is lost meanwhile the second goes on with what the logs have, after a while."""
+    def test_new_archive_continues_from_the_log_if_its_source_is_lost(self) -> None:
         second = self.archive()
         self.network.world.run_until(lambda: second.writer.database.page(0, 1).total > 5, 10)
         self.network.kill(self.first.node)
@@ -120,8 +116,7 @@ class FillingTests(SynchronousTestCase):
         self.assertEqual(texts[-2:], ["50", "51"])
         self.assertEqual(texts, sorted(texts, key=int))
 
-    def test_both_new(self) -> None:
-        """Two that are started together do not wait for each other."""
+    def test_two_new_archives_do_not_wait_for_each_other(self) -> None:
         self.network.kill(self.first.node)
         self.network.advance(60)
         both = [self.archive(), self.archive()]

@@ -42,7 +42,7 @@ class TableTests(ArchiveCase):
         # The order of the directory depends on the ids, so a short penalty sets the order instead.
         self.last = healthy.peer if is_first else faulty.peer
 
-    def test_history_reader(self) -> None:
+    def test_history_reader_completes_beside_a_faulty_archive(self) -> None:
         """The messages arrive within seconds, and the reader goes live after one timeout at most."""
 
         def check(add_sources: Callable[[], None]) -> None:
@@ -97,7 +97,7 @@ class ReaderTests(ArchiveCase):
 
         def busy(request: Any) -> Any:
             if self.network.world.seconds() < free_at:
-                raise AskError("This archive is busy: ask again in a moment.")
+                raise AskError("The archive is busy. Try again in a moment.")
             return self.dialect.honest(request)
 
         free_at = self.network.world.seconds() + 200

@@ -1,4 +1,4 @@
-"""A newcomer reads everything from the first message on: from an archive, and then from its own log."""
+"""Tests that a newcomer reads the whole history: from an archive, and then from its own log."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from twisted_p2p.testing import MemoryNetwork
 
 
 class Taking:
-    """Takes all that a reader has."""
+    """Collects all items and errors of a reader."""
 
     def __init__(self, reader: HistoryReader) -> None:
         self.items: list[Any] = []
@@ -37,7 +37,7 @@ class Taking:
 
 
 class NewcomerTests(SynchronousTestCase):
-    """Ann talks, and bob is an archive; logs keep little."""
+    """Ann broadcasts, and Bob is an archive. The logs retain five bundles."""
 
     def setUp(self) -> None:
         self.network = MemoryNetwork(config=attrs.evolve(LAN, retention_count=5))
@@ -58,8 +58,7 @@ class NewcomerTests(SynchronousTestCase):
             (node or self.ann).broadcast(number)
             self.network.advance(0.05)
 
-    def test_all(self) -> None:
-        """It gets all, once and in order: what the logs have dropped, what is said meanwhile, and what comes."""
+    def test_reader_delivers_archived_and_live_messages_once_and_in_order(self) -> None:
         self.say(0, 50)
         newcomer = self.network.node()
         told: list[HistoryProgress] = []
@@ -79,8 +78,7 @@ class NewcomerTests(SynchronousTestCase):
             [each.message for each in self.network.result(Deferred.fromCoroutine(again.next_batch()))], [80, 81, 82]
         )
 
-    def test_late(self) -> None:
-        """An archive that is behind is waited for: what was said just before the join is not missing."""
+    def test_reader_waits_for_an_archive_that_lags(self) -> None:
         self.say(0, 20)
         self.writer.stop()
         self.say(20, 23)
@@ -92,8 +90,7 @@ class NewcomerTests(SynchronousTestCase):
         self.network.advance(5)
         self.assertEqual(taking.items, [*range(23)])
 
-    def test_gap(self) -> None:
-        """What no archive has is told, and what follows is given."""
+    def test_messages_that_no_archive_has_are_reported_as_a_gap(self) -> None:
         self.writer.stop()
         self.say(0, 20)
         newcomer = self.network.node()
@@ -102,8 +99,7 @@ class NewcomerTests(SynchronousTestCase):
         self.say(20, 22)
         self.assertEqual(taking.items, [(1, 20), 20, 21])
 
-    def test_own_and_topic(self) -> None:
-        """Own broadcasts are left out unless they are wanted, and so are other topics."""
+    def test_reader_filters_own_messages_and_topics(self) -> None:
         self.say(0, 3)
         newcomer = self.network.node()
         self.network.settle()
@@ -116,16 +112,14 @@ class NewcomerTests(SynchronousTestCase):
         self.network.advance(10)
         self.assertEqual([len(each.items) for each in readers], [4, 1, 5, 2])
 
-    def test_none(self) -> None:
-        """Without an archive it says so."""
+    def test_reader_fails_with_advice_if_there_is_no_archive(self) -> None:
         network = MemoryNetwork()
         taking = Taking(network.node().all_messages())
         network.advance(60)
         self.assertIsInstance(taking.errors[0], PeerAway)
-        self.assertIn("p2p archive starts one", str(taking.errors[0]))
+        self.assertIn("Start one with p2p archive", str(taking.errors[0]))
 
-    def test_forged(self) -> None:
-        """An archive that changes a message is found out, and nothing of the page is given."""
+    def test_page_with_a_forged_message_is_rejected_entirely(self) -> None:
         self.say(0, 3)
         page = self.database.page(0, 10_000)
         forged = pack([line.replace(b'"values":[1]', b'"values":[9]') for line in page.lines])
@@ -135,8 +129,7 @@ class NewcomerTests(SynchronousTestCase):
         self.network.advance(60)
         self.assertEqual((taking.items, len(taking.errors)), ([], 1))
 
-    def test_big_page(self) -> None:
-        """A message that is too long for one answer comes in several."""
+    def test_page_larger_than_a_response_arrives_in_blocks(self) -> None:
         self.patch(pages, "BLOCK", 100)
         self.say(0, 3)
         taking = Taking(self.network.node().all_messages())
@@ -144,8 +137,8 @@ class NewcomerTests(SynchronousTestCase):
         self.assertEqual(taking.items, [0, 1, 2])
 
 
-class AskerTests(SynchronousTestCase):
-    """An archive answers what was not asked."""
+class ArchiveClientTests(SynchronousTestCase):
+    """An archive sends replies that do not match the request."""
 
     def setUp(self) -> None:
         self.network = MemoryNetwork()
@@ -159,14 +152,13 @@ class AskerTests(SynchronousTestCase):
         self.source = self.ann.puller.source(JOB, self.liar.peer)
 
     def answer(self, *lines: bytes | None, last: int = 1, **more: Any) -> Asker:
-        """Whoever asks gets these lines."""
+        """Make the archive reply to every request with these lines, and return a client."""
         page = pack([line for line in lines if line is not None])
         answer = {"last": last, "total": 1, "size": len(page), "data": base64.b64encode(page).decode(), **more}
         self.liar.directs.answer_own(TOPIC, lambda _: answer)
         return Asker(self.ann)
 
-    def test_part(self) -> None:
-        """Bundles that nobody wanted, twice, without an order, or none and yet not all: the reply is rejected."""
+    def test_unrequested_duplicate_unordered_or_missing_bundles_are_rejected(self) -> None:
         one, two, three, _ = (entry.line for entry in self.entries)
         wanted = [Range(self.origin, self.epoch, 2, 3)]
         asker = self.answer(two, three)
@@ -178,8 +170,7 @@ class AskerTests(SynchronousTestCase):
             with self.assertRaises(BadReply):
                 self.network.result(asker.part(self.source, wanted))
 
-    def test_held(self) -> None:
-        """Ranges that go back, so that there is no end of them, or that are none."""
+    def test_unordered_or_malformed_inventory_is_rejected(self) -> None:
 
         async def all_held(asker: Asker) -> list[Range]:
             return [each async for held in asker.held(self.source) for each in held]
@@ -192,10 +183,9 @@ class AskerTests(SynchronousTestCase):
 
 
 class PageTests(SynchronousTestCase):
-    """Pages as others may send or ask for them."""
+    """Validation of received pages and requests."""
 
-    def test_bounds(self) -> None:
-        """A page that unpacks to more than is allowed, has no end, or is none, is refused."""
+    def test_oversized_truncated_or_malformed_page_is_rejected(self) -> None:
         self.assertEqual(unpack(pack([b"a", b"b"])), [b"a", b"b"])
         self.assertEqual(unpack(pack([])), [])
         for bad in (pack([bytes(pages.PACKED_MAX + 1)]), pack([b""] * 200_000), pack([b"a" * 1000])[:-3], b"nothing"):
@@ -207,8 +197,8 @@ class PageTests(SynchronousTestCase):
             with self.assertRaises(ValueError):
                 read_answer(good | change)
 
-    def test_busy(self) -> None:
-        """A peer gets one page at a time, also when it withdraws its question."""
+    def test_server_refuses_concurrent_and_malformed_requests(self) -> None:
+        """A cancelled request counts until the database has finished with it."""
         asked: list[Deferred[Any]] = []
 
         def call(_: object) -> Deferred[Any]:
@@ -229,5 +219,5 @@ class PageTests(SynchronousTestCase):
         ranges = {"ranges": [["a" * 64, 1, 1, 1]] * 101}
         strange: list[Any] = [{"behind": ["A", 0, 0]}, {"behind": []}, ranges, {"ranges": [["\0", 1, 1, 1]]}]
         for wrong in (None, {}, {"after": -1}, {"after": 2**63}, {"after": "1"}, *strange):
-            with self.assertRaisesRegex(AskError, "no question"):
+            with self.assertRaisesRegex(AskError, "does not support this request"):
                 server.answer(Direct(wrong, "b" * 64, TOPIC, 0.0, True))

@@ -1,4 +1,4 @@
-"""What is missing of some ranges of bundles."""
+"""Tests of the set operations on ranges of bundles."""
 
 from __future__ import annotations
 
@@ -12,28 +12,28 @@ PLACES = st.sets(st.tuples(st.sampled_from("ab"), st.integers(1, 2), st.integers
 
 
 def places_in(ranges: list[Range]) -> list[Place]:
-    """Each bundle of these ranges."""
+    """Return the position of each bundle in `ranges`."""
     return [(each.origin, each.epoch, seq) for each in ranges for seq in range(each.first, each.last + 1)]
 
 
 def ranges_of(places: list[Place]) -> list[Range]:
-    """The same as ranges: what is left of everything without all others."""
+    """Return the ranges that cover exactly these positions."""
     whole = [Range(origin, epoch, 1, 12) for origin in "ab" for epoch in (1, 2)]
     return list(without(whole, [place for place in places_in(whole) if place not in places]))
 
 
 class RangesTests(SynchronousTestCase):
-    """Ranges against sets of places."""
+    """Ranges are checked against sets of positions as a model."""
 
     @given(PLACES, PLACES)
-    def test_without(self, wanted: list[Place], found: list[Place]) -> None:
-        """What is left is each place that was wanted and not found, once and in order."""
+    def test_without_equals_the_ordered_set_difference(self, wanted: list[Place], found: list[Place]) -> None:
         ranges, found = ranges_of(wanted), [place for place in found if place in wanted]
         self.assertEqual(places_in(ranges), wanted)
         self.assertEqual(places_in(list(without(ranges, found))), [place for place in wanted if place not in found])
 
     @given(PLACES, st.lists(st.tuples(st.sampled_from("ab"), st.integers(1, 2), st.integers(0, 13)), max_size=4))
-    def test_within(self, wanted: list[Place], found: list[Place]) -> None:
-        """Places that nobody wanted, that come twice or without an order are noticed."""
+    def test_are_within_rejects_outside_duplicate_and_unordered_positions(
+        self, wanted: list[Place], found: list[Place]
+    ) -> None:
         is_right = sorted({*found}) == found and {*found} <= {*wanted}
         self.assertEqual(are_within(found, ranges_of(wanted)), is_right)

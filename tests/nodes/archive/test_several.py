@@ -1,4 +1,4 @@
-"""Archives come and go, lack some, and lie: whoever reads gets all that any of them has, and so does each of them."""
+"""Tests that readers and archives obtain the union of several incomplete, restarting or dishonest archives."""
 
 from __future__ import annotations
 
@@ -26,18 +26,18 @@ NOTHING = pack([])
 
 
 def empty(_: Direct) -> dict[str, Any]:
-    """An archive that has nothing, whatever it is asked for."""
+    """Reply as an archive that has nothing."""
     return {"last": 0, "total": 0, "size": len(NOTHING), "data": base64.b64encode(NOTHING).decode(), "held": []}
 
 
 def endless(direct: Direct) -> dict[str, Any]:
-    """One that always has more, and never gives it."""
+    """Reply as an archive that always promises more and never delivers."""
     after = direct.message.get("after", 0)
     return empty(direct) | {"last": after + 1, "total": after + 9, "held": [["f" * 64, 1, after + 1, 2**40]]}
 
 
 def boastful(direct: Direct) -> dict[str, Any]:
-    """One that says without an end what it has, and has nothing of it."""
+    """Reply as an archive with an endless inventory and no bundles."""
     (peer, epoch, _) = direct.message.get("behind", [0, 0, 0])
     return empty(direct) | {
         "last": 0 if "after" in direct.message else 1,
@@ -46,18 +46,18 @@ def boastful(direct: Direct) -> dict[str, Any]:
 
 
 def silent(_: Direct) -> Deferred[Any]:
-    """One that never answers."""
+    """Never reply."""
     return Deferred()
 
 
 SEEDS = range(4)
-"""Each is another course of events, and takes a second. For a longer search, take more."""
+"""Each seed is a different schedule, and takes a second. Widen the range for a longer search."""
 LIARS: list[Callable[[Direct], Any]] = [empty, endless, boastful, silent]
 
 
 @attrs.define
 class Archive:
-    """One that is killed and started again, on one database and one data directory."""
+    """An archive that can be killed and restarted with the same database and data directory."""
 
     network: MemoryNetwork
     node: Node
@@ -65,7 +65,7 @@ class Archive:
     cleanup: Callable[..., object]
     writer: Writer = attrs.field(init=False)
     is_old: bool = False
-    """It knows only the questions that the first version knew."""
+    """Whether it supports only the requests of the first protocol version."""
 
     def __attrs_post_init__(self) -> None:
         self.begin()
@@ -94,13 +94,13 @@ class Archive:
         self.begin()
 
     def numbers(self) -> list[int]:
-        """What it has, in the order of the sender."""
+        """Return the archived numbers in the sender's order."""
         with contextlib.closing(sqlite3.connect(self.path)) as database:
             return [int(value) for (value,) in database.execute("SELECT value FROM p2p_messages ORDER BY epoch, seq")]
 
 
-class SeveralTests(SynchronousTestCase):
-    """Ann says numbers, of which the logs keep the last five."""
+class MultipleArchiveTests(SynchronousTestCase):
+    """Ann broadcasts numbers, of which the logs retain the last five."""
 
     def setUp(self) -> None:
         self.patch(pages, "PAGE_BYTES", 2_000)
@@ -122,14 +122,14 @@ class SeveralTests(SynchronousTestCase):
             self.network.advance(0.05)
 
     def read(self, seconds: float = 120.0) -> list[Any]:
-        """What a newcomer gets."""
+        """Return the history that a newcomer reads."""
         taking = Taking(self.network.node().all_messages())
         self.network.advance(seconds)
         self.assertEqual(taking.errors, [])
         return taking.items
 
     def two_halves(self) -> tuple[Archive, Archive]:
-        """Each has been down while the other one was up; none has the numbers 30 to 39."""
+        """Return two archives that were down at different times. Neither has the numbers 30 to 39."""
         self.begin()
         first, second = self.archive(), self.archive()
         second.kill()
@@ -142,8 +142,7 @@ class SeveralTests(SynchronousTestCase):
         self.say(10)
         return first, second
 
-    def test_halves(self) -> None:
-        """A newcomer gets from each of two archives what the other one lacks, and a gap for what none has."""
+    def test_reader_merges_two_archives_and_reports_what_both_lack_as_a_gap(self) -> None:
         first, second = self.two_halves()
         lost = [number for number in range(60) if number not in {*first.numbers(), *second.numbers()}]
         self.assertGreater(len(lost), 5)
@@ -153,12 +152,12 @@ class SeveralTests(SynchronousTestCase):
         self.network.settle()
         expected = [*range(lost[0]), (lost[0] + 1, lost[-1] + 1), *range(lost[-1] + 1, 60)]
         self.assertEqual(self.read(), expected)
-        # So it is where one of them is of the first version.
+        # The reader also copes with an archive of the first protocol version.
         first.is_old = True
         self.assertEqual(self.read()[-10:], [*range(50, 60)])
 
-    def test_mended(self) -> None:
-        """Each of the two gets from the other one what it has missed; a newcomer then gets all from either of them."""
+    def test_two_archives_backfill_each_other(self) -> None:
+        """Either archive can then serve the whole history."""
         first, second = self.two_halves()
         both = sorted({*first.numbers(), *second.numbers()})
         first.restart()
@@ -172,8 +171,7 @@ class SeveralTests(SynchronousTestCase):
         self.network.advance(60)
         self.assertEqual([number for number in self.read() if isinstance(number, int)], both)
 
-    def test_liars(self) -> None:
-        """Whoever says that it is an archive, and has nothing or never answers, keeps nobody from the messages."""
+    def test_dishonest_archive_does_not_keep_a_reader_from_the_history(self) -> None:
         for liar in LIARS:
             for seed in range(3):
                 self.begin(seed)
@@ -184,8 +182,7 @@ class SeveralTests(SynchronousTestCase):
                 self.say(40)
                 self.assertEqual(self.read(200), [*range(40)], f"{liar.__name__} {seed}")
 
-    def test_boastful(self) -> None:
-        """An archive that is told of bundles without an end, and gets none of them, asks no more."""
+    def test_archive_stops_asking_a_peer_with_an_invented_inventory(self) -> None:
         self.begin()
         node, asked = self.network.node(about={"roles": "archive"}), list[Direct]()
 
@@ -198,9 +195,8 @@ class SeveralTests(SynchronousTestCase):
         self.network.advance(500)
         self.assertLess(len(asked), 10)
 
-    def test_come_and_go(self) -> None:
-        """Whatever archives were up when, and who lies: a newcomer gets each message that one of them has, once and in
-        order."""
+    def test_reader_gets_the_union_of_all_archives_under_random_outages(self) -> None:
+        """Each message arrives once and in order, even beside a dishonest archive."""
         for seed in SEEDS:
             self.begin(seed)
             chance = random.Random(seed)
@@ -218,11 +214,11 @@ class SeveralTests(SynchronousTestCase):
                 self.say(chance.randrange(12))
             for each in down:
                 each.restart()
-            # A new archive waits for a silent one for half a minute, and gives nothing before.
+            # A new archive waits half a minute for a silent archive, and serves nothing until then.
             self.network.advance(chance.choice([70 if seed % 2 else 5, 200]))
             before = {number for each in archives for number in each.numbers()}
             found = self.read(300)
-            # Meanwhile the archives may have got more from the logs.
+            # The archives may have received more from the logs meanwhile.
             after = {number for each in archives for number in each.numbers()}
             numbers = [item for item in found if isinstance(item, int)]
             self.assertEqual(numbers, sorted({*numbers}), f"seed {seed}")

@@ -1,4 +1,4 @@
-"""An archive follows a node: each message once, in order, whatever fails."""
+"""Tests that the archive writer stores each message once and in order, despite failures."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from twisted_p2p.testing import MemoryNetwork
 
 
 class WriterTests(SynchronousTestCase):
-    """Ann talks, and the archive follows bob."""
+    """Ann broadcasts, and the archive follows Bob's log."""
 
     def setUp(self) -> None:
         self.network = MemoryNetwork(config=attrs.evolve(LAN, retention_age=400.0))
@@ -38,10 +38,10 @@ class WriterTests(SynchronousTestCase):
         self.logged.append(formatEvent(event))
 
     def call(self, function: Callable[[], Any]) -> Deferred[Any]:
-        return fail(DatabaseAway("Nobody is there.")) if self.is_away else execute(function)
+        return fail(DatabaseAway("Connection refused.")) if self.is_away else execute(function)
 
     def begin(self, network: str = "p2p") -> Writer:
-        """Another life of the archive's process, on the same log."""
+        """Start a new writer on the same log, as after a restart of the process."""
         database = open_sqlite(self.path, network)
         self.addCleanup(database.close)
         writer = Writer(self.bob, database, self.network.world, self.call, self.ends.append)
@@ -60,15 +60,13 @@ class WriterTests(SynchronousTestCase):
         found = connection.execute("SELECT value FROM p2p_messages ORDER BY bundle, place")
         return [value.strip('"') for (value,) in found]
 
-    def test_all(self) -> None:
-        """All that is broadcast is archived, what this peer itself says, too."""
+    def test_remote_and_own_broadcasts_are_archived(self) -> None:
         self.say("one", "two")
         self.bob.broadcast("three")
         self.network.advance(1)
         self.assertEqual(self.archived(), ["one", "two", "three"])
 
-    def test_goes_on(self) -> None:
-        """An archive that was stopped goes on behind the last message that is there."""
+    def test_restarted_writer_resumes_after_the_last_archived_message(self) -> None:
         self.say("one")
         self.writer.stop()
         self.say("two", "three")
@@ -77,23 +75,22 @@ class WriterTests(SynchronousTestCase):
         self.network.advance(1)
         self.assertEqual(self.archived(), ["one", "two", "three"])
 
-    def test_away(self) -> None:
-        """While the database is away the log keeps what comes; it is told once, and again when it is back."""
+    def test_log_buffers_messages_during_a_database_outage(self) -> None:
+        """The outage and the recovery are each logged once."""
         self.say("one")
         self.is_away = True
         self.say("two", "three")
         self.network.advance(120)
         self.assertEqual(self.archived(), ["one"])
-        told = [text for text in self.logged if "can't be used: Nobody is there. It" in text]
+        told = [text for text in self.logged if "is unavailable: Connection refused. Retrying" in text]
         self.assertEqual(len(told), 1, told)
         self.assertIn("(bundles so far: 1)", told[0])
         self.is_away = False
         self.network.advance(31)
         self.assertEqual(self.archived(), ["one", "two", "three"])
-        self.assertIn("The archive's database can be used again.", self.logged)
+        self.assertIn("The archive's database is available again.", self.logged)
 
-    def test_peers(self) -> None:
-        """The archive knows what everybody is called, also who has left, and follows changes."""
+    def test_peer_table_follows_nicknames_and_retains_departed_peers(self) -> None:
 
         def names() -> dict[str, str | None]:
             with contextlib.closing(sqlite3.connect(self.path)) as database:
@@ -112,8 +109,7 @@ class WriterTests(SynchronousTestCase):
         self.network.advance(20)
         self.assertEqual(names()[self.ann.peer], "Anna")
 
-    def test_full(self) -> None:
-        """A database without room is told. Once there is some again each message is there, once and in order."""
+    def test_full_database_is_reported_and_catches_up_once_there_is_space(self) -> None:
         self.say("one")
         driver = sqlite_driver(self.path)
         room = [0]
@@ -135,8 +131,7 @@ class WriterTests(SynchronousTestCase):
         self.network.advance(31)
         self.assertEqual(self.archived(), ["one", "x" * 50_000, "two"])
 
-    def test_stands_still(self) -> None:
-        """A database that takes a call, and neither does it nor refuses, is told as well, and goes on where it was."""
+    def test_hanging_database_is_reported_and_resumes_without_loss(self) -> None:
         self.say("one")
         frozen: list[tuple[Callable[[], Any], Deferred[Any]]] = []
 
@@ -149,8 +144,8 @@ class WriterTests(SynchronousTestCase):
         self.network.advance(5)
         self.assertEqual(self.writer.away, "")
         self.network.advance(300)
-        self.assertEqual(len([text for text in self.logged if "can't be used: it does not answer." in text]), 1)
-        self.assertEqual((self.writer.away, self.writer.waiting), ("it does not answer", 2))
+        self.assertEqual(len([text for text in self.logged if "is unavailable: it does not respond." in text]), 1)
+        self.assertEqual((self.writer.away, self.writer.waiting), ("it does not respond", 2))
         self.writer.call = self.call
         [(function, called)] = frozen
         called.callback(function())
@@ -167,9 +162,8 @@ class WriterTests(SynchronousTestCase):
         self.patch(log, "last", log.last + 17_000_002)
         self.assertEqual(self.writer.waiting, 2)
 
-    def test_backup_put_back(self) -> None:
-        """What came since a backup was made is added again when that is put back, once, while the archive runs, also if
-        nobody says anything, and while it does not."""
+    def test_messages_are_archived_again_after_a_backup_is_restored(self) -> None:
+        """This holds whether the writer is busy, idle or stopped during the restore."""
         self.say("one")
         backup = sqlite3.connect(self.mktemp())
         self.addCleanup(backup.close)
@@ -187,7 +181,7 @@ class WriterTests(SynchronousTestCase):
             backup.backup(database)
         self.network.advance(40)
         self.assertEqual(self.archived(), ["one", "two", "three", "later 0", "later 1"])
-        self.assertEqual(len([text for text in self.logged if "is an older copy" in text]), 3)
+        self.assertEqual(len([text for text in self.logged if "has reverted to an older state" in text]), 3)
         self.writer.stop()
         with contextlib.closing(sqlite3.connect(self.path)) as database:
             backup.backup(database)
@@ -195,15 +189,14 @@ class WriterTests(SynchronousTestCase):
         self.network.advance(1)
         self.assertEqual(self.archived(), ["one", "two", "three", "later 0", "later 1"])
 
-    def test_dropped(self) -> None:
-        """When the log drops what is not archived yet, that is told at once, and is a gap in the archive."""
+    def test_messages_dropped_during_an_outage_are_logged_and_listed_as_a_gap(self) -> None:
         self.say("one")
         self.is_away = True
         self.say("two", "three", "four")
         self.network.advance(500)
         self.say("five")
         self.network.advance(60)
-        told = [text for text in self.logged if "drops messages that are not archived yet" in text]
+        told = [text for text in self.logged if "dropping messages that are not archived yet" in text]
         self.assertEqual(len(told), 1)
         self.is_away = False
         self.network.advance(31)
@@ -213,8 +206,7 @@ class WriterTests(SynchronousTestCase):
         gaps = connection.execute("SELECT origin, first, last FROM p2p_gaps").fetchall()
         self.assertEqual(gaps, [(self.ann.peer, 3, 4)])
 
-    def test_away_at_first(self) -> None:
-        """So it is where the database was away from the archive's first start on."""
+    def test_messages_dropped_before_the_first_connection_are_listed_as_a_gap(self) -> None:
         self.writer.stop()
         self.path, self.is_away = self.mktemp(), True
         self.begin()
@@ -222,7 +214,9 @@ class WriterTests(SynchronousTestCase):
         self.network.advance(500)
         self.say("three")
         self.network.advance(60)
-        self.assertEqual(len([text for text in self.logged if "drops messages that are not archived yet" in text]), 1)
+        self.assertEqual(
+            len([text for text in self.logged if "dropping messages that are not archived yet" in text]), 1
+        )
         self.is_away = False
         self.network.advance(31)
         self.assertEqual(self.archived(), ["three"])
@@ -230,10 +224,9 @@ class WriterTests(SynchronousTestCase):
         self.addCleanup(connection.close)
         self.assertEqual(connection.execute("SELECT last - first + 1 FROM p2p_gaps").fetchall(), [(2,)])
 
-    def test_wrong_database(self) -> None:
-        """A database of another network ends the archive, with the reason."""
+    def test_database_of_another_network_stops_the_writer_with_the_reason(self) -> None:
         self.network.advance(1)
         self.begin("shop")
         self.network.advance(1)
         self.assertEqual(len(self.ends), 1)
-        self.assertIn("has the archive of the network p2p", self.ends[0])
+        self.assertIn("contains the archive of the network p2p", self.ends[0])

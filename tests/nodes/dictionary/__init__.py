@@ -1,4 +1,4 @@
-"""Tests of dictionaries that peers share, most of them in simulated networks."""
+"""Tests of shared dictionaries, mostly in simulated networks."""
 
 import gc
 

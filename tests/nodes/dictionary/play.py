@@ -1,4 +1,4 @@
-"""Peers that share a dictionary in a `MemoryNetwork`, each with its own disk and its own clock."""
+"""A test cluster of peers that share a dictionary in a `MemoryNetwork`, each with its own disk and clock."""
 
 import attrs
 
@@ -7,7 +7,7 @@ from twisted_p2p.nodes.dictionary.entries import Entry, part_of
 from twisted_p2p.testing import MemoryNetwork
 
 SHORT = attrs.evolve(LAN, retention_age=30.0)
-"""The settings of peers whose logs forget after half a minute."""
+"""Settings with a log retention of 30 seconds."""
 
 
 class Play:
@@ -17,14 +17,14 @@ class Play:
         self.network = MemoryNetwork(seed, config, latency)
         self.nodes, self.errors, self.down = [], [], set()
         self.replaced = set()
-        """Entries that somebody had seen and replaced."""
+        """The entries that a writer has seen and overwritten."""
         for _ in range(peers):
             self.add()
         if peers:
             self.network.settle()
 
     def add(self, error=0.0):
-        """Another peer, whose clock is wrong by so many seconds. Returns its number."""
+        """Add a peer with a clock skew of `skew` seconds, and return its index."""
         living = [node for number, node in enumerate(self.nodes) if number not in self.down]
         self.nodes.append(self.network.node(genesis=not self.nodes, join=living or self.nodes))
         self.errors.append(error)
@@ -38,14 +38,14 @@ class Play:
         return self.nodes[number].dictionary("d")
 
     def copy(self, number):
-        """What keeps the copy of a peer."""
+        """Return a peer's loaded dictionary."""
         return self.nodes[number].dictionaries.open("d")
 
     def entry(self, number, key):
         return self.copy(number).replica.entries.get(key)
 
     def entries(self, number):
-        """All entries of a peer."""
+        """Return all entries of a peer, including tombstones."""
         return {(key, *entry) for part in self.copy(number).replica.entries.parts for key, entry in part.items()}
 
     def kill(self, number):
@@ -71,13 +71,13 @@ class Play:
         if old is not None:
             assert self.entry(number, key) > old
             self.replaced.add((key, *old))
-        self.network.advance(0.001)  # the end of this turn: it is in the log
+        self.network.advance(0.001)  # end the turn, so that the write is in the log
 
     def states(self):
         return [dict(self[number]) for number in range(len(self.nodes)) if number not in self.down]
 
     def agree(self, limit=900):
-        """Repair everything. Returns after how many seconds all peers agree and are complete; None: never."""
+        """End all faults. Return the seconds until all replicas are equal and complete, or None after `limit`."""
         self.network.heal()
         for number in [*self.down]:
             self.restart(number)
@@ -90,11 +90,11 @@ class Play:
         return None
 
     def drop(self, number, key):
-        """Have a peer lose an entry, as by an older copy of its disk."""
+        """Make a peer lose an entry, as if its disk had been restored from a backup."""
         entries = self.copy(number).replica.entries
         entries.parts[part_of(key)].pop(key)
-        entries._is_torn = True  # it counts anew
+        entries._is_torn = True  # forces a recomputation of the hashes
 
     def forge(self, number, key, *entry):
-        """Give one peer an entry."""
+        """Insert an entry at one peer, without a broadcast."""
         self.copy(number).replica.learn([(key, Entry(*entry))])

@@ -1,4 +1,4 @@
-"""Do all peers have the same in the end, whatever happens?"""
+"""Tests that replicas converge after crashes, partitions and clock skew."""
 
 from hypothesis import HealthCheck, given, note, settings
 from hypothesis import strategies as st
@@ -24,7 +24,7 @@ STEPS = st.one_of(
 
 
 def do(play, number, step, *details):
-    """Let one thing happen."""
+    """Apply one step of a schedule."""
     if step == "set":
         play.write(*details, number)
     elif step == "delete":
@@ -46,13 +46,13 @@ def do(play, number, step, *details):
         play.add()
 
 
-class AgreementTests(SynchronousTestCase):
-    """Peers that write, fail and come back."""
+class ConvergenceTests(SynchronousTestCase):
+    """Peers that write, crash and restart."""
 
     @settings(max_examples=sized(15, 2_000), deadline=None, suppress_health_check=[*HealthCheck])
     @given(st.lists(STEPS, min_size=5, max_size=30), st.integers(0, 100_000))
-    def test_by_chance(self, steps, seed):
-        """All agree, and no value wins that somebody had seen and replaced, whatever the clocks say."""
+    def test_replicas_converge_under_random_faults(self, steps, seed):
+        """No overwritten value ever wins, regardless of clock skew."""
         play = Play(4, seed)
         for number, step in enumerate(steps, 1):
             do(play, number, *step)
@@ -61,8 +61,7 @@ class AgreementTests(SynchronousTestCase):
         self.assertIsNotNone(waited)
         self.assertEqual(play.entries(0) & play.replaced, set())
 
-    def test_back_after_a_year(self):
-        """A deleted key stays deleted, and what was written while cut off arrives."""
+    def test_deletion_and_offline_write_survive_a_year_of_downtime(self):
         play = Play(3)
         play.write(0, "bob", 1)
         play.write(0, "ann", 1)
@@ -84,8 +83,7 @@ class AgreementTests(SynchronousTestCase):
         play.network.result(play[late].when_complete())
         self.assertEqual(dict(play[late]), play.states()[0])
 
-    def test_clocks(self):
-        """Whoever has seen a value can replace it, also if its clock is years behind."""
+    def test_writer_with_a_slow_clock_can_replace_a_value_it_has_seen(self):
         for error in (80_000.0, 1e9):
             play = Play()
             play.add(error)
@@ -97,8 +95,7 @@ class AgreementTests(SynchronousTestCase):
             play.network.settle()
             self.assertEqual(play.states(), [{"key": "from 1970"}] * 2)
 
-    def test_halves(self):
-        """Two halves that have written much agree again, though their logs have forgotten it."""
+    def test_partitions_converge_after_their_logs_have_expired(self):
         play = Play(6)
         play.network.partition(play.nodes[:3], play.nodes[3:])
         for number in range(500):
@@ -108,8 +105,7 @@ class AgreementTests(SynchronousTestCase):
         self.assertLessEqual(play.agree(), 60)
         self.assertEqual(len(play[0]), 500)
 
-    def test_islands(self):
-        """Peers that know only each other find the others."""
+    def test_anti_entropy_reaches_members_beyond_the_known_holders(self):
         play = Play(4)
         play.write(0, "ann", 1)
         play.network.advance(40)

@@ -1,4 +1,4 @@
-"""Members that send nonsense about a dictionary, or too much: what it costs the others, and what it changes."""
+"""Tests that invalid or excessive dictionary traffic neither corrupts nor overloads an honest peer."""
 
 import base64
 import zlib
@@ -18,12 +18,12 @@ TOPIC = "p2p.dictionary.d"
 
 
 def page(value):
-    """A packed page of any JSON value."""
+    """Encode any JSON value as a page."""
     return base64.b64encode(zlib.compress(msgspec.json.encode(value))).decode()
 
 
 class HostileTests(SynchronousTestCase):
-    """Peer 1 does not keep to the rules; peer 0 is honest."""
+    """Peer 0 is honest, and peer 1 violates the protocol."""
 
     def setUp(self):
         self.play = Play(2)
@@ -32,8 +32,7 @@ class HostileTests(SynchronousTestCase):
     def ask(self, question):
         return self.play.network.result(self.liar.ask(self.honest.peer, question, TOPIC))
 
-    def test_broadcasts(self):
-        """What is no entry changes nothing."""
+    def test_invalid_broadcasts_are_ignored(self):
         bad = (1, "ab", [], [1], ["k"], ["k", "x", 1], ["k", -1, 1], ["k", 2**60, 1], ["k", True, 1], [["k"], 1, 1])
         for value in (*bad, ["k" * 2_000, 1, 1], ["", 1, 1], ["k", 1.5, 1], ["k", 1, "x" * 70_000], {"k": 1}):
             self.liar.broadcast(value, TOPIC)
@@ -42,8 +41,7 @@ class HostileTests(SynchronousTestCase):
         self.assertEqual(dict(self.play[0]), {"good": 2})
         self.assertEqual(len(self.play.entries(0)), 1)
 
-    def test_questions(self):
-        """Each question that is none is refused with a text, and the next good one is answered."""
+    def test_invalid_requests_are_refused_and_a_valid_one_still_succeeds(self):
         self.play.write(0, "a", 1)
         peer = self.liar.peer
         rows = [["k", 1, 0, 1]]
@@ -63,14 +61,13 @@ class HostileTests(SynchronousTestCase):
         ]
         asked = [1, [], ["sums"], ["give", [5_000], ""], ["give", [-1], ""], ["give", [1, 1], ""], ["give", [2, 1], ""]]
         for question in [*asked, ["give", [*range(PARTS), 3], ""], *(["take", each] for each in pages)]:
-            with self.assertRaisesRegex(AskError, "^That is no "):
+            with self.assertRaisesRegex(AskError, "^Invalid dictionary (request|page)[.]$"):
                 self.ask(question)
         self.assertEqual(len(self.play.entries(0)), 1)
         self.assertIsNone(self.ask(["take", page([[peer], rows])]))
         self.assertEqual(dict(self.play[0]), {"a": 1, "k": 1})
 
-    def test_one_question_at_a_time(self):
-        """A peer that asks for many pages at once gets one, and all together get a limited number of bytes a second."""
+    def test_page_requests_are_limited_in_concurrency_and_rate(self):
         self.play.write(0, "a", 1)
         answers = []
         for _ in range(60):
@@ -86,8 +83,8 @@ class HostileTests(SynchronousTestCase):
         took = self.play.network.world.seconds() - begin
         self.assertGreater(took, 1.5)
 
-    def test_locked(self):
-        """A key with the last stamp can't be changed any more, and says so. Everything else works."""
+    def test_key_with_the_maximum_timestamp_raises_key_locked(self):
+        """Other keys remain writable."""
         self.liar.broadcast(["a", LAST, 2], TOPIC)
         self.play.network.settle()
         for _ in range(2):
@@ -97,10 +94,9 @@ class HostileTests(SynchronousTestCase):
         self.assertIsNotNone(self.play.agree())
         self.assertEqual(self.play.states(), [{"a": 2, "b": 4}] * 2)
 
-    def test_claims_to_be_complete(self):
-        """Somebody who says that there is nothing does not mislead a newcomer."""
+    def test_false_claim_of_an_empty_complete_copy_does_not_mislead_a_newcomer(self):
         self.play.write(0, "ann", 1)
-        self.play.network.advance(40)  # the logs forget it
+        self.play.network.advance(40)  # the logs expire
         answer = {"who": [True, "0" * 32]}
         self.liar.directs.answer_own(TOPIC, lambda question: answer.get(str(question.message), [True, ""]))
         for _ in range(4):
@@ -108,8 +104,7 @@ class HostileTests(SynchronousTestCase):
             self.play.network.result(self.play[late].when_complete())
             self.assertEqual(dict(self.play[late]), {"ann": 1})
 
-    def test_never_answers(self):
-        """Somebody who says that it is complete, and then does not answer, is named by the timeout."""
+    def test_timeout_names_a_holder_that_refuses_all_transfers(self):
         asked = []
 
         def answer(question):
@@ -126,8 +121,7 @@ class HostileTests(SynchronousTestCase):
         self.play.network.advance(300)
         self.assertLess(len(asked), 40)
 
-    def test_many_gaps(self):
-        """However many gaps there are in a moment, the peer compares once or twice."""
+    def test_burst_of_gaps_causes_only_a_few_rounds(self):
         self.play.network.advance(5)
         there, asked = self.play.copy(0), []
         self.liar.directs.answer_own(TOPIC, lambda question: asked.append(question.message) or [True, ""])
@@ -136,8 +130,7 @@ class HostileTests(SynchronousTestCase):
         self.play.network.advance(5)
         self.assertTrue(0 < len(asked) < 6, asked)
 
-    def test_pages_without_end(self):
-        """A peer whose pages lead nowhere is left after the first one."""
+    def test_page_that_does_not_advance_ends_the_exchange(self):
         key = next(f"{n}" for n in range(10_000) if part_of(f"{n}") == 0)
         sums = base64.b64encode(b"\1" * 8 * PARTS).decode()
         packer = Packer()
@@ -162,8 +155,8 @@ class HostileTests(SynchronousTestCase):
             self.assertRaises(BadReply, self.play.network.result, exchange.Exchange(replica, source).pull())
             self.assertEqual(asked, ["sums", "give"])
 
-    def test_bounded_memory(self):
-        """Of others a peer takes twice what it writes itself. Then it goes on with what it has."""
+    def test_remote_writes_stop_at_twice_the_memory_limit(self):
+        """The peer keeps working with the entries that it has."""
         first, second = self.play[0], self.play[1]
         self.play.copy(0).replica.room = 20_000
         for number in range(200):
@@ -173,17 +166,16 @@ class HostileTests(SynchronousTestCase):
         self.assertTrue(30 < there < 70, there)
         with self.assertRaises(DictionaryFull):
             first["more"] = 1
-        first["key 000"] = 1  # this is shorter
+        first["key 000"] = 1  # a smaller value still fits
         del first["key 001"]
         second["key 002"] = 2
         self.play.network.advance(200)
         self.assertEqual((first["key 000"], first["key 002"], len(first)), (1, 2, there - 1))
         self.assertEqual(self.flushLoggedErrors(), [])
-        with mock.patch.object(exchange, "unpack", side_effect=AssertionError):  # it asks for no page in vain
+        with mock.patch.object(exchange, "unpack", side_effect=AssertionError):  # a full replica requests no pages
             self.play.network.result(first.when_complete())
 
-    def test_largest_pages(self):
-        """A page of any keys and values has room in one answer."""
+    def test_largest_page_fits_in_one_response(self):
         for key in ("\x01" * 1_000, "語" * 340, "k" * 1_000):
             packer, number = Packer(), 0
             while packer.add(f"{number:04}{key}", Entry(LAST, f"{number:064x}", b'"%b"' % (b"%d" % number * 10))):

@@ -1,4 +1,4 @@
-"""A dictionary that some peers of a large network have, also if each peer knows only a sample of the others."""
+"""Tests of a dictionary with few holders in a large network, with and without `max_known`."""
 
 import attrs
 from twisted.trial.unittest import SynchronousTestCase
@@ -8,11 +8,11 @@ from tests.scale import sized
 from twisted_p2p.testing import MemoryNetwork
 
 
-class LargeTests(SynchronousTestCase):
-    """A few peers have the dictionary; the others carry what is written."""
+class LargeNetworkTests(SynchronousTestCase):
+    """A few peers hold the dictionary. The remaining peers only forward its writes."""
 
     def begin(self, peers, holders, **settings):
-        """Peers that have joined, of whom some have written a key each."""
+        """Start a network in which each holder has written one key."""
         self.network = MemoryNetwork(3, attrs.evolve(SHORT, **settings))
         self.nodes = [self.network.node() for _ in range(peers)]
         self.network.advance(10)
@@ -29,13 +29,13 @@ class LargeTests(SynchronousTestCase):
             node.dictionary("d")[f"{word} {number}"] = number
 
     def join(self):
-        """What a newcomer has, which joins through somebody without the dictionary."""
+        """Return the copy of a newcomer that joins through a peer without the dictionary."""
         late = self.network.node(join=self.nodes[1:2])
         self.network.result(late.dictionary("d").when_complete())
         return dict(late.dictionary("d"))
 
     def halves(self, **settings):
-        """The network is cut into halves, and both write, until the logs have forgotten it."""
+        """Partition the network, write on both sides until the logs expire, and check convergence."""
         peers = sized(20, 60)
         self.begin(peers, 4, **settings)
         self.network.partition(self.nodes[: peers // 2], self.nodes[peers // 2 :])
@@ -47,15 +47,15 @@ class LargeTests(SynchronousTestCase):
         self.assertEqual(self.all(), [self.join()] * 4)
         self.assertEqual(len(self.all()[0]), 8)
 
-    def test_halves(self):
+    def test_partitions_converge_with_few_holders(self):
         self.halves()
 
-    def test_sample(self):
-        """With `max_known`, nobody has a list of all peers."""
+    def test_partitions_converge_when_peers_know_only_a_sample(self):
+        """With `max_known`, no peer has the full directory."""
         self.halves(max_known=12)
 
-    def test_thousand(self):
-        """Ten in a thousand have it. One of them comes back, and a newcomer joins, once the logs have forgotten all."""
+    def test_restarted_holder_and_newcomer_find_ten_holders_in_a_large_network(self):
+        """The logs have expired by then."""
         self.begin(sized(50, 1_000), 10)
         away = self.holders.pop()
         self.network.kill(away)

@@ -1,4 +1,4 @@
-"""A dictionary as a program sees it: like a dict."""
+"""Tests of the `dict`-like interface of a shared dictionary."""
 
 import threading
 
@@ -14,9 +14,9 @@ from twisted_p2p.testing import MemoryNetwork
 
 
 class MappingTests(SynchronousTestCase):
-    """One peer, or two."""
+    """Reads, writes and change callbacks, with one or two peers."""
 
-    def test_like_a_dict(self):
+    def test_mapping_methods_behave_like_those_of_dict(self):
         x = Play(1)[0]
         x.update(ann=1, bob=[1, 2], cid={"a": None})
         self.assertEqual(dict(x), {"ann": 1, "bob": [1, 2], "cid": {"a": None}})
@@ -33,8 +33,7 @@ class MappingTests(SynchronousTestCase):
         self.assertEqual((len(x), list(x), bool(x)), (0, [], False))
         self.assertRaises(KeyError, x.popitem)
 
-    def test_refused(self):
-        """What can't be kept is refused with its reason, and changes nothing."""
+    def test_invalid_key_or_value_raises_and_changes_nothing(self):
         x = Play(1)[0]
         for key, value, error in (
             (1, 2, TypeError),
@@ -50,8 +49,8 @@ class MappingTests(SynchronousTestCase):
                 x[key] = value
         self.assertEqual(dict(x), {})
 
-    def test_names(self):
-        """Each name has one object, however its accents are written, and other names are other dictionaries."""
+    def test_names_are_normalised_and_validated(self):
+        """Each normalised name has one object and its own entries."""
         network = MemoryNetwork()
         node = network.node()
         self.assertIs(node.dictionary("caf\u00e9"), node.dictionary("cafe\u0301"))
@@ -60,8 +59,8 @@ class MappingTests(SynchronousTestCase):
         for name in ("", "x" * 50, "a\nb", 5, None):
             self.assertRaises((TypeError, ValueError), node.dictionary, name)
 
-    def test_changes(self):
-        """`on_change` tells what others have written; of several changes in a moment it may tell the last one."""
+    def test_on_change_reports_remote_writes_until_the_callback_is_removed(self):
+        """Rapid changes of a key may be coalesced."""
         play, told = Play(2), []
         play[1].on_change(told.append)
         writer = play.nodes[0].peer
@@ -81,8 +80,7 @@ class MappingTests(SynchronousTestCase):
         play.network.settle()
         self.assertNotEqual(told[-1].value, 2)
 
-    def test_own_changes(self):
-        """Who listens to a peer's own writes, too, hears of them from the reactor, whichever thread has written."""
+    def test_local_writes_from_any_thread_are_reported_in_the_reactor_thread(self):
         play, due = Play(1), []
         play.copy(0).replica.listen(due.append, due.append, own=True)
         run(lambda: play[0].update(ann=1))
@@ -92,8 +90,7 @@ class MappingTests(SynchronousTestCase):
         due.pop()()
         self.assertEqual(due, [Change("ann", 1, play.nodes[0].peer)])
 
-    def test_changes_for_newcomers(self):
-        """A newcomer hears of the keys that there are, and not of those that were deleted before."""
+    def test_newcomer_is_notified_of_live_keys_but_not_of_tombstones(self):
         play, told = Play(1), []
         play[0].update(ann=1, bob=2)
         play.write(0, "bob", None)
@@ -104,8 +101,7 @@ class MappingTests(SynchronousTestCase):
         self.assertEqual(told, [Change("ann", 1, play.nodes[0].peer)])
         self.assertEqual(len(play.entries(late)), 2)
 
-    def test_failing_callback(self):
-        """A callback that fails is logged, and called again."""
+    def test_failing_callback_is_logged_and_stays_registered(self):
         play, told = Play(2), []
         play[1].on_change(lambda change: told.append(change.key) or 1 / 0)
         play.write(0, "ann", 1)
@@ -115,18 +111,18 @@ class MappingTests(SynchronousTestCase):
         self.assertEqual(len(self.flushLoggedErrors(ZeroDivisionError)), 2)
 
     @given(VALUES)
-    def test_one_form(self, value):
-        """Every peer writes a value as the same bytes, so that they agree on its sum."""
+    def test_value_encoding_is_canonical(self, value):
+        """Peers need identical bytes to agree on an entry's hash."""
         play = Play(1)
         play[0]["key"] = value
         encoded = play.entry(0, "key").value
         self.assertEqual(canonical(play[0]["key"]), encoded)
 
 
-class HiddenTests(SynchronousTestCase):
-    """Programs that do not ask for them never see the messages by which dictionaries are kept."""
+class InternalTopicTests(SynchronousTestCase):
+    """The broadcasts that replicate dictionaries."""
 
-    def test_hidden(self):
+    def test_dictionary_writes_are_delivered_only_if_their_topic_is_requested(self):
         network = MemoryNetwork()
         node, other = network.node(), network.node()
         each, lists, chosen = [], [], []
@@ -135,7 +131,7 @@ class HiddenTests(SynchronousTestCase):
         other.on_message(chosen.append, topic="p2p.dictionary.d")
         network.settle()
         node.dictionary("d")["ann"] = 1
-        node.broadcast("hello", topic="p2p.mine")  # programs may use such topics
+        node.broadcast("hello", topic="p2p.mine")  # applications may use such topics
         network.settle()
         self.assertEqual([message.message for message in each], ["hello"])
         self.assertEqual([message.message for message in lists], ["hello"])
@@ -147,10 +143,9 @@ class HiddenTests(SynchronousTestCase):
 
 
 class ThreadTests(SynchronousTestCase):
-    """Several threads use one copy."""
+    """Several threads use one replica."""
 
-    def test_pop_once(self):
-        """Of several threads that pop a key at once, one gets the value."""
+    def test_concurrent_pops_return_each_value_once(self):
         x, got = Play(1)[0], []
         x.update({str(number): number for number in range(300)})
 
@@ -163,8 +158,8 @@ class ThreadTests(SynchronousTestCase):
         run(work, work, work)
         self.assertEqual(sorted(got), [*range(300)])
 
-    def test_deleted_while_copied(self):
-        """`dict(...)` asks for the keys first. A key that another thread deletes meanwhile still has its value."""
+    def test_key_deleted_by_another_thread_during_a_copy_is_readable_once(self):
+        """`dict(...)` lists the keys before it reads their values."""
         x = Play(1)[0]
         x.update(ann=1, bob=2)
         keys = list(x)
@@ -172,11 +167,11 @@ class ThreadTests(SynchronousTestCase):
         self.assertEqual({key: x[key] for key in keys}, {"ann": 1, "bob": 2})
         self.assertRaises(KeyError, lambda: x["bob"])
         self.assertEqual(dict(x), {"ann": 1})
-        del x["ann"]  # this thread knows
+        del x["ann"]  # a thread sees its own deletion immediately
         self.assertRaises(KeyError, lambda: x["ann"])
 
-    def test_interrupted(self):
-        """Ctrl-C in the middle of a change leaves nothing that is counted wrongly."""
+    def test_interrupted_update_leaves_counts_and_hashes_correct(self):
+        """A KeyboardInterrupt can occur in the middle of an update."""
         entries, right = Entries(), Entries()
         for number in range(10):
             entry = Entry(number, "a" * 64, b"1")

@@ -1,4 +1,4 @@
-"""What a newcomer has once `when_complete` has fired."""
+"""Tests of the entries that a newcomer has once `when_complete` has fired."""
 
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -11,8 +11,7 @@ from twisted_p2p.testing import MemoryNetwork
 class NewcomerTests(SynchronousTestCase):
     """Peers that join a network with a dictionary."""
 
-    def test_forgotten_by_logs(self):
-        """A newcomer has what no log has any more, on several pages."""
+    def test_newcomer_fetches_several_pages_after_the_logs_have_expired(self):
         play = Play(2)
         for number in range(3_000):
             play[0][f"key {number}"] = str(number) * 40
@@ -23,8 +22,7 @@ class NewcomerTests(SynchronousTestCase):
         self.assertEqual(dict(play[late]), dict(play[0]))
         self.assertEqual(len(play[late]), 3_000)
 
-    def test_while_others_write(self):
-        """What everybody had confirmed before the call is there after it."""
+    def test_newcomer_has_all_confirmed_writes_despite_concurrent_writers(self):
         for seed in range(sized(1, 5)):
             play = Play(3, seed, LAN, latency=(0.01, 0.4))
             confirmed, number = set(), 0
@@ -49,8 +47,7 @@ class NewcomerTests(SynchronousTestCase):
                 self.assertEqual(had - {*play[late]}, set())
                 play.network.advance(0.3)
 
-    def test_not_in_time(self):
-        """The time-out is an error that says so."""
+    def test_timeout_raises_not_caught_up(self):
         play = Play(2)
         play[0]["ann"] = 1
         late = play.network.node(join=play.nodes, start=False)
@@ -60,8 +57,7 @@ class NewcomerTests(SynchronousTestCase):
             play.network.result(late.dictionary("d").when_complete(3))
         self.assertEqual(dict(late.dictionary("d")), {})
 
-    def test_stopped(self):
-        """Once a peer leaves nothing is written any more, and the next start has what was written before."""
+    def test_stopping_peer_refuses_writes_and_retains_earlier_ones(self):
         play = Play(2)
         leaving = play[0]
         leaving["ann"] = 1
@@ -71,10 +67,10 @@ class NewcomerTests(SynchronousTestCase):
         play.network.result(stopped)
         play.nodes[0] = play.network.restart(play.nodes[0])
         play.network.result(play.nodes[0].dictionaries.open_slowly("d"))
-        self.assertEqual(dict(play[0]), {"ann": 1})  # from its log: it has had no time to hear from others
+        self.assertEqual(dict(play[0]), {"ann": 1})  # from its own disk: no other peer has responded yet
 
-    def test_from_a_peer_that_only_keeps_it(self):
-        """A peer that runs by itself, as `p2p run`, gives others the dictionaries that it had before its restart."""
+    def test_standalone_peer_serves_its_stored_dictionaries_after_a_restart(self):
+        """This is how `p2p run` behaves."""
         network = MemoryNetwork(config=SHORT)
         keeper, writer = network.node(), network.node()
         keeper.reopen_dictionaries()
@@ -82,7 +78,7 @@ class NewcomerTests(SynchronousTestCase):
         network.settle()
         keeper.dictionary("d")
         writer.dictionary("d")["ann"] = 1
-        network.advance(100)  # the logs forget it
+        network.advance(100)  # the logs expire
         network.kill(writer)
         network.kill(keeper)
         keeper = network.restart(keeper)
@@ -91,8 +87,7 @@ class NewcomerTests(SynchronousTestCase):
         network.result(late.dictionary("d").when_complete())
         self.assertEqual(dict(late.dictionary("d")), {"ann": 1})
 
-    def test_alone(self):
-        """A peer that is alone has all that there is, and keeps it over a restart."""
+    def test_lone_peer_is_complete_and_retains_entries_across_a_restart(self):
         play = Play(1)
         play.network.result(play[0].when_complete())
         play.write(0, "ann", 3)

@@ -19,7 +19,7 @@ from twisted_p2p.nodes.wireerrors import DICTIONARY_BUSY
 from twisted_p2p.testing import MemoryNetwork
 
 KEYS = {f"key {number}": "x" * 500 for number in range(120)}
-"""Several pages."""
+"""Enough entries for several pages."""
 
 
 def silence(node, topic):
@@ -28,7 +28,7 @@ def silence(node, topic):
 
 
 def dictionary_dialect(holder):
-    """The replies of a peer that has the copy of `holder`, and wrong ones."""
+    """Return the correct replies of a peer with the copy of `holder`, and incorrect variants."""
 
     def honest(request):
         return holder.dictionaries.answer(Direct(request, "f" * 64, TOPIC, 0.0, True))
@@ -121,7 +121,7 @@ class MisbehaviourTests(SynchronousTestCase):
 
 
 class RoundTests(SynchronousTestCase):
-    """A holder, another member, and a peer that asks."""
+    """A holder, another member, and a requesting peer."""
 
     def setUp(self):
         self.network = MemoryNetwork()
@@ -160,7 +160,7 @@ class RoundTests(SynchronousTestCase):
         self.assertEqual({*caught.exception.unknown}, {self.holder.peer, self.other.peer})
 
     def test_only_a_permanent_refusal_counts_as_a_denial(self):
-        """Another implementation refuses an unknown topic in its own words."""
+        """Another implementation may refuse an unknown topic with a different text."""
         copy = self.node.dictionary("unknown")
         for text in (
             DICTIONARY_BUSY,
@@ -218,7 +218,6 @@ class RoundTests(SynchronousTestCase):
         self.assertEqual(self.node.puller.health.problems(), [])
 
     def test_waiting_call_fails_at_a_close_and_at_a_stop(self):
-        """No call waits for ever."""
         silence(self.holder, TOPIC)
         for end in (lambda: self.node.dictionary("d").close(), self.node.stopService):
             done = self.node.dictionary("d").when_complete(None)

@@ -1,4 +1,4 @@
-"""A dictionary and its disk: what fails there, and what the next start has."""
+"""Tests of a dictionary's recovery from a full disk and a damaged file."""
 
 import sqlite3
 from pathlib import Path
@@ -13,7 +13,7 @@ from twisted_p2p.store.dictionarydb import KeptEntries
 
 
 class StorageTests(SynchronousTestCase):
-    """A peer that is alone, so that nobody else can give it what it has lost."""
+    """A single peer, so that no other peer can repair a loss."""
 
     def setUp(self):
         self.play = Play()
@@ -23,7 +23,7 @@ class StorageTests(SynchronousTestCase):
         self.there = self.node.dictionary("d")
 
     def again(self):
-        """The next start, once the log has forgotten everything."""
+        """Restart the peer after its log has expired, and return the dictionary's contents."""
         self.play.network.advance(100)
         self.play.network.kill(self.node)
         kept, self.node.shell.dictionaries = self.node.shell.dictionaries, KeptEntries()
@@ -34,8 +34,7 @@ class StorageTests(SynchronousTestCase):
         self.there = self.node.dictionary("d")
         return dict(self.there)
 
-    def test_opening_is_given_up(self):
-        """If whoever opens a large dictionary gives up in the middle, the next one gets all of it."""
+    def test_cancelled_load_does_not_truncate_the_next_open(self):
         self.there.update({f"key {number}": 1 for number in range(5_000)})
         self.again()
         self.play.network.kill(self.node)
@@ -48,8 +47,7 @@ class StorageTests(SynchronousTestCase):
         self.failureResultOf(opening)
         self.assertEqual(len(self.node.dictionary("d")), 5_000)
 
-    def test_full(self):
-        """While the disk is full it works on, and stores later what could not be stored."""
+    def test_writes_during_a_full_disk_are_stored_later(self):
 
         def refuse(*_):
             raise DataDirError("The disk is full.")
@@ -62,8 +60,7 @@ class StorageTests(SynchronousTestCase):
         self.there["bob"] = 2
         self.assertEqual(self.again(), {"ann": 1, "bob": 2})
 
-    def test_damaged_while_it_runs(self):
-        """If the file is damaged, everything is stored again."""
+    def test_file_damaged_at_run_time_is_rewritten_from_memory(self):
         self.there["ann"] = 1
         self.play.network.advance(1)
         self.node.shell.dictionaries._database.close()
@@ -73,8 +70,7 @@ class StorageTests(SynchronousTestCase):
         self.there["cid"] = 3
         self.assertEqual(self.again(), {"ann": 1, "bob": 2, "cid": 3})
 
-    def test_damaged_at_start(self):
-        """The part that can be read of a damaged file counts, and is stored again."""
+    def test_file_damaged_at_startup_is_salvaged_and_rewritten(self):
         keys = [f"key {number:05}" for number in range(5_000)]
         self.there.update(dict.fromkeys(keys, "x" * 100))
         self.play.network.advance(100)

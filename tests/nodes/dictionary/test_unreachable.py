@@ -58,7 +58,7 @@ class OfflineTests(SynchronousTestCase):
         self.assertEqual(dict(copy), {"ann": 1})
 
     def test_peer_that_restarts_offline_continues_alone(self):
-        """The machines of the other members do not answer."""
+        """The machines of the other members do not respond."""
         network, node, *others = network_of(6)
         network.kill(node)
         for other in others:
