@@ -12,10 +12,10 @@ from tests.nodes.pull.misbehaviours import CASES, Dialect
 from twisted_p2p import LAN, WAN, AskError, NotCaughtUp, NotRunning
 from twisted_p2p.core.direct import answering, relayed
 from twisted_p2p.core.links.dials import _Pause
-from twisted_p2p.nodes import direct, logpositions
+from twisted_p2p.nodes import logpositions
 from twisted_p2p.nodes.direct import Direct
 from twisted_p2p.nodes.pull import round as round_module
-from twisted_p2p.nodes.wireerrors import DICTIONARY_BUSY
+from twisted_p2p.nodes.wireerrors import DICTIONARY_BUSY, HANDLER_FAILED
 from twisted_p2p.testing import MemoryNetwork
 
 KEYS = {f"key {number}": "x" * 500 for number in range(120)}
@@ -168,7 +168,7 @@ class RoundTests(SynchronousTestCase):
             answering._LOST,
             relayed._LEFT_OUT,
             relayed._RESTARTED,
-            direct._FAILED,
+            HANDLER_FAILED,
         ):
             self.other.directs.answer_own("p2p.dictionary.unknown", failing(AskError(text)))
             self.assertRaises(NotCaughtUp, self.network.result, copy.when_complete(3))
