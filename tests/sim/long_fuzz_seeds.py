@@ -45,6 +45,10 @@ class SeedTests(SynchronousTestCase):
         """The stream is not rewound, so no message is delivered twice."""
         self.check(31001883)
 
+    def test_origin_is_forgotten_during_the_gap_timeout(self) -> None:
+        """The gap is still reported."""
+        self.check(31001898)
+
     def test_question_repeated_after_power_failure(self) -> None:
         """An application whose data was rolled back may receive a question again."""
         self.check(20000001)

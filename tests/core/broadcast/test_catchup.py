@@ -9,6 +9,7 @@ from tests.core.puppet import EPOCH, OWN, Line, Puppet, Stage
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Gap
 from twisted_p2p.core.config import LAN
+from twisted_p2p.core.lives import HOUSEKEEPING
 
 PATIENCE = 1.5 * LAN.graft_timeout + 0.01
 """Within this time who was asked in vain is passed over."""
@@ -241,6 +242,17 @@ class GapTests(CatchUpCase):
         self.assertEqual(self.stage.gaps, [])
         self.two.send_lines(*(CAROL.bundle(seq) for seq in (1, 2)))
         self.assertEqual(self.stage.seqs(STREAM), [1, 2])
+
+    def test_gap_is_reported_if_the_origin_is_forgotten_during_the_timeout(self) -> None:
+        """The requested bundle is accepted as proof, although the stream has become too old to be introduced."""
+        self.stage = Stage(attrs.evolve(LAN, departed_keep=10.0, retention_age=10.0))
+        line = self.befriend(0x10)
+        line.send(wire.JoinedInNetwork(CAROL.record()), wire.Disconnect(CAROL.record(2, "left")))
+        self.stage.pass_time(HOUSEKEEPING - LAN.gap_patience / 2)
+        line.send(wire.Frontier([(*STREAM, 5)]))
+        self.answer_for(LAN.gap_patience + 10, (line, 3))
+        self.assertNotIn(CAROL.peer, self.stage.core.membership.entries)
+        self.assertEqual((self.stage.gaps, self.stage.seqs(STREAM)), ([Gap(*STREAM, 1, 2)], [3, 4]))
 
     def test_nothing_left(self) -> None:
         """That nobody holds any bundle more of a stream that goes on is not believed, whoever says so."""

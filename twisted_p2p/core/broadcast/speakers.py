@@ -46,6 +46,9 @@ class NewStreamLimit:
 
         If there were too many streams, those of departed origins were forgotten earlier, the oldest ones first.
         """
+        if stream in self._expected:
+            # The stream passed this check when we requested it, and forgetting a stream cancels its request.
+            return False
         origin, epoch = stream
         if epoch <= self.displaced and not self.membership.is_alive(origin):
             return True
@@ -57,7 +60,7 @@ class NewStreamLimit:
         """We ask for a new stream, since this neighbour has told us of it."""
         if not (stream in self._expected or self._is_known(stream[0])):
             self._ration.take(source, self.turn.now)
-            self._expected[stream] = None
+        self._expected[stream] = None
 
     def begins(self, stream: Stream, source: str) -> None:
         """A new stream begins with a bundle that this neighbour has brought."""
