@@ -69,6 +69,30 @@ class ClockSetTests(SynchronousTestCase):
         self.line.send_lines(BOB.bundle(1))
         self.assertEqual(self.stage.seqs(BOB.stream), [1])
 
+    def test_claim_from_the_future_is_signed_again_if_a_neighbour_lacks_it(self) -> None:
+        """Other peers refuse a claim that is dated two days ahead, and may be unable to detect the failure."""
+        self.line.send(wire.JoinedInNetwork(BOB.record()))
+        self.set_ahead(2 * DAY)
+        self.stage.core.membership.accuse(BOB.peer)
+        self.set_ahead(0.0)
+        other = self.stage.befriend(Puppet(0x30))
+        self.line.send(wire.JoinedInNetwork(BOB.record()))
+        [frame] = [frame for frame in other.take() if isinstance(frame, wire.FailedInNetwork)]
+        self.assertEqual(frame.claim.peer, BOB.peer)
+        self.assertLess(frame.claim.time, FIRST + HOUR * 1000)
+        self.assertEqual(self.stage.told(Kind.FAILED), [(Kind.FAILED, BOB.peer)])
+
+    def test_accepted_claim_is_not_signed_again_while_the_clock_is_behind(self) -> None:
+        """A claim with a date in the past would make all peers forget the failed peer early."""
+        members = self.stage.core.membership
+        self.line.send(wire.JoinedInNetwork(BOB.record()))
+        members.accuse(BOB.peer)
+        claim = members.entries[BOB.peer].claim
+        assert claim is not None
+        self.set_ahead(-2 * DAY)
+        members.merge([BOB.record()], [claim], ALICE.peer)
+        self.assertEqual(members.entries[BOB.peer].claim, claim)
+
     def test_departed_before(self) -> None:
         """Who departed before the clock was put right by 60 days is forgotten, as newcomers do; its words are not."""
         self.line.send(wire.JoinedInNetwork(BOB.record()))

@@ -49,6 +49,10 @@ class SeedTests(SynchronousTestCase):
         """The gap is still reported."""
         self.check(31001898)
 
+    def test_only_relay_accuses_while_its_clock_is_ahead(self) -> None:
+        """All peers learn of the failure once the clock is corrected."""
+        self.check(32001148)
+
     def test_question_repeated_after_power_failure(self) -> None:
         """An application whose data was rolled back may receive a question again."""
         self.check(20000001)

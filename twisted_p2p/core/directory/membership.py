@@ -258,7 +258,19 @@ class Membership:
             said = newest.get(peer) or (held.record if held is not None else None)
             if said is not None and not self._merge_pair(said, claimed.get(peer), newest, source):
                 return False
+            if peer not in claimed:
+                self._replace_future_claim(peer)
         return True
+
+    def _replace_future_claim(self, peer: str) -> None:
+        """Sign a new claim if the stored one is dated too far ahead for other peers to accept it.
+
+        Call this only when another peer lacks the claim: otherwise the local clock may be the wrong one. Other peers
+        may never detect the failure themselves, because only its relays monitor a peer behind NAT.
+        """
+        entry = self.entries.get(peer)
+        if entry is not None and entry.claim is not None and self.is_ahead(entry.claim.time):
+            self.accuse(peer)
 
     def _merge_pair(self, record: Record, claim: Claim | None, beside: Container[str], source: str) -> bool:
         now, entry = self.turn.now, self.entries.get(record.peer)
