@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import attrs
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.core.puppet import Stage
+from tests.core.puppet import Puppet, Stage
+from twisted_p2p.core import wire
 from twisted_p2p.core.config import LAN
+from twisted_p2p.core.directory.digest import bucket_of
 from twisted_p2p.core.lives import HOUSEKEEPING
 from twisted_p2p.store.log.streamlog import MemoryLog
 
@@ -33,3 +36,19 @@ class HousekeepingTests(SynchronousTestCase):
         stage.pass_time(3 * HOUSEKEEPING)
         self.assertGreater(first, 10)
         self.assertLess(abs(log.steps - 6 * first), first / 5)
+
+    def test_stream_is_served_for_a_gap_timeout_after_its_last_announcement(self) -> None:
+        """Even with a short retention, a neighbour gets the bundle that proves its gap. Later the stream is dropped."""
+        stage, origin = Stage(attrs.evolve(LAN, retention_age=10.0)), Puppet(0x30)
+        line, positions = stage.befriend(Puppet(0x10)), stage.core.positions
+        stage.befriend(Puppet(0x11)).send_lines(origin.bundle(1))
+        stage.pass_time(2 * HOUSEKEEPING - 1)
+        self.assertEqual(positions.in_bucket(bucket_of(origin.peer)), [(*origin.stream, 2)])
+        stage.pass_time(LAN.gap_patience + 5)
+        self.assertEqual(positions.in_bucket(bucket_of(origin.peer)), [])
+        line.take_all()
+        line.send(wire.Graft([(*origin.stream, 1)]))
+        stage.pass_time(1)
+        self.assertEqual(line.take_seqs(), [1])
+        stage.pass_time(HOUSEKEEPING)
+        self.assertFalse(positions.knows(origin.stream))

@@ -42,7 +42,10 @@ class Housekeeping:
         core.turn.counts["forgotten"] += len(gone)
         if not core.membership.is_sample:
             known, age, epochs = core.membership.entries, core.config.retention_age, core.config.max_epochs // 2
-            for stream in core.positions.expire(known, core.turn.now, age, gone, epochs, core.peer):
+            # Announcements of a stream may stop one run late. A neighbour that received the last one requests the
+            # proof of its gap only after the gap timeout.
+            grace = HOUSEKEEPING + 2 * core.config.gap_patience
+            for stream in core.positions.expire(known, core.turn.now, age, gone, epochs, core.peer, grace):
                 core.lives.forget(stream)
 
     def _expire(self) -> None:

@@ -27,7 +27,7 @@ class ForgottenStreamTests(SynchronousTestCase):
 
     def wait_until_forgotten(self) -> None:
         """Let housekeeping forget the stream."""
-        self.stage.pass_time(121)
+        self.stage.pass_time(181)
         self.assertFalse(self.stage.core.positions.knows(self.stream))
 
     def origin_returns(self, line: Line) -> None:
@@ -45,7 +45,7 @@ class ForgottenStreamTests(SynchronousTestCase):
     def test_request_in_progress_is_cancelled(self) -> None:
         """A request that is open when the stream is forgotten does not end in a gap from bundle 1."""
         self.begin()
-        self.stage.pass_time(110)
+        self.stage.pass_time(170)
         self.line.send(wire.Frontier([(*self.stream, 9)]))
         self.answer_with_floors(9, 9)
         self.assertIn(self.stream, self.stage.core.catchup.wants)

@@ -92,7 +92,14 @@ class Positions:
         return True
 
     def expire(
-        self, known: Container[str], now: float, age: float, gone: Mapping[str, float], epochs: int, own: str = ""
+        self,
+        known: Container[str],
+        now: float,
+        age: float,
+        gone: Mapping[str, float],
+        epochs: int,
+        own: str = "",
+        grace: float = 0.0,
     ) -> list[Stream]:
         """Forget streams that have rested for long, and return them.
 
@@ -103,6 +110,7 @@ class Positions:
         Args:
             gone: origins that have just been forgotten, and when that was due. It may have been due before our start.
             own: our own id. As long as we have not joined it is not in the directory, but our numbers must go on.
+            grace: the minimum number of seconds between the two steps.
         """
         forgotten = list[Stream]()
         for stream in list(self._at):
@@ -116,7 +124,7 @@ class Positions:
             since = self._idle[stream]
             if now - since > age:
                 self.digest.drop(bucket_of(stream[0]), stream)
-                if now - since > 2 * age:
+                if now - since > age + max(age, grace):
                     self._forget(stream)
                     forgotten.append(stream)
         return forgotten
