@@ -52,6 +52,7 @@ class SeedTests(SynchronousTestCase):
     def test_only_relay_accuses_while_its_clock_is_ahead(self) -> None:
         """All peers learn of the failure once the clock is corrected."""
         self.check(32001148)
+        self.check(32000872)
 
     def test_question_repeated_after_power_failure(self) -> None:
         """An application whose data was rolled back may receive a question again."""
