@@ -54,6 +54,10 @@ class SeedTests(SynchronousTestCase):
         self.check(32001148)
         self.check(32000872)
 
+    def test_living_peer_is_accused_by_a_clock_that_is_ahead(self) -> None:
+        """The accused peer refutes the claim once the accuser's clock is corrected."""
+        self.check(32001887)
+
     def test_question_repeated_after_power_failure(self) -> None:
         """An application whose data was rolled back may receive a question again."""
         self.check(20000001)
