@@ -58,6 +58,10 @@ class SeedTests(SynchronousTestCase):
         """The accused peer refutes the claim once the accuser's clock is corrected."""
         self.check(32001887)
 
+    def test_relayed_request_is_open_when_the_restarted_peer_connects(self) -> None:
+        """The request is not sent to the new process."""
+        self.check(32001955)
+
     def test_question_repeated_after_power_failure(self) -> None:
         """An application whose data was rolled back may receive a question again."""
         self.check(20000001)

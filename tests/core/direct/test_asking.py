@@ -270,6 +270,19 @@ class AgainTests(Case):
         second.send(Answer(first.n))
         self.assertEqual(self.faults(), [None])
 
+    def test_request_is_lost_if_the_next_link_has_a_newer_incarnation(self) -> None:
+        """The peer may have restarted between the two links, and would handle the request twice."""
+        line = self.stage.befriend(self.bob)
+        self.ask(b"7")
+        self.stage.take_dials()
+        line.send(wire.Bye("displaced"))
+        self.stage.pass_time(0.01)
+        [dial] = [dial for dial in self.stage.take_dials() if (dial.host, dial.port) == self.bob.address]
+        second = self.stage.connect(self.bob, dial)
+        second.shake_hands(life=2)
+        self.assertEqual((self.asks(second), self.faults()), ([], [Fault.LOST]))
+        self.assertEqual(self.stage.core.asking.talks, {})
+
     def test_for_ever(self) -> None:
         """Who ends each link under a question has had it, or not; it is not asked for ever."""
         self.know(self.bob)

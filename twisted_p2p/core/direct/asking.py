@@ -41,6 +41,7 @@ _AGAIN = 10.0
 _LEFT_OUT = "The lists of this peer leave it out."
 _IN_VAIN = "It could not be reached a moment ago."
 _ANOTHER = "Somebody else is at its address."
+_MAY_HAVE_RESTARTED = "The peer may have restarted before it answered."
 
 
 @attrs.define(eq=False)
@@ -187,8 +188,17 @@ class Asking:
         talk.link = link
         link.begin_talk()
         self._idle.pop(link.id, None)
-        for question in talk.open.values():
-            self._say(link, question)
+        for question in [*talk.open.values()]:
+            # A restarted peer would pass the request to its application again. Relayed links are exempt, because a peer
+            # behind NAT also raises its incarnation whenever it changes a relay.
+            if link.id >= 0 and question.tries and _incarnation_on(link) > question.incarnation:
+                self._close(question)
+                self.turn.tell(Answered(question.key, fault=Fault.LOST, why=_MAY_HAVE_RESTARTED))
+            else:
+                self._say(link, question)
+        if not (talk.open or talk.waiting):
+            self._rest(talk)
+            return False
         if link.id < 0:
             self.turn.timers.after(_WATCH, lambda: self._watch(talk, link))
         return True
