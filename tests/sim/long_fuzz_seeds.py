@@ -45,6 +45,23 @@ class SeedTests(SynchronousTestCase):
         """The stream is not rewound, so no message is delivered twice."""
         self.check(31001883)
 
+    def test_origin_is_forgotten_during_the_gap_timeout(self) -> None:
+        """The gap is still reported."""
+        self.check(31001898)
+
+    def test_only_relay_accuses_while_its_clock_is_ahead(self) -> None:
+        """All peers learn of the failure once the clock is corrected."""
+        self.check(32001148)
+        self.check(32000872)
+
+    def test_living_peer_is_accused_by_a_clock_that_is_ahead(self) -> None:
+        """The accused peer refutes the claim once the accuser's clock is corrected."""
+        self.check(32001887)
+
+    def test_relayed_request_is_open_when_the_restarted_peer_connects(self) -> None:
+        """The request is not sent to the new process."""
+        self.check(32001955)
+
     def test_question_repeated_after_power_failure(self) -> None:
         """An application whose data was rolled back may receive a question again."""
         self.check(20000001)

@@ -94,7 +94,14 @@ class Positions:
         return True
 
     def expire(
-        self, known: Container[str], now: float, age: float, gone: Mapping[str, float], epochs: int, own: str = ""
+        self,
+        known: Container[str],
+        now: float,
+        age: float,
+        gone: Mapping[str, float],
+        epochs: int,
+        own: str = "",
+        grace: float = 0.0,
     ) -> list[Stream]:
         """Forget long-idle streams, and return them.
 
@@ -106,6 +113,7 @@ class Positions:
             gone: The origins that have just been forgotten, with the time at which that was due. It may predate our
                 start.
             own: The local peer id. It is not in the directory before the join, but its numbering must continue.
+            grace: The minimum number of seconds between the two steps.
         """
         forgotten = list[Stream]()
         for stream in list(self._at):
@@ -119,7 +127,7 @@ class Positions:
             since = self._idle[stream]
             if now - since > age:
                 self.digest.drop(bucket_of(stream[0]), stream)
-                if now - since > 2 * age:
+                if now - since > age + max(age, grace):
                     self._forget(stream)
                     forgotten.append(stream)
         return forgotten

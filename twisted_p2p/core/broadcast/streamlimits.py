@@ -47,6 +47,9 @@ class NewStreamLimit:
 
         If there were too many streams, those of departed origins were evicted earlier, oldest first.
         """
+        if stream in self._expected:
+            # The stream passed this check when we requested it, and forgetting a stream cancels its request.
+            return False
         origin, epoch = stream
         if epoch <= self.displaced and not self.membership.is_alive(origin):
             return True
@@ -58,7 +61,7 @@ class NewStreamLimit:
         """Charge a new stream that we are requesting to the neighbour that announced it."""
         if not (stream in self._expected or self._is_known(stream[0])):
             self._ration.take(source, self.turn.now)
-            self._expected[stream] = None
+        self._expected[stream] = None
 
     def begins(self, stream: Stream, source: str) -> None:
         """Charge a new stream to the neighbour that delivered its first bundle, unless it is already charged."""
