@@ -16,7 +16,7 @@ MISSING = "0" * 64
 
 
 class AbsenceTests(Case):
-    """The last of four nodes fetches."""
+    """The last of four nodes fetches the file."""
 
     def error_of(self, file: Any) -> NoAnswer:
         began = self.network.world.now

@@ -1,4 +1,4 @@
-"""Links for pieces to one peer, and which fetches share them."""
+"""Tests for the pool of piece links, and for which fetches share a link."""
 
 from __future__ import annotations
 
@@ -15,19 +15,18 @@ PEER = "a" * 64
 
 
 class Link:
-    """One that opens when the test says so."""
+    """A fake piece link."""
 
     def __init__(self) -> None:
         self.has_ended = False
         self.proposals = dict[str, int]()
 
     def end(self) -> None:
-        """Nothing more is wanted of it."""
         self.has_ended = True
 
 
-class ConnectionsTests(SynchronousTestCase):
-    """A peer whose links open when the test wants it."""
+class PieceLinkPoolTests(SynchronousTestCase):
+    """The test case acts as `PieceLinks`, and controls when each link opens."""
 
     def setUp(self) -> None:
         self.clock, self.opening = Clock(), list[Deferred[Any]]()
@@ -38,7 +37,7 @@ class ConnectionsTests(SynchronousTestCase):
         return succeed(True)
 
     def open(self, peer: str, is_dialled: bool) -> Deferred[Any]:
-        """As `PieceLinks`."""
+        """Stand in for `PieceLinks.open`."""
         self.assertEqual(is_dialled, self.can_dial)
         self.opening.append(Deferred())
         return self.opening[-1]
@@ -47,8 +46,7 @@ class ConnectionsTests(SynchronousTestCase):
         self.connections.begin(PEER)
         return Deferred.fromCoroutine(self.connections.open(PEER, file, size))
 
-    def test_photos(self) -> None:
-        """Many photos come on one link, which ends some time after the last one."""
+    def test_medium_files_share_one_link_that_closes_after_the_linger_time(self) -> None:
         for self.can_dial in (True, False):
             waiting = [self.fetch(f"{number}", 3 * SMALL) for number in range(30)]
             self.opening.pop().callback(link := Link())
@@ -64,20 +62,18 @@ class ConnectionsTests(SynchronousTestCase):
             self.assertTrue(link.has_ended)
             self.assertEqual((self.connections._peers, self.clock.getDelayedCalls()), ({}, []))
 
-    def test_small(self) -> None:
-        """A few small files are not worth a link; many are."""
+    def test_small_files_get_a_link_only_when_many_are_fetched(self) -> None:
         for _ in range(FEW):
             self.assertIsNone(self.successResultOf(self.fetch("f", SMALL)))
         waiting = self.fetch("f", SMALL)
         self.opening.pop().callback(link := Link())
         self.assertIs(self.successResultOf(waiting), link)
 
-    def test_films(self) -> None:
-        """Films have links of their own, as many as one peer may have, and share one after that."""
+    def test_large_files_get_dedicated_links_up_to_the_limit_and_then_share_one(self) -> None:
         films = [self.fetch(f"{number}", 2 * SHARED_MAX) for number in range(OWN_MAX + 2)]
         links = list[Link]()
         for _ in range(OWN_MAX + 1):
-            # One after the other: two can't be opened at a time.
+            # Links to one peer are opened one at a time.
             [opening] = self.opening
             self.opening.clear()
             links.append(Link())
@@ -86,8 +82,8 @@ class ConnectionsTests(SynchronousTestCase):
         self.connections.end(PEER, "0", links[0])  # type: ignore[arg-type]
         self.assertEqual([link.has_ended for link in links], [True, False, False])
 
-    def test_given_up(self) -> None:
-        """Who gives up while a link opens leaves it to the others. If none opens, all go on without, and try again."""
+    def test_cancelled_fetch_does_not_abort_the_link_that_others_wait_for(self) -> None:
+        """If the link fails to open, the waiting fetches continue without it, and a later fetch retries."""
         first, second, film = self.fetch("a", 2 * SMALL), self.fetch("b", 2 * SMALL), self.fetch("c", None)
         for each in (first, film):
             each.cancel()

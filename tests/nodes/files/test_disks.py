@@ -1,4 +1,4 @@
-"""Threads that wait for disks. Their results wait in a queue until the test, as the reactor, takes them."""
+"""Tests for the disk thread pool. Results are queued until the test, acting as the reactor, delivers them."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ from twisted_p2p.nodes.files import disks
 from twisted_p2p.nodes.files.disks import Disks
 
 PATIENCE = 30
-"""Seconds for what takes a moment."""
+"""A generous timeout, in seconds, for operations that should finish immediately."""
 
 
-class DisksTests(SynchronousTestCase):
+class DiskThreadPoolTests(SynchronousTestCase):
     """Two files, one of which is on a disk that sleeps until the test wakes it."""
 
     def setUp(self) -> None:
@@ -32,7 +32,7 @@ class DisksTests(SynchronousTestCase):
         self.addCleanup(self.awake.set)
 
     def turn(self) -> None:
-        """Wait for the next result, and hand it over."""
+        """Wait for the next result and deliver it."""
         call, result = self.results.get(timeout=PATIENCE)
         call(result)
 
@@ -40,11 +40,11 @@ class DisksTests(SynchronousTestCase):
         self.awake.wait(PATIENCE)
         return "awake"
 
-    def test_asleep(self) -> None:
-        """Who needs the other file does not wait; those who need the same one have their turn in order."""
+    def test_sleeping_disk_blocks_only_tasks_for_the_same_file_which_run_in_order(self) -> None:
         order = list[int]()
         sleeping = self.disks.do("/usb/film", self.sleep)
-        behind = [self.disks.do("/usb/film", lambda number=number: order.append(number)) for number in range(3)]  # type: ignore[misc]  # it takes a default
+        # The lambda has a default argument
+        behind = [self.disks.do("/usb/film", lambda number=number: order.append(number)) for number in range(3)]  # type: ignore[misc]
         other = self.disks.do("/home/film", threading.get_ident)
         self.turn()
         self.assertNotEqual(self.successResultOf(other), threading.get_ident())
@@ -56,8 +56,7 @@ class DisksTests(SynchronousTestCase):
         for each in behind:
             self.successResultOf(each)
 
-    def test_stuck(self) -> None:
-        """A disk that does not answer is told from others, until it does."""
+    def test_file_counts_as_stuck_until_its_disk_responds(self) -> None:
         self.patch(disks, "STUCK", 0.0)
         began = threading.Event()
         sleeping = self.disks.do("/usb/film", lambda: (began.set(), self.sleep()))
@@ -68,8 +67,8 @@ class DisksTests(SynchronousTestCase):
         self.successResultOf(sleeping)
         self.assertFalse(self.disks.is_stuck("/usb/film"))
 
-    def test_many_stuck(self) -> None:
-        """Where several files of a folder do not answer, no thread waits for another one: they would all be used up."""
+    def test_folder_with_several_stuck_entries_counts_as_stuck(self) -> None:
+        """Otherwise one dead disk could use up all threads."""
         self.patch(disks, "STUCK", 0.0)
         began = threading.Semaphore(0)
 
@@ -91,15 +90,13 @@ class DisksTests(SynchronousTestCase):
             self.turn()
         self.assertFalse(self.disks.is_stuck(path(files[0])))
 
-    def test_errors(self) -> None:
-        """What a function raises is told to who waits for it; where no disk is needed it is called at once."""
+    def test_exception_reaches_the_caller_and_task_without_a_path_runs_synchronously(self) -> None:
         failing = self.disks.do("/usb/film", Path("/none/none").read_bytes)
         self.turn()
         self.failureResultOf(failing, OSError)
         self.assertEqual(self.successResultOf(self.disks.do("", threading.get_ident)), threading.get_ident())
 
-    def test_given_up(self) -> None:
-        """What nobody waits for any more is not begun, or ends at its next step."""
+    def test_cancelled_task_never_starts_or_stops_at_its_next_step(self) -> None:
         steps = list[str]()
 
         def read() -> Generator[None, None, None]:
@@ -123,11 +120,11 @@ class DisksTests(SynchronousTestCase):
         self.successResultOf(last)
         self.assertIn(steps, (["step", "closed"], []))
 
-    def test_given_up_behind_a_sleeper(self) -> None:
-        """What nobody waits for any more takes no memory until the disk wakes up: that may be never."""
+    def test_cancelled_task_behind_a_blocked_one_is_freed_immediately(self) -> None:
+        """The disk may never wake up."""
 
         class Content:
-            """What a task holds."""
+            """An object that a task references."""
 
         def task(content: Content) -> Callable[[], Content]:
             return lambda: content
@@ -148,8 +145,7 @@ class DisksTests(SynchronousTestCase):
         self.turn()
         self.assertEqual([self.successResultOf(each) for each in (sleeping, last)], ["awake", "last"])
 
-    def test_soon(self) -> None:
-        """Who can't wait for long has the result at once, or later; a disk that still sleeps is not asked again."""
+    def test_bounded_wait_delivers_a_late_result_and_does_not_queue_a_second_task(self) -> None:
         used = list[Any]()
         self.disks.soon("/home/film", lambda: 5, PATIENCE, used.append)
         self.assertEqual(used, [5])
@@ -161,8 +157,7 @@ class DisksTests(SynchronousTestCase):
         self.turn()
         self.assertEqual(used, [5, "awake"])
 
-    def test_no_threads(self) -> None:
-        """Where the system gives us no thread it is done all the same."""
+    def test_task_runs_inline_when_no_thread_can_be_started(self) -> None:
 
         def start(thread: threading.Thread) -> None:
             raise RuntimeError("can't start new thread")
@@ -172,8 +167,7 @@ class DisksTests(SynchronousTestCase):
         self.turn()
         self.assertEqual(self.successResultOf(done), 5)
 
-    def test_ends(self) -> None:
-        """Threads end when there is nothing to do. After a stop what was begun is done, but nobody is told."""
+    def test_stopped_pool_runs_tasks_without_delivering_results_and_idle_threads_exit(self) -> None:
         self.patch(disks, "IDLE", 0.0)
         self.disks.stop()
         written = queue.SimpleQueue[threading.Thread]()

@@ -1,4 +1,4 @@
-"""Files between nodes, as a Twisted program has them: in a network in memory, whose nodes ask each other for pieces."""
+"""Tests for `share` and `fetch` in an in-memory network, where pieces are transferred with direct requests."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from twisted_p2p.testing import MemoryNetwork
 
 
 class Case(SynchronousTestCase):
-    """Four nodes, and a film of six pieces."""
+    """A network of four nodes, and a file of six pieces."""
 
     def setUp(self) -> None:
         self.network = MemoryNetwork(2)
@@ -45,10 +45,9 @@ class Case(SynchronousTestCase):
 
 
 class FetchTests(Case):
-    """What comes of `share` and `fetch`."""
+    """Tests for the results and errors of `share` and `fetch`."""
 
-    def test_film(self) -> None:
-        """A few words about it are broadcast; whoever hears them has the film, under its name, in the chosen folder."""
+    def test_broadcast_descriptor_fetches_the_file_into_a_folder_under_its_name(self) -> None:
         heard: list[Any] = []
         self.others[0].on_message(lambda message: heard.append(message.message), topic="films")
         said = self.share()
@@ -63,15 +62,14 @@ class FetchTests(Case):
         self.assertEqual((told[0].done, told[-1]), (0, Progress(len(self.data), len(self.data), 1)))
         self.assertEqual(str(told[-1]), "1.3 of 1.3 MB from 1 peer")
 
-    def test_passed_on(self) -> None:
-        """Who has fetched it offers it, too: the first one may go."""
+    def test_fetched_file_is_served_after_the_original_holder_dies(self) -> None:
         said = self.share()
         self.network.result(self.others[0].fetch(said, self.folder))
         self.network.kill(self.alice)
         self.assertEqual(self.network.result(self.others[1].fetch(said["file"])), self.data)
 
-    def test_many(self) -> None:
-        """A hundred small files take no longer than they are long: who had the last one is asked first."""
+    def test_sequential_small_fetches_are_not_delayed_by_the_poll_rate_limit(self) -> None:
+        """The holder of the previous file is asked first."""
         began = self.network.world.now
         for number in range(100):
             said = self.network.result(self.alice.share(b"%d" % number))
@@ -81,8 +79,7 @@ class FetchTests(Case):
         said = self.network.result(self.others[1].share(b"else"))
         self.assertEqual(self.network.result(self.others[0].fetch(said)), b"else")
 
-    def test_many_at_once(self) -> None:
-        """A hundred small files of three peers come together, and the application's own questions do not wait."""
+    def test_concurrent_small_fetches_do_not_delay_the_polls_of_the_application(self) -> None:
         node, began = self.others[0], self.network.world.now
         holders = [self.alice, *self.others[1:]]
         album = [self.network.result(holders[number % 3].share(b"%d" % number)) for number in range(100)]
@@ -93,8 +90,7 @@ class FetchTests(Case):
         self.assertEqual([self.network.result(each) for each in fetching], [b"%d" % number for number in range(100)])
         self.assertLess(self.network.world.now - began, 10)
 
-    def test_many_of_an_old_peer(self) -> None:
-        """A peer that answers only for one file of a question is asked for the others by itself."""
+    def test_old_peer_that_ignores_batched_ids_is_asked_for_each_file_directly(self) -> None:
         answer = self.alice.directs._own[FILE]
 
         def old(direct: Direct) -> Any:
@@ -107,8 +103,7 @@ class FetchTests(Case):
             self.network.result(each)
         self.assertLess(self.network.world.now - began, 10)
 
-    def test_bytes(self) -> None:
-        """Bytes can be shared without a file, and nothing at all as well."""
+    def test_bytes_can_be_shared_from_empty_up_to_the_memory_limit(self) -> None:
         for data in (b"", b"x", bytes(PIECE + 1)):
             said = self.network.result(self.alice.share(data))
             self.assertEqual({*said}, {"file", "size"})
@@ -117,15 +112,14 @@ class FetchTests(Case):
         with self.assertRaisesRegex(FileError, "64 MiB"):
             self.network.result(self.alice.share(bytes(MEMORY_MAX)))
 
-    def test_nobody(self) -> None:
-        """What nobody has is given up after the time-out, which counts from the last byte."""
+    def test_unknown_file_raises_file_absent_at_the_timeout(self) -> None:
         began = self.network.world.now
         with self.assertRaisesRegex(FileAbsent, "for 20 s, and all live peers deny having it"):
             self.network.result(self.others[0].fetch("0" * 64, timeout=20))
         self.assertEqual(round(self.network.world.now - began), 20)
 
-    def test_parts_of_it(self) -> None:
-        """Where all that are left have the same parts of it, each gives up, though they go on asking each other."""
+    def test_fetches_time_out_when_the_remaining_peers_have_the_same_pieces(self) -> None:
+        """Exchanging piece bitmaps does not count as progress."""
         said = self.share()
         fetching = [other.fetch(said, timeout=10) for other in self.others]
         self.network.advance(0.02)
@@ -135,8 +129,7 @@ class FetchTests(Case):
         for each in fetching:
             self.failureResultOf(each, NoAnswer)
 
-    def test_later(self) -> None:
-        """Who has it may come later."""
+    def test_fetch_finds_a_holder_that_appears_later(self) -> None:
         said = self.share()
         self.assertTrue(self.alice.unshare(said))
         self.assertFalse(self.alice.unshare(said))
@@ -147,12 +140,11 @@ class FetchTests(Case):
         self.assertEqual(self.network.result(fetching), self.data)
 
     def has_begun(self, part: Path) -> bool:
-        """Whether more than one piece of the film has come."""
+        """Return whether more than one piece has been written."""
         data = part.read_bytes()[: len(self.data)] if part.exists() else b""
         return sum(bool(data[begin : begin + PIECE].strip(b"\0")) for begin in range(0, len(data), PIECE)) > 1
 
-    def test_resumed(self) -> None:
-        """After a break it goes on from what is there."""
+    def test_interrupted_fetch_resumes_from_the_partial_file(self) -> None:
         said = self.share()
         fetching = self.others[0].fetch(said, self.folder)
         part = self.folder / "film.mkv.part"
@@ -165,8 +157,7 @@ class FetchTests(Case):
         self.assertGreater(told[0].done, 0)
         self.assertEqual(Path(place).read_bytes(), self.data)
 
-    def test_cut_off(self) -> None:
-        """If its only holder goes away in the middle of it, the error says that the rest can be fetched later."""
+    def test_losing_the_only_holder_mentions_resuming_only_for_a_fetch_to_disk(self) -> None:
         said = self.share()
         for place, words in ((self.folder, "The next fetch resumes from the stored pieces.$"), (None, "is running.$")):
             fetching = self.others[0].fetch(said, place, timeout=20)
@@ -178,12 +169,11 @@ class FetchTests(Case):
             self.network.settle()
 
     def has_some(self, said: dict[str, Any]) -> bool:
-        """Whether the first friend has a part of a file."""
+        """Return whether the fetching node has at least one piece."""
         offer = self.others[0].serving.offers.get(said["file"])
         return offer is not None and bool(offer.held)
 
-    def test_disk_full(self) -> None:
-        """A disk that is full ends it with the reason; once there is room it goes on from what has come."""
+    def test_full_disk_fails_the_fetch_and_a_retry_resumes_it(self) -> None:
         said, write, room = self.share(), PartFile.write, [3]
 
         def write_some(part: PartFile, number: int, data: bytes) -> None:
@@ -199,8 +189,7 @@ class FetchTests(Case):
         place = self.network.result(self.others[0].fetch(said, self.folder))
         self.assertEqual((Path(place).read_bytes(), room), (self.data, [0]))
 
-    def test_two_places(self) -> None:
-        """A file may be fetched to two places at once. Where one is given up the other one goes on, and is offered."""
+    def test_cancelling_one_of_two_fetches_of_a_file_lets_the_other_finish_and_be_offered(self) -> None:
         said = self.share()
         self.alice.unshare(said)
         node = self.others[0]
@@ -213,8 +202,7 @@ class FetchTests(Case):
         self.assertEqual(self.network.result(fetching), str(self.folder.absolute() / "b"))
         self.assertEqual([each["name"] for each in node.shared], ["b"])
 
-    def test_back_again(self) -> None:
-        """Where the only holder goes in the middle, and comes back, it goes on within seconds."""
+    def test_fetch_continues_within_seconds_when_the_only_holder_returns(self) -> None:
         said = self.share()
         self.alice.unshare(said)
         fetching = self.others[0].fetch(said, self.folder, timeout=None)
@@ -229,8 +217,7 @@ class FetchTests(Case):
         self.network.advance(10)
         self.successResultOf(fetching)
 
-    def test_busy(self) -> None:
-        """Who gives to as many as it can gives nothing to others, who come again."""
+    def test_fetch_retries_until_a_busy_holder_has_capacity(self) -> None:
         said, busy = self.share(), [True]
         self.alice._Node__parts.files.serving.pause_while(lambda: bool(busy))
         fetching = self.others[0].fetch(said)
@@ -239,22 +226,20 @@ class FetchTests(Case):
         busy.clear()
         self.assertEqual(self.network.result(fetching), self.data)
 
-    def test_changed(self) -> None:
-        """A file that has changed since it was shared is offered no more."""
+    def test_file_modified_after_sharing_is_withdrawn(self) -> None:
         said = self.share()
         os.utime(self.film, ns=(0, 1))
         self.assertRaises(NoAnswer, self.network.result, self.others[0].fetch(said, timeout=5))
         self.assertFalse(self.alice.unshare(said))
 
-    def test_same_again(self) -> None:
-        """A copy with the same size and time in its place, as a backup puts it back, is the same file."""
+    def test_file_replaced_by_a_copy_with_the_same_size_and_mtime_stays_offered(self) -> None:
+        """Restoring a backup has this effect."""
         said = self.share()
         copy = Path(shutil.copy2(self.film, self.folder / "copy"))
         copy.replace(self.film)
         self.assertEqual(self.network.result(self.others[0].fetch(said)), self.data)
 
-    def test_plugged_in_again(self) -> None:
-        """A file that is absent, as with its disk, is offered again once it is back, and can be withdrawn meanwhile."""
+    def test_absent_file_is_offered_again_on_return_unless_it_was_unshared(self) -> None:
         said = self.share()
         away = self.film.with_suffix(".away")
         self.film.rename(away)
@@ -277,16 +262,14 @@ class FetchTests(Case):
         away.rename(self.film)
         self.assertEqual(self.network.result(self.others[0].fetch(said, timeout=1)), self.data)
 
-    def test_own_copy_is_gone(self) -> None:
-        """Who has removed what it had fetched fetches it again from others."""
+    def test_deleted_local_copy_is_fetched_again_from_other_peers(self) -> None:
         said = self.share()
         for _ in range(2):
             place = self.network.result(self.others[0].fetch(said, self.folder))
             self.assertEqual(Path(place).read_bytes(), self.data)
             Path(place).unlink()
 
-    def test_copy(self) -> None:
-        """Where a file is shared that has a copy, the other one takes its place when it changes, or is gone."""
+    def test_another_copy_is_served_when_the_offered_one_changes_or_disappears(self) -> None:
         said = self.share()
         copies = [self.folder / name for name in "abc"]
         for copy in copies:
@@ -301,8 +284,7 @@ class FetchTests(Case):
         self.assertTrue(self.alice.unshare(said))
         self.assertEqual([each["name"] for each in self.alice.shared], ["b"])
 
-    def test_in_the_way(self) -> None:
-        """A file that is there stays, unless it is to be replaced."""
+    def test_existing_file_is_replaced_only_with_overwrite(self) -> None:
         said = self.share()
         mine = self.folder / "film.mkv"
         mine.write_bytes(b"mine")
@@ -312,24 +294,23 @@ class FetchTests(Case):
         self.network.result(self.others[0].fetch(said, mine, overwrite=True))
         self.assertEqual(mine.read_bytes(), self.data)
 
-    def test_no_folder(self) -> None:
-        """A place that there is not is told at once, and not only when somebody has the file. A folder may be new."""
+    def test_missing_parent_folder_fails_immediately_but_the_last_folder_is_created(self) -> None:
         place = self.network.result(self.others[0].fetch(self.share(), f"{self.folder}/films/"))
         self.assertEqual(place, str(self.folder.absolute() / "films" / "film.mkv"))
         for path in (self.folder / "none" / "x", f"{self.folder}/none/none/", f"{self.film}/"):
             self.assertRaisesRegex(
-                FileError, "no folder", self.failureResultOf(self.alice.fetch("0" * 64, path)).raiseException
+                FileError,
+                "the folder .* does not exist",
+                self.failureResultOf(self.alice.fetch("0" * 64, path)).raiseException,
             )
 
-    def test_names(self) -> None:
-        """A name that others give leads nowhere else."""
+    def test_announced_name_cannot_escape_the_destination_folder(self) -> None:
         for name, safe in (("../../film.mkv", "film.mkv"), ("/etc/x", "x"), ("C:\\nul", "_nul"), (5, "")):
             said = self.share() | {"name": name}
             place = self.network.result(self.others[0].fetch(said, self.folder))
             self.assertEqual(place, str(self.folder.absolute() / (safe or said["file"][:16])))
 
-    def test_arguments(self) -> None:
-        """What is no file's id, or no size, is said at once; so is a stop."""
+    def test_invalid_arguments_and_a_stopped_node_fail_immediately(self) -> None:
         fetch = self.others[0].fetch
         self.assertRaises(TypeError, fetch, 5)
         self.assertRaises(ValueError, fetch, "film.mkv")
@@ -342,12 +323,13 @@ class FetchTests(Case):
 
 
 class RestartTests(Case):
-    """A node that is killed, and starts again with what it has kept."""
+    """A node is killed, and restarts with its persisted offers."""
 
     def start(self) -> Node:
-        """Its next life."""
+        """Start a node that uses the persisted offers."""
         node = self.network.node(start=False, join=[self.others[0]])
-        node.shell.offers = self.kept = KeptOffers(self.folder / "files.sqlite")  # type: ignore[attr-defined]  # as of a PeerService
+        # As in PeerService
+        node.shell.offers = self.kept = KeptOffers(self.folder / "files.sqlite")  # type: ignore[attr-defined]
         node.startService()
         self.addCleanup(lambda kept: kept.close(), self.kept)
         self.network.settle()
@@ -358,8 +340,7 @@ class RestartTests(Case):
         self.kept.close()
         return self.start()
 
-    def test_offered_again(self) -> None:
-        """What was shared or fetched is offered again, and needs not be read for it; what was unshared is not."""
+    def test_shared_and_fetched_files_are_offered_after_a_restart_but_unshared_ones_are_not(self) -> None:
         node, theirs = self.start(), self.share()
         fetched = self.network.result(node.fetch(theirs, self.folder))
         own = [self.network.result(node.share(path)) for path in (__file__, os.__file__)]
@@ -371,8 +352,8 @@ class RestartTests(Case):
         self.assertEqual(node.shared, [theirs | {"path": fetched}, own[0] | {"path": __file__}])
         self.assertEqual(self.network.result(self.others[0].fetch(theirs)), self.data)
 
-    def test_changed(self) -> None:
-        """A file that has changed meanwhile is offered no more, which is logged once; nor is one that is absent."""
+    def test_files_changed_or_removed_during_downtime_are_logged_and_not_offered(self) -> None:
+        """A changed file is logged once, and an absent file at each start."""
         node = self.start()
         for number in range(3):
             path = self.folder / f"{number}"
@@ -386,8 +367,7 @@ class RestartTests(Case):
         told = [event["named"] for event in logged if "named" in event]
         self.assertEqual(told, [str(self.folder.absolute() / f"{number}") for number in (1, 0, 0)])
 
-    def test_disk_comes_later(self) -> None:
-        """A file on a disk that is mounted after the start is offered as soon as it is there."""
+    def test_file_on_a_disk_mounted_after_the_start_is_offered_when_it_appears(self) -> None:
         node = self.start()
         said = self.network.result(node.share(self.film))
         away = self.film.with_suffix(".away")
@@ -401,12 +381,11 @@ class RestartTests(Case):
         self.assertEqual(self.network.result(fetching), self.data)
         self.assertEqual([each["file"] for each in node.shared], [said["file"]])
 
-    def test_not_read_again(self) -> None:
-        """A program that shares a film at each start need not wait for it; where it was written to it is read."""
+    def test_sharing_again_after_a_restart_rehashes_only_a_modified_file(self) -> None:
         node = self.start()
         said = self.network.result(node.share(self.film))
         self.assertNoResult(node.share(self.film))
-        # As if the film were older than the test.
+        # Pretend that the file was written long before it was hashed.
         shared = hashed(self.film)
         node._Node__parts.files.serving.offer(attrs.evolve(shared, state=State.of(str(self.film))))
         node = self.restart(node)
@@ -417,8 +396,7 @@ class RestartTests(Case):
         os.utime(self.film, ns=(state.st_atime_ns, state.st_mtime_ns))
         self.assertNotEqual(self.network.result(node.share(self.film)), said)
 
-    def test_copy_is_read(self) -> None:
-        """What is known of a file says nothing of one that was a copy of it."""
+    def test_modified_copy_is_rehashed_although_the_original_is_unchanged(self) -> None:
         node = self.start()
         copy = self.folder / "copy"
         copy.write_bytes(self.data)

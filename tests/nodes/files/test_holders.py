@@ -1,4 +1,4 @@
-"""The way to a holder of a file: a link of its own where that can be made."""
+"""Tests for reading from a remote holder, over a piece link whenever one can be opened."""
 
 from __future__ import annotations
 
@@ -12,16 +12,16 @@ from twisted_p2p.nodes.files.holders import LINK_AGAIN, Holder
 
 
 class Link:
-    """One by which pieces come."""
+    """A fake piece link that returns every requested part."""
 
-    proposals: dict[str, int] = {}  # noqa: RUF012  # nobody changes it
+    proposals: dict[str, int] = {}  # noqa: RUF012  # never modified
 
     def get(self, file: str, part: int | str, size: int, on_bytes: Any) -> Deferred[bytes]:
         return succeed(b"l" * size)
 
 
-class HolderTests(SynchronousTestCase):
-    """A holder that answers questions, and to which links can be made from some time on."""
+class RemotePartReaderTests(SynchronousTestCase):
+    """The holder always responds to direct requests, and accepts links once the test allows it."""
 
     def setUp(self) -> None:
         self.clock, self.tries = Clock(), 0
@@ -32,18 +32,17 @@ class HolderTests(SynchronousTestCase):
         return succeed(b"q")
 
     def begin(self, peer: str) -> None:
-        """As `Connections`."""
+        """Stand in for `PieceLinkPool.acquire`."""
 
     async def open(self, peer: str, file: str, size: int | None) -> Any:
-        """As `Connections`."""
+        """Stand in for `PieceLinkPool.open`."""
         self.tries += 1
         return Link() if self.is_there else None
 
     def get(self) -> bytes:
         return self.successResultOf(Deferred.fromCoroutine(self.holder.get(0, 1)))
 
-    def test_link_later(self) -> None:
-        """Where no link can be made at first its pieces come by questions, and by a link as soon as that works."""
+    def test_reader_uses_direct_requests_and_retries_the_link_with_backoff(self) -> None:
         self.assertEqual([self.get(), self.get(), self.tries], [b"q", b"q", 1])
         self.clock.advance(LINK_AGAIN)
         self.assertEqual([self.get(), self.tries], [b"q", 2])

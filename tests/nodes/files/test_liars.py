@@ -1,4 +1,4 @@
-"""Fetching from peers that lie, are silent, or die."""
+"""Tests for fetching from peers that send invalid data, do not respond, or crash."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from twisted_p2p import NoAnswer
 from twisted_p2p.nodes.files.serving import FILE
 
 
-class LiarTests(Case):
-    """Holders that do not give what they say that they have."""
+class FaultyHolderTests(Case):
+    """Some holders do not deliver the data that they claim to have."""
 
     def lie(self, part: Any, answer: Any) -> dict[str, Any]:
-        """Have one of two holders answer questions for one part, or all pieces, by something else."""
+        """Make one of two holders return `answer` for `part`, or for all pieces if `part` is `int`."""
         said = self.share()
         liar = self.others[1]
         self.network.result(liar.share(self.film))
@@ -29,8 +29,7 @@ class LiarTests(Case):
         liar.directs._own[FILE] = respond  # type: ignore[index]  # it is a dict
         return said
 
-    def test_lies(self) -> None:
-        """Wrong pieces, lists and answers are fetched elsewhere."""
+    def test_invalid_pieces_lists_and_replies_are_fetched_from_another_holder(self) -> None:
         for part, answer in (
             (int, "AAAA"),
             (int, None),
@@ -44,8 +43,7 @@ class LiarTests(Case):
             said = self.lie(part, answer)
             self.assertEqual(self.network.result(self.others[0].fetch(said)), self.data)
 
-    def test_silent(self) -> None:
-        """Ten that answer nothing for the list, or for pieces, hold up nobody for long, while one gives them."""
+    def test_ten_unresponsive_holders_delay_the_fetch_only_briefly(self) -> None:
         said = self.share()
         silent = [self.network.node() for _ in range(10)]
         self.network.settle()
@@ -64,15 +62,13 @@ class LiarTests(Case):
 
         return respond
 
-    def test_only_liars(self) -> None:
-        """Nobody is handed anything else, if only liars have it."""
+    def test_fetch_fails_without_delivering_corrupt_data_when_the_only_holder_is_faulty(self) -> None:
         said = self.lie(int, "A" * 256_000)
         self.alice.unshare(said)
         self.assertRaises(NoAnswer, self.network.result, self.others[0].fetch(said, self.folder, timeout=10))
         self.assertEqual(os.listdir(self.folder), ["film.mkv.part"])
 
-    def test_gone(self) -> None:
-        """Holders that die or stand still in the middle of it cost some time, and nothing else."""
+    def test_fetch_completes_when_holders_crash_or_freeze_during_the_transfer(self) -> None:
         said = self.share()
         for other in self.others[1:]:
             self.network.result(other.share(self.film))
@@ -82,8 +78,8 @@ class LiarTests(Case):
         self.network.freeze(self.others[2])
         self.assertEqual(self.network.result(fetching), self.data)
 
-    def test_all_at_once(self) -> None:
-        """Ten fetch it from one, of whom three die and come back, and one lies: all get it, and talk meanwhile."""
+    def test_ten_concurrent_fetches_complete_despite_crashes_and_a_faulty_holder(self) -> None:
+        """Broadcasts are still delivered during the transfers."""
         said = self.lie(int, "AAAA")
         self.others[1].unshare(said)
         nodes = [self.network.node() for _ in range(10)]
@@ -107,8 +103,7 @@ class LiarTests(Case):
             self.assertEqual(path.read_bytes(), self.data)
         self.assertEqual(self.network.result(liar), self.data)
 
-    def test_nonsense(self) -> None:
-        """Questions that make no sense get an error, and log nothing."""
+    def test_malformed_requests_get_an_error_and_are_not_logged(self) -> None:
         said = self.share()
         ask = self.others[0].directs.ask
         for question in (

@@ -1,4 +1,4 @@
-"""How pieces are asked for of one holder."""
+"""Tests for the pipelining of piece requests to one holder."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from twisted_p2p.store.offers import BytesInMemory
 
 
 class Far:
-    """A holder that is fast, and far away. `most`: how many questions were open at a time."""
+    """A holder with high bandwidth and a long RTT. `max_open` is the peak number of concurrent requests."""
 
     proposal = None
 
@@ -27,7 +27,7 @@ class Far:
         self.open = self.most = 0
 
     async def get(self, part: int | str, size: int) -> bytes:
-        """A part, after the way there and back."""
+        """Return a part after one RTT."""
         self.open += 1
         self.most = max(self.most, self.open)
         waiter: Deferred[None] = Deferred()
@@ -41,11 +41,10 @@ class Far:
         """Nothing is to be done."""
 
 
-class TakingTests(SynchronousTestCase):
-    """A file of three hundred pieces."""
+class PieceRequesterTests(SynchronousTestCase):
+    """Downloads a file of 300 pieces."""
 
-    def test_far_away(self) -> None:
-        """A long way is filled with questions: it is no reason to ask for less at a time."""
+    def test_long_rtt_fills_the_pipeline_instead_of_reducing_concurrency(self) -> None:
         clock, file = Clock(), BytesInMemory.of(bytes(300 * PIECE))
         swarm, target, far = Swarm(300, random.Random(1)), BytesComing(file.manifest), Far(clock, 0.3, file)
 

@@ -1,4 +1,4 @@
-"""Who shares a file sees who has all of it: `who_has` of a file."""
+"""Tests for `who_has` on a file, which reports the peers that have a complete copy."""
 
 from __future__ import annotations
 
@@ -15,10 +15,9 @@ from twisted_p2p.nodes.files.serving import FILE, WHOLE
 
 
 class WhoHasTests(Case):
-    """Four nodes; the first shares a film."""
+    """Four nodes, of which the first shares a file."""
 
-    def test_fetched(self) -> None:
-        """Each friend is told of as soon as it has the whole film, and the call returns when all have it."""
+    def test_progress_reports_each_completed_fetch_and_the_call_ends_when_all_have_the_file(self) -> None:
         said = self.share()
         seen: list[Receipt] = []
         asked = self.alice.who_has(said, timeout=None, progress=seen.append)
@@ -36,16 +35,14 @@ class WhoHasTests(Case):
         self.assertEqual((str(receipt), receipt), ("3 of 3 have it", seen[-1]))
         self.assertEqual(receipt.has, tuple(other.peer for other in self.others))
 
-    def test_by_id(self) -> None:
-        """The id of a shared file will do, too, and an answer comes at once if all have it."""
+    def test_who_has_accepts_a_file_id_and_returns_promptly_if_all_have_the_file(self) -> None:
         said = self.share()
         for number, other in enumerate(self.others):
             self.network.result(other.fetch(said, self.folder / str(number)))
         self.assertEqual(str(self.network.result(self.alice.who_has(said["file"]), limit=1)), "3 of 3 have it")
         self.assertEqual(str(self.network.result(self.others[0].who_has(said), limit=1)), "3 of 3 have it")
 
-    def test_many(self) -> None:
-        """Of a hundred files that all have fetched, one learns at once that they have."""
+    def test_completion_notices_give_immediate_receipts_for_many_files(self) -> None:
         for number in range(100):
             said = self.network.result(self.alice.share(b"%d" % number))
             for fetching in [other.fetch(said) for other in self.others]:
@@ -53,8 +50,7 @@ class WhoHasTests(Case):
             self.network.advance(0.1)
             self.assertEqual(str(self.successResultOf(self.alice.who_has(said))), "3 of 3 have it")
 
-    def test_left_at_once(self) -> None:
-        """A friend whose program ends as soon as it has the film is counted, also if one asks only after that."""
+    def test_peer_that_stops_right_after_its_fetch_is_counted_by_a_later_call(self) -> None:
         said = self.share()
         asked = self.alice.who_has(said, timeout=None)
         friend = self.others[0]
@@ -66,8 +62,7 @@ class WhoHasTests(Case):
         asked.cancel()
         self.failureResultOf(asked, CancelledError)
 
-    def test_part(self) -> None:
-        """Who has only a part of it does not have it; after the time-out that is said."""
+    def test_peer_with_a_partial_file_is_still_waiting_at_the_timeout(self) -> None:
         said = self.share()
         self.network.result(self.others[0].fetch(said))
         self.others[1].serving.offers[said["file"]] = part = self.coming(said)
@@ -91,12 +86,11 @@ class WhoHasTests(Case):
         self.assertEqual(receipt.has, (self.alice.peer,))
 
     def coming(self, said: dict[str, Any]) -> Any:
-        """The film, of which a node has only one piece."""
+        """Return an offer that has only the first piece of the file."""
         whole = self.alice.serving.offers[said["file"]]
         return type("Part", (), {"manifest": whole.manifest, "held": 1, "place": ""})()
 
-    def test_gone(self) -> None:
-        """Nobody waits for a friend that has gone without the film, and the receipt counts it."""
+    def test_peer_that_leaves_without_the_file_is_reported_as_gone(self) -> None:
         said = self.share()
         for number, other in enumerate(self.others[1:]):
             self.network.result(other.fetch(said, self.folder / str(number)))
@@ -106,8 +100,7 @@ class WhoHasTests(Case):
         self.others[0].stopService()
         self.assertEqual(str(self.network.result(asked)), "2 of 3 have it, 1 gone")
 
-    def test_older_peer(self) -> None:
-        """A peer of an earlier version, which says nothing by itself, is found by questions."""
+    def test_old_peer_that_sends_no_completion_notice_is_found_by_polling(self) -> None:
         answer = self.alice.directs._own[FILE]
 
         def deaf(direct: Direct) -> Any:
@@ -121,8 +114,7 @@ class WhoHasTests(Case):
             self.network.result(other.fetch(said, self.folder / str(number)))
         self.assertEqual(str(self.network.result(asked, limit=receipts.AGAIN_MAX + 1)), "3 of 3 have it")
 
-    def test_liar(self) -> None:
-        """What a member says of files that are not here, or again and again, takes no room."""
+    def test_unknown_repeated_and_excess_completion_notices_use_no_extra_memory(self) -> None:
         said = self.share()
         self.patch(receipts, "TOLD_MAX", 2)
         liar = self.others[0]
@@ -136,8 +128,7 @@ class WhoHasTests(Case):
             self.alice._Node__parts.files._receipts.has_all(other.peer, said["file"])
         self.assertEqual([peer for _, peer in told], [other.peer for other in self.others[1:]])
 
-    def test_refused(self) -> None:
-        """An id of nothing is refused with what to do; a node that is stopped ends the call."""
+    def test_invalid_or_unknown_id_is_rejected_and_stopping_the_node_ends_the_call(self) -> None:
         self.assertRaises(UnknownMessage, self.network.result, self.alice.who_has("0" * 64))
         self.assertRaises(ValueError, self.alice.who_has, {"file": "film.mkv"})
         self.assertRaises(TypeError, self.alice.who_has, {"size": 3})

@@ -1,1 +1,1 @@
-"""Files between peers: `share` and `fetch`."""
+"""File transfer between peers: the implementation of `share` and `fetch`."""

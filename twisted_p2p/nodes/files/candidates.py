@@ -1,4 +1,4 @@
-"""The holders of one file that is being fetched: which of them may be used, and the connection to each."""
+"""Tracks the holders of a file that is being fetched: which are usable, and the connection to each."""
 
 from __future__ import annotations
 
@@ -27,12 +27,12 @@ T = TypeVar("T")
 
 @attrs.define(eq=False, repr=False)
 class _Candidate:
-    """One holder.
+    """The state of one holder during a fetch.
 
     Attributes:
         is_listed: False after a denial or an eviction, until a look-up reports the peer again.
-        is_rejected: it has sent invalid data for this file.
-        wasted: transfers since its last valid piece that received bytes and then failed.
+        is_rejected: Whether the holder has sent invalid data for this file.
+        wasted: The number of transfers since its last valid piece that received bytes and then failed.
     """
 
     holding: Holding
@@ -71,7 +71,7 @@ class Candidates:
     _used: dict[str, None] = attrs.field(factory=dict)
 
     def add(self, peer: str, holding: Holding) -> None:
-        """Record the claim of a holder. One that was dropped returns behind the others."""
+        """Record a holder's claim. A holder that was dropped earlier moves to the end of the order."""
         candidate = self._known.setdefault(peer, _Candidate(holding))
         if not candidate.is_listed:
             self._known[peer] = self._known.pop(peer)
@@ -156,7 +156,7 @@ class Candidates:
         return not ((is_huge or candidate.is_rejected) and self.puller.sources.is_penalised(FEATURE, peer))
 
     def _evict_stalled(self) -> None:
-        """Make room for another holder, if all places are taken and one holder has stalled."""
+        """Evict the slowest holder if all slots are in use and that holder has stalled."""
         listed = [peer for peer in self.active if self._known[peer].is_listed]
         if len(listed) >= HOLDERS:
             slowest = min(listed, key=self.active.__getitem__)

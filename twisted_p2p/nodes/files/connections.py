@@ -1,4 +1,4 @@
-"""Opens links for pieces to holders of files. Fetches of small files from one peer share a link."""
+"""Pools the piece links to the holders of files. Small files from the same peer share one link."""
 
 from __future__ import annotations
 
@@ -12,24 +12,28 @@ from twisted_p2p.errors import P2PError
 from twisted_p2p.net.pieces import PieceLink, PieceLinks
 
 SMALL, FEW = 2**20, 4
-"""Up to so many files of at most so many bytes are fetched by questions: a link would take longer to open."""
+"""Up to `MAX_LINKLESS_FETCHES` concurrent files of at most `SMALL_FILE_SIZE` bytes are fetched with direct requests,
+because opening a link would take longer.
+"""
 SHARED_MAX = 2**25
-"""Bytes up to which a file is fetched on the shared link."""
+"""The largest file, in bytes, that does not get a dedicated link."""
 OWN_MAX = 2
-"""Links to one peer, each for one longer file. It accepts four links of one peer (`transfers.TAKEN_OF`)."""
+"""The maximum number of dedicated links to one peer, each for one large file. A peer accepts four piece links from each
+other peer (see `core.transfers`).
+"""
 LINGER = 2.0
-"""Seconds for which the shared link stays open for the next file."""
+"""Seconds for which an unused shared link stays open for the next file."""
 
 
 @attrs.define(eq=False, repr=False)
 class _Peer:
-    """The links to one peer.
+    """The piece links to one peer.
 
     Attributes:
-        users: how many fetches take a file from this peer now.
-        own: the links for one file alone, by that file; None: it is being opened.
-        shared: the shared link, if it is open.
-        waiting: fetches that wait for the shared link to open.
+        users: The number of fetches that currently use this peer.
+        dedicated: The dedicated links by file id. None marks a link that is being opened.
+        shared: The shared link, if it is open.
+        waiting: The fetches that are waiting for the shared link to open.
     """
 
     users: int = 0
@@ -43,11 +47,11 @@ class _Peer:
 
 @attrs.define(eq=False, repr=False)
 class Connections:
-    """The links for pieces on which this peer fetches files.
+    """The pool of piece links on which the local peer fetches files.
 
     Attributes:
-        ask_to_dial: asks a peer to dial us for a file, and returns whether it will.
-        can_dial: whether a peer can be dialled. If not, it is asked to dial us.
+        ask_to_dial: Asks a peer to dial the local peer for a file, and returns whether the peer agreed.
+        can_dial: Returns whether a peer can be dialled. If not, that peer is asked to dial instead.
     """
 
     clock: Any
@@ -57,17 +61,17 @@ class Connections:
     _peers: dict[str, _Peer] = attrs.field(factory=dict)
 
     def begin(self, peer: str) -> None:
-        """A fetch begins to take a file from this peer."""
+        """Register a fetch that starts to use `peer` as a holder."""
         self._peers.setdefault(peer, _Peer()).users += 1
 
     async def open(self, peer: str, file: str, size: int | None) -> PieceLink | None:
-        """Get a link to a peer on which this file can be requested.
+        """Return a link to `peer` on which `file` can be requested.
 
         Args:
-            size: bytes of the file; None: unknown.
+            size: The file's size in bytes, or None if it is unknown.
 
         Returns:
-            None if there is none: the file can then be fetched by questions.
+            The link, or None if the caller should fall back to direct requests.
         """
         known = self._peers[peer]
         is_open = known.shared is not None and not known.shared.has_ended
@@ -87,12 +91,12 @@ class Connections:
         known.waiting.append(waiter)
         if not known.is_opening:
             known.is_opening = True
-            # Whoever has asked for it first may give up, and others still wait for it.
+            # Open the link independently of this fetch, which may be cancelled while other fetches still wait.
             Deferred.fromCoroutine(self._make(peer, file, known)).addCallback(self._opened, known)
         return await waiter
 
     def _opened(self, link: PieceLink | None, known: _Peer) -> None:
-        """The shared link is open, or could not be opened."""
+        """Pass the shared link, or None if it could not be opened, to the waiting fetches."""
         known.shared, known.is_opening = link, False
         waiting, known.waiting = known.waiting, []
         for waiter in [*waiting]:
@@ -102,7 +106,7 @@ class Connections:
             link.end()
 
     async def _make(self, peer: str, file: str, known: _Peer) -> PieceLink | None:
-        """Open a new link; None if that has failed."""
+        """Open a new link, or return None on failure."""
         await known.lock.acquire()
         is_dialled = self.can_dial(peer)
         opening = self.links.open(peer, is_dialled)
@@ -118,10 +122,10 @@ class Connections:
             known.lock.release()
 
     def end(self, peer: str, file: str, link: PieceLink | None) -> None:
-        """A fetch has ended with this peer as a holder.
+        """Unregister a fetch that no longer uses `peer`.
 
         Args:
-            link: what `open` has returned, if it was called.
+            link: The result of `open`, if it was called.
         """
         known = self._peers[peer]
         known.users -= 1
@@ -134,7 +138,7 @@ class Connections:
             self.clock.callLater(LINGER, self._leave, peer, known)
 
     def _leave(self, peer: str, known: _Peer) -> None:
-        """End the shared link, unless it is used again."""
+        """Close the shared link, unless it is in use again."""
         if known.users or self._peers.get(peer) is not known:
             return
         del self._peers[peer]

@@ -1,4 +1,4 @@
-"""Does in threads what has to wait for a disk: one may be asleep, slow or gone, and the peer goes on meanwhile."""
+"""Runs blocking file I/O in a thread pool, so that a sleeping, slow or missing disk cannot block the reactor."""
 
 from __future__ import annotations
 
@@ -16,25 +16,26 @@ from twisted.python.failure import Failure
 from twisted_p2p.nodes.files.waiting import in_steps
 
 THREADS = 200
-"""Threads at most. Each link for pieces may wait for a dead disk, and there are up to 64 (`transfers.TAKEN`)."""
+"""The maximum number of threads. Each of the up to 64 incoming piece links may be blocked on a dead disk."""
 IDLE = 5.0
-"""Seconds after which a thread with nothing to do ends."""
+"""Seconds after which an idle thread exits."""
 STUCK = 3.0
-"""Seconds after which a disk that has not answered counts as asleep or gone."""
+"""Seconds after which a blocked operation marks its file as stuck."""
 STUCK_MAX = 4
-"""If so many files or folders in a folder do not answer, the whole folder counts as asleep or gone. Each file that is
-tried there takes a thread until the disk wakes up, and other disks need threads, too."""
+"""The number of stuck files or subfolders at which the whole folder counts as stuck. Each further attempt there would
+hold a thread until the disk wakes up, and other disks need threads too.
+"""
 
 T = TypeVar("T")
 
 
 @attrs.define(eq=False)
 class _Task:
-    """One thing to do, as steps between which it can be given up."""
+    """A disk operation, as a generator that can be cancelled between its steps."""
 
     steps: Generator[None, None, Any]
     on_given_up: Callable[[_Task], None]
-    """Called when nobody waits for it any more."""
+    """Called when the task's Deferred is cancelled."""
     done: Deferred[Any] = attrs.field(init=False)
     is_wanted: bool = True
 
@@ -42,20 +43,20 @@ class _Task:
         self.done = Deferred(lambda _: self.on_given_up(self))
 
     def run(self) -> Any:
-        """What comes of it: a result, or a Failure."""
+        """Run the steps until they finish or are cancelled, and return the result or a Failure."""
         try:
             while self.is_wanted:
                 next(self.steps)
         except StopIteration as end:
             return end.value
-        except Exception:  # noqa: BLE001  # whoever waits for it gets it
+        except Exception:  # noqa: BLE001  # passed to the caller's Deferred
             return Failure()
         finally:
             self.steps.close()
         return None
 
     def tell(self, result: Any) -> None:
-        """In the reactor's thread: hand over the result."""
+        """Fire the Deferred with the result. Runs in the reactor thread."""
         if not self.done.called:
             self.done.callback(result)
 
@@ -66,49 +67,50 @@ def _one_step(function: Callable[[], T]) -> Generator[None, None, T]:
 
 
 class Disks:
-    """Calls functions that read and write files. Those for the same file are called one after the other, in order.
+    """A thread pool for file I/O. Tasks for the same file run one at a time, in order.
 
     Args:
-        clock: of the reactor.
-        call_from_thread: as `reactor.callFromThread`; None, as in a network in memory: there are no threads, and each
-            function is called at once.
+        clock: The reactor's clock.
+        call_from_thread: `reactor.callFromThread`, or None to call each function synchronously, as in-memory networks
+            do.
     """
 
     def __init__(self, clock: Any, call_from_thread: Callable[..., object] | None = None) -> None:
         self.clock, self._call_from_thread = clock, call_from_thread
         self._changed = threading.Condition()
-        """Guards all that follows."""
+        """Guards all of the following attributes."""
         self._waiting: dict[str, deque[_Task]] = {}
-        """By file: the task that a thread is at, and those behind it."""
+        """The task queue of each file. The first task may be running."""
         self._began: dict[str, float] = {}
-        """By file: when a thread has begun the task that it is at."""
+        """The monotonic start time of each file's running task."""
         self._ready: deque[str] = deque()
-        """Files with a task that no thread has taken yet."""
+        """The files whose first task is waiting for a thread."""
         self._threads = self._idle = 0
         self._is_over = False
 
     def do(self, file: str, function: Callable[[], T]) -> Deferred[T]:
-        """Call a function that needs this file. The Deferred gets its result, or what it raises.
+        """Call a function that accesses `file`, and return a Deferred with its result or exception.
 
-        If that is cancelled before the function was called, it never is.
+        If the Deferred is cancelled before the function starts, the function is never called.
 
         Args:
-            file: the path, or "" where no disk is needed: then the function is called at once.
+            file: The path, or "" if no disk is involved, in which case the function is called immediately.
         """
         if self._call_from_thread is None or not file:
             return execute(function)
         return self._add(file, _one_step(function))
 
     def run(self, file: str, steps: Generator[None, None, T]) -> Deferred[T]:
-        """Do something long that needs this file, step by step, until the Deferred is cancelled."""
+        """Run a long operation on `file` step by step, until it finishes or the Deferred is cancelled."""
         if self._call_from_thread is None:
             return Deferred.fromCoroutine(in_steps(self.clock, steps))
         return self._add(file, steps)
 
     def soon(self, file: str, function: Callable[[], T], patience: float, use: Callable[[T], object]) -> None:
-        """Call a function, and `use` with its result: before this returns, if that takes at most `patience` seconds.
+        """Call `function` and pass its result to `use`, blocking for at most `timeout` seconds.
 
-        Nothing is called if an earlier task for this file has not ended.
+        If the function takes longer, `use` is called later. Neither is called if an earlier task for `file` is still
+        pending.
         """
         if self._call_from_thread is None:
             use(function())
@@ -123,7 +125,7 @@ class Disks:
             is_done.set()
 
         def use_found(_: object) -> None:
-            # Once: here, or when the reactor hears of it.
+            # Runs up to twice, after the wait and from the reactor, but must use the result only once.
             if found:
                 use(found.pop())
 
@@ -132,7 +134,7 @@ class Disks:
             use_found(None)
 
     def is_stuck(self, file: str) -> bool:
-        """Whether the disk with this file has not answered for some time, here or in several places of a folder."""
+        """Return whether an operation is stuck on this file, or on several entries of a folder that contains it."""
         now = time.monotonic()
         with self._changed:
             stuck = [each for each, began in self._began.items() if now - began >= STUCK]
@@ -147,16 +149,16 @@ class Disks:
         return False
 
     def stop(self) -> None:
-        """Tell nobody of anything any more. What is still to be done is done."""
+        """Stop delivering results. Queued tasks still run."""
         with self._changed:
             self._is_over = True
 
     def _give_up(self, file: str, task: _Task) -> None:
-        """Nobody waits for a task any more. The disk may never wake up, so the task is dropped at once if it can be."""
+        """Cancel a task, and dequeue it immediately if possible, because the disk may never wake up."""
         task.is_wanted = False
         with self._changed:
             tasks = self._waiting.get(file)
-            # A thread may be at the first one.
+            # The first task may be running.
             if tasks and task is not tasks[0] and task in tasks:
                 tasks.remove(task)
 
@@ -175,7 +177,7 @@ class Disks:
             try:
                 threading.Thread(target=self._work, name="p2p disk", daemon=True).start()
             except RuntimeError:
-                # The system gives us no new thread. Another of ours does the task later; if there is none, we do it.
+                # The OS refused a new thread. An existing worker runs the task later; if there is none, run it here.
                 with self._changed:
                     self._threads -= 1
                     is_alone = not self._threads
@@ -184,7 +186,7 @@ class Disks:
         return task.done
 
     def _work(self) -> None:
-        """In a thread: do what there is to do."""
+        """Run tasks until the idle timeout expires. This is the main loop of a worker thread."""
         while True:
             with self._changed:
                 self._idle += 1
@@ -211,6 +213,6 @@ class Disks:
                 self._changed.notify()
             else:
                 del self._waiting[file]
-            # After `stop` the reactor may have ended, and its file descriptors may belong to something else.
+            # After `stop`, the reactor may have exited and its file descriptors may have been reused.
             if not self._is_over and self._call_from_thread is not None:
                 self._call_from_thread(task.tell, result)

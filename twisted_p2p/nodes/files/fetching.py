@@ -30,25 +30,25 @@ from twisted_p2p.nodes.pull.race import NOT_ASKED
 from twisted_p2p.nodes.pull.source import Source
 
 SEEK_FIRST, SEEK_MAX = 0.5, 30.0
-"""Seconds between two searches for holders: the first time, and at most. They double each time."""
+"""The initial and maximum delay between searches for holders, in seconds. The delay doubles after each search."""
 CONFIRMATION = 3.0
 """Seconds before the timeout at which every member is asked directly, if no holder is known."""
 TOLD = 0.25
-"""Seconds between two calls of `progress`."""
+"""The minimum interval between calls of `progress`, in seconds."""
 
 T = TypeVar("T")
 
 
 @attrs.define(eq=False, repr=False)
 class Fetch:
-    """Fetches one file from other peers, the holders.
+    """The download of one file from its holders.
 
     Attributes:
-        find_own: returns what the local peer offers of the file, if that is all of it.
-        connect, huge_lists: see `Candidates`.
-        keep: checks and writes a piece.
-        begin: called once it is known what the file is made of; gives where it goes, with what is there already.
-        progress: called at times.
+        find_own: Returns the local peer's claim, if it offers the whole file.
+        connect, huge_lists: See `HolderCandidates`.
+        store_piece: Verifies and writes a piece.
+        open_target: Called once the manifest is known. Returns the destination, with any pieces that it already has.
+        progress: Called periodically with the progress.
     """
 
     shell: IPeerShell
@@ -67,7 +67,7 @@ class Fetch:
     _holders: Candidates = attrs.field(init=False)
     _target: Target | None = None
     _moved: float = 0.0
-    """When the last bytes have arrived."""
+    """The time at which bytes last arrived."""
     _told: float = -inf
     _is_first_search: bool = True
     _has_gained: bool = False
@@ -214,7 +214,7 @@ class Fetch:
             if isinstance(outcome, Obtained):
                 value: T = outcome.value
                 return value
-        raise CancelledError  # by the progress callback
+        raise CancelledError  # cancelled by the progress callback
 
     def _leave_search(self) -> Deferred[None]:
         """Let the search that has woken the transfer suspend, because only then can it be cancelled."""
@@ -225,9 +225,11 @@ class Fetch:
     async def _transfer(self) -> Target:
         manifest = Manifest(0, b"") if self.wanted.size == 0 else await self._pull(PIECE_LIST, self._read_list)
         if manifest.id != self.wanted.file:
-            raise FileError("There is no such file: its id belongs to another size.")
+            raise FileError(
+                "The size does not match the file id. Pass the result of share() unchanged, or only the id."
+            )
         self._holders.size = manifest.size
-        # Pieces on the disk are checked first. That may take minutes, in which `timeout` does not count.
+        # Pieces that are already on disk are verified first. That may take minutes, so the timeout is suspended.
         self._moved = inf
         target = self._target = await self.begin(manifest)
         swarm = Swarm(manifest.count, self.rng, target.held)
@@ -238,7 +240,7 @@ class Fetch:
         return target
 
     async def _read_list(self, source: Source, reader: PartReader) -> Manifest:
-        """Read and verify the piece list. It is no progress: a holder earns its rank with pieces."""
+        """Read and verify the piece list. This does not count as progress: only pieces improve a holder's rank."""
         size = self._holders.holding(source.peer).size
         manifest = Manifest(size, bytes(await reader.get(LIST, HASH * count_of(size))))
         if manifest.id != self.wanted.file:
@@ -263,7 +265,7 @@ class Fetch:
             swarm.gone(source.peer)
 
     def _tell(self, swarm: Swarm, manifest: Manifest) -> None:
-        """Report the progress."""
+        """Report progress if the file is complete or `PROGRESS_INTERVAL` has passed."""
         now = self._clock.seconds()
         if swarm.is_done or now - self._told >= TOLD:
             self._told = now

@@ -1,4 +1,4 @@
-"""`Files`: all files that one node shares and fetches."""
+"""Manages the files that a node shares and fetches."""
 
 from __future__ import annotations
 
@@ -37,12 +37,12 @@ from twisted_p2p.store.parts import PartFile, check_free, explained
 from twisted_p2p.store.paths import AnyPath, BadPath, full_path
 
 MEMORY_MAX = 64 * 2**20
-"""Bytes that all `share(b"...")` of a node may have together; also those of one file that is fetched into memory."""
+"""The limit in bytes for all data that a node shares from memory, and for each file that it fetches into memory."""
 
 
 @attrs.define(eq=False, repr=False)
 class BytesComing:
-    """A file that is being fetched into memory, not to a disk."""
+    """The destination of a file that is being fetched into memory."""
 
     manifest: Manifest
     data: bytearray = attrs.field(init=False, repr=False)
@@ -53,22 +53,22 @@ class BytesComing:
         self.data = bytearray(self.manifest.size)
 
     def write(self, number: int, data: bytes | bytearray) -> None:
-        """Store a piece whose hash was checked."""
+        """Store a verified piece."""
         begin, length = self.manifest.extent(number)
         self.data[begin : begin + length] = data
         self.held |= 1 << number
 
     def read(self, begin: int, length: int) -> bytes | None:
-        """A part of the file, for other peers that fetch it."""
+        """Return a byte range, to serve it to other peers."""
         return bytes(self.data[begin : begin + length])
 
 
 @attrs.define(eq=False, repr=False)
 class Files:
-    """What `share` and `fetch` of a node do.
+    """Implements a node's `share`, `unshare` and `fetch`, and `who_has` for files.
 
     Attributes:
-        call: calls an application's callback, whatever that raises.
+        call: Invokes an application callback and handles any exception from it.
     """
 
     shell: IPeerShell
@@ -77,7 +77,7 @@ class Files:
     serving: Serving
     _running: set[Deferred[Any]] = attrs.field(factory=set)
     _coming: dict[str, list[Target]] = attrs.field(factory=dict)
-    """The fetches that run, by the file's id. One file may be fetched to several places at the same time."""
+    """The destinations of the running fetches, by file id. A file may be fetched to several paths at once."""
     _has_ended: bool = False
     _rng: random.Random = attrs.field(factory=random.Random)
     _huge_lists: set[str] = attrs.field(factory=set)
@@ -93,7 +93,7 @@ class Files:
         self._receipts = FileReceipts(self.shell, self._seeking)
         self.serving.tell_of_whole(self._receipts.has_all)
         self._clock, self._disks = self.shell.clock, self.serving.disks
-        # A network in memory has no such links.
+        # In-memory networks have no piece links.
         self._links = getattr(self.shell, "pieces", None)
         if self._links is not None:
             self._links.serve(self.serving.find)
@@ -102,9 +102,10 @@ class Files:
         self.serving.pause_while(lambda: bool(self.shell.core.transfers.is_full))
 
     def _dial(self, peer: str) -> bool:
-        """Dial a peer that wants pieces, and can't dial us.
+        """Dial a peer that wants pieces but cannot dial the local peer. Return whether it is dialled.
 
-        Only who asks us alone is dialled: by one question to everybody a member could have all dial one address.
+        Only a direct request is honoured. Otherwise a member could use one poll to make all peers dial the same
+        address.
         """
         asks_us = bool(self.shell.core.answering.open.get(peer))
         can = asks_us and self._links is not None and self._can_dial(peer)
@@ -121,14 +122,14 @@ class Files:
         return can
 
     def share(self, file: AnyPath | bytes, name: str | None) -> Deferred[dict[str, Any]]:
-        """Offer a file, or bytes, to other peers. Gives what they need to fetch it."""
+        """Offer a file or bytes to other peers, and return the descriptor that they need to fetch it."""
         return self._begin(self._share(file, name))
 
     async def _share(self, file: AnyPath | bytes, name: str | None) -> dict[str, Any]:
         offer: BytesInMemory | FileOnDisk
         if isinstance(file, bytes | bytearray | memoryview):
             if len(file) + self.serving.in_memory > MEMORY_MAX:
-                raise FileError("More than 64 MiB can't be shared from memory: write them into a file, and share that.")
+                raise FileError("Cannot share more than 64 MiB from memory. Write the data to a file and share that.")
             offer = BytesInMemory.of(bytes(file))
         else:
             offer = await self._read(file)
@@ -139,17 +140,17 @@ class Files:
         return said_of(offer)
 
     async def _read(self, file: AnyPath) -> FileOnDisk:
-        """Find out what a file is made of. One that is offered already need not be read again. Raises FileError."""
+        """Hash a file, unless it is already offered and unchanged. Raises FileError."""
         try:
             path = full_path(file)
         except BadPath as error:
-            raise FileError(f"It can't be shared: {error}") from None
+            raise FileError(f"Cannot share the file: {error}") from None
         known = await self.serving.offered_at(path)
-        # Another name for the queue: pieces of the file can be given to others while it is read.
+        # Use a separate task queue, so that the file's pieces can still be served while it is being hashed.
         return await self._disks.run(f"{path}\0", hash_file(path)) if known is None else known
 
     def restore(self) -> None:
-        """Offer again what this peer has offered before it was restarted."""
+        """Restore the offers that were persisted before the last restart."""
         kept = getattr(self.shell, "offers", None)
         if kept is not None:
             looking = self._begin(self.serving.keep_in(kept))
@@ -157,16 +158,16 @@ class Files:
 
     @property
     def shared(self) -> list[dict[str, Any]]:
-        """The files that others can fetch from this node, without those that it is still fetching itself."""
+        """The complete files that other peers can fetch from this node."""
         return [listed(offer) for offer in self.serving.whole()]
 
     @property
     def shared_lately(self) -> list[dict[str, Any]]:
-        """Like `shared`, without a look at the disks. You can read this in any thread."""
+        """Like `shared`, but without checking the disks. Safe to read from any thread."""
         return [listed(offer) for offer in self.serving.whole_lately()]
 
     def unshare(self, file: Any) -> bool:
-        """Stop offering a file. Returns whether it was offered."""
+        """Stop offering a file, and return whether it was offered."""
         return self.serving.withdraw(read_wanted(file).file)
 
     def fetch(
@@ -177,7 +178,7 @@ class Files:
         progress: Callable[[Progress], object] | None,
         overwrite: bool,
     ) -> Deferred[Any]:
-        """Fetch a file. Gives the path at which it is stored, or without `path` its bytes."""
+        """Fetch a file. The result is the path at which it was stored, or its bytes if `path` is None."""
         return self._begin(self._fetch(read_wanted(file), path, timeout, progress, overwrite))
 
     async def _fetch(
@@ -192,11 +193,11 @@ class Files:
         parts, targets = list[PartFile](), list[Target]()
 
         async def begin(manifest: Manifest) -> Target:
-            """Where it goes; others may have of it what there is."""
+            """Create the destination, and offer its pieces to other peers as they arrive."""
             target: Target
             if place is None:
                 if manifest.size > MEMORY_MAX:
-                    raise FileError("It is longer than 64 MiB: say into which file it is to go.")
+                    raise FileError("Cannot fetch a file larger than 64 MiB into memory. Specify a destination path.")
                 target = BytesComing(manifest)
             else:
                 target = part = PartFile(place, manifest, overwrite)
@@ -233,12 +234,12 @@ class Files:
             for target in targets:
                 self._settle(target, whole)
             for part in parts:
-                # Tasks for one file run in order: this one after pieces that are being written, and before the next
-                # fetch to this path.
+                # Tasks for one file run in order, so this runs after pending writes and before the next fetch to this
+                # path.
                 self._disks.do(part.place, part.close).addErrback(lambda _: None)
 
     def _tell_givers(self, fetch: Fetch) -> None:
-        """Say to those that gave parts of a file that all of it is here. Who does not hear it can ask."""
+        """Notify the holders that were used that the file is complete. A holder that misses this can poll."""
         for peer in fetch.givers:
             told = Deferred.fromCoroutine(
                 self.puller.source(NOTICE, peer).ask({"file": fetch.wanted.file, WHOLE: True}, Any)
@@ -248,10 +249,10 @@ class Files:
     def who_has(
         self, file: Any, timeout: float | None, progress: Callable[[Receipt], object] | None
     ) -> Deferred[Receipt]:
-        """Wait until all other peers have all of a file, and say which have it.
+        """Wait until all other peers have the whole file, and return a receipt that lists them.
 
         Args:
-            file: its id, or what `share` has returned.
+            file: The file id, or the result of `share`.
         """
 
         def tell(receipt: Receipt) -> None:
@@ -264,11 +265,11 @@ class Files:
         return self._begin(self._receipts.find(wanted.file, size, timeout, tell))
 
     async def _place(self, path: AnyPath, wanted: Wanted, overwrite: bool) -> str:
-        """Where the file is to be, if it may be there. Raises FileError."""
+        """Return the destination path, after checking that it may be written. Raises FileError."""
         try:
             full = full_path(path)
         except BadPath as error:
-            raise FileError(f"It can't be fetched: {error}") from None
+            raise FileError(f"Cannot fetch the file: {error}") from None
         is_folder = os.fsdecode(path).endswith("/")
 
         def find() -> str:
@@ -279,7 +280,7 @@ class Files:
         return await self._disks.do(full, find)
 
     def _keep(self, target: Target, number: int, data: Bytes) -> Deferred[bool]:
-        """Write a piece to its file if its hash is right. Gives whether it is."""
+        """Write a piece if its hash is correct, and return whether it is."""
 
         def keep() -> bool:
             is_good = target.manifest.is_piece(number, data)
@@ -290,10 +291,10 @@ class Files:
         return self._disks.do(target.place, keep)
 
     def _settle(self, target: Target, whole: FileOnDisk | None) -> None:
-        """A fetch has ended. Offer the file where it was stored, or stop offering the pieces that have come.
+        """Update the offers after a fetch: offer the stored file, or withdraw the partial one.
 
         Args:
-            whole: the file on the disk; None: the fetch has failed, or went into memory.
+            whole: The complete file on disk, or None if the fetch failed or was into memory.
         """
         file = target.manifest.id
         coming = self._coming[file]
@@ -323,7 +324,7 @@ class Files:
         if peer == self.shell.peer:
             return Own(file, self.serving)
         source = self.puller.source(REQUEST, peer)
-        # A holder that is still fetching is asked for its pieces again and again, and rightly has nothing new.
+        # A holder that is still downloading is polled for its pieces, and may legitimately have nothing new.
         source.fruitless_max = COUNT_MAX
         return Holder(self._clock, peer, file, size, source.ask, self._connections, on_bytes, lambda: source.page_size)
 
@@ -339,7 +340,7 @@ class Files:
         return running.addBoth(done)
 
     def end(self) -> None:
-        """End all fetches, because the node stops."""
+        """Cancel all running operations, because the node is stopping."""
         self._has_ended = True
         self._seeking.polls.stop()
         for running in [*self._running]:
@@ -348,35 +349,35 @@ class Files:
 
 
 def said_of(offer: BytesInMemory | FileOnDisk) -> dict[str, Any]:
-    """What other peers need to fetch a file: its id and size, and a name for it."""
+    """Return the descriptor that other peers need to fetch a file: its id, size and name."""
     said = {"file": offer.manifest.id, "size": offer.manifest.size}
     return said | ({"name": offer.name} if offer.name else {})
 
 
 def listed(offer: BytesInMemory | FileOnDisk) -> dict[str, Any]:
-    """What the user of this peer reads of a file that it offers: also its path."""
+    """Return the entry for the local list of shared files: the descriptor and the path."""
     return said_of(offer) | ({"path": offer.path} if isinstance(offer, FileOnDisk) else {})
 
 
 def place_of(place: str, is_folder: bool, wanted: Wanted) -> str:
-    """Where a file is to be: in a folder it has a safe form of the name that others have given it. Raises FileError.
+    """Return the destination path. In a folder, use a sanitised form of the announced name. Raises FileError.
 
     Args:
-        place: the path that our user has given, from / on.
-        is_folder: whether that is to be a folder, also if there is none yet.
+        place: The absolute path that the caller specified.
+        is_folder: Whether the path names a folder, even if that does not exist yet.
     """
     folder = os.path.dirname(place)
     if is_folder or os.path.isdir(place):
-        # A folder that does not exist yet is made later, when a peer has the file.
+        # A missing folder is created later, once a holder has been found.
         folder = place if os.path.lexists(place) else folder
         place = os.path.join(place, safe_name(wanted.name, wanted.file[:16]))
     if not os.path.isdir(folder):
-        raise FileError(f"It can't be fetched: there is no folder {folder}.")
+        raise FileError(f"Cannot fetch the file: the folder {folder} does not exist.")
     return place
 
 
 def begin_part(part: PartFile) -> Generator[None, None, None]:
-    """Make the folder for a file, if there is none, and begin the file, step by step. Raises FileError."""
+    """Create the folder if necessary, and open the partial file in cancellable steps. Raises FileError."""
     folder = os.path.dirname(part.path)
     with explained(folder):
         os.makedirs(folder, exist_ok=True)

@@ -1,4 +1,4 @@
-"""Connects to one peer that has a file: by a link for pieces only, or else with questions."""
+"""Reads parts of a file from one holder, over a piece link or with direct requests."""
 
 from __future__ import annotations
 
@@ -17,19 +17,19 @@ from twisted_p2p.nodes.pull.failures import BadReply, NotHeld, Unavailable
 from twisted_p2p.nodes.pull.replies import REPLY_MAX
 
 LINK_AGAIN = 10.0
-"""Seconds until a link that could not be made is tried again; each time twice as long."""
+"""The initial delay in seconds before a failed attempt to open a link is retried. It doubles each time."""
 
 
 @attrs.define(eq=False, repr=False)
 class Own:
-    """This peer itself as the holder, when it fetches a file that it offers."""
+    """Reads from the local copy, when a peer fetches a file that it already offers."""
 
     file: str
     serving: Serving
     proposal: None = None
 
     async def get(self, part: int | str, size: int) -> Bytes:
-        """Get a part that has so many bytes. Raises NotHeld."""
+        """Return a part of `size` bytes. Raises NotHeld."""
         found = self.serving.find(self.file, part)
         data = None if found is None else await found.read(0, size)
         if data is None or len(data) != size:
@@ -42,14 +42,14 @@ class Own:
 
 @attrs.define(eq=False, repr=False)
 class Holder:
-    """Takes parts of a file from another peer.
+    """Reads parts of a file from a remote peer.
 
     Attributes:
-        size: bytes of the file; None: unknown.
-        ask: sends a request to the peer, as `Source.ask` does.
-        connections: opens links for pieces; None: our shell has none.
-        on_bytes: called when bytes of the file have come. That a holder tells which pieces it has is no progress.
-        page_size: returns the bytes of a reply that suit the speed of the link.
+        size: The file's size in bytes, or None if it is unknown.
+        ask: Sends a request to the peer, like `Source.ask`.
+        connections: The pool of piece links, or None if the shell does not support them.
+        on_bytes: Called when file data arrives. A holder's piece bitmap does not count as progress.
+        page_size: Returns the reply size, in bytes, that suits the speed of the link.
     """
 
     clock: Any
@@ -62,7 +62,7 @@ class Holder:
     page_size: Callable[[], int]
     _link: PieceLink | None = None
     _try_at: float = -math.inf
-    """When to try again to open a link. The first attempt may fail only because the holder has just started."""
+    """When to retry opening a link. The first attempt may fail merely because the holder has just started."""
     _wait: float = LINK_AGAIN
 
     def __attrs_post_init__(self) -> None:
@@ -70,7 +70,7 @@ class Holder:
             self.connections.begin(self.peer)
 
     async def get(self, part: int | str, size: int) -> Bytes:
-        """Get a part that has so many bytes. Raises SourceError."""
+        """Return a part of `size` bytes. Raises SourceError."""
         if self._link is None and self.connections is not None and self.clock.seconds() >= self._try_at:
             self._try_at = math.inf
             self._link = await self.connections.open(self.peer, self.file, self.size)
@@ -82,7 +82,7 @@ class Holder:
             except AskError:
                 raise NotHeld("it does not have a part that it has announced") from None
             except PeerLost:
-                raise Unavailable("the link for pieces was lost") from None
+                raise Unavailable("the piece link was lost") from None
         blocks, begin = list[bytes](), 0
         while begin < size:
             blocks.append(await self._block(part, begin, min(BLOCK, size - begin), on_bytes))
@@ -91,7 +91,7 @@ class Holder:
 
     async def _block(self, part: int | str, begin: int, size: int, on_bytes: Callable[[], object] | None) -> bytes:
         """Get `size` bytes, or fewer on a slow link. Releases up to 1.1.0 ignore the request for fewer."""
-        length = min(size, self.page_size() * 3 // 4)  # in Base64
+        length = min(size, self.page_size() * 3 // 4)  # allow for Base64 encoding
         question = {"file": self.file, "part": part, "from": begin} | ({"length": length} if length < size else {})
         # The limit leaves room for JSON encoders that escape the slashes of Base64.
         block: bytes = await self.ask(question, bytes, min(REPLY_MAX, 3 * size + 64))
@@ -103,10 +103,10 @@ class Holder:
 
     @property
     def proposal(self) -> int | None:
-        """The piece that the holder proposes to give next."""
+        """The piece that the holder suggests requesting next."""
         return None if self._link is None else self._link.proposals.get(self.file)
 
     def close(self) -> None:
-        """End the link, unless other files are fetched on it."""
+        """Release the link, which closes unless other fetches share it."""
         if self.connections is not None:
             self.connections.end(self.peer, self.file, self._link)

@@ -10,13 +10,13 @@ from typing import Any
 import attrs
 
 PREFIX = 4
-"""Bytes of an id in an index: enough to tell files apart, and far too few to fetch one."""
+"""The length in bytes of an id prefix: enough to distinguish files, and far too short to fetch one."""
 ENTRIES = 256
-"""Files in one index."""
+"""The maximum number of files in an index."""
 BEFORE = 32
 """Entries that precede the requested file, if enough follow it. Files tend to be fetched in the order of sharing."""
 PEERS_MAX = 256
-"""Peers whose index is remembered."""
+"""The maximum number of peers whose index is cached."""
 _TEXT_MAX = 4 * -(-PREFIX * ENTRIES // 3)
 
 

@@ -16,11 +16,11 @@ from twisted_p2p.nodes.wireerrors import FILE_NOT_HELD, FILE_SERVER_BUSY
 
 FEATURE = "file"
 HOLDERS = 8
-"""Peers from which one file is transferred at a time."""
+"""The maximum number of peers from which one file is downloaded concurrently."""
 DIRECT_MAX = 64
-"""Peers that one look-up asks directly. Each request may need a link."""
+"""The maximum number of peers that one look-up asks directly. Each request may need a link."""
 LOOKUP_TIMEOUT = 1.0
-"""Seconds for a direct look-up. A poll finds a holder that replies later."""
+"""The timeout of a direct look-up, in seconds. A holder that replies later is found by a poll."""
 
 REQUEST = Job(FEATURE, "request", FILE, {FILE_NOT_HELD: NotHeld, FILE_SERVER_BUSY: Busy}, retries=False)
 """One request for a part of a file. The job that needs the part does the retries."""

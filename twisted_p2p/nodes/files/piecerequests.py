@@ -1,4 +1,4 @@
-"""Requests pieces from one peer that has a file, as many at a time as keep it busy."""
+"""Pipelines piece requests to one holder, and adapts their number to the holder's speed."""
 
 from __future__ import annotations
 
@@ -19,53 +19,57 @@ from twisted_p2p.nodes.pull.failures import BadReply
 from twisted_p2p.store.offers import Offer
 
 LANES, LANES_MAX = 2, 64
-"""Pieces that one holder is asked for at a time, at first and at most."""
+"""The initial and maximum number of concurrent piece requests to one holder."""
 AHEAD = 2**25
-"""Bytes that one holder is asked for at a time at most, unless two pieces have more: they wait in memory."""
+"""The maximum bytes requested from one holder at a time, since they are buffered in memory. Two pieces are always
+allowed.
+"""
 QUICK, SLOW = 0.1, 1.0
-"""Seconds for one piece below which the holder is asked for more at a time, and above which for fewer. Those that any
-answer needs there and back do not count."""
+"""A piece that takes less than the first time, in seconds, adds a lane; one that takes more than the second removes a
+lane. The RTT is subtracted first.
+"""
 NEWS = 0.5
-"""Seconds after which a holder without all pieces is asked again which ones it has. It is longer for long files, whose
-answers are longer."""
+"""Seconds between requests for the piece bitmap of an incomplete holder. Large files have larger bitmaps, and so a
+longer interval.
+"""
 NEWS_PIECES = 2**14
-"""Pieces of a file that add one second to `NEWS`."""
+"""The number of pieces that adds one second to `BITMAP_REFRESH_INTERVAL`."""
 IDLE = 0.1
-"""Seconds until it is checked again whether a holder has a piece that is missing here."""
+"""Seconds between checks for whether a holder has a piece that is still missing."""
 
 
 class PartReader(Protocol):
-    """Gets parts of one file from one holder."""
+    """Reads parts of one file from one holder."""
 
     @property
     def proposal(self) -> int | None:
-        """The piece that the holder proposes to give next."""
+        """The piece that the holder suggests requesting next."""
 
     async def get(self, part: int | str, length: int) -> Bytes:
-        """Get a part that has so many bytes. Raises SourceError."""
+        """Return a part of `length` bytes. Raises SourceError."""
 
     def close(self) -> None:
-        """End the connection to the holder."""
+        """Release the connection to the holder."""
 
 
 class Target(Offer, Protocol):
-    """Where the pieces of a fetched file are stored."""
+    """The destination for the pieces of a fetched file."""
 
     def write(self, number: int, data: bytes | bytearray) -> None:
-        """Store a piece whose hash was checked. Raises FileError. This may wait for a disk."""
+        """Store a verified piece. May block on disk I/O. Raises FileError."""
 
 
 Keep = Callable[[Target, int, Bytes], Deferred[bool]]
-"""Stores a piece if its hash is right, and gives whether it is. Raises FileError, by the Deferred."""
+"""Stores a piece if its hash is correct. The Deferred fires with whether it is, or fails with FileError."""
 
 
 @attrs.define(eq=False, repr=False)
 class Taking:
-    """Takes pieces from one holder, until all are there, or it has lied too often.
+    """Downloads pieces from one holder until the file is complete or the holder has sent too many corrupt pieces.
 
     Attributes:
-        keep: checks and writes a piece.
-        on_piece: called with the number of each new piece.
+        store_piece: Verifies and writes a piece.
+        on_piece: Called with the number of each new piece.
     """
 
     clock: Any
@@ -78,20 +82,20 @@ class Taking:
     _lanes: dict[int, Deferred[None]] = attrs.field(factory=dict)
     _numbers: int = 0
     _busy: int = 0
-    """How many lanes run. A lane takes one piece after the other; several run at the same time."""
+    """The number of running lanes. Each lane requests pieces sequentially, and the lanes run concurrently."""
     _asked: float = 0.0
-    """When the holder was last asked which pieces it has."""
+    """The time of the last request for the holder's piece bitmap."""
     _trip: float = math.inf
-    """Seconds of the quickest answer: about as many as any question and its answer need on their way."""
+    """The fastest response time so far, in seconds, as an estimate of the RTT."""
     _ended: Deferred[None] = attrs.field(factory=Deferred)
     _is_closed: bool = False
 
     async def run(self) -> None:
-        """Take pieces until none is missing.
+        """Download pieces until none is missing.
 
         Raises:
-            SourceError: the holder has failed.
-            FileError: a piece can't be stored.
+            SourceError: The holder failed.
+            FileError: A piece could not be stored.
         """
         if self.peer not in self.swarm.holders:
             await self._ask_held()
@@ -104,7 +108,6 @@ class Taking:
                 lane.cancel()
 
     def _begin(self) -> None:
-        """Start one more lane."""
         number = self._numbers
         self._numbers += 1
         self._busy += 1
@@ -128,7 +131,7 @@ class Taking:
         self._trip = min(self._trip, self.clock.seconds() - began)
 
     async def _lane(self) -> None:
-        """Take one piece after the other. While the holder has none that is missing here, one lane waits for news."""
+        """Request pieces sequentially. While the holder has no missing piece, only one lane remains to poll it."""
         swarm, manifest = self.swarm, self.target.manifest
         most = min(LANES_MAX, max(LANES, AHEAD // manifest.piece))
         news = NEWS + swarm.count / NEWS_PIECES

@@ -31,7 +31,7 @@ class _Lookup:
 
 @attrs.define(eq=False, repr=False)
 class FilePolls:
-    """Keeps one poll open at a time, for all files that were wanted when it began."""
+    """Keeps one poll open at a time, for all files that were queued when it started."""
 
     puller: Puller
     _queued: dict[_Lookup, None] = attrs.field(factory=dict)

@@ -1,4 +1,4 @@
-"""What `share` returns, and what `fetch` reports."""
+"""File descriptors as returned by `share`, and the progress and errors that `fetch` reports."""
 
 from __future__ import annotations
 
@@ -13,8 +13,9 @@ from twisted_p2p.nodes.arguments import read_id
 
 _UNITS = ("bytes", "KB", "MB", "GB", "TB")
 _NAME_MAX = 1_024
-"""Characters of an announced name that are used: the last ones, since it may be a path. Unicode normalisation can take
-quadratic time."""
+"""The number of characters of an announced name that are used, counted from the end because the name may be a path. The
+limit exists because Unicode normalisation can take quadratic time.
+"""
 
 
 class FileAbsent(NoAnswer):
@@ -22,12 +23,12 @@ class FileAbsent(NoAnswer):
 
 
 class Progress(msgspec.Struct, frozen=True):
-    """How much of a file has been fetched.
+    """The progress of a fetch.
 
     Attributes:
-        done: the bytes that have been fetched and checked.
-        size: the bytes of the whole file.
-        peers: how many peers are sending parts at the moment.
+        done: The number of bytes that have been fetched and verified.
+        size: The size of the whole file, in bytes.
+        peers: The number of peers that are currently sending pieces.
     """
 
     done: int
@@ -42,31 +43,31 @@ class Progress(msgspec.Struct, frozen=True):
 
 
 class Wanted(msgspec.Struct, frozen=True):
-    """Which file is to be fetched: what `share` returned at its origin, as others have passed it on."""
+    """Identifies the file to fetch. This is the validated form of the result of `share`."""
 
     file: str
     size: int | None = None
-    """In bytes; None: unknown. Then the holders tell the size, and the id proves that it is right."""
+    """The size in bytes. If it is None, the holders report the size, and it is verified against the id."""
     name: str = ""
 
 
 def read_sent(sent: Any) -> str:
-    """Read what `who_has` is asked about: the id of a message or a file, or what `share` has returned. Gives the id.
+    """Return the id for the argument of `who_has`: a message id, a file id, or the result of `share`.
 
     Raises:
-        TypeError, ValueError
+        TypeError, ValueError: The argument is invalid.
     """
     return read_wanted(sent).file if isinstance(sent, dict) else read_id(sent)
 
 
 def read_wanted(file: Any) -> Wanted:
-    """Check what was given to `fetch` or `unshare`: an id, or what `share` returned. Raises TypeError, ValueError."""
+    """Validate a file id or a result of `share`, as passed to `fetch` or `unshare`. Raises TypeError, ValueError."""
     said = file if isinstance(file, dict) else {"file": file}
     identity, size, name = said.get("file"), said.get("size"), said.get("name")
     if not isinstance(identity, str):
-        raise TypeError(f"A file is given as what share has returned, or by the id in it, and not as {file!r}.")
+        raise TypeError(f"Expected the result of share() or a file id, not {file!r}.")
     if not re.fullmatch("[0-9a-f]{64}", identity):
-        raise ValueError(f"The id of a file has 64 hex digits, as share returns it; {identity!r} has not.")
+        raise ValueError(f"Invalid file id {identity!r}: expected 64 hex digits, as returned by share().")
     if size is not None and (not isinstance(size, int) or isinstance(size, bool) or not 0 <= size <= FILE_MAX):
-        raise ValueError(f"The size of a file is a number of bytes, and not {size!r}.")
+        raise ValueError(f"Invalid file size {size!r}: expected a number of bytes.")
     return Wanted(identity, size, name[-_NAME_MAX:] if isinstance(name, str) else "")

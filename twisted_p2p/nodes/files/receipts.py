@@ -1,4 +1,4 @@
-"""Finds out which peers have all of a file: what `who_has` of a file does."""
+"""Implements `who_has` for files: determines which peers have a complete copy."""
 
 from __future__ import annotations
 
@@ -18,20 +18,20 @@ from twisted_p2p.nodes.files.jobs import Holding
 from twisted_p2p.nodes.files.seeking import Seeking, repeat
 
 AGAIN_FIRST, AGAIN_MAX = 1.0, 10.0
-"""Seconds until all peers are asked again who has the file: the first time, and at most. They double each time."""
+"""The initial and maximum delay between polls for a file's holders, in seconds. The delay doubles after each poll."""
 TOLD_MAX = 10_000
-"""How many peers that have said that they have a file are remembered, for all files together."""
+"""The maximum number of completion notices that are remembered, across all files."""
 
 
 @attrs.define(eq=False, repr=False)
 class _Question:
-    """A call of `who_has`.
+    """A pending call of `who_has`.
 
     Attributes:
-        size: the true size of the file in bytes; None: unknown.
-        peers: those that were in the network at the time of the call.
-        has: those that have, or had, all of the file, in the order in which this became known.
-        done: fires when nobody is waited for any more.
+        size: The file's true size in bytes, or None if it is unknown.
+        peers: The members at the time of the call.
+        has: The peers that have or had the whole file, in the order in which that became known.
+        done: Fires when no peer is outstanding, or at the timeout.
     """
 
     file: str
@@ -45,20 +45,20 @@ class _Question:
 
 @attrs.define(eq=False, repr=False)
 class FileReceipts:
-    """Knows which peers have all of a file.
+    """Tracks which peers have a complete copy of a file.
 
-    Whoever has fetched a file tells the peers that gave parts of it, even if it leaves at once. All others are asked
-    again and again, which also works with peers of earlier versions.
+    A peer that completes a fetch notifies the holders that it used, even if it leaves immediately afterwards. The
+    remaining peers are polled repeatedly, which also works with earlier releases.
     """
 
     shell: IPeerShell
     seeking: Seeking
     _told: dict[tuple[str, str], None] = attrs.field(factory=dict)
-    """The files and peers of which a peer has said itself that it has the whole file."""
+    """The (file, peer) pairs for which the peer has sent a completion notice."""
     _open: list[_Question] = attrs.field(factory=list)
 
     def has_all(self, peer: str, file: str) -> None:
-        """A peer says that it has all of a file."""
+        """Record a peer's notice that it has the whole file."""
         self._told[file, peer] = None
         if len(self._told) > TOLD_MAX:
             del self._told[next(iter(self._told))]
@@ -75,7 +75,7 @@ class FileReceipts:
         told = {peer: None for of, peer in self._told if of == file}
         question = _Question(file, size, peers, progress, told)
         self._open.append(question)
-        # Perhaps all have said that they have it. Then nobody needs to be asked, which may be done once a second only.
+        # If all peers have already sent a notice, this avoids a poll; polls are limited to one a second.
         self._learn(question, [])
         search = partial(self._search, question)
         asking = Deferred.fromCoroutine(repeat(clock, search, question.done, AGAIN_FIRST, AGAIN_MAX))
@@ -100,7 +100,7 @@ class FileReceipts:
         self._learn(question, [])
 
     def _learn(self, question: _Question, peers: list[str]) -> None:
-        """These peers have the file. Report what is new, and end the question if nobody is missing."""
+        """Add `peers` as holders, report any change, and finish the query if no peer is outstanding."""
         question.has.update(dict.fromkeys(peers))
         receipt = self._receipt(question)
         if receipt != question.receipt:

@@ -21,10 +21,11 @@ from twisted_p2p.nodes.pull.puller import Puller
 from twisted_p2p.nodes.pull.source import Source
 
 RECENT = 4
-"""Peers that are asked first."""
+"""The number of likely holders that are asked first."""
 POLLS = 3, 5.0
-"""Polls for new files at once, and the seconds until one more. Beyond this rate, the members of a small network are
-asked directly, which leaves most of the rate limit for polls to the application."""
+"""The token bucket for polls for new files: the burst, and the seconds per further poll. Beyond this rate, the members
+of a small network are asked directly, which leaves most of the rate limit for polls to the application.
+"""
 
 
 async def repeat(
@@ -65,7 +66,7 @@ class Seeking:
         self._is_widening = True
         try:
             others = [peer for peer in self._plausible_holders() if peer not in likely]
-            # With the most recent ones instead of a sample, every look-up would miss if more holders take turns.
+            # Sample randomly: with only the most recent holders, every look-up would miss if more holders take turns.
             others = self.rng.sample(others, min(len(others), DIRECT_MAX - len(likely)))
             if isinstance(await self._ask(file, others, on_holder, renews_index=True), Obtained):
                 return True

@@ -1,4 +1,4 @@
-"""Offers the files of this peer, and sends parts of them."""
+"""Tracks the files that the local peer offers, and serves requests for their parts."""
 
 from __future__ import annotations
 
@@ -25,86 +25,88 @@ from twisted_p2p.store.offers import BytesInMemory, FileOnDisk, Offer, State
 from twisted_p2p.store.sharedfilesdb import KeptOffers
 
 FILE = "p2p-file"
-"""The topic of questions about files."""
+"""The topic of file requests."""
 BLOCK = 192_000
-"""Bytes of an answer: in Base64 they have room in a message, and in a letter."""
+"""The maximum bytes of file data per response. After Base64 encoding they fit in a direct or a relayed message."""
 LIST, HELD = "list", "held"
-"""Parts of a file beside its numbered pieces: the hashes of all pieces, and which pieces this peer has."""
+"""The names of a file's parts other than its numbered pieces: the list of piece hashes, and the piece bitmap."""
 WHOLE = "whole"
-"""The field of a question by which the asker says that it has all of the file."""
+"""The request field with which the requester reports that it has the whole file."""
 INDEX = "index"
 """The field of a look-up that requests an index hint, and the field of the reply that carries it."""
 MORE, MORE_MAX = "more", 60
-"""The field of a question with the ids of further files, and how many it may have."""
+"""The request field that lists further file ids, and the maximum number of those ids."""
 _ALL = "\0"
-"""For `Disks`: what a task that looks at many files is queued under. No path begins with this character, so such a task
-and those that read or write one file do not wait for each other."""
+"""The `DiskThreadPool` queue for tasks that check many files. No path starts with this character, so these tasks and
+those that read or write one file do not wait for each other.
+"""
 _COPIES = 8
-"""Paths with the same contents that are remembered for one file."""
+"""The maximum number of paths with identical contents that are remembered for one file."""
 _ABSENT_MAX = 100_000
-"""Absent files that are remembered, to be offered once they are back; of more, those absent for longest are dropped."""
+"""The maximum number of absent files that are remembered until they return. The longest absent are dropped first."""
 _AGAIN = 5.0
-"""Seconds after which an absent file is looked for again, if somebody asks for it."""
+"""The minimum interval, in seconds, at which requests cause an absent file to be checked again."""
 _LOOK = 0.2
-"""Seconds that the disks have to say which files are there, when our user asks what is offered."""
+"""Seconds to wait for the disks when the application lists the shared files."""
 _PROPOSED = 100
 _NAMED = 5
-"""Files that a line of the log names at most."""
+"""The maximum number of paths in one log line."""
 _LINES = 10, 60.0
-"""Lines of one kind that are logged at once, and the seconds after which there may be one more."""
+"""The token bucket for each kind of log line: the burst, and the seconds per further line."""
 _STUCK = "The disk that holds the file does not respond."
 
 _States = dict[str, State | None]
-"""By path: the state of the file that is there now; None: there is none, or it can't be read."""
+"""The current state of the file at each path, or None if it is missing or unreadable."""
 
 
 @attrs.define(eq=False, repr=False)
 class Serving:
-    """All files that this peer offers to others.
+    """Holds the local peer's file offers, and serves them to other peers.
 
-    A file that has changed is offered no more. One that is absent may be on a disk that is not plugged in, or not
-    mounted yet: it is looked for when somebody asks for it.
+    A file that has changed is withdrawn. An absent file may be on a disk that is unplugged or not yet mounted, so it is
+    checked again when a peer requests it.
     """
 
     log = Logger()
     disks: Disks
     offers: dict[str, Offer] = attrs.field(factory=dict)
-    """All that is offered, by the id of the file, also where the file is absent."""
+    """All offers by file id, including those whose file is absent."""
     _ids: dict[str, str] = attrs.field(factory=dict)
-    """The id of each file on the disk, by its path."""
+    """The id of each file on disk, by path."""
     _places: dict[str, dict[str, FileOnDisk]] = attrs.field(factory=dict)
-    """By id and path: all files on the disk with these contents, the newest last. If the one that is offered changes or
-    disappears, another one takes its place."""
+    """All copies of each file on disk, by id and path, with the newest last. If the offered copy changes or disappears,
+    another copy replaces it.
+    """
     _absent: dict[str, float] = attrs.field(factory=dict)
     """By the id of each absent file: when a request for it last caused a disk access; -inf if none has."""
     _kept: KeptOffers | None = None
-    """Stores the offers for the next start of this peer; None: it has no data directory."""
+    """Persists the offers across restarts. None if the peer has no data directory."""
     _has_complained: bool = False
     _lines: TokenBuckets = attrs.field(factory=lambda: TokenBuckets(*_LINES))
     _dial: Callable[[str], bool] = lambda peer: False
-    """Dials a peer that wants pieces but can't dial us. Returns False if we can't dial it either."""
+    """Dials a peer that wants pieces but cannot dial the local peer. Returns False if that peer is unreachable too."""
     _note_whole: Callable[[str, str], object] = lambda peer, file: None
-    """Called with a peer that says that it has all of a file, and with the file's id."""
+    """Called with a peer and a file id when that peer reports having the whole file."""
     _is_busy: Callable[[], bool] = lambda: False
-    """Whether all places on links for pieces are in use. Then questions for pieces are refused, too."""
+    """Returns whether all upload slots on piece links are in use. Direct requests for pieces are then refused too."""
     _proposals: dict[str, Proposals] = attrs.field(factory=dict)
-    """By file id, for files that were asked for lately: which piece to propose next."""
+    """The piece proposer of each recently requested file, by file id."""
     _rng: random.Random = attrs.field(factory=random.Random)
 
     def dial_by(self, dial: Callable[[str], bool]) -> None:
-        """Set the function that dials peers that want pieces but can't dial us."""
+        """Set the function that dials peers that want pieces but cannot dial the local peer."""
         self._dial = dial
 
     def tell_of_whole(self, note: Callable[[str, str], object]) -> None:
-        """Set the function that is called with a peer and the id of a file of which the peer says that it has all."""
+        """Set the function to call with a peer and a file id when that peer reports having the whole file."""
         self._note_whole = note
 
     def pause_while(self, is_busy: Callable[[], bool]) -> None:
-        """Refuse questions for pieces while `is_busy` returns True."""
+        """Refuse direct requests for pieces while `is_busy` returns True."""
         self._is_busy = is_busy
 
     async def keep_in(self, kept: KeptOffers) -> None:
-        """Offer what this peer has offered before its restart, and store there what it offers from now on."""
+        """Restore the offers from `database`, and persist all later changes in it."""
         self._kept = kept
         found = list[FileOnDisk]()
         self._keep(lambda kept: found.extend(kept.read()))
@@ -114,7 +116,7 @@ class Serving:
         self._judge(await self.disks.do(_ALL, self._look_at(self._places)))
 
     def offer(self, offer: Offer) -> None:
-        """Offer a file, or the pieces of it that are there."""
+        """Offer a file, or the pieces of it that have arrived."""
         self.offers[offer.manifest.id] = offer
         self._absent.pop(offer.manifest.id, None)
         if isinstance(offer, FileOnDisk):
@@ -122,7 +124,7 @@ class Serving:
             self._keep(lambda kept: kept.add(offer))
 
     def copy(self, offer: FileOnDisk) -> None:
-        """Remember another path with the contents of a file that is offered."""
+        """Record another copy of an offered file."""
         if offer.manifest.id in self._absent:
             self.offer(offer)
         else:
@@ -148,7 +150,7 @@ class Serving:
             del self._ids[offer.path]
 
     def withdraw(self, file: str) -> bool:
-        """Stop offering a file, at all its paths. Returns whether it was offered."""
+        """Stop offering a file at all of its paths, and return whether it was offered."""
         for place in [*self._places.get(file, {}).values()]:
             self._forget(place)
         self._absent.pop(file, None)
@@ -164,14 +166,18 @@ class Serving:
             change(self._kept)
         except DataDirError as error:
             if not self._has_complained:
-                self.log.warn("After a restart share again what is to be offered. {error}", error=error)
+                self.log.warn(
+                    "Cannot persist the list of shared files; share them again after a restart. {error}", error=error
+                )
             self._has_complained = True
 
-    # --- whether they are there
+    # --- checking files on disk
 
     def _look_at(self, files: Iterable[str]) -> Callable[[], dict[str, _States]]:
-        """A function that looks at all places of these files, and tells of those files where something is not as it
-        was. It waits for disks."""
+        """Return a blocking function that checks all copies of `files`.
+
+        The function returns the states of the files that have changed, are missing, or were marked absent.
+        """
         places = {file: [*self._places.get(file, {}).values()] for file in files}
         absent = {*self._absent}
 
@@ -189,16 +195,16 @@ class Serving:
         return look
 
     def _judge(self, found: dict[str, _States]) -> None:
-        """Act on what was found on the disk: offer files that are there, mark absent ones, and forget changed ones.
+        """Apply the results of a disk check: offer present files, mark absent ones, and withdraw changed ones.
 
         Args:
-            found: by file id, what there is at its paths.
+            found: The state of each path, by file id.
         """
         changed, absent = list[str](), list[str]()
         for file, states in found.items():
             offer, there = self.offers.get(file), list[FileOnDisk]()
             for place in [*self._places.get(file, {}).values()]:
-                # A path that is not in `states` was shared after the look at the disk, so the file is there.
+                # A path that is not in `states` was shared after the check, so the file is present.
                 now = states.get(place.path, place.state)
                 if place.is_as_it_was(now):
                     there.append(place)
@@ -222,14 +228,14 @@ class Serving:
         while len(self._absent) > _ABSENT_MAX:
             self.withdraw(next(iter(self._absent)))
         if changed:
-            self.log.info("Shared files that have changed are offered no more: {named}", named=_named(changed))
+            self.log.info("Stopped sharing files that have changed: {named}", named=_named(changed))
         if absent:
             self.log.info(
-                "Shared files are absent, and offered again once they are back: {named}", named=_named(absent)
+                "Shared files are missing, and will be offered again when they return: {named}", named=_named(absent)
             )
 
     async def is_there(self, file: str) -> bool:
-        """Whether an offered file is there. An absent one is looked for again, but at most every few seconds."""
+        """Return whether an offered file is available. An absent file is rechecked at most every few seconds."""
         now = self.disks.clock.seconds()
         if now - self._absent.get(file, now) >= _AGAIN:
             self._absent[file] = now
@@ -241,18 +247,18 @@ class Serving:
         self._judge(await self.disks.do(f"{_ALL}{file}", self._look_at([file])))
 
     async def offered_at(self, path: str) -> FileOnDisk | None:
-        """The offer for the file at this path, if nobody can have written to the file since it was read."""
+        """Return the offer for `path`, if the file cannot have been modified since it was hashed."""
         offer = self._places.get(self._ids.get(path, ""), {}).get(path)
         now = None if offer is None else await self.disks.do(path, offer.now)
         return offer if offer is not None and now is not None and offer.state.proves(now) else None
 
     def whole(self) -> list[BytesInMemory | FileOnDisk]:
-        """All complete files that are offered and there. Waits only a moment for the disks."""
+        """Return the complete offered files that are present, waiting only briefly for the disks."""
         self.disks.soon(_ALL, self._look_at(self._places), _LOOK, self._judge)
         return self.whole_lately()
 
     def whole_lately(self) -> list[BytesInMemory | FileOnDisk]:
-        """Like `whole`, as far as this is known without a look at the disks. You can call this in any thread."""
+        """Return the same as `complete_offers`, but without checking the disks. Safe to call from any thread."""
         return [
             offer
             for file, offer in self.offers.copy().items()
@@ -260,14 +266,14 @@ class Serving:
         ]
 
     def absent(self) -> list[FileOnDisk]:
-        """The files that are offered as soon as they are back."""
+        """Return the absent files, which are offered again when they return."""
         offers = [self.offers[file] for file in self._absent]
         return [offer for offer in offers if isinstance(offer, FileOnDisk)]
 
-    # --- what others ask
+    # --- requests
 
     async def answer(self, direct: Direct) -> Any:
-        """Answer a question about a file, as docs/internals/protocol/files.md describes it. Raises AskError."""
+        """Handle a file request, as specified in docs/internals/protocol/files.md. Raises AskError."""
         question = direct.message if isinstance(direct.message, dict) else {}
         file, part, begin = question.get("file"), question.get("part"), question.get("from", 0)
         more = await self._have_of(question.get(MORE))
@@ -298,8 +304,7 @@ class Serving:
         return base64.b64encode(data).decode()
 
     async def _have_of(self, files: Any) -> list[tuple[int, int, int]]:
-        """Of a list of file ids, those that this peer has: the index of each in the list, its size, and how many pieces
-        are there."""
+        """Return the list index, size and number of held pieces for each id in `files` that is available locally."""
         asked = files[:MORE_MAX] if isinstance(files, list) else []
         offers = [(number, self.offers.get(file)) for number, file in enumerate(asked) if isinstance(file, str)]
         return [
@@ -309,7 +314,7 @@ class Serving:
         ]
 
     def find(self, file: str, part: Any) -> Part | None:
-        """A part of a file, to be read; None: this peer does not have it."""
+        """Return a readable part of a file, or None if the local peer does not have it."""
         offer = self.offers.get(file)
         if offer is None or file in self._absent or self.disks.is_stuck(offer.place):
             return None
@@ -327,7 +332,7 @@ class Serving:
         return Part(length, read, self._propose(offer))
 
     def _propose(self, offer: Offer) -> int | None:
-        """The piece that an asker should take next, another one for each asker. None if we have not all pieces."""
+        """Return the piece to suggest next, which differs for each requester, or None if the file is incomplete."""
         if offer.held != offer.manifest.all:
             return None
         if offer.manifest.id not in self._proposals:
@@ -337,21 +342,21 @@ class Serving:
         return self._proposals[offer.manifest.id].next()
 
     async def _read(self, offer: Offer, begin: int, length: int) -> bytes | None:
-        """Read bytes of an offered file. None if the file has changed or is absent; then it is looked for."""
+        """Read a range of an offered file. If the file has changed or is absent, recheck it and return None."""
         file = offer.manifest.id
         data = await self.disks.do(offer.place, lambda: offer.read(begin, length))
         now = self.offers.get(file)
         if data is not None or now is None:
             return data
         if now is not offer:
-            # The fetch of this file has ended meanwhile, and the file has its final name.
+            # The fetch of this file finished during the read, so the file now has its final name.
             return await self.disks.do(now.place, lambda: now.read(begin, length))
         if not isinstance(offer, FileOnDisk):
             self.withdraw(file)
         else:
             await self._look_for(file)
             if self.offers.get(file) is offer and file not in self._absent:
-                # The file looks the same, but its disk can't read it.
+                # The file's metadata is unchanged, but the disk cannot read it.
                 self._judge({file: {offer.path: None}})
             if file in self._absent:
                 self._absent[file] = self.disks.clock.seconds()
@@ -359,7 +364,7 @@ class Serving:
 
     @property
     def in_memory(self) -> int:
-        """How many bytes are shared from memory."""
+        """The number of bytes that are shared from memory."""
         return sum(len(offer.data) for offer in self.offers.values() if isinstance(offer, BytesInMemory))
 
 
@@ -368,5 +373,5 @@ def _of_bytes(data: bytes) -> Part:
 
 
 def _named(paths: list[str]) -> str:
-    """The first paths, for a line of the log, and how many others there are."""
+    """Format the first few paths, and the number of remaining ones, for a log line."""
     return ", ".join(paths[:_NAMED]) + f" and {len(paths) - _NAMED} others" * (len(paths) > _NAMED)

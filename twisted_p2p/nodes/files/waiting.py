@@ -1,4 +1,4 @@
-"""Lets coroutines wait, by the clock of the reactor."""
+"""Sleeping and waiting for coroutines, based on the reactor's clock."""
 
 from __future__ import annotations
 
@@ -11,21 +11,21 @@ T = TypeVar("T")
 
 
 def pause(clock: Any, seconds: float) -> Deferred[None]:
-    """Fires after so long; cancelled, it never does."""
+    """Return a cancellable Deferred that fires after `seconds`."""
     waiter: Deferred[None] = Deferred(lambda _: call.cancel())
     call = clock.callLater(seconds, waiter.callback, None)
     return waiter
 
 
 class Bell:
-    """Lets one coroutine wait until something has happened, but not for longer than it wants to."""
+    """An event on which one coroutine can wait with a timeout."""
 
     def __init__(self, clock: Any) -> None:
         self._clock = clock
         self._waiter: Deferred[None] | None = None
 
     async def wait(self, seconds: float) -> None:
-        """Wait until the bell rings, or for so long."""
+        """Wait until `notify` is called, or for at most `seconds`."""
         waiter = self._waiter = Deferred()
         late = self._clock.callLater(seconds, self.ring)
         try:
@@ -35,14 +35,14 @@ class Bell:
                 late.cancel()
 
     def ring(self) -> None:
-        """It has happened."""
+        """Wake the waiting coroutine, if there is one."""
         waiter, self._waiter = self._waiter, None
         if waiter is not None and not waiter.called:
             waiter.callback(None)
 
 
 async def in_steps(clock: Any, steps: Generator[None, None, T]) -> T:
-    """Do what takes long, and let all else have its turn after each step. What the steps return."""
+    """Run a generator, yielding to the reactor after each step, and return its result."""
     try:
         while True:
             try:
