@@ -1,1 +1,1 @@
-"""Fuzzing: inputs by chance, or guided by coverage, against what reads what others have written."""
+"""Random and coverage-guided fuzzing of the code that parses untrusted input."""

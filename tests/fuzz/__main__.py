@@ -16,17 +16,23 @@ if TYPE_CHECKING:
 
 
 def main() -> int:
-    """The exit code: 1 if something was found."""
+    """Run the fuzzer, and return exit code 1 if it found a failure."""
     parser = argparse.ArgumentParser(prog="python -m tests.fuzz", description=__doc__)
-    parser.add_argument("target", help="what to fuzz; without a right one they are listed")
-    parser.add_argument("--runs", type=int, default=100_000, help="inputs to make [default: 100000]")
-    parser.add_argument("--seed", type=int, default=0, help="of their making, 0 to 2**32 - 1 [default: 0]")
-    parser.add_argument("--guided", action="store_true", help="by coverage; needs atheris (pip install atheris)")
-    parser.add_argument("--keep", type=Path, help="DIR for the inputs that reached something new (with --guided)")
-    parser.add_argument("--findings", type=Path, default=Path("findings"), help="DIR for what is found")
-    parser.add_argument("--replay", type=Path, nargs="+", metavar="FILE", help="run these inputs alone")
-    parser.add_argument("--choose", type=Path, metavar="DIR", help="put into the corpus what in DIR reaches most")
-    parser.add_argument("--most", type=int, default=20, help="so many files in the corpus then [default: 20]")
+    parser.add_argument("target", help="the target to fuzz; an unknown name lists all targets")
+    parser.add_argument("--runs", type=int, default=100_000, help="number of inputs to generate [default: 100000]")
+    parser.add_argument("--seed", type=int, default=0, help="random seed, 0 to 2**32 - 1 [default: 0]")
+    parser.add_argument(
+        "--guided", action="store_true", help="use coverage guidance; requires atheris (pip install atheris)"
+    )
+    parser.add_argument("--keep", type=Path, help="directory for inputs that reach new code (with --guided)")
+    parser.add_argument(
+        "--findings", type=Path, default=Path("findings"), help="directory for failing inputs [default: findings]"
+    )
+    parser.add_argument("--replay", type=Path, nargs="+", metavar="FILE", help="run only these inputs")
+    parser.add_argument(
+        "--choose", type=Path, metavar="DIR", help="add the inputs in DIR with the most new coverage to the corpus"
+    )
+    parser.add_argument("--most", type=int, default=20, help="maximum corpus size in files, for --choose [default: 20]")
     given = parser.parse_args()
     if given.guided:
         import atheris
@@ -37,7 +43,7 @@ def main() -> int:
     from tests.fuzz.watch import Watch
 
     if given.target not in TARGETS:
-        parser.error(f"there are the targets {', '.join(TARGETS)}")
+        parser.error(f"unknown target; choose from {', '.join(TARGETS)}")
     target = TARGETS[given.target]
     quiet()
     if given.replay:
@@ -60,7 +66,7 @@ def main() -> int:
 
 
 def choose(target: Target, folder: Path, most: int) -> None:
-    """Put into the corpus those of a folder that, beside what is there, reach something new, up to so many in all."""
+    """Add the inputs in `folder` that increase coverage to the corpus, up to a total of `limit` files."""
     from tests.fuzz.selection import select
 
     kept = [file for file in target.folder.iterdir() if file.is_file()]
@@ -70,20 +76,20 @@ def choose(target: Target, folder: Path, most: int) -> None:
 
 
 def quiet() -> None:
-    """Nothing is logged, nor gathered until somebody wants to log it."""
+    """Discard all log events instead of buffering them."""
     from twisted.logger import globalLogBeginner
 
     globalLogBeginner.beginLoggingTo([], redirectStandardIO=False, discardBuffer=True)
 
 
 def run_guided(watch: Watch, seed: int, keep: Path | None) -> None:
-    """Let libFuzzer choose the inputs; it never returns."""
+    """Let libFuzzer generate the inputs. Never returns."""
     import atheris
 
     def run(data: bytes) -> None:
         if not watch.run(data):
             code = watch.end()
-            # libFuzzer would take an exception for a finding of its own.
+            # libFuzzer would report an exception as a crash.
             os._exit(code)
 
     if keep is not None:

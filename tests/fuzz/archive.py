@@ -1,4 +1,4 @@
-"""What others ask an archive, and what it answers to whoever asks."""
+"""Fuzzes archive requests and responses."""
 
 from __future__ import annotations
 
@@ -30,25 +30,25 @@ QUESTIONS = (
 NUMBERS = ("0", "-1", "9223372036854775807", "9223372036854775808", "1e400", "null", '"1"', "[]", "1.5", "true")
 
 UNREADABLE = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
-"""What JSON may raise, before an archive or its reader sees any of it."""
+"""The errors that JSON decoding may raise before the archive or its client sees the data."""
 
 
 @cache
 def folder() -> tempfile.TemporaryDirectory[str]:
-    """Where the archive is; removed when this process ends."""
+    """Return the archive's directory, which is removed when the process exits."""
     return tempfile.TemporaryDirectory(prefix="p2p-fuzz-")
 
 
 @cache
 def server() -> PageServer:
-    """A small archive."""
+    """Return the server of a small archive."""
     database = open_sqlite(f"{folder().name}/archive", "p2p")
     database.add([bundle(seq, "x" * seq, origin=origin) for origin in (ANN, BOB) for seq in (1, 2, 3, 7, 8)])
     return PageServer(database, execute)
 
 
 def fuzz_archive(data: bytes) -> None:
-    """A question gets a page that can be read, or an AskError; an answer is read, or a ValueError says why not."""
+    """Check that a request yields a readable page or AskError, and that a response parses or raises ValueError."""
     choices = Choices(data)
     text = choices.pick(QUESTIONS)
     for _ in range(choices.below(3)):
@@ -65,7 +65,7 @@ def fuzz_archive(data: bytes) -> None:
             assert len(packed) <= read.size < PAGE_BYTES
             if not value.get("begin"):
                 assert len(unpack(packed)) <= 10
-    # What an archive may answer, which is a question just as well.
+    # Also parse the same bytes as a response from an archive.
     for strange in (choices.rest(), line):
         with contextlib.suppress(ValueError):
             assert sum(map(len, unpack(strange))) <= PACKED_MAX
@@ -76,7 +76,7 @@ def fuzz_archive(data: bytes) -> None:
 
 
 def ask(question: Any) -> dict[str, Any] | None:
-    """What the archive answers; None: that this is no question."""
+    """Return the archive's response, or None if it rejects the request."""
     answers: list[Any] = []
     try:
         server().answer(Direct(question, US, TOPIC, 0.0, True)).addBoth(answers.append)

@@ -1,4 +1,4 @@
-"""The messages of a bundle, all the way to an application, a terminal and the file of events."""
+"""Fuzzes bundle bodies through decoding, terminal rendering and the events file."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from twisted_p2p.nodes.messages import decode
 from twisted_p2p.run.console import Style
 
 FACTOR, CONSTANT = 64, 4096
-"""Decoded messages take at most so many bytes for a byte of their bundle, and so many beside."""
+"""The memory limit for decoded messages: bytes per byte of the bundle, plus a constant."""
 _ORIGIN = "ab" * 32
 _ORDER = ("LRO", "RLO", "LRE", "RLE", "PDF", "LRI", "RLI", "FSI", "PDI")
 _CONTROLS = re.compile(rb"[\x00-\x09\x0b-\x1f\x7f]")
@@ -23,9 +23,9 @@ _STYLE = Style()
 
 
 def fuzz_bodies(data: bytes) -> None:
-    """The body of a bundle that its origin has signed: what can be read of it is shown, and takes control of nothing.
+    """Check that a signed bundle body is rendered without terminal control characters.
 
-    Only what is JSON for the frame's decoder gets so far.
+    Only valid JSON reaches this stage, because the frame decoder rejects everything else.
     """
     try:
         body = msgspec.json.decode(data, type=msgspec.Raw)
@@ -42,7 +42,7 @@ def fuzz_bodies(data: bytes) -> None:
 
 
 def check_shown(shown: bytes, lines: int) -> None:
-    """So many lines, without a character that controls a terminal, ends a line or reorders it."""
+    """Assert that the output has `lines` lines and no control, line separator or bidirectional characters."""
     assert shown.count(b"\n") == lines
     assert not _CONTROLS.search(shown)
     if not shown.isascii():

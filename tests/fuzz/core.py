@@ -1,4 +1,4 @@
-"""One PeerCore among peers that say anything at any time."""
+"""Fuzzes one PeerCore with arbitrary frames, connections and timing."""
 
 from __future__ import annotations
 
@@ -20,38 +20,38 @@ from twisted_p2p.sim.signing import cheap_signature
 
 CONFIGS = (LENIENT, SMALL, LENIENT, SAMPLE)
 TIMES = (0.0, 0.05, 0.3, 1.0, 1.0, 3.0, 7.0, 20.0, 60.0, 700.0, 2_500.0)
-"""Seconds that pass in one step; the last ones are beyond retention and the memory of the departed."""
+"""The durations of a step, in seconds. The longest exceed the retention of messages and of departed peers."""
 STORM = 150
-"""Frames in a storm: more than any table may keep of them."""
+"""The number of frames in a flood, which is more than any table may retain."""
 KEY = derive_key(b"a key of the network", NETWORK)
 RANGES = [ip_network(text) for text in ("10.0.1.0/24", "10.0.1.16/32", "127.0.0.0/8", "::1/128")]
 LINES_MAX = 1_500
-"""Lines in one input: what is beyond takes time, and shows no more."""
+"""The maximum lines per input. More would take time without finding more."""
 LOOK_EACH = 40
-"""Steps from one look at all tables to the next."""
+"""The number of steps between checks of all tables."""
 
 
 @attrs.define(eq=False)
 class Play:
-    """What one input has happen."""
+    """The sequence of steps that one input encodes."""
 
     choices: Choices
     shell: Shell
     values: Values
     lines: int = 0
-    """So many have been sent."""
+    """The number of lines sent so far."""
     has_key: bool = False
-    """Whether those who come have the network's key."""
+    """Whether connecting peers have the network key."""
 
     def end(self) -> End | None:
-        """One of the connections that are there."""
+        """Pick an open connection, if there is one."""
         ends = [*self.shell.ends.values()]
         if ends and self.choices.chance(2):
             return ends[-1]
         return self.choices.pick(ends) if ends else None
 
     def send(self, end: End, lines: list[bytes]) -> None:
-        """Lines in one read, unless the core has hung up."""
+        """Deliver lines in one read, unless the core has closed the connection."""
         if not end.hung_up:
             self.lines += len(lines)
             self.shell.send(end, lines)
@@ -59,14 +59,14 @@ class Play:
     # --- steps
 
     def connect(self) -> None:
-        """Somebody connects, and most say at once who they are."""
+        """Open an inbound connection, which usually sends HELLO immediately."""
         peer = self.choices.pick(PEERS)
         secured = not self.choices.chance(4)
         end = self.shell.connect(peer, self.choices.pick(HOSTS), secured=secured)
         self._introduce(end, secured)
 
     def answer_dial(self) -> None:
-        """Whoever the core has dialled is there, or not, or is somebody else."""
+        """Complete a pending dial with a failure, the expected peer, or a different peer."""
         dials = [*self.shell.dials]
         if not dials:
             return
@@ -81,7 +81,7 @@ class Play:
             self._introduce(self.shell.connect(peer, at[0], dial), True)
 
     def meet(self) -> None:
-        """Somebody connects, says who it is, and becomes a neighbour."""
+        """Connect a peer, complete its handshake, and request to become a neighbour."""
         peer = self.choices.pick(PEERS[:-1])
         self._introduce(self.shell.connect(peer, self.choices.pick(HOSTS)), True)
         self.befriend()
@@ -101,7 +101,7 @@ class Play:
             self.send(end, [wire.encode(wire.Proof(cheap_signature(end.peer, data)))])
 
     def befriend(self) -> None:
-        """Somebody asks to be a neighbour, and in most cases is as far as the core: payload flows at once."""
+        """Request to become a neighbour, usually with a matching digest so that payload flows immediately."""
         end = self.end()
         if end is not None:
             self.send(end, [wire.encode(wire.NodeConnAddr(urgent=not self.choices.chance(4)))])
@@ -110,32 +110,32 @@ class Play:
                 self.send(end, digests[-1:])
 
     def say(self) -> None:
-        """A few frames in one read."""
+        """Send a few frames in one read."""
         end = self.end()
         if end is not None:
             self.send(end, [self._line() for _ in range(self.choices.below(4) + 1)])
 
     def say_bundles(self) -> None:
-        """A few bundles in one read."""
+        """Send a few bundles in one read."""
         end = self.end()
         if end is not None:
             self.send(end, [self.values.bundle() for _ in range(self.choices.below(6) + 1)])
 
     def say_wrong(self) -> None:
-        """A line that was a frame before it was changed."""
+        """Send a mutated frame."""
         end = self.end()
         if end is not None:
             self.send(end, [mutated(self._line(), self.choices)])
 
     def echo(self) -> None:
-        """What the core has said comes back, perhaps from somebody else, perhaps changed."""
+        """Replay a line from the core, possibly mutated or on another connection."""
         one, other = self.end(), self.end()
         if one is not None and other is not None and one.written:
             line = self.choices.pick(one.written)
             self.send(other, [mutated(line, self.choices) if self.choices.chance(4) else line])
 
     def answer(self) -> None:
-        """All pings on one connection are answered, and offers to be neighbours accepted."""
+        """Respond to the pings, neighbour requests and digests on one connection."""
         end = self.end()
         if end is None:
             return
@@ -153,7 +153,7 @@ class Play:
         self.send(end, [wire.encode(frame) for frame in answers])
 
     def storm(self) -> None:
-        """The same frame again and again, with another peer, stream and number each time."""
+        """Flood the core with one frame, varying its peer, stream and numbers."""
         end = self.end()
         if end is None:
             return
@@ -166,7 +166,7 @@ class Play:
         self.send(end, read)
 
     def _signed_again(self, line: bytes) -> bytes:
-        """The frame with good signatures, as far as it is one about a peer that can be anybody."""
+        """Return the frame with valid signatures, if it is a bundle, record or claim."""
         try:
             frame = wire.decode(line)
         except wire.BadFrame:
@@ -190,7 +190,7 @@ class Play:
         return wire.encode(self.values.frame(title)) if title != "#BROADCAST" else self.values.bundle()
 
     def offend(self) -> None:
-        """Some peers, each with a key of its own, break the rules again and again."""
+        """Make several new identities violate the protocol repeatedly."""
         salt = self.choices.byte()
         for number in range(6):
             for _ in range(3):
@@ -198,40 +198,39 @@ class Play:
                 self.send(end, [b"[]"])
 
     def pass_time(self) -> None:
-        """Time passes."""
         self.shell.pass_time(self.choices.pick(TIMES))
 
     def stand_still(self) -> None:
-        """Time passes without a call: the machine is suspended."""
+        """Advance the time without waking the core, as when the machine is suspended."""
         self.shell.now += self.choices.pick(TIMES)
 
     def close(self) -> None:
-        """A connection is lost."""
+        """Drop a connection."""
         end = self.end()
         if end is not None:
             self.shell.close(end, self.choices.pick([Reason.CLOSED, Reason.NO_TLS]))
 
     def break_framing(self) -> None:
-        """The shell finds that somebody speaks another protocol."""
+        """Report a framing error on a connection, as if the peer spoke another protocol."""
         end = self.end()
         if end is not None:
             reason = self.choices.pick([Reason.LINE_TOO_LONG, Reason.BAD_FRAME])
             self.shell.perform(self.shell.core.link_fault(end.number, reason, self.shell.now))
 
     def congest(self) -> None:
-        """Somebody reads no more, or again."""
+        """Mark a connection as congested or drained."""
         end, core = self.end(), self.shell.core
         if end is not None:
             tell = core.congested if self.choices.chance(2) else core.drained
             self.shell.perform(tell(end.number, self.shell.now))
 
     def broadcast(self) -> None:
-        """The application says something."""
+        """Broadcast messages from the application."""
         texts = [message(f"{n}" * self.choices.pick([1, 100])) for n in range(self.choices.below(4) + 1)]
         self.shell.perform(self.shell.core.broadcast(texts, self.shell.now))
 
     def talk(self) -> None:
-        """The application asks somebody, answers somebody, or wants to know no more."""
+        """Send, answer or cancel a request from the application."""
         shell, now = self.shell, self.shell.now
         way, key = self.choices.below(4), self.choices.byte()
         if way == 0 and shell.asked:
@@ -246,18 +245,18 @@ class Play:
             shell.perform(shell.core.ask(self.choices.pick(PEERS[:-1]), Question(key, b"[1]"), timeout, now))
 
     def join(self) -> None:
-        """The application joins."""
+        """Join or create a network."""
         genesis = self.choices.chance(2)
         addresses = [("10.0.1.16", 5050), ("name", 5050)][: self.choices.below(3 if genesis else 2) + (not genesis)]
         self.shell.perform(self.shell.core.join(addresses, self.shell.now, genesis=genesis))
 
     def leave(self) -> None:
-        """The application leaves; in most cases not yet."""
+        """Leave the network, with a low probability."""
         if self.choices.chance(8):
             self.shell.perform(self.shell.core.leave(self.shell.now))
 
     def admit(self) -> None:
-        """The user changes the network's key, or the lists; most of those who come know the key."""
+        """Change the network key or the access lists. Most connecting peers have the key."""
         if not self.choices.chance(4):
             return
         self.has_key = self.choices.chance(2)
@@ -274,7 +273,7 @@ class Play:
         self.shell.perform(self.shell.core.admit(access, self.shell.now))
 
     def restart(self) -> None:
-        """The process ends, and a new one goes on with its log; in most cases not yet."""
+        """Restart the core on the same log, with a low probability."""
         if self.choices.chance(8):
             self.shell.begin()
 
@@ -313,11 +312,11 @@ STEPS: tuple[Callable[[Play], None], ...] = (
     Play.talk,
     Play.answer,
 )
-"""32 of them: a new one takes the place of one that is there twice, so that inputs that are kept mean what they did."""
+"""There must be 32 steps. A new step replaces a duplicate, so that the corpus inputs keep their meaning."""
 
 
 def fuzz_core(data: bytes) -> None:
-    """Settings, whether it has joined, then one step after the other, until the bytes end or it has left."""
+    """Pick a configuration, optionally join, and run steps until the input ends or the core has left."""
     choices = Choices(data)
     shell = Shell(choices.pick(CONFIGS))
     play = Play(choices, shell, Values(choices, shell.hashes))

@@ -1,4 +1,4 @@
-"""From a line to a frame: against Python's own JSON reader, and against its own spelling."""
+"""Fuzzes frame decoding, against Python's JSON parser and against a round trip through the encoder."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from tests.fuzz.sizes import memory
 from twisted_p2p.core import wire
 
 FACTOR, CONSTANT = 24, 4096
-"""A decoded frame takes at most so many bytes for a byte of its line, and so many beside."""
+"""The memory limit for a decoded frame: bytes per byte of its line, plus a constant."""
 
 
 def fuzz_decoding(data: bytes) -> None:
-    """A line: it is a frame, or ignored, or a BadFrame; never anything else."""
+    """Check that a line decodes to a frame, is ignored, or raises BadFrame."""
     line = data.removesuffix(b"\r")
     if not line or b"\n" in line:
         return
@@ -34,13 +34,13 @@ def fuzz_decoding(data: bytes) -> None:
 
 
 def check_ignored(line: bytes) -> None:
-    """What is ignored has a title that is none of ours."""
+    """Assert that an ignored line has an unknown title."""
     title = msgspec.json.decode(line, type=dict[str, msgspec.Raw])["title"]
     assert msgspec.json.decode(title) not in wire.TITLES, line
 
 
 def check_frame(frame: wire.Frame, line: bytes) -> None:
-    """It means to Python's reader what it means to ours, and its own spelling means the same."""
+    """Assert that the frame agrees with Python's JSON parser, and survives a round trip."""
     again = wire.encode(frame)
     assert b"\n" not in again
     assert wire.decode(again) == frame
@@ -53,7 +53,7 @@ def check_frame(frame: wire.Frame, line: bytes) -> None:
 
 
 def _same(theirs: object, ours: object) -> None:
-    """Whether the two readers agree on what we have read; fields that we ignore are theirs alone."""
+    """Assert that both parsers agree on the fields that the frame decoder does not ignore."""
     if isinstance(ours, dict) and isinstance(theirs, dict):
         for name, value in ours.items():
             if name in theirs:
@@ -63,14 +63,14 @@ def _same(theirs: object, ours: object) -> None:
         for one, other in zip(theirs, ours, strict=True):
             _same(one, other)
     elif isinstance(ours, float) and isinstance(theirs, int):
-        # Where any number may stand, a whole one is read as the nearest that a float can be.
+        # In a float field, an integer is read as the nearest float.
         assert float(theirs) == ours, (theirs, ours)
     else:
         assert theirs == ours, (theirs, ours)
 
 
 def check_bundle(frame: wire.Broadcast, line: bytes) -> None:
-    """It has the one spelling, and is read from it again, as it is."""
+    """Assert that the bundle is canonically encoded, and decodes to the same values again."""
     messages = bytes(frame.messages)
     assert line == wire.bundle_line(frame.origin, frame.epoch, frame.seq, frame.sig, messages)
     again = wire.read_bundle(line)

@@ -1,4 +1,4 @@
-"""What others broadcast and ask about a dictionary, and the pages that they send."""
+"""Fuzzes the writes, requests and pages of a shared dictionary."""
 
 from __future__ import annotations
 
@@ -33,12 +33,12 @@ STRANGE = ("0", "-1", "9007199254740992", "1e400", "null", '"1"', "[]", "1.5", "
 
 @cache
 def opened() -> Opened:
-    """The dictionary of a peer that is alone."""
+    """Return the dictionary of a peer without neighbours."""
     return MemoryNetwork().node().dictionaries.open("d")
 
 
 def fuzz_dictionary(data: bytes) -> None:
-    """Whatever comes, it is an entry or none; a question has an answer that can be read, or an AskError."""
+    """Check that any input is stored or ignored, and that a request yields a readable response or AskError."""
     choices, there = Choices(data), opened()
     text = choices.pick((*WRITES, *QUESTIONS, *PAGES))
     for _ in range(choices.below(3)):
@@ -56,16 +56,16 @@ def fuzz_dictionary(data: bytes) -> None:
             answer(there, question)
     entries = there.replica.entries
     found = entries.root(), len(entries)
-    entries._is_torn = True  # it counts anew
+    entries._is_torn = True  # force a recount
     assert (len(entries), entries.root()) == found[::-1]
     assert sorted(entries.keys()) == entries.keys()
-    for key in entries.keys():  # noqa: SIM118  # this is no dict
+    for key in entries.keys():  # noqa: SIM118  # not a dict
         msgspec.json.decode(entries.value(key))
 
 
 def answer(there: Opened, question: object) -> None:
-    """Ask, and read the answer as another peer does."""
-    there.answering._work = Bucket(1e9, 1e9)  # there is always time
+    """Send a request, and parse the response as another peer would."""
+    there.answering._work = Bucket(1e9, 1e9)  # disable the rate limit
     answers: list[object] = []
     direct = Direct(question, PEER, there.replica.topic, 0.0, True)
     Deferred.fromCoroutine(there.answering.answer(direct)).addBoth(answers.append)

@@ -1,4 +1,4 @@
-"""What makes inputs: changes by chance, without any further library; the same seed makes the same ones."""
+"""A deterministic, dependency-free mutation engine that generates fuzz inputs."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 
 
 def inputs(corpus: Sequence[bytes], length: int, seed: int) -> Iterator[bytes]:
-    """Inputs without end: those of the corpus first, then changed ones, and pieces of two put together."""
+    """Yield the corpus, and then an endless sequence of mutated and spliced inputs."""
     rng = random.Random(seed)
     yield from corpus
     while True:

@@ -1,4 +1,4 @@
-"""What a peer reads from its own disk, after anybody or anything has written there."""
+"""Fuzzes the files that a peer reads from its own disk."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ _SHARED_MEMORY = Path("/dev/shm")
 
 @contextlib.contextmanager
 def scratch() -> Iterator[Path]:
-    """A folder, in memory where that can be, for one input."""
+    """Provide a temporary folder for one input, in memory if possible."""
     where = str(_SHARED_MEMORY) if os.access(_SHARED_MEMORY, os.W_OK) else None
     folder = tempfile.mkdtemp(prefix="p2p-fuzz-", dir=where)
     try:
@@ -37,7 +37,7 @@ def scratch() -> Iterator[Path]:
 
 
 def fuzz_data_dir(data: bytes) -> None:
-    """Files of a data directory: it opens, or a DataDirError of one line says what to do."""
+    """Check that a data directory opens, or raises a one-line DataDirError."""
     choices = Choices(data)
     with scratch() as folder:
         while choices.left:
@@ -58,7 +58,7 @@ def fuzz_data_dir(data: bytes) -> None:
 
 
 def fuzz_bans_file(data: bytes) -> None:
-    """The file of bans: it is read and written as it was, or a DataDirError of one line says which line is none."""
+    """Check that the bans file survives a round trip, or raises a one-line DataDirError."""
     with scratch() as folder:
         file = BansFile(folder / "bans")
         file.path.write_bytes(data)
@@ -76,10 +76,7 @@ def fuzz_bans_file(data: bytes) -> None:
 
 
 def fuzz_access_files(data: bytes) -> None:
-    """The network's keys, or a list of peers: it is read, or an AccessError of one line says what is wrong.
-
-    Of a key that line says nothing.
-    """
+    """Check that a key file or peer list is read, or raises a one-line AccessError that reveals no key."""
     choices = Choices(data)
     is_key, times, content = choices.chance(2), choices.pick((1, 1, 1, 400)), choices.rest()
     with scratch() as folder:
@@ -101,7 +98,7 @@ def fuzz_access_files(data: bytes) -> None:
 
 
 def fuzz_events_file(data: bytes) -> None:
-    """The end of a file of events, against a model that has all of it."""
+    """Check the backward reader of the events file against a model that reads the whole file."""
     choices = Choices(data)
     block_size = choices.byte() + 1
     line_max = block_size + choices.byte()

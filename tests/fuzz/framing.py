@@ -1,4 +1,4 @@
-"""Cutting a byte stream into lines, against a model that has all of it."""
+"""Fuzzes line splitting against a model that sees the whole stream."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ _REPEAT = 7
 
 
 def lines_of(stream: bytes, limit: int) -> tuple[list[bytes], bool]:
-    """The lines of a whole stream up to the first that is too long, and whether there is one."""
+    """Return the lines before the first oversized one, and whether there is an oversized line."""
     *lines, rest = stream.split(b"\n")
     for number, line in enumerate(lines):
         if len(line.removesuffix(b"\r")) > limit:
@@ -18,7 +18,7 @@ def lines_of(stream: bytes, limit: int) -> tuple[list[bytes], bool]:
 
 
 def fuzz_framing(data: bytes) -> None:
-    """Limit, then reads, each with its length: however they are cut, their lines are those of the whole stream."""
+    """Check that the lines do not depend on how the stream is split into reads."""
     choices = Choices(data)
     limit = choices.byte()
     splitter = LineSplitter(limit)
@@ -28,5 +28,5 @@ def fuzz_framing(data: bytes) -> None:
         read = choices.take(size >> 3) * (1 if size & _REPEAT else _REPEAT)
         stream += read
         lines += splitter.feed(read)
-        assert splitter.waiting <= limit + 1, "more than one line is kept"
+        assert splitter.waiting <= limit + 1, "more than one line is buffered"
     assert (lines, splitter.overflowed) == lines_of(bytes(stream), limit)

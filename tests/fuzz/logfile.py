@@ -1,4 +1,4 @@
-"""The files of a durable log, after something was changed in it: a peer goes on with it, or says that it is damaged."""
+"""Fuzzes the files of a durable log: a peer must either run on them or report the corruption."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ COLUMNS = {
     "forgotten": ("id",),
 }
 VALUES = (None, 0, 1, -1, 2**63 - 1, 0.5, "", "x", "rests x y", b"", b"{}", b"\xff", "80" * 32, "network other")
-"""What may stand in any column: SQLite does not hold them to their types."""
+"""Values that may appear in any column, because SQLite does not enforce column types."""
 
 
 def _core(log: SqliteLog, config: Config = SMALL) -> PeerCore:
@@ -43,7 +43,7 @@ def _core(log: SqliteLog, config: Config = SMALL) -> PeerCore:
 
 @functools.cache
 def whole_log() -> dict[str, bytes]:
-    """The files of a peer that has said and heard something, and was killed."""
+    """Return the log files of a peer that sent and received messages, and was then killed."""
     with scratch() as folder:
         log, alice = SqliteLog(folder / "log", SMALL), Puppet(0x10)
         core = _core(log)
@@ -64,7 +64,7 @@ def whole_log() -> dict[str, bytes]:
 
 
 def fuzz_log_file(data: bytes) -> None:
-    """Bytes, or values of some columns, are others; then a peer starts on it, says something, and is asked."""
+    """Corrupt some bytes or column values, then start a peer on the log, broadcast, and read from it."""
     choices = Choices(data)
     with scratch() as folder:
         path = folder / "log"
@@ -87,7 +87,7 @@ def fuzz_log_file(data: bytes) -> None:
 
 
 def _use_repaired(log: SqliteLog) -> None:
-    """What is found while a log is open is repaired when it is opened again; else it can't be opened."""
+    """Check that reopening the log either repairs the corruption that was detected, or fails cleanly."""
     try:
         log.load()
         with contextlib.suppress(LogError):

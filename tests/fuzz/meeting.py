@@ -1,4 +1,4 @@
-"""What others send before a peer knows them: invitations, and what comes as the question who is near."""
+"""Fuzzes unauthenticated input: invitations and LAN discovery datagrams."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ KEY, NONCE = b"k" * 32, "0" * 32
 
 
 def fuzz_invitation(data: bytes) -> None:
-    """A line as it is, and the same bytes as what a good hash vouches for: an invitation, or one sentence why not."""
+    """Check that raw and correctly checksummed input parses as an invitation, or raises a one-line error."""
     for line in (
         data.decode("utf-8", "surrogateescape"),
         MARK + base64.b32encode(data + _hash(data)).decode().rstrip("="),
@@ -31,18 +31,17 @@ def fuzz_invitation(data: bytes) -> None:
 
 
 class _Wire:
-    """A socket that keeps what is written to it."""
+    """A fake UDP transport that records the datagrams written to it."""
 
     def __init__(self) -> None:
         self.written: list[bytes] = []
 
     def write(self, data: bytes, address: tuple[str, int]) -> None:
-        """Called with an answer."""
         self.written.append(data)
 
 
 def fuzz_nearby(data: bytes) -> None:
-    """Datagrams from strangers, and from somebody with the key: few are answered, and never by more than was sent."""
+    """Check that datagrams with and without the key cause no amplification and no unbounded state."""
     choices, wire = Choices(data), _Wire()
     asker = _Asker(lambda: (KEY,))
     found = asker.open[NONCE] = {}

@@ -1,4 +1,4 @@
-"""Lines that were frames before something was changed in them."""
+"""Mutates encoded frames."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ PIECES = (
 
 
 def mutated(line: bytes, choices: Choices) -> bytes:
-    """The line with one to four changes; it has no newline."""
+    """Return the line with one to four mutations, and without newlines."""
     changed = bytearray(line)
     for _ in range(choices.below(4) + 1):
         at = choices.below(len(changed) + 1)

@@ -1,4 +1,4 @@
-"""What a user may type after `p2p run`."""
+"""Fuzzes the command line of `p2p run`."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ WORDS = (
 
 
 def fuzz_options(data: bytes) -> None:
-    """Words: they are understood, or a UsageError says on one line what is wrong."""
+    """Check that the arguments parse, or raise a one-line UsageError."""
     choices = Choices(data)
     words = list[str]()
     while choices.left:

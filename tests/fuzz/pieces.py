@@ -1,4 +1,4 @@
-"""Both ends of a link for pieces of files, to which the other end says anything."""
+"""Fuzzes both ends of a piece link."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ from twisted_p2p.net.pieces import FOREIGN_MAX, LINE_MAX, QUESTIONS, READY, Piec
 
 FILE = "f" * 64
 SIZES = (0, 1, 5, 300, 2_000)
-"""Bytes of the parts of the file, by their numbers."""
+"""The size in bytes of each part of the file."""
 MANY = 400
-"""Times that a line comes, where it comes often."""
+"""The number of repetitions of a flooded line."""
 FOREIGN = (
     b"",
     b'{"title":"#PING","n":1}',
@@ -25,11 +25,11 @@ FOREIGN = (
     b"x" * LINE_MAX,
     b"x" * (LINE_MAX + 1),
 )
-"""Lines that neither end asks for."""
+"""Lines that neither end expects."""
 
 
 class Read(bytes):
-    """What has come at once. It counts the bytes that are copied out of it, so that quadratic work shows."""
+    """The data of one read. Counts the bytes that are sliced out of it, to detect quadratic work."""
 
     copied = 0
 
@@ -42,35 +42,33 @@ class Read(bytes):
 
 
 class Transport:
-    """Keeps what is written, and takes all of it."""
+    """A fake transport that accepts and records all writes."""
 
     def __init__(self) -> None:
         self.written, self.is_aborted = b"", False
 
     def write(self, data: bytes) -> None:
-        """More of it."""
-        assert not self.is_aborted, "something is written on a link that has ended"
+        assert not self.is_aborted, "data was written to a closed link"
         self.written += data
 
     def abortConnection(self) -> None:
-        """The link has ended it."""
         self.is_aborted = True
 
 
 def part_of(number: int) -> bytes:
-    """A part of the file, which has line feeds in it."""
+    """Return a part of the file, which contains newlines."""
     return (b"%d\n{" % number * SIZES[number])[: SIZES[number]]
 
 
 def find(file: str, part: int | str) -> Part | None:
-    """Where the giver has the parts from."""
+    """Look up a part for the uploading end."""
     if file != FILE or not isinstance(part, int) or not 0 <= part < len(SIZES):
         return None
     return Part(SIZES[part], lambda begin, most: succeed(part_of(part)[begin : begin + most]))
 
 
 def said(choices: Choices, gives: bool) -> bytes:
-    """What the other end says: in most cases what belongs there."""
+    """Generate the remote end's byte stream, which is mostly valid."""
     stream = bytearray()
     while choices.left:
         kind, number = choices.below(8), choices.below(len(SIZES))
@@ -86,13 +84,13 @@ def said(choices: Choices, gives: bool) -> bytes:
 
 
 def play(stream: bytes, cut: int, wanted: list[int] | None, waits: bool) -> tuple[bool, bytes]:
-    """Have one end read this, so many bytes at a time.
+    """Feed `stream` to one end of a link, `cut` bytes at a time.
 
     Args:
-        wanted: the sizes of the parts that our end asks for; None: it gives.
+        wanted: The sizes of the parts that the local end requests, or None if it uploads.
 
     Returns:
-        Whether the link has ended, and all that has come of it: what was written, or the answers.
+        Whether the link has ended, and its output: the bytes written, or the parts received.
     """
     transport, got = Transport(), bytearray()
     link = PieceLink("a" * 64, transport, Clock(), find if wanted is None else None, waits)
@@ -101,23 +99,23 @@ def play(stream: bytes, cut: int, wanted: list[int] | None, waits: bool) -> tupl
     Read.copied = 0
     for begin in range(0, len(stream), cut):
         link.received(Read(stream[begin : begin + cut]))
-        assert len(link._line) <= LINE_MAX + 1, "more than one line is kept"
-        assert len(link._questions) <= QUESTIONS, "more questions wait than may"
-        assert link._foreign <= FOREIGN_MAX or link.has_ended, "lines that mean nothing come without end"
-    assert Read.copied <= len(stream), f"{Read.copied} bytes are copied, and {len(stream)} have come"
+        assert len(link._line) <= LINE_MAX + 1, "more than one line is buffered"
+        assert len(link._questions) <= QUESTIONS, "too many requests are queued"
+        assert link._foreign <= FOREIGN_MAX or link.has_ended, "the link tolerates unlimited unknown lines"
+    assert Read.copied <= len(stream), f"{Read.copied} bytes were copied for {len(stream)} received"
     assert transport.is_aborted == link.has_ended
     return link.has_ended, transport.written if wanted is None else bytes(got)
 
 
 def fuzz_pieces(data: bytes) -> None:
-    """However the bytes are cut into reads, the same comes of them, and nothing costs more than it is long."""
+    """Check that the result does not depend on read boundaries, and that the work is linear."""
     choices = Choices(data)
     gives, waits, cut = choices.chance(2), choices.chance(4), 1 + choices.below(4_000)
     wanted = None if gives else [choices.pick(SIZES) for _ in range(choices.below(13))]
     stream = (READY + b"\n") * (waits and not gives) + said(choices, gives)
     has_ended, whole = play(stream, max(1, len(stream)), wanted, waits and not gives)
     ended_too, pieced = play(stream, cut, wanted, waits and not gives)
-    # More questions than may wait end a link only where they come at once, or are not taken.
+    # Too many requests close a link only if they arrive together, or are not being served.
     if has_ended or ended_too:
         assert whole.startswith(pieced) or pieced.startswith(whole)
     else:

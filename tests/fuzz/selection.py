@@ -1,4 +1,4 @@
-"""Which of many inputs are worth keeping: those that reach a line that the ones before have not reached."""
+"""Corpus minimisation: selects the inputs that add coverage."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ import twisted_p2p
 
 _PACKAGE = os.path.dirname(os.path.abspath(twisted_p2p.__file__))
 Place = tuple[CodeType, int, int]
-"""From one line to another of a function."""
+"""A transition between two lines of a function."""
 
 
 def reached(call: Callable[[], object]) -> set[Place]:
-    """Where in our package a call has come."""
+    """Return the edges in the package that a call covers."""
     places = set[Place]()
 
     def enter(frame: FrameType, event: str, argument: Any) -> Any:
@@ -42,10 +42,10 @@ def reached(call: Callable[[], object]) -> set[Place]:
 
 
 def select(kept: Iterable[Path], offered: Iterable[Path], call: Callable[[bytes], None], most: int) -> list[Path]:
-    """Of the inputs that are offered those worth keeping beside the others, each time the one that reaches most.
+    """Greedily select the offered inputs that add the most coverage to those already kept.
 
     Args:
-        most: inputs in all.
+        limit: The maximum total number of inputs.
     """
     seen, count = set[Place](), 0
     for file in kept:

@@ -1,4 +1,4 @@
-"""A shell around one PeerCore that believes nothing: it checks all that the core asks for, and all that it keeps."""
+"""A test shell for one PeerCore that validates all of its actions and the bounds on its state."""
 
 from __future__ import annotations
 
@@ -66,40 +66,40 @@ SMALL = attrs.evolve(
     penalties_max=8,
     bans_max=4,
 )
-"""Bounds that an input of a few hundred lines reaches."""
+"""Limits low enough for an input of a few hundred lines to reach."""
 LENIENT = attrs.evolve(SMALL, penalty_half_life=0.01)
-"""The same, where nobody is banned, and so everybody may go on."""
+"""The same limits, but penalties decay so fast that no peer is banned."""
 SAMPLE = attrs.evolve(LENIENT, max_known=8)
 
 ROOM = 90
-"""Entries that any table may have beside what the settings say; a storm of one kind of frame brings more."""
+"""The entries by which a table may exceed the configured limits. A flood of one frame type has more."""
 BINDING = b"what only one connection has"
 REPEATS = 20
-"""Wakes without any time between them: what is called at once, and again, would never let the reactor go on."""
+"""The maximum consecutive wake-ups at the same instant. More indicates a busy loop that would starve the reactor."""
 RATE = 200
-"""Wakes a second, and as many beside."""
+"""The maximum wake-ups per second, which is also the allowed burst."""
 WAKES = 100
-"""Wakes of one step in time; then it is cut short, as by a machine that stands still."""
+"""The maximum wake-ups per time step. The rest of the step is skipped, as if the machine were suspended."""
 
 
 @attrs.define(eq=False)
 class End:
-    """A connection, seen from its other end."""
+    """The remote end of a connection."""
 
     number: int
     peer: str
     written: list[bytes] = attrs.field(factory=list)
-    """The last lines that came."""
+    """The last lines that the core wrote."""
     hung_up: bool = False
     nonce: str = ""
-    """Of the core's HELLO."""
+    """The nonce in the core's HELLO."""
     is_inbound: bool = True
-    """Whether the other end has dialled."""
+    """Whether the remote end dialled."""
 
 
 @attrs.define(eq=False)
 class Shell:
-    """One core, its time and its connections."""
+    """Drives one core with a virtual clock and fake connections."""
 
     config: Config
     now: float = BEGINNING
@@ -109,26 +109,26 @@ class Shell:
     finished: bool = False
     received: int = 0
     sent: int = 0
-    """Bytes in and out."""
+    """The bytes received and sent."""
     log: MemoryLog = attrs.field(init=False)
     core: PeerCore = attrs.field(init=False)
     open: set[int] = attrs.field(factory=set)
-    """Questions of the application to others that nothing has come of yet."""
+    """The keys of the application's pending requests."""
     asked: dict[tuple[str, int], Asked] = attrs.field(factory=dict)
-    """Those of others that it has not answered."""
+    """The incoming requests that the application has not answered."""
     _numbers: int = 0
     _dialled: int = 0
     _deadlines: dict[int, float] = attrs.field(factory=dict)
-    """Of dials."""
+    """The deadline of each dial."""
     _next: dict[tuple[str, int], int] = attrs.field(factory=dict)
-    """Of each stream the lowest seq that may still be delivered."""
+    """The lowest seq that may still be delivered, by stream."""
 
     def __attrs_post_init__(self) -> None:
         self.log = MemoryLog(self.config)
         self.begin()
 
     def begin(self) -> None:
-        """A new life on the same log; connections of the old one are gone."""
+        """Start a new core on the same log, dropping the previous core's connections."""
         self.ends.clear()
         self.dials.clear()
         self._deadlines.clear()
@@ -146,10 +146,10 @@ class Shell:
         self.perform(self.core.start(("10.0.0.1", 5050), self.now))
         self._forget()
 
-    # --- what happens to the core
+    # --- events
 
     def connect(self, peer: str, host: str, dial: int | None = None, secured: bool = True) -> End:
-        """Somebody connects, or is found where the core has dialled."""
+        """Open an inbound connection, or complete a dial."""
         if dial is not None:
             del self.dials[dial]
         self._numbers += 1
@@ -160,24 +160,24 @@ class Shell:
         return end
 
     def fail(self, dial: int, reason: Reason) -> None:
-        """Nobody is there."""
+        """Fail a dial."""
         del self.dials[dial]
         self.perform(self.core.dial_failed(dial, self.now, reason))
 
     def send(self, end: End, lines: list[bytes]) -> None:
-        """Lines arrive in one read."""
+        """Deliver lines in one read."""
         before, size = self.sent, sum(map(len, lines))
         self.received += size
         self.perform(self.core.lines_received(end.number, lines, self.now))
         self._check_amplification(len(lines), size, self.sent - before)
 
     def close(self, end: End, reason: Reason = Reason.CLOSED) -> None:
-        """A connection is gone."""
+        """Report a lost connection."""
         del self.ends[end.number]
         self.perform(self.core.link_down(end.number, reason, self.now))
 
     def pass_time(self, seconds: float) -> None:
-        """Let time pass; what the core wants to be woken for comes on time."""
+        """Advance the clock, waking the core whenever it requests."""
         began, end, wakes, same = self.now, self.now + seconds, 0, 0
         while (wake := self.core.next_wake) is not None and wake <= end and wakes < WAKES and not self.finished:
             same = 0 if wake > self.now else same + 1
@@ -192,22 +192,22 @@ class Shell:
         self._end_dials()
 
     def _end_dials(self) -> None:
-        """A dial that nothing has come of in time has failed."""
+        """Fail the dials that have timed out."""
         for dial, deadline in [*self._deadlines.items()]:
             if dial not in self.dials:
                 del self._deadlines[dial]
             elif deadline <= self.now and not self.finished:
                 self.fail(dial, Reason.UNREACHABLE)
 
-    # --- what it asks for
+    # --- actions
 
     def perform(self, actions: Actions) -> None:
-        """Do as a shell does, and see that it can be done."""
+        """Perform the actions as a real shell would, and check that they are valid."""
         self.log.commit()
         kinds = [_ORDER[type(action)] for action in actions]
-        assert kinds == sorted(kinds), "writes, then connections, then what is told"
+        assert kinds == sorted(kinds), "the order must be writes, connection changes, notifications"
         for action in actions:
-            assert not self.finished, "there is an end"
+            assert not self.finished, "an action follows Finished"
             self._perform(action)
 
     def _perform(self, action: Action) -> None:
@@ -215,7 +215,7 @@ class Shell:
             self._write(action)
         elif isinstance(action, Hangup):
             end = self.ends[action.link]
-            assert not end.hung_up, "one end for a link"
+            assert not end.hung_up, "a link was closed twice"
             end.hung_up = True
         elif isinstance(action, Pause):
             assert 0 < action.seconds < math.inf
@@ -237,9 +237,9 @@ class Shell:
         elif isinstance(action, Answered):
             self.open.remove(action.key)
         elif isinstance(action, Asked | Withdrawn) and action.number >= WAVES:
-            pass  # a question to everybody, which nobody answers here
+            pass  # a poll, which this shell does not answer
         elif isinstance(action, Asked):
-            assert (action.peer, action.number) not in self.asked, "a question comes once"
+            assert (action.peer, action.number) not in self.asked, "a request was delivered twice"
             self.asked[action.peer, action.number] = action
         elif isinstance(action, Withdrawn):
             del self.asked[action.peer, action.number]
@@ -248,8 +248,8 @@ class Shell:
 
     def _write(self, action: Write) -> None:
         end = self.ends[action.link]
-        assert not end.hung_up, "nothing after the end"
-        assert action.lines, "something is written"
+        assert not end.hung_up, "a write follows the hangup"
+        assert action.lines, "a write is empty"
         for line in action.lines:
             assert b"\n" not in line and len(line) <= self.config.line_max, line
             frame = wire.decode(line)
@@ -266,33 +266,33 @@ class Shell:
 
     def _deliver(self, bundle: Bundle) -> None:
         stream = bundle.origin, bundle.epoch
-        assert bundle.seq >= self._next.get(stream, 1), f"{stream} {bundle.seq} comes again"
+        assert bundle.seq >= self._next.get(stream, 1), f"{stream} {bundle.seq} was delivered twice"
         self._next[stream] = bundle.seq + 1
 
     def _forget(self) -> None:
-        """What rests for twice the retention, or comes to one who was away for as long, may come again."""
+        """Allow redelivery of streams that the core forgot, after twice the retention of inactivity or downtime."""
         self._next = {stream: seq for stream, seq in self._next.items() if self.core.positions.knows(stream)}
 
-    # --- what it keeps
+    # --- state bounds
 
     def _check_amplification(self, lines: int, size: int, sent: int) -> None:
-        """One line makes at most a page of answers, a burst on each link, and the news for each of them.
+        """Check that one line causes at most a page of responses, plus a burst and the updates on each link.
 
-        A call without a line may still say what was due soon.
+        A call without lines may still send output that was due soon.
         """
         config = self.config
         each = config.burst + 2 * config.line_max // 10 + 2_000 * (config.page + config.max_peers)
         assert sent <= each * max(1, lines) + 20 * size * (1 + len(self.ends)), f"{sent} bytes from {size}"
 
     def check_tables(self) -> None:
-        """No table has more entries than the settings, and some room, say."""
+        """Assert that no table exceeds the configured limits by more than `TABLE_SLACK`."""
         config = self.config
         most = max(config.max_streams, config.max_peers, config.max_links, config.retention_count) + ROOM
         for name, size in tables(self.core, "twisted_p2p.core"):
             assert size <= BOUNDS.get(name, most), f"{name} has {size} entries"
         spread = self.core.spread
         epochs = self.core.positions._epochs
-        # Our own streams are begun by nobody but ourselves.
+        # Only the local peer can start its own streams.
         assert len(self.core.positions) <= config.max_streams + len(epochs.get(OWN, ()))
         conduct = self.core.conduct
         assert len(conduct.banned) <= config.bans_max
@@ -309,7 +309,7 @@ class Shell:
         self._check_talk()
 
     def _check_talk(self) -> None:
-        """Each question has an end, and what is kept of them is what is counted."""
+        """Assert that the request counters match the stored requests, and that no request is leaked."""
         answering, asking = self.core.answering, self.core.asking
         held = [each for numbers in answering.open.values() for each in numbers.values()]
         assert answering._count == len(held) >= len(self.asked)
@@ -342,4 +342,4 @@ BOUNDS = {
     "BucketDigest._keys": 256,
     "Timers._heap": 5_000,
 }
-"""Tables with a bound of their own."""
+"""The tables that have their own limits."""

@@ -1,4 +1,4 @@
-"""The memory that a decoded value takes, and tables found in objects."""
+"""Measures the memory of decoded values, and the sizes of the containers in an object graph."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ _PLAIN = frozenset([str, bytes, int, float, bool, type(None)])
 
 
 def memory(value: Any) -> int:
-    """Bytes that a value of JSON's kinds or of msgspec's takes, all that is in it included."""
+    """Return the deep size in bytes of a JSON or msgspec value."""
     total, rest = 0, [value]
     while rest:
         item = rest.pop()
         if isinstance(item, msgspec.Raw):
-            # Of these, getsizeof knows nothing.
+            # getsizeof does not include the buffer of a Raw.
             total += _RAW + len(bytes(item))
             continue
         total += sys.getsizeof(item)
@@ -37,10 +37,10 @@ def memory(value: Any) -> int:
 
 
 def tables(root: Any, package: str) -> Iterator[tuple[str, int]]:
-    """All tables that hang on an object, as Class.attribute, each with its length.
+    """Yield the name (Class.attribute) and length of every container that is reachable from `root`.
 
     Args:
-        package: only objects of its classes are looked into.
+        package: Only instances of this package's classes are traversed.
     """
     seen, rest = {id(root)}, [root]
     while rest:
@@ -68,7 +68,7 @@ def _fields(kind: type) -> list[str]:
 
 
 def _within(value: Any, label: str) -> Iterator[Any]:
-    """(name, length) of a table and of those in it, and the objects in it."""
+    """Yield (name, length) for a container and its nested containers, and the objects that they hold."""
     if not isinstance(value, _TABLES):
         yield value
         return

@@ -1,4 +1,4 @@
-"""Frames and bundles that were right before something was changed in them."""
+"""Structure-aware fuzzing: mutates valid frames and bundles."""
 
 from __future__ import annotations
 
@@ -27,11 +27,11 @@ TEXTS = (
     b"[" * 300 + b"]" * 300,
     b'"x"',
 )
-"""Values of messages: what JSON can say, and what a terminal would obey."""
+"""Message values: JSON edge cases and terminal control sequences."""
 
 
 def fuzz_frames(data: bytes) -> None:
-    """A frame, changed, and read."""
+    """Generate a frame, and decode it before and after mutation."""
     choices = Choices(data)
     values = Values(choices)
     title = choices.pick(TITLES)
@@ -41,7 +41,7 @@ def fuzz_frames(data: bytes) -> None:
 
 
 def fuzz_messages(data: bytes) -> None:
-    """Messages of an application, changed, and shown."""
+    """Generate application messages, optionally mutate them, and render them."""
     choices = Choices(data)
     texts = list[bytes]()
     while choices.left and len(texts) < 20:

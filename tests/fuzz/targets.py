@@ -1,4 +1,4 @@
-"""What is fuzzed, and the inputs that are kept of it."""
+"""The fuzz targets and their corpora."""
 
 from __future__ import annotations
 
@@ -25,11 +25,11 @@ CORPUS = Path(__file__).with_name("corpus")
 
 @attrs.frozen
 class Target:
-    """One thing that is fuzzed.
+    """A fuzz target.
 
     Attributes:
-        call: takes an input; what it raises is a finding.
-        length: bytes of the longest input that is made.
+        call: Runs one input. Any exception is a finding.
+        length: The maximum length of a generated input, in bytes.
     """
 
     name: str
@@ -38,11 +38,11 @@ class Target:
 
     @property
     def folder(self) -> Path:
-        """Where the inputs are that are kept."""
+        """The corpus directory."""
         return CORPUS / self.name
 
     def corpus(self) -> list[bytes]:
-        """The inputs that are kept, always in the same order."""
+        """Return the corpus inputs in a stable order."""
         return [file.read_bytes() for file in sorted(self.folder.iterdir())]
 
 

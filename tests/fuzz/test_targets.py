@@ -1,4 +1,4 @@
-"""Every target runs its corpus, and some new inputs that are the same in every run."""
+"""Runs each fuzz target on its corpus and on a fixed sequence of generated inputs."""
 
 import tempfile
 from itertools import islice
@@ -31,14 +31,14 @@ RUNS = {
     "archive": 1000,
     "dictionary": 300,
 }
-"""New inputs of a target, for two seconds or less of each; of any other target 100."""
+"""The number of generated inputs per target, chosen to take at most two seconds. The default is 100."""
 
 
 class CorpusTests(SynchronousTestCase):
-    """What is kept of earlier runs, each finding among it, and new inputs."""
+    """One test per target, named after it. The corpora include all earlier findings."""
 
     def run_target(self, name: str) -> None:
-        """The corpus, then inputs made of it."""
+        """Run a target on its corpus, and then on mutations of it."""
         target = TARGETS[name]
         corpus = target.corpus()
         for data in islice(inputs(corpus, target.length, seed=1), len(corpus) + RUNS.get(name, 100)):
@@ -48,80 +48,79 @@ class CorpusTests(SynchronousTestCase):
                 file = Path(self.mktemp()).absolute()
                 file.parent.mkdir(parents=True, exist_ok=True)
                 file.write_bytes(data)
-                raise AssertionError(f"To see it again: python -m tests.fuzz {name} --replay {file}") from error
+                raise AssertionError(f"To reproduce: python -m tests.fuzz {name} --replay {file}") from error
 
     def test_framing(self) -> None:
-        """Lines are the same however their bytes are cut into reads."""
+        """Line splitting does not depend on read boundaries."""
         self.run_target("framing")
 
     def test_decoding(self) -> None:
-        """Whatever a line is, it is a frame, ignored, or a BadFrame."""
+        """Any line decodes to a frame, is ignored, or raises BadFrame."""
         self.run_target("decoding")
 
     def test_frames(self) -> None:
-        """Frames that were changed a little are read as Python's own reader reads them, or refused."""
+        """A mutated frame is either rejected or decoded as by Python's JSON parser."""
         self.run_target("frames")
 
     def test_bodies(self) -> None:
-        """Whatever an origin signs is shown in lines that control no terminal."""
+        """Any signed body is rendered without terminal control characters."""
         self.patch(messages, "_log", messages.Logger(observer=LogPublisher()))
         self.run_target("bodies")
 
     def test_messages(self) -> None:
-        """So are messages that were made to control one."""
+        """Messages that contain terminal control sequences are rendered harmlessly."""
         self.patch(messages, "_log", messages.Logger(observer=LogPublisher()))
         self.run_target("messages")
 
     def test_core(self) -> None:
-        """Whatever peers say and do, a peer goes on, keeps to its bounds, and does nothing without end."""
+        """The core survives any peer behaviour, keeps its state bounded, and never busy-loops."""
         self.run_target("core")
 
     def test_pieces(self) -> None:
-        """Whatever is said on a link for pieces of files, each question has its own answer, and little is copied."""
+        """A piece link matches responses to requests for any input, with linear copying."""
         self.run_target("pieces")
 
     def test_dictionary(self) -> None:
-        """Whatever others write to a dictionary, ask about it, or send of it, the copy stays whole."""
+        """A dictionary replica stays consistent under any writes, requests and pages."""
         self.run_target("dictionary")
 
     def test_archive(self) -> None:
-        """Whatever an archive is asked, it answers, or says that this is no question; its answers are read so, too."""
+        """An archive answers or rejects any request, and its client parses or rejects any response."""
         self.run_target("archive")
 
     def test_data_dir(self) -> None:
-        """A data directory opens, or it is said in one line why not."""
+        """A data directory opens, or fails with a one-line error."""
         self.run_target("data-dir")
 
     def test_access_files(self) -> None:
-        """Keys and lists are read, or it is said which line is wrong, and nothing of a key."""
+        """Key files and peer lists are read, or fail with an error that reveals no key."""
         self.run_target("access-files")
 
     def test_bans_file(self) -> None:
-        """Bans are read and written again, or it is said which line is none."""
+        """The bans file survives a round trip, or fails with a one-line error."""
         self.run_target("bans-file")
 
     def test_events_file(self) -> None:
-        """The end of a file of events is found whatever is in it."""
+        """The end of the events file is found for any content."""
         self.run_target("events-file")
 
     def test_log_file(self) -> None:
-        """A peer starts on a log in which something was changed, or says that it is damaged."""
+        """A peer starts on a corrupted log, or reports the corruption."""
         self.run_target("log-file")
 
     def test_options(self) -> None:
-        """What is typed after `p2p run` is understood, or it is said in one line why not."""
+        """The arguments of `p2p run` parse, or fail with a one-line error."""
         self.run_target("options")
 
     def test_invitation(self) -> None:
-        """Whatever somebody sends as an invitation is read, or refused by one sentence."""
+        """Any invitation is parsed, or rejected with a one-line error."""
         self.run_target("invitation")
 
     def test_nearby(self) -> None:
-        """Whatever comes from the local network is answered only if it has the key, and by no more than was sent."""
+        """LAN discovery responds only to datagrams with the key, and without amplification."""
         self.run_target("nearby")
 
-    def test_all_are_run(self) -> None:
-        """Each target has a test here, and no file lies in the corpus of none; all are few and small."""
+    def test_every_target_has_a_test_and_a_small_corpus(self) -> None:
         for name in TARGETS:
             self.assertTrue(hasattr(self, f"test_{name.replace('-', '_')}"), name)
         self.assertEqual(sorted(folder.name for folder in CORPUS.iterdir()), sorted(TARGETS))
@@ -130,38 +129,33 @@ class CorpusTests(SynchronousTestCase):
         self.assertLess(sum(file.stat().st_size for file in files), 300 * 1024)
 
 
-class SharpTests(SynchronousTestCase):
-    """The targets can fail."""
+class TargetSensitivityTests(SynchronousTestCase):
+    """The targets detect injected bugs."""
 
-    def test_framing(self) -> None:
-        """A splitter that delivers what comes after too long a line is found."""
+    def test_framing_target_detects_a_splitter_that_ignores_the_line_limit(self) -> None:
         self.assertEqual(lines_of(b"a\nbcd\ne\n", 2), ([b"a"], True))
         self.patch(targets.fuzz_framing.__globals__["LineSplitter"], "_is_too_long", lambda self, *line: False)
         self.assertRaises(AssertionError, targets.fuzz_framing, bytes([1, 5 << 3]) + b"abcd\n")
 
-    def test_decoding(self) -> None:
-        """A reader that lets a name come twice is found."""
+    def test_decoding_target_detects_a_decoder_that_returns_a_wrong_frame(self) -> None:
         line = b'{"title":"#PING","n":1,"n":2,"x":{"y":1,"y":2}}'
         targets.fuzz_decoding(line)
         self.patch(codec, "_check_names", lambda line: None)
         self.patch(wire, "decode", lambda line: wire.Ping(3))
         self.assertRaises(AssertionError, targets.fuzz_decoding, line)
 
-    def test_shown(self) -> None:
-        """A character that controls a terminal is found, at every place where one may be."""
+    def test_output_check_detects_each_kind_of_control_character(self) -> None:
         for text in ("\x1b[2J\n", "\x07\n", "\x7f\n", "\u009b\n", "\u202e\n", "\u2066\n", "\u2028\n", "\r\n", "\n\n"):
             self.assertRaises(AssertionError, bodies.check_shown, text.encode(), 1)
 
-    def test_tables(self) -> None:
-        """A table that grows with what comes is found."""
+    def test_shell_detects_an_unbounded_table(self) -> None:
         shell = Shell(SMALL)
         shell.check_tables()
         shell.core.detection.suspicions |= dict.fromkeys(map(str, range(1000)))  # type: ignore[arg-type]
         error = self.assertRaises(AssertionError, shell.check_tables)
         self.assertIn("Detection.suspicions has 1000 entries", str(error))
 
-    def test_busy_loop(self) -> None:
-        """A core that wants to be woken at once, again and again, is found."""
+    def test_shell_detects_a_busy_loop(self) -> None:
         shell = Shell(SMALL)
 
         def again() -> None:
@@ -170,8 +164,7 @@ class SharpTests(SynchronousTestCase):
         again()
         self.assertIn("woken", str(self.assertRaises(AssertionError, shell.pass_time, 1.0)))
 
-    def test_everything_is_reached(self) -> None:
-        """Bytes make every frame, and every step."""
+    def test_generators_produce_every_frame_type_and_step(self) -> None:
         for title in TITLES:
             for seed in range(20):
                 values = Values(Choices(bytes((seed * 37 + n * 11) % 256 for n in range(2000))))
@@ -187,11 +180,10 @@ class SharpTests(SynchronousTestCase):
             step(play)
 
 
-class WatchTests(SynchronousTestCase):
-    """What a long run says."""
+class FuzzRunnerTests(SynchronousTestCase):
+    """Tests for the reporting of a fuzzing run."""
 
-    def test_finding(self) -> None:
-        """An input that raises is saved, the run ends, and the exit code says so."""
+    def test_failing_input_is_saved_and_ends_the_run_with_exit_code_1(self) -> None:
 
         def fail(data: bytes) -> None:
             if data == b"bad":
@@ -204,15 +196,13 @@ class WatchTests(SynchronousTestCase):
         assert watch.found is not None
         self.assertEqual((watch.found.read_bytes(), watch.end()), (b"bad", 1))
 
-    def test_whole(self) -> None:
-        """Without one it ends after so many runs, with 0."""
+    def test_run_without_findings_ends_after_the_requested_count_with_exit_code_0(self) -> None:
         watch = Watch(Target("fine", lambda data: None, 10), 3, Path(tempfile.gettempdir()))
         self.assertEqual([watch.run(b"") for _ in range(3)], [True, True, False])
         self.assertEqual(watch.end(), 0)
         self.assertIn("fine: 3 runs", watch.summary())
 
-    def test_same_inputs(self) -> None:
-        """The same seed makes the same inputs, whatever the hash of a text is in this run."""
+    def test_same_seed_generates_the_same_inputs(self) -> None:
         several = [[*islice(inputs([b"abc", b"defg"], 20, seed), 50)] for seed in (1, 1, 2)]
         self.assertEqual(several[0], several[1])
         self.assertNotEqual(several[0], several[2])

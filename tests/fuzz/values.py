@@ -1,4 +1,4 @@
-"""Frames from decisions: any that the wire format allows, with values that mean something to the peer that reads."""
+"""Generates any frame that the wire format allows, with values that are meaningful to the peer under test."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from twisted_p2p.core.interfaces import Stream
 from twisted_p2p.sim.signing import cheap_signature
 
 PEERS = [*(peer_id(number) for number in (0x10, 0x20, 0x30, 0x81, 0x90, 0xA0, 0xF0)), OWN]
-"""Those who have connections, and the peer under test."""
+"""The peers that have connections, and the peer under test."""
 NUMBERS = [0, 1, 2, 3, 5, 7, 100, FIRST, FIRST + 1, FIRST + 2, FIRST + 60_000, 2**32, 2**52 - 1, 2**52, 2**53 - 1]
 NETWORKS = [NETWORK] * 7 + ["other"]
 HOSTS = ["10.0.0.1", "10.0.1.16", "10.0.1.32", "10.0.1.48", "10.0.2.1", "127.0.0.1", "::1", "name"]
@@ -35,10 +35,10 @@ _type_info = cache(inspect.type_info)
 
 @attrs.define(eq=False)
 class Values:
-    """Makes frames of decisions; what was invented once comes again.
+    """Generates frames from decisions, reusing earlier values.
 
     Attributes:
-        hashes: those that the peer under test has told, so that some are right.
+        hashes: The hashes that the peer under test has sent, so that some generated hashes match.
     """
 
     choices: Choices
@@ -48,7 +48,7 @@ class Values:
     invented: int = 0
 
     def frame(self, title: str) -> wire.Frame:
-        """A frame with this title; most of its signatures are good."""
+        """Return a frame with this title. Most of its signatures are valid."""
         kind = _types[title]
         if kind is wire.Broadcast:
             return wire.read_bundle(self.bundle())
@@ -56,7 +56,7 @@ class Values:
         return made
 
     def bundle(self) -> bytes:
-        """A bundle, as it travels."""
+        """Return an encoded bundle."""
         choices = self.choices
         origin, epoch = self.peer(), choices.pick([7, 7, 7, 7, 8, 9, FIRST, 2**53 - 1])
         seq = self._seq((origin, epoch))
@@ -65,7 +65,7 @@ class Values:
         return wire.bundle_line(origin, epoch, seq, self._perhaps_bad(sig), body)
 
     def _seq(self, stream: Stream) -> int:
-        """Mostly the next one, or one near it."""
+        """Return a seq, usually the next one or one close to it."""
         following, way = self.said.get(stream, 0) + 1, self.choices.byte()
         if way >= 240:
             return self.choices.pick([2**31, 2**52 - 2, 2**52 - 1])
@@ -75,14 +75,14 @@ class Values:
         return max(1, following + way % 16 - 8)
 
     def peer(self) -> str:
-        """An id; one in eight is of somebody whom nobody has ever heard of."""
+        """Return a peer id. One in eight is new."""
         if self.choices.chance(8):
             self.invented += 1
             return f"{self.choices.byte():02x}{self.invented:062x}"
         return self.choices.pick(PEERS)
 
     def record(self, peer: str, life: int = 1, host: str = "10.0.1.16", port: int = 5050) -> wire.Record:
-        """A good record of a peer that lives. All but one know all frames."""
+        """Return a valid record of a live peer. All peers but one support all frame types."""
         more = "" if peer == PEERS[0] else "p2p=2"
         data = wire.record_bytes(NETWORK, peer, FIRST + life, "alive", host, port, more)
         return wire.Record(peer, FIRST + life, "alive", host, port, cheap_signature(peer, data), more)
@@ -154,7 +154,7 @@ _TEXTS: dict[str, Callable[[Values], str]] = {
     r"^[!-~]{1,64}\Z": lambda values: values.choices.pick(NETWORKS),
     r"^[ !#-\[\]-~]{0,512}\Z": Values._more,
 }
-"""By the pattern of the type."""
+"""The string generators, by the field's pattern."""
 
 _MAKERS: dict[type, Callable[[Values, Any], Any]] = {
     inspect.StrType: Values._text,
@@ -171,4 +171,4 @@ _MAKERS: dict[type, Callable[[Values, Any], Any]] = {
     inspect.UnionType: lambda values, info: values._value(values.choices.pick(info.types)),
     inspect.StructType: Values._struct,
 }
-"""By the kind of the type."""
+"""The value generators, by msgspec type."""

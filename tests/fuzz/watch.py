@@ -1,4 +1,4 @@
-"""Runs inputs one after the other, and watches over what they cost and what they find."""
+"""Runs fuzz inputs, and monitors their CPU time, memory growth and failures."""
 
 from __future__ import annotations
 
@@ -16,24 +16,24 @@ import attrs
 from tests.fuzz.targets import Target
 
 SLOW = 10.0
-"""Seconds of CPU that one input may take."""
+"""The maximum CPU seconds per input."""
 GROWTH = 128.0
-"""MiB by which the process may grow from a tenth of the runs to their end; more is a finding."""
+"""The maximum memory growth in MiB after the first tenth of the runs. More is a finding."""
 
 
 class TooSlow(Exception):
-    """One input takes as long as no input should."""
+    """An input exceeded the CPU time limit."""
 
 
 def resident() -> float:
-    """MiB of memory that this process has."""
+    """Return the resident memory of this process, in MiB."""
     with open("/proc/self/statm", encoding="ascii") as file:
         return int(file.read().split()[1]) * os.sysconf("SC_PAGE_SIZE") / 2**20
 
 
 @attrs.define(eq=False)
 class Watch:
-    """Counts runs; `found` is where the input of a finding was saved."""
+    """Runs and counts inputs. `found` is the path of the saved failing input, if there is one."""
 
     target: Target
     runs: int
@@ -51,11 +51,11 @@ class Watch:
         raise TooSlow(f"more than {SLOW:g} s of CPU")
 
     def run(self, data: bytes) -> bool:
-        """Run one input; whether to go on."""
+        """Run one input, and return whether to continue."""
         signal.setitimer(signal.ITIMER_PROF, SLOW)
         try:
             self.target.call(data)
-        except Exception:  # noqa: BLE001  # whatever it is, it is what we look for
+        except Exception:  # noqa: BLE001  # any exception is a finding
             self._find(data)
         signal.setitimer(signal.ITIMER_PROF, 0)
         self.done += 1
@@ -71,27 +71,27 @@ class Watch:
         self.found = self.folder / f"{self.target.name}-{hashlib.sha256(data).hexdigest()[:12]}"
         self.found.write_bytes(data)
         traceback.print_exc()
-        print(f"Found after {self.done} runs; the input is in {self.found}.")
+        print(f"Found a failure after {self.done} runs; the input is in {self.found}.")
         print(f"To replay it: python -m tests.fuzz {self.target.name} --replay {self.found}", flush=True)
 
     @property
     def growth(self) -> float:
-        """MiB more than at a tenth of the runs."""
+        """The memory growth in MiB since the first tenth of the runs."""
         return 0.0 if self._early is None else resident() - self._early
 
     def summary(self) -> str:
-        """Runs, their rate, and memory."""
+        """Return a line with the number of runs, their rate, and the memory use."""
         rate = self.done / max(1e-9, time.monotonic() - self._began)
         peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / 1024
         return (
-            f"{self.target.name}: {self.done} runs, {rate:.0f} a second, at most {peak:.0f} MiB resident, "
-            f"{self.growth:+.1f} MiB since a tenth of the runs"
+            f"{self.target.name}: {self.done} runs, {rate:.0f}/s, peak RSS {peak:.0f} MiB, {self.growth:+.1f} MiB "
+            "since the first tenth of the runs"
         )
 
     def end(self) -> int:
-        """Say how it went; the exit code."""
+        """Print the summary, and return the exit code."""
         print(self.summary(), flush=True)
         if self.found is None and self.growth > GROWTH:
-            print(f"It has grown by more than {GROWTH:g} MiB.", flush=True)
+            print(f"Memory grew by more than {GROWTH:g} MiB.", flush=True)
             return 1
         return 1 if self.found else 0
