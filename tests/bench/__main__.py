@@ -1,16 +1,17 @@
-"""What a delivery costs, how fast it is, and what a network costs when nothing happens, with processes and sockets.
+"""Benchmark delivery cost, throughput, latency and idle cost, with real processes and sockets.
 
     python -m tests.bench [--peers 8] [--rounds 3] [--scenarios one all ...] [--systems bare ours ours:plaintext ...]
-    python -m tests.bench --parts                    what TLS, the log and the signatures cost
-    python -m tests.bench --compare BEFORE AFTER     two commits in turn, or two files that --json has written
+    python -m tests.bench --parts                    measure the cost of TLS, the log and signatures
+    python -m tests.bench --compare BEFORE AFTER     compare two commits, or two files written by --json
 
-A delivery is one message handed to the application of one peer other than the publisher. CPU is that of all processes,
-user and system. `bare` is a relay of the same libraries without a protocol (tests/bench/relay.py): the limit. In
-brackets stands how many times as much as that. RMR: bundles that came twice, a bundle that came. p50 and p99 are the
-time to the last peer. The join counts from all processes up to all knowing all. `wrong` counts what came out of order
-or twice. Each system plays each scenario in each round once, in turn; the figures are medians, and the spread is that
-of the CPU, or of p50, from the lowest to the highest. Trust the ratios: they come from one machine in one run. Linux
-only.
+A delivery is one message passed to the application of one peer other than the publisher. CPU is the user and system
+time of all processes. `bare` is the baseline: a relay built on the same libraries, without a protocol
+(tests/bench/relay.py). Ratios to the baseline are in brackets. RMR (relative message redundancy) is the number of
+duplicates per bundle received. p50 and p99 are the latency to the last peer. Join time runs from when all processes are
+up until every peer knows all others. `wrong` counts out-of-order and duplicate deliveries.
+
+Each round runs every scenario once on each system. Figures are medians, and the spread is the range of the CPU time or
+of p50. Rely on the ratios, which come from one run on one machine. Linux only.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ ROOT = Path(__file__).resolve().parents[2]
 
 
 def measure(options: argparse.Namespace, systems: list[System]) -> list[Row]:
-    """Play everything in turn."""
+    """Run every scenario on every system, for all rounds."""
     load = Load(options.messages, options.size, options.burst, options.idle, options.steady)
     rows: list[Row] = []
     for number in range(options.rounds):
@@ -53,14 +54,14 @@ def measure(options: argparse.Namespace, systems: list[System]) -> list[Row]:
 
 
 def commit(folder: Path) -> str:
-    """The commit that is checked out there, with a plus if something was changed."""
+    """Return the commit that is checked out in `folder`, followed by "+" if the tree is dirty."""
     command = ["git", "describe", "--always", "--abbrev=12", "--exclude=*", "--dirty=+"]
     found = subprocess.run(command, cwd=folder, capture_output=True, text=True)
     return found.stdout.strip() or "unknown"
 
 
 def compare(options: argparse.Namespace) -> list[Row]:
-    """Two commits in turn, each in a tree of its own, or two files; prints how the second stands to the first."""
+    """Compare two commits, each in its own worktree, or two result files, and print the ratios."""
     first, second = options.compare
     if Path(first).is_file() and Path(second).is_file():
         rows = [
@@ -87,7 +88,6 @@ def compare(options: argparse.Namespace) -> list[Row]:
 
 
 def parse(arguments: list[str] | None) -> argparse.Namespace:
-    """What is to be done."""
     parser = argparse.ArgumentParser(
         prog="python -m tests.bench", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
@@ -96,25 +96,33 @@ def parse(arguments: list[str] | None) -> argparse.Namespace:
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--scenarios", nargs="+", choices=SCENARIOS, default=[*SCENARIOS])
     parser.add_argument("--systems", nargs="+", type=System, default=[System(BARE), System("ours")])
-    parser.add_argument("--parts", action="store_true", help="many systems: with and without each part")
-    parser.add_argument("--messages", type=int, default=defaults.messages, help="at full speed, of all together")
-    parser.add_argument("--size", type=int, default=defaults.size, help="bytes of a text")
-    parser.add_argument("--burst", type=int, default=defaults.burst, help="messages that are broadcast in one turn")
-    parser.add_argument("--idle", type=float, default=defaults.idle, help="seconds over which idle cost is measured")
-    parser.add_argument("--steady", type=float, default=defaults.steady, help="seconds over which latency is measured")
-    parser.add_argument("--folder", help="for the logs, on the disk to be measured")
-    parser.add_argument("--json", type=Path, metavar="FILE", help="write all that was measured there, too")
-    parser.add_argument("--write", metavar="FILE:MARK", help="put the tables between these marks of a document")
-    parser.add_argument("--plot", type=Path, metavar="FILE", help="and a picture there")
-    parser.add_argument("--compare", nargs=2, metavar="COMMIT|FILE", help="how the second stands to the first")
+    parser.add_argument(
+        "--parts", action="store_true", help="run each system with and without TLS, the log and signatures"
+    )
+    parser.add_argument(
+        "--messages", type=int, default=defaults.messages, help="total messages from all publishers in a throughput run"
+    )
+    parser.add_argument("--size", type=int, default=defaults.size, help="message size in bytes")
+    parser.add_argument("--burst", type=int, default=defaults.burst, help="messages broadcast per turn")
+    parser.add_argument(
+        "--idle", type=float, default=defaults.idle, help="duration of the idle measurement, in seconds"
+    )
+    parser.add_argument(
+        "--steady", type=float, default=defaults.steady, help="duration of the latency measurement, in seconds"
+    )
+    parser.add_argument("--folder", help="directory for the logs, on the disk to be measured")
+    parser.add_argument("--json", type=Path, metavar="FILE", help="also write all measurements to FILE")
+    parser.add_argument("--write", metavar="FILE:MARK", help="write the tables between the named markers in a document")
+    parser.add_argument("--plot", type=Path, metavar="FILE", help="write a chart to FILE")
+    parser.add_argument("--compare", nargs=2, metavar="COMMIT|FILE", help="report the second relative to the first")
     return parser.parse_args(arguments)
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Measure, and print; 1 if something was lost, or out of order."""
+    """Run the benchmark and print the results. Return 1 if a message was lost or out of order."""
     options = parse(arguments)
     if not be_alone():
-        print("wire bytes are those of all on loopback: no network of its own could be had", file=sys.stderr)
+        print("Cannot create a network namespace; wire bytes include all loopback traffic.", file=sys.stderr)
     if options.compare:
         rows = compare(options)
     else:

@@ -1,10 +1,10 @@
-"""An archive: how fast it is written, and how fast a newcomer reads all of it while another peer talks.
+"""Benchmark an archive's write rate, and a new peer's read rate while another peer broadcasts.
 
     python tests/bench/archive.py [--messages 1000000] [--bundle 16] [--database postgresql://...]
 
-Messages have 100 bytes, and all bundles are signed, as they would be. The newcomer is a program with `all_messages`; it
-checks that each message is there once, in order. What the other peer says meanwhile, 20 times a second, is to be heard
-at once: the delay is that of its `on_message`.
+Messages have 100 bytes, and all bundles are signed. The new peer reads with `all_messages`, and checks that each
+message arrives once and in order. The other peer broadcasts 20 messages a second, whose latency is measured in
+`on_message`.
 """
 
 from __future__ import annotations
@@ -30,11 +30,11 @@ from twisted_p2p.store.identity import Ed25519Signer
 ROOT = Path(__file__).resolve().parents[2]
 NAME = "bench"
 _TOGETHER = 500
-"""Bundles of one transaction."""
+"""The number of bundles per transaction."""
 
 
 def fill(address: str, messages: int, bundle: int) -> float:
-    """Write so many messages of one peer; how many a second the database took."""
+    """Write `messages` messages from one origin, and return the database's rate in messages per second."""
     signer, encoder, took = Ed25519Signer.from_seed(os.urandom(32)), Encoder(10**6, 10**6), 0.0
     database = open_database(address, NAME)
     lines: list[Message] = []
@@ -54,7 +54,7 @@ def fill(address: str, messages: int, bundle: int) -> float:
 
 
 def read(address: str, messages: int) -> None:
-    """Read all of it, in this process, and print how long that took."""
+    """Read the whole archive in this process, and print the timings."""
     late: list[float] = []
     with Network(network=NAME) as peer:
         peer.on_message(lambda message: late.append(time.time() - message.message))
@@ -62,22 +62,22 @@ def read(address: str, messages: int) -> None:
         began, number = time.perf_counter(), 0
         for item in peer.all_messages():
             if isinstance(item, Message) and isinstance(item.message, str):
-                assert int(item.message[:8]) == number, f"{item.message[:8]} in place of {number}"
+                assert int(item.message[:8]) == number, f"expected {number}, received {item.message[:8]}"
                 number += 1
                 if number == messages:
                     break
         took = time.perf_counter() - began
     late.sort()
-    print(f"read in {took:.0f} s, {messages / took:,.0f} a second")
-    print(f"live ones late by {late[len(late) // 2] * 1000:.0f} ms, {late[-1] * 1000:.0f} ms at worst", flush=True)
+    print(f"read in {took:.0f} s, {messages / took:,.0f} messages/s")
+    print(f"live latency: median {late[len(late) // 2] * 1000:.0f} ms, maximum {late[-1] * 1000:.0f} ms", flush=True)
 
 
 def main() -> None:
-    """Both, one after the other."""
+    """Run the write benchmark and then the read benchmark."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--messages", type=int, default=1_000_000)
-    parser.add_argument("--bundle", type=int, default=16, help="messages of a bundle")
-    parser.add_argument("--database", help="an empty one [default: SQLite, in a folder that is removed]")
+    parser.add_argument("--bundle", type=int, default=16, help="messages per bundle")
+    parser.add_argument("--database", help="URL of an empty database [default: a temporary SQLite file]")
     parser.add_argument("--read", metavar="HOST:PORT", help=argparse.SUPPRESS)
     options = parser.parse_args()
     if options.read:
@@ -86,7 +86,7 @@ def main() -> None:
     print(machine())
     with tempfile.TemporaryDirectory() as folder, Network(network=NAME) as talker:
         address = options.database or f"sqlite:///{folder}/archive.sqlite"
-        print(f"written: {fill(address, options.messages, options.bundle):,.0f} a second", flush=True)
+        print(f"written: {fill(address, options.messages, options.bundle):,.0f} messages/s", flush=True)
         command = [
             sys.executable,
             "-m",
@@ -103,7 +103,7 @@ def main() -> None:
         ) as archive:
             assert archive.stderr is not None
             while b"Joined" not in archive.stderr.readline():
-                assert archive.poll() is None, "the archive has ended"
+                assert archive.poll() is None, "the archive process exited"
             over = threading.Event()
 
             def talk() -> None:

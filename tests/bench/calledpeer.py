@@ -1,4 +1,4 @@
-"""A peer in a process of its own, which is told what to call."""
+"""Runs a peer in a subprocess, and calls its methods remotely."""
 
 from __future__ import annotations
 
@@ -31,9 +31,9 @@ class CalledPeer:
     """A `Network` in another process.
 
     Args:
-        advertise: the address at which others reach it; "": its own.
-        rate: bytes of files that it sends in a second; 0: as many as it can.
-        join: a port of this machine, through which it joins; 0: it begins a network.
+        advertise: The address to advertise, or "" for the listen address.
+        rate: The upload limit for files in bytes per second, or 0 for none.
+        join: The local port to join through, or 0 to create a network.
     """
 
     def __init__(self, advertise: str = "", rate: int = 0, join: int = 0) -> None:
@@ -46,27 +46,27 @@ class CalledPeer:
         return self._process.stdout.readline()
 
     def call(self, name: str, *arguments: object) -> tuple[Any, float]:
-        """Call a method, and return its result, and how many seconds it took."""
+        """Call a method, and return its result and duration in seconds."""
         self.begin(name, *arguments)
         return self.end()
 
     def begin(self, name: str, *arguments: object) -> None:
-        """Call a method, and do not wait for it."""
+        """Start a call without waiting for its result."""
         assert self._process.stdin is not None
         self._process.stdin.write(json.dumps([name, *arguments]) + "\n")
         self._process.stdin.flush()
 
     def end(self) -> tuple[Any, float]:
-        """Wait for the method that was called, and return its result, and how many seconds it took."""
+        """Wait for the pending call, and return its result and duration in seconds."""
         result, seconds = json.loads(self._line())
         return result, seconds
 
     @property
     def cpu(self) -> float:
-        """How many seconds of CPU time it has used."""
+        """The CPU seconds that the process has used."""
         return cpu_seconds(self._process.pid)
 
     def stop(self) -> None:
-        """Kill it."""
+        """Kill the process."""
         self._process.kill()
         self._process.communicate()

@@ -1,9 +1,9 @@
-"""What a dictionary costs that peers share, beside plain broadcasts of the same values, in one run.
+"""Benchmark a shared dictionary against plain broadcasts of the same values.
 
     python tests/bench/dictionary.py [--rounds 3] [--keys 100000] [--write docs/reference/performance.md:dictionary]
 
-One process writes, and then a second one joins and gets everything: the dictionary from the first one's, and the
-broadcasts as history. Each round has new processes and new data directories. Linux only.
+One process writes the values. A second process then joins and receives them all, by dictionary synchronisation or as
+broadcast history. Each round uses new processes and data directories. Linux only.
 """
 
 from __future__ import annotations
@@ -27,18 +27,18 @@ from tests.bench.workers import Worker, say
 VALUE = "x" * 23
 """25 bytes as JSON."""
 ROWS = {
-    "write": "to write them, s",
-    "newcomer": "until a newcomer has all, s",
-    "cpu": "CPU of the peer that gives them, s",
-    "memory": "memory of that peer, MiB more than before",
-    "open": "to open them after a restart, s",
+    "write": "write all keys, s",
+    "newcomer": "synchronise a new peer, s",
+    "cpu": "CPU of the serving peer, s",
+    "memory": "memory growth of the serving peer, MiB",
+    "open": "open after a restart, s",
     "copy": "`dict(…)`, s",
 }
 Found = dict[str, float]
 
 
 def work(kind: str, folder: str, port: int) -> None:
-    """One of the two processes: it obeys commands, and says how long each took."""
+    """Run a worker process, which executes commands and reports their durations."""
     from twisted_p2p import History, Network
 
     is_shared = kind == "dictionary"
@@ -78,7 +78,7 @@ def work(kind: str, folder: str, port: int) -> None:
 
 
 def play(kind: str, count: int) -> Found:
-    """One round."""
+    """Run one round."""
     found: Found = {}
 
     def ask(worker: Worker, what: str) -> None:
@@ -89,7 +89,7 @@ def play(kind: str, count: int) -> Found:
         port = giver.hear("port")["port"]
         before = giver.memory()["pss_mib"]
         ask(giver, "write")
-        time.sleep(1)  # the writes of its turns are done
+        time.sleep(1)  # let the pending writes finish
         found["memory"] = giver.memory()["pss_mib"] - before
         newcomer = Worker(__file__, "--work", kind, f"{folder}/newcomer", port)
         newcomer.hear("port")
@@ -108,7 +108,7 @@ def play(kind: str, count: int) -> Found:
 
 
 def table(rounds: dict[str, list[Found]]) -> str:
-    """Medians of the rounds."""
+    """Return a Markdown table of the medians."""
     lines = ["| | dictionary | broadcasts |", "|---|---|---|"]
     for name, text in ROWS.items():
         cells = [
@@ -120,11 +120,11 @@ def table(rounds: dict[str, list[Found]]) -> str:
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
-    """Measure, and print or write the table."""
+    """Run the benchmark, and print or write the table."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--keys", type=int, default=100_000)
-    parser.add_argument("--write", metavar="FILE:MARK", help="put the table between these marks of a document")
+    parser.add_argument("--write", metavar="FILE:MARK", help="write the table between the named markers in a document")
     options: Any = parser.parse_args(arguments)
     rounds: dict[str, list[Found]] = {"dictionary": [], "broadcasts": []}
     for _ in range(options.rounds):

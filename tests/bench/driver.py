@@ -1,9 +1,9 @@
-"""Our place among the drivers of other systems, which measure the same for each on one machine.
+"""The twisted_p2p driver for the harness that benchmarks several systems on one machine.
 
     PYTHONPATH=DRIVERS python tests/bench/driver.py --n 8 [--per 1] [--scenarios single,many,latency,big,kill]
 
-DRIVERS is the folder with `benchlib.py`, which plays the scenarios and prints one JSON object a line. Peers have the
-default settings: TLS, signatures, and a log on disk. `python -m tests.bench.rivals` runs it beside the others.
+DRIVERS is the folder that contains `benchlib.py`, which runs the scenarios and prints JSON lines. Peers use the default
+settings: TLS, signatures, and a log on disk. `python -m tests.bench.rivals` runs this driver with the other drivers.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from typing import Any
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
-from benchlib import Worker, main, now, payload  # type: ignore[import-not-found]  # it comes with the drivers
+from benchlib import Worker, main, now, payload  # type: ignore[import-not-found]  # provided by the harness
 from twisted.internet.defer import Deferred
 from twisted.internet.threads import blockingCallFromThread
 
@@ -26,12 +26,12 @@ from tests.bench.workers import bursts
 from twisted_p2p import Node
 
 BURST = 100
-"""Messages that are broadcast in one turn where no rate is asked for; the other drivers do so, too."""
+"""The messages broadcast per turn when no rate is set, as in the other drivers."""
 FOLDER = "BENCH_FOLDER"
-"""The environment's name for where the peers keep their logs."""
+"""The environment variable that names the directory for the peers' logs."""
 
 
-class Peers(Worker):  # type: ignore[misc]  # it comes with the drivers
+class Peers(Worker):  # type: ignore[misc]  # provided by the harness
     """The peers of one process, on a reactor in a thread."""
 
     def __init__(self, cfg: dict[str, Any]) -> None:
@@ -43,7 +43,7 @@ class Peers(Worker):  # type: ignore[misc]  # it comes with the drivers
         threading.Thread(target=self.reactor.run, args=(False,), daemon=True).start()
 
     def start(self) -> dict[int, int]:
-        """Let all listen; their ports."""
+        """Start all peers, and return their ports."""
         return {number: blockingCallFromThread(self.reactor, self._start, number) for number in self.nodes}
 
     def _start(self, number: int) -> int:
@@ -60,22 +60,22 @@ class Peers(Worker):  # type: ignore[misc]  # it comes with the drivers
         return node.port
 
     def join(self, number: int, ports: dict[str, int]) -> None:
-        """Begin to join through the genesis."""
+        """Start joining through the genesis peer."""
         if number:
             self.reactor.callFromThread(self.held[number].join_network, "127.0.0.1", ports["0"])
 
     def peers(self, number: int) -> int:
-        """How many others it knows."""
+        """Return the number of other peers that a peer knows."""
         return len(self.held[number].nodes_in_network) - 1
 
     def publish(self, number: int, run: str, count: int, size: int, rate: float) -> list[float]:
-        """In the reactor's thread, as a program on Twisted does, and as the drivers of other event loops do."""
+        """Publish from the reactor thread, like a Twisted program and like the drivers for other event loops."""
         plan = self._publish(number, run, count, size, rate)
         said: list[float] = blockingCallFromThread(self.reactor, Deferred.fromCoroutine, plan)
         return said
 
     async def _publish(self, number: int, run: str, count: int, size: int, rate: float) -> list[float]:
-        """Each burst waits until the network has taken the one before it."""
+        """Publish in bursts, each of which waits until the network has accepted the previous one."""
         begin, broadcast = now(), self.held[number].broadcast_all
         async for numbers in bursts(self.reactor, count, 1 if rate else BURST, rate):
             await broadcast([payload(run, number, each, size) for each in numbers])
@@ -83,7 +83,7 @@ class Peers(Worker):  # type: ignore[misc]  # it comes with the drivers
 
 
 def run(folder: str) -> None:
-    """Play the scenarios, or be one of their processes, with the logs in `folder`."""
+    """Run the scenarios, or act as one of their worker processes, with the logs in `folder`."""
     os.environ.setdefault(FOLDER, folder)
     main("twisted_p2p", lambda: f"on Twisted {version('twisted')}", "Python", Peers)
 

@@ -1,9 +1,9 @@
-"""How long a file takes from a peer that is far away, beside one bare TLS connection over the same way.
+"""Benchmark a file transfer over a high-latency path, against one plain TLS connection.
 
     python -m tests.bench.faraway [--size 40] [--trips 20 150] [--rounds 3]
 
-Between the two ends there is a proxy that delays all bytes, so what shows is how well the way is filled with requests,
-and not how TCP finds its speed. All runs on this machine, so trust the ratios alone.
+A proxy between the two ends delays all bytes, so this measures request pipelining and not TCP congestion control.
+Everything runs on one machine, so rely only on the ratios.
 """
 
 from __future__ import annotations
@@ -30,11 +30,11 @@ from twisted_p2p.store.identity import Ed25519Signer
 
 CHUNK = 2**18
 UNDER_WAY = 200
-"""Chunks that the way holds."""
+"""The maximum number of chunks in flight in the proxy."""
 
 
 def carry(source: socket.socket, target: socket.socket, delay: float) -> None:
-    """Pass on what comes, each chunk after the delay, until the source ends."""
+    """Forward each chunk after `delay` seconds, until the source closes."""
     chunks: queue.Queue[tuple[float, bytes]] = queue.Queue(UNDER_WAY)
 
     def write() -> None:
@@ -58,7 +58,7 @@ def carry(source: socket.socket, target: socket.socket, delay: float) -> None:
 
 
 def serve_far(server: socket.socket, find: Callable[[], int], trip: float) -> None:
-    """Pass on all connections to another port, from which it takes so many seconds there and back."""
+    """Proxy all connections to another port, adding an RTT of `rtt` seconds."""
     while True:
         near, _ = server.accept()
         there = socket.create_connection(("127.0.0.1", find()))
@@ -68,7 +68,7 @@ def serve_far(server: socket.socket, find: Callable[[], int], trip: float) -> No
 
 
 def serve_file(server: socket.socket, file: Path) -> None:
-    """Give everybody this file by TLS."""
+    """Send the file over TLS to each client."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     with tempfile.NamedTemporaryFile() as pem:
         pem.write(certificate(Ed25519Signer()))
@@ -82,7 +82,7 @@ def serve_file(server: socket.socket, file: Path) -> None:
 
 
 def fetch_bare(port: int, target: Path) -> float:
-    """The seconds that it takes to get the file from there, and to write and hash it."""
+    """Return the seconds needed to download, write and hash the file over plain TLS."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     began, found = time.perf_counter(), hashlib.sha256()
@@ -97,7 +97,7 @@ def fetch_bare(port: int, target: Path) -> float:
 
 
 def compare(folder: Path, file: Path, trip: float, rounds: int) -> list[tuple[float, float]]:
-    """The seconds of a bare connection and of a fetch, of each round."""
+    """Return the seconds for plain TLS and for `fetch`, for each round."""
     servers = [socket.create_server(("127.0.0.1", 0)) for _ in range(3)]
     plain, far_plain, far_peer = (int(server.getsockname()[1]) for server in servers)
     giver = CalledPeer(advertise=f"127.0.0.1:{far_peer}")
@@ -129,12 +129,14 @@ def compare(folder: Path, file: Path, trip: float, rounds: int) -> list[tuple[fl
 def main() -> None:
     """Print a table."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--size", type=int, default=40, help="MB of the file [default: 40]")
-    parser.add_argument("--trips", type=int, nargs="+", default=[20, 150], help="ms there and back [default: 20 150]")
+    parser.add_argument("--size", type=int, default=40, help="file size in MB [default: 40]")
+    parser.add_argument(
+        "--trips", type=int, nargs="+", default=[20, 150], help="round-trip times in ms [default: 20 150]"
+    )
     parser.add_argument("--rounds", type=int, default=3, help="[default: 3]")
     given = parser.parse_args()
     print(f"{given.size} MB; {machine()}\n")
-    print("| ms there and back | bare TLS, s | `fetch`, s | times as long |\n| --- | --- | --- | --- |", flush=True)
+    print("| RTT, ms | bare TLS, s | `fetch`, s | ratio |\n| --- | --- | --- | --- |", flush=True)
     with tempfile.TemporaryDirectory() as name:
         file = Path(name) / "file"
         with file.open("wb") as opened:

@@ -1,19 +1,18 @@
-"""How fast a file travels, beside scp and rsync, and how soon many have it.
+"""Benchmark file transfer against scp and rsync, and distribution to many peers.
 
     python -m tests.bench.files [--size 500] [--rounds 3] [--peers 8] [--rate 10]
 
-One to one: the same file by each way in turn, all between processes on this machine, encrypted, to the same disk. For
-ours both peers run already, as sshd does, and the file is shared; `share` says how long that took. CPU is that of all
+One to one: each tool transfers the same file, encrypted, between local processes and to the same disk. Both peers are
+already running, like sshd, and the file is already shared; the time for `share` is reported separately. CPU covers all
 processes at both ends.
 
-Meanwhile: how long it takes until both peers have a message of a third one, while one fetches the file from the other.
+Latency: the time until both peers have a third peer's message, while one fetches the file from the other.
 
-One to many: a peer whose uplink carries `--rate` MB/s gives a file to one other, and then to so many at the same time,
-each with such an uplink. Without a bound the CPU of this one machine would be the limit, which in a network each peer
-has for itself.
+One to many: a peer with an uplink of `--rate` MB/s serves a file to one peer, and then to `--peers` peers at once, each
+with the same uplink. Without this limit, the shared CPU would be the bottleneck, unlike in a real network.
 
-Trust the ratios: they come from one machine in one run. Needs sshd, scp and rsync, and starts an sshd of its own on
-127.0.0.1, with a key that lasts as long as this runs.
+Rely on the ratios, which come from one run on one machine. Requires sshd, scp and rsync. Starts a private sshd on
+127.0.0.1 with a temporary key.
 """
 
 from __future__ import annotations
@@ -39,7 +38,7 @@ from twisted_p2p import Network
 
 @contextlib.contextmanager
 def network(count: int, rate: int = 0) -> Iterator[list[CalledPeer]]:
-    """So many peers."""
+    """Run a network of `count` peers."""
     peers = [CalledPeer(rate=rate)]
     try:
         for _ in range(count - 1):
@@ -52,7 +51,7 @@ def network(count: int, rate: int = 0) -> Iterator[list[CalledPeer]]:
 
 @contextlib.contextmanager
 def sshd(folder: Path) -> Iterator[list[str]]:
-    """An sshd for this run; the options with which ssh and scp reach it, but for the port."""
+    """Run a temporary sshd, and yield the options with which ssh and scp connect to it."""
     port = free_port()
     for name in ("host", "user"):
         subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", folder / name], check=True)
@@ -75,14 +74,14 @@ def sshd(folder: Path) -> Iterator[list[str]]:
 
 
 def copied(command: Sequence[object]) -> float:
-    """Run it; its seconds."""
+    """Run a command, and return its duration in seconds."""
     began = time.perf_counter()
     subprocess.run([str(each) for each in command], check=True)
     return time.perf_counter() - began
 
 
 def one_to_one(folder: Path, file: Path, rounds: int) -> None:
-    """Print how fast each way is."""
+    """Print the throughput of each tool."""
     size = file.stat().st_size
     found: dict[str, list[float]] = {}
     used: list[float] = []
@@ -102,16 +101,19 @@ def one_to_one(folder: Path, file: Path, rounds: int) -> None:
             used.append(giver.cpu + taker.cpu - before)
             taker.call("unshare", said)
             copy.unlink()
-    print(f"{size / 1e6:.0f} MB from one to one; {machine()}\n")
-    print("| | MB/s | beside scp |\n| --- | --- | --- |")
+    print(f"{size / 1e6:.0f} MB, one to one; {machine()}\n")
+    print("| | MB/s | relative to scp |\n| --- | --- | --- |")
     for name, seconds in found.items():
         ratios = [theirs / ours for theirs, ours in zip(found["scp"], seconds, strict=True)]
         print(f"| {name} | {size / median(seconds) / 1e6:.0f} | {median(ratios):.2f} |")
-    print(f"\n`share` read it in {hashed:.1f} s; a fetch took {median(used):.1f} s of CPU at both ends together.\n")
+    print(
+        f"\n`share` hashed the file in {hashed:.1f} s; a fetch used {median(used):.1f} s of CPU at both ends "
+        "together.\n"
+    )
 
 
 def trips(peer: Network, is_over: Callable[[], bool]) -> str:
-    """Broadcast a message every 20 ms, each until all have it: the median and the longest time for that, in ms."""
+    """Broadcast a message every 20 ms, and return the median and maximum time in ms until all peers have it."""
     found = []
     while not is_over():
         began = time.perf_counter()
@@ -122,7 +124,7 @@ def trips(peer: Network, is_over: Callable[[], bool]) -> str:
 
 
 def meanwhile(folder: Path, file: Path) -> None:
-    """Print how late live messages are where their peers hand each other a file at full speed."""
+    """Print the broadcast latency while the receivers transfer a file at full speed."""
     with network(2) as (giver, taker), Network() as third:
         third.join_network("127.0.0.1", giver.port)
         said, _ = giver.call("share", str(file))
@@ -132,12 +134,12 @@ def meanwhile(folder: Path, file: Path) -> None:
         with concurrent.futures.ThreadPoolExecutor() as threads:
             busy = trips(third, threads.submit(taker.end).done)
     (folder / "copy").unlink()
-    print("| until two peers have a message, ms | median | longest |\n| --- | --- | --- |")
-    print(f"| idle | {idle} |\n| while one of them fetches the file from the other one | {busy} |\n")
+    print("| latency to two peers, ms | median | maximum |\n| --- | --- | --- |")
+    print(f"| idle | {idle} |\n| during a file transfer between them | {busy} |\n")
 
 
 def one_to_many(folder: Path, file: Path, peers: int, rate: float) -> None:
-    """Print how much longer it takes until many have it than until one has."""
+    """Print the time to distribute a file to many peers, relative to one peer."""
     seconds, used = {}, {}
     for count in (1, peers):
         with network(count + 1, int(rate * 1e6)) as (giver, *takers):
@@ -152,8 +154,8 @@ def one_to_many(folder: Path, file: Path, peers: int, rate: float) -> None:
             used[count] = sum(peer.cpu for peer in (giver, *takers)) - before
         for number in range(count):
             (folder / f"copy{number}").unlink()
-    print(f"{file.stat().st_size / 1e6:.0f} MB by uplinks of {rate:g} MB/s; {machine()}\n")
-    print("| peers that fetch it | s | times as long | CPU of all, s |\n| --- | --- | --- | --- |")
+    print(f"{file.stat().st_size / 1e6:.0f} MB over uplinks of {rate:g} MB/s; {machine()}\n")
+    print("| fetching peers | s | ratio | total CPU, s |\n| --- | --- | --- | --- |")
     for count, each in seconds.items():
         print(f"| {count} | {each:.1f} | {each / seconds[1]:.2f} | {used[count]:.1f} |")
 
@@ -161,10 +163,12 @@ def one_to_many(folder: Path, file: Path, peers: int, rate: float) -> None:
 def main() -> None:
     """Parse the options, and measure."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--size", type=float, default=500, help="MB of the file that goes from one to one")
+    parser.add_argument("--size", type=float, default=500, help="file size in MB for the one-to-one transfer")
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--peers", type=int, default=8, help="that fetch the same file at the same time")
-    parser.add_argument("--rate", type=float, default=10, help="MB/s of each uplink there; the file has ten times that")
+    parser.add_argument("--peers", type=int, default=8, help="number of peers that fetch concurrently")
+    parser.add_argument(
+        "--rate", type=float, default=10, help="uplink in MB/s for one to many; the file takes 10 s at this rate"
+    )
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)

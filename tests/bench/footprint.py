@@ -1,12 +1,11 @@
-"""What one peer takes: memory, CPU while nothing happens, and the time until it is there; and what commands take.
+"""Measure one peer's memory, idle CPU and start-up time, and the run time of CLI commands.
 
     python -m tests.bench.footprint [--rounds 3] [--peers 8] [--messages 100000] [--seconds 20]
                                     [--write docs/reference/performance.md:footprint]
 
-Beside ours stand a program that holds one TLS connection by Twisted, and a client of NATS where `nats-server` (a
-package of Debian) and `nats-py` (of PyPI) are installed. All take turns; the figures are medians of the rounds. In
-brackets stands how many times as much it is as of the bare Twisted program, or of a Python that does nothing. Memory is
-the proportional set size: what a process shares with others counts in parts. Linux only.
+The baselines are a Twisted program with one TLS connection, and a NATS client if `nats-server` (Debian) and `nats-py`
+(PyPI) are installed. The systems run in turn, and figures are medians of the rounds. Brackets give the ratio to the
+bare Twisted program, or to an empty Python program. Memory is the proportional set size (PSS). Linux only.
 """
 
 from __future__ import annotations
@@ -31,21 +30,21 @@ from tests.bench.workers import Worker
 
 FOLDER = Path(__file__).parent
 P2P = str(Path(sys.executable).with_name("p2p"))
-BARE, NATS = "bare Twisted, TLS", "a client of NATS"
+BARE, NATS = "bare Twisted, TLS", "NATS client"
 MEMBERS = {"`p2p run`, log on disk": "", "`Network`, log in memory": "network", BARE: "tls", NATS: "nats"}
-"""What is measured, and its name in `member.py`."""
-COLUMNS = ("MiB, idle", "MiB after {count:,} messages", "idle: % of a core", "s until joined", "s of CPU until then")
+"""The label of each measured program, and its name in `member.py`."""
+COLUMNS = ("MiB, idle", "MiB after {count:,} messages", "idle: % of a core", "time to join, s", "CPU to join, s")
 COMMANDS = {"`python -c pass`": [sys.executable, "-c", "pass"], "`p2p --help`": [P2P, "--help"]}
 COMMANDS["`p2p status`"] = [P2P, "status"]
 CALLS = 10
-"""How often each command is called in a round."""
+"""The number of runs of each command per round."""
 SETTLING = 5.0
-"""Seconds after which a join has left nothing to do."""
+"""Seconds to wait for the activity after a join to settle."""
 
 
 @contextmanager
 def hosts(member: str, peers: int) -> Iterator[Worker]:
-    """Those whom a member connects to."""
+    """Run the peers or the server that the measured program connects to."""
     server, port = None, 0
     if member == "nats":
         server = subprocess.Popen(["nats-server", "-a", "127.0.0.1", "-p", "-1"], stderr=subprocess.PIPE, text=True)
@@ -65,14 +64,14 @@ def hosts(member: str, peers: int) -> Iterator[Worker]:
 
 
 def command(member: str, port: int, count: int, folder: str) -> list[str]:
-    """How a member is started."""
+    """Return the command line of a measured program."""
     if member:
         return [sys.executable, str(FOLDER / "member.py"), member, str(port), str(count)]
     return [P2P, "run", "--no-console", "--join", f"127.0.0.1:{port}", "--data-dir", folder]
 
 
 def measure(member: str, options: argparse.Namespace) -> tuple[list[float], dict[str, list[float]]]:
-    """The figures of one member, in the order of `COLUMNS`; and of commands, if it is a peer that these find."""
+    """Return one program's figures in the order of `COLUMNS`, and for `p2p run` also the timings of the commands."""
     with hosts(member, options.peers) as others, tempfile.TemporaryDirectory() as folder:
         port = others.hear("port")["port"]
         began = time.monotonic()
@@ -98,18 +97,18 @@ def measure(member: str, options: argparse.Namespace) -> tuple[list[float], dict
 
 
 def wait(process: subprocess.Popen[str], word: str) -> None:
-    """Until it has said this."""
+    """Wait until the process prints `word`."""
     assert process.stdout is not None
     said = []
     for line in process.stdout:
         said.append(line)
         if word in line.lower():
             return
-    raise EOFError(f"{process.args!r} has ended: {''.join(said)}")
+    raise EOFError(f"{process.args!r} exited: {''.join(said)}")
 
 
 def seconds(words: list[str]) -> list[float]:
-    """What a command takes until it has ended, and of CPU; medians of some calls."""
+    """Return the median wall-clock and CPU seconds of a command."""
     found = []
     for _ in range(CALLS):
         used, began = os.times(), time.monotonic()
@@ -121,7 +120,7 @@ def seconds(words: list[str]) -> list[float]:
 
 
 def table(head: list[str], rows: dict[str, list[float]], beside: str) -> str:
-    """In Markdown, each figure with how many times as much it is as that of the row `beside`."""
+    """Return a Markdown table with each figure's ratio to the row `baseline`."""
     lines = ["| | " + " | ".join(head) + " |", "|---" * (len(head) + 1) + "|"]
     for name, row in rows.items():
         cells = [
@@ -133,28 +132,28 @@ def table(head: list[str], rows: dict[str, list[float]], beside: str) -> str:
 
 
 def main() -> None:
-    """Measure, and print."""
+    """Run the benchmark and print the results."""
     parser = argparse.ArgumentParser(
         prog="python -m tests.bench.footprint",
         description=__doc__,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--peers", type=int, default=8, help="of the network, the measured one included")
+    parser.add_argument("--peers", type=int, default=8, help="network size, including the measured peer")
     parser.add_argument("--messages", type=int, default=100_000)
-    parser.add_argument("--seconds", type=float, default=20.0, help="over which idle CPU is measured")
-    parser.add_argument("--write", metavar="FILE:MARK", help="put the tables between these marks of a document")
+    parser.add_argument("--seconds", type=float, default=20.0, help="duration of the idle CPU measurement, in seconds")
+    parser.add_argument("--write", metavar="FILE:MARK", help="write the tables between the named markers in a document")
     options = parser.parse_args()
     be_alone()
     members = dict(MEMBERS)
     if shutil.which("nats-server") is None or importlib.util.find_spec("nats") is None:
-        print("nats-server or nats-py is not installed: without NATS", file=sys.stderr)
+        print("Skipping NATS: nats-server or nats-py is not installed.", file=sys.stderr)
         del members[NATS]
     rows: dict[str, list[list[float]]] = {name: [] for name in members}
     calls: dict[str, list[list[float]]] = {name: [] for name in COMMANDS}
     with tempfile.TemporaryDirectory() as folder:
         os.environ["XDG_STATE_HOME"] = folder
-        os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # what is installed has been compiled
+        os.environ.pop("PYTHONDONTWRITEBYTECODE", None)  # installed packages have bytecode
         for _ in range(options.rounds):
             for name, member in members.items():
                 figures, commands = measure(member, options)

@@ -1,12 +1,13 @@
-"""Cost against size, in the simulator: frames and bytes of a peer that idles, of a delivery, and of a join.
+"""Simulate how the frames and bytes of idling, a delivery and a join scale with the network size.
 
     python -m tests.bench.growth [--peers 100 1000] [--known 0 35] [--part 1] [--json FILE] [--plot FILE]
 
-`--known`: of how many others each knows (`max_known`); 0: of all, for which the memory of the simulator bounds the
-size: it holds everybody's directory. `--part`: of the time, messages and joins over which cost is taken, for large
-sizes: to simulate a second of 10,000 peers takes half a minute. The core and its bytes are the shipped ones; TLS and
-TCP would add theirs. What a delivery or a join costs is what was written while it happened, less what an idle network
-writes in that time. It is the same in every run with one seed.
+`--known` sets `max_known`. With 0, every peer knows all others, and the simulator's memory limits the size because it
+holds every directory. `--part` scales down the time, messages and joins that are measured, for large networks:
+simulating one second of 10,000 peers takes half a minute.
+
+The real core and wire format are used, without TLS and TCP overhead. The cost of a delivery or join is the traffic
+during it, minus the idle traffic for the same time. Results are deterministic for each seed.
 """
 
 from __future__ import annotations
@@ -29,23 +30,23 @@ from twisted_p2p.sim.stage import say
 from twisted_p2p.sim.world import GARBAGE_THRESHOLD, World
 
 JOINING = 0.01
-"""Seconds from one join to the next."""
+"""Seconds between joins."""
 SETTLING, IDLE, SPREADING = 60.0, 60.0, 5.0
-"""Seconds: after the last join, over which idle cost is taken, and after a message or a join."""
+"""The seconds to wait after the last join, to measure idle cost, and to wait after a message or a join."""
 MESSAGES, JOINS = 50, 12
-"""Over so many the cost of one is taken, one after the other."""
+"""The numbers of sequential messages and joins over which the cost is averaged."""
 TITLES = {
     "peers": "peers",
     "known": "know",
-    "idle_frames": "idle: frames a second",
-    "idle_bytes": "bytes a second",
+    "idle_frames": "idle: frames/s",
+    "idle_bytes": "bytes/s",
     "idle_most": "mostly",
-    "payload": "a delivery: payload frames",
+    "payload": "per delivery: payload frames",
     "control": "other frames",
     "delivery_bytes": "bytes",
-    "join_frames": "a join: frames a peer",
-    "join_bytes": "bytes a peer",
-    "directory_bytes": "bytes of directory",
+    "join_frames": "per join: frames/peer",
+    "join_bytes": "bytes/peer",
+    "directory_bytes": "directory bytes",
 }
 
 Row = dict[str, Any]
@@ -59,21 +60,21 @@ class Meter:
     bytes: Counter[str] = attrs.field(factory=Counter)
 
     def wrote(self, action: Write) -> None:
-        """A turn's lines for one link."""
+        """Count the lines of one write."""
         for line in action.lines:
             title = line[10 : line.index(b'"', 10)].decode()
             self.frames[title] += 1
             self.bytes[title] += len(line) + 1
 
     def taken(self) -> Meter:
-        """What was written since this was last called."""
+        """Return the counts since the last call, and reset them."""
         found = Meter(self.frames, self.bytes)
         self.frames, self.bytes = Counter(), Counter()
         return found
 
 
 def measure(peers: int, known: int, seed: int = 0, part: float = 1.0) -> Row:
-    """A network of so many peers that know of so many, over a part of the usual time."""
+    """Measure a network of `peers` peers that each know `known` others, for the fraction `part` of the usual time."""
     meter = Meter()
     world = World(seed, attrs.evolve(LAN, max_known=known) if known else LAN)
     world.genesis()
@@ -122,7 +123,7 @@ def measure(peers: int, known: int, seed: int = 0, part: float = 1.0) -> Row:
 
 
 def table(rows: list[Row]) -> str:
-    """In Markdown."""
+    """Return the rows as a Markdown table."""
     lines = ["| " + " | ".join(TITLES.values()) + " |", "|---" * len(TITLES) + "|"]
     for row in rows:
         cells = (row[name] if isinstance(row[name], str) else figure(row[name]) for name in TITLES)
@@ -131,7 +132,7 @@ def table(rows: list[Row]) -> str:
 
 
 def plot(rows: list[Row], path: Path) -> None:
-    """Bytes against the number of peers."""
+    """Plot bytes against the number of peers."""
     import matplotlib
 
     matplotlib.use("Agg")
@@ -139,15 +140,15 @@ def plot(rows: list[Row], path: Path) -> None:
 
     drawing, axes = pyplot.subplots(1, 3, figsize=(12, 4))
     names = {
-        "idle_bytes": "idle: bytes a second",
-        "delivery_bytes": "a delivery: bytes",
-        "join_bytes": "a join: bytes a peer",
+        "idle_bytes": "idle: bytes/s",
+        "delivery_bytes": "bytes per delivery",
+        "join_bytes": "bytes per join and peer",
     }
     for axis, (name, title) in zip(axes, names.items(), strict=True):
         for all_known in (True, False):
             mine = [row for row in rows if (row["known"] == row["peers"] - 1) == all_known]
             if mine:
-                label = "each knows all" if all_known else "each knows a sample"
+                label = "full directory" if all_known else "sampled directory"
                 axis.semilogx([row["peers"] for row in mine], [row[name] for row in mine], "o-", label=label)
         axis.set_ylim(bottom=min(0.0, axis.get_ylim()[0]))
         axis.set_title(title)
@@ -159,7 +160,7 @@ def plot(rows: list[Row], path: Path) -> None:
 
 
 def main() -> None:
-    """Measure, and print."""
+    """Run the benchmark and print the results."""
     parser = argparse.ArgumentParser(
         prog="python -m tests.bench.growth", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
@@ -168,7 +169,7 @@ def main() -> None:
     parser.add_argument("--seed", type=int, default=0)
     parser.add_argument("--part", type=float, default=1.0)
     parser.add_argument("--json", type=Path, metavar="FILE")
-    parser.add_argument("--write", metavar="FILE:MARK", help="put the table between these marks of a document")
+    parser.add_argument("--write", metavar="FILE:MARK", help="write the table between the named markers in a document")
     parser.add_argument("--plot", type=Path, metavar="FILE")
     options = parser.parse_args()
     rows = []

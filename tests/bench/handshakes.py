@@ -1,10 +1,10 @@
-"""What a connection costs, encrypted and not: making it, and keeping it open.
+"""Measure the cost of opening and holding a connection, with and without TLS.
 
     python tests/bench/handshakes.py [--count 640] [--rounds 3] [--json]
 
-A peer, and clients that introduce themselves to it as peers do, 32 at a time; both ends are in one process. Made is a
-connection when each end has proven who it is. Memory is what the process grows by while so many stay open.
-Trust the ratios, not the figures: they come from one machine in one run.
+Clients perform the peer handshake with one peer, 32 at a time, and both ends run in one process. A connection counts
+once both ends are authenticated. Memory is the growth of the process while `--count` connections stay open. Rely on the
+ratios rather than the absolute figures, which come from one run on one machine.
 """
 
 from __future__ import annotations
@@ -28,12 +28,12 @@ KINDS = ("plaintext", "tls")
 
 
 def resident() -> int:
-    """Bytes of this process in memory."""
+    """Return the resident memory of this process, in bytes."""
     return int(re.findall(r"VmRSS:\s+(\d+) kB", Path("/proc/self/status").read_text())[0]) * 1024
 
 
 def measure(count: int, is_plain: bool) -> dict[str, float]:
-    """Make so many connections and end them; then make as many that stay."""
+    """Open and close `count` connections, and then open as many that stay open."""
     from twisted.internet import reactor
     from twisted.internet.defer import Deferred, gatherResults
     from twisted.internet.endpoints import TCP4ClientEndpoint
@@ -56,7 +56,7 @@ def measure(count: int, is_plain: bool) -> dict[str, float]:
 
     @implementer(IHandshakeListener)
     class Client(Protocol):
-        """Introduces itself, and checks who answers."""
+        """Sends HELLO, and verifies the peer's identity."""
 
         transport: Any
 
@@ -120,7 +120,7 @@ def measure(count: int, is_plain: bool) -> dict[str, float]:
 
 
 def main() -> None:
-    """Each kind in a process of its own, in turn; medians."""
+    """Measure each transport in its own process, and print the medians."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--count", type=int, default=640)
     parser.add_argument("--rounds", type=int, default=3)
@@ -139,7 +139,7 @@ def main() -> None:
     if options.json:
         print(json.dumps({"machine": machine(), "medians": medians, "runs": runs}))
         return
-    print(f"{'':10}{'ms of CPU':>11}{'a second':>11}{'KiB each':>11}   both ends together ({machine()})")
+    print(f"{'':10}{'ms of CPU':>11}{'per second':>11}{'KiB each':>11}   both ends together ({machine()})")
     for kind, row in medians.items():
         print(f"{kind:10}{row['ms']:11.2f}{row['a_second']:11,.0f}{row['KiB']:11.1f}")
 

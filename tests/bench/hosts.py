@@ -1,10 +1,11 @@
-"""The rest of a small network in one process: others join it, and it talks when it is told so.
+"""Runs the rest of a small network in one process, and publishes on command.
 
     python tests/bench/hosts.py ours PEERS
     python tests/bench/hosts.py tls
-    python tests/bench/hosts.py nats PORT        a client that talks by the NATS server at this port
+    python tests/bench/hosts.py nats PORT        publish through the NATS server at this port
 
-Answers are JSON lines (`workers.py`): the port, and that all was said. Ours says so once all peers have it.
+It reports its port and the end of publishing as JSON lines (see `workers.py`). With `ours`, publishing ends when all
+peers have the messages.
 """
 
 from __future__ import annotations
@@ -23,11 +24,11 @@ from tests.bench.workers import bursts, obey, say
 
 TEXT = "x" * 100
 BURST = 100
-"""Messages that are said in one turn."""
+"""The number of messages published per turn."""
 
 
 def ours(peers: int) -> None:
-    """So many peers, which know one another before anybody else comes."""
+    """Run `peers` peers, and report the port once all have joined."""
     from twisted.internet import reactor
     from twisted.internet.defer import gatherResults
 
@@ -53,7 +54,7 @@ def ours(peers: int) -> None:
 
 
 def tls() -> None:
-    """Lines to everybody who connects."""
+    """Run a TLS server that sends lines to every client."""
     from twisted.internet import reactor, ssl
     from twisted.internet.protocol import Factory, Protocol
 
@@ -79,7 +80,7 @@ def tls() -> None:
 
 
 async def nats(port: int) -> None:
-    """A client that publishes."""
+    """Run a publishing NATS client."""
     from nats import connect
 
     client = await connect(f"nats://127.0.0.1:{port}")

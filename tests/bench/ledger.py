@@ -1,4 +1,4 @@
-"""What the application of a peer was handed: is it all there, each once, in order, and how late?"""
+"""Checks that an application receives every message once and in order, and records the latency."""
 
 from __future__ import annotations
 
@@ -10,29 +10,29 @@ _CLOCK = 20
 
 
 def text(number: int, size: int) -> str:
-    """The next text of a publisher, of so many bytes: its number, the time, and what fills it up."""
+    """Return a payload of `size` bytes: a sequence number, the current time, and padding."""
     return f"{number:0{DIGITS}d}{time.monotonic():{_CLOCK}.9f}".ljust(size, "x")
 
 
 class Ledger:
-    """Takes texts, whose numbers go up by one for each publisher as long as the network lives."""
+    """Checks payloads, whose numbers increase by one per publisher for the lifetime of the network."""
 
     def __init__(self) -> None:
         self._next: dict[str, int] = {}
         self.reset(timed=False)
 
     def reset(self, timed: bool) -> None:
-        """Begin to count anew."""
+        """Reset the counters."""
         self.got = self.wrong = 0
-        """Texts, and how often what came was not the next of its publisher."""
+        """The number of payloads received, and of batches that were out of sequence."""
         self.last = 0.0
-        """When the last ones came, on the clock of all processes."""
+        """The time of the last delivery, on the system-wide monotonic clock."""
         self.delays: dict[int, float] = {}
-        """Seconds, by number, if `timed`."""
+        """The latency in seconds by message number, if `timed` is set."""
         self._timed = timed
 
     def take(self, publisher: str, texts: Sequence[str]) -> None:
-        """These have come, of one publisher."""
+        """Record a batch of payloads from one publisher."""
         numbers = [int(each[:DIGITS]) for each in texts]
         due = self._next.get(publisher, 0)
         end = due + len(texts)

@@ -1,11 +1,11 @@
-"""What the logs cost: CPU a bundle, time to open, bytes on disk, speed of reading.
+"""Benchmark the message logs: CPU per bundle, time to open, disk usage and read speed.
 
     python tests/bench/log.py [--bundles 20000] [--open 100000 1000000] [--folder DIR] [--json]
 
-A bundle holds one message of `--size` bytes, in a line as it travels. They come from eight peers in turn; each turn
-keeps the positions, too, as a peer does. In the rows "full" the log has reached its number: for each bundle that comes
-one goes. CPU is this process's; wall time has the waiting for the disk of `--folder`, too. `--open` fills a log with so
-many bundles, closes it, and opens it again; "killed" is the same after a process that did not close it.
+Each bundle holds one message of `--size` bytes, in wire format. Bundles come from eight origins in rotation, and each
+turn also stores the positions, as a peer does. In the "full" rows, the log is at its retention limit, so each new
+bundle evicts one. CPU is that of this process; wall time includes waiting for the disk of `--folder`. `--open` fills a
+log with that many bundles, closes it and reopens it; "killed" reopens it after an unclean exit.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ CHUNK = 65_536
 
 
 class Source:
-    """Bundles from all streams in turn."""
+    """Generates bundles from all streams in rotation."""
 
     def __init__(self, size: int) -> None:
         group = {"id": "f" * 64, "time": 1617555967.12, "values": ["x" * size]}
@@ -43,18 +43,18 @@ class Source:
         self.count = 0
 
     def line(self, stream: Stream, seq: int) -> bytes:
-        """The line of one bundle."""
+        """Return an encoded bundle."""
         return bundle_line(*stream, seq, "e" * 128, self.messages)
 
     def turn(self, log: Any, bundles: list[tuple[Stream, int, bytes]]) -> None:
-        """Append them, with the positions, and commit."""
+        """Append the bundles and their positions, and commit."""
         for stream, seq, line in bundles:
             log.append(stream, seq, line, float(self.count))
             log.move(stream, seq + 1)
         log.commit()
 
     def next(self, count: int) -> list[tuple[Stream, int, bytes]]:
-        """The bundles of the next turn."""
+        """Return the bundles of the next turn."""
         found = []
         for number in range(self.count, self.count + count):
             stream, seq = STREAMS[number % len(STREAMS)], number // len(STREAMS) + 1
@@ -64,18 +64,18 @@ class Source:
 
 
 def files_of(path: Path) -> list[Path]:
-    """All files of a log."""
+    """Return all files of a log."""
     return [*path.parent.glob(f"{path.name}*")]
 
 
 def remove(path: Path) -> None:
-    """Make room for the next one."""
+    """Delete the files of a log."""
     for each in files_of(path):
         each.unlink()
 
 
 def cost(log: Any, source: Source, bundles: int, a_turn: int) -> tuple[float, float]:
-    """(CPU, wall) microseconds a bundle."""
+    """Return the CPU and wall-clock microseconds per bundle."""
     turns = [source.next(a_turn) for _ in range(bundles // a_turn)]
     cpu, wall = time.process_time(), time.perf_counter()
     for turn in turns:
@@ -85,7 +85,7 @@ def cost(log: Any, source: Source, bundles: int, a_turn: int) -> tuple[float, fl
 
 
 def costs(folder: Path, bundles: int, size: int) -> list[dict[str, Any]]:
-    """Rows for all logs, settings and sizes of a turn."""
+    """Return a row for each combination of log, setting and turn size."""
     rows = []
     for name in ("memory", "OFF", "NORMAL", "FULL"):
         for full in (False, True):
@@ -105,7 +105,7 @@ def costs(folder: Path, bundles: int, size: int) -> list[dict[str, Any]]:
 
 
 def opening(folder: Path, count: int, size: int) -> dict[str, Any]:
-    """What a log of so many bundles takes to open, on disk, and to be read."""
+    """Measure the time to open, the disk usage and the read speed of a log of `count` bundles."""
     path = folder / "opened.sqlite"
     log = SqliteLog(path, ENDLESS, "OFF")
     log.load()
@@ -120,7 +120,7 @@ def opening(folder: Path, count: int, size: int) -> dict[str, Any]:
     found["disk_bytes_a_bundle"] = sum(each.stat().st_size for each in files_of(path)) / count
     found["open_s"] = _open(path)
     if os.fork() == 0:
-        # A child that ends like one that was killed.
+        # The child exits without closing the log, as if it were killed.
         log = SqliteLog(path, ENDLESS)
         log.load()
         source.count = count
@@ -143,7 +143,7 @@ def opening(folder: Path, count: int, size: int) -> dict[str, Any]:
 
 
 def _open(path: Path) -> float:
-    """Seconds to open the log."""
+    """Return the seconds needed to open the log."""
     log = SqliteLog(path, ENDLESS)
     seconds, _ = _timed(log.load)
     log.close()
@@ -157,7 +157,7 @@ def _timed(call: Any) -> tuple[float, Any]:
 
 
 def _read(log: SqliteLog, most: int = 200_000) -> tuple[int, int]:
-    """Read one stream after the other, as a link that catches up; (lines, bytes)."""
+    """Read stream by stream, as during catch-up. Return the numbers of lines and bytes."""
     count = size = 0
     for stream in STREAMS:
         seq = log.floor(stream)
@@ -169,7 +169,7 @@ def _read(log: SqliteLog, most: int = 200_000) -> tuple[int, int]:
 
 
 def _entries(log: SqliteLog, most: int = 200_000) -> tuple[int, int]:
-    """Read all streams in the order of arrival; (entries, bytes)."""
+    """Read all streams in arrival order. Return the numbers of entries and bytes."""
     count = size = after = 0
     while count < most and (entries := log.entries(after, CHUNK)):
         after = entries[-1].number
@@ -179,7 +179,7 @@ def _entries(log: SqliteLog, most: int = 200_000) -> tuple[int, int]:
 
 
 def show(rows: list[dict[str, Any]]) -> None:
-    """A table of them."""
+    """Print the rows as a table."""
     print("  ".join(f"{name:>{max(10, len(name))}}" for name in rows[0]))
     for row in rows:
         cells = [f"{value:,.4g}" if isinstance(value, float) else f"{value}" for value in row.values()]
@@ -187,12 +187,12 @@ def show(rows: list[dict[str, Any]]) -> None:
 
 
 def main() -> None:
-    """Measure, and print."""
+    """Run the benchmark and print the results."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--bundles", type=int, default=20_000)
     parser.add_argument("--size", type=int, default=100)
     parser.add_argument("--open", type=int, nargs="*", default=[100_000, 1_000_000], metavar="BUNDLES")
-    parser.add_argument("--folder", type=Path, help="on the disk to be measured")
+    parser.add_argument("--folder", type=Path, help="directory on the disk to be measured")
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(dir=options.folder) as folder:

@@ -1,9 +1,8 @@
-"""The smallest program of each system that takes part in a network, as its user would write it.
+"""A minimal, idiomatic client program for each system, measured by `footprint.py`.
 
     python tests/bench/member.py network|tls|nats PORT COUNT
 
-It says `joined` once it is there, and `heard` after so many messages. It imports nothing but what such a program needs:
-`footprint.py` measures what it takes.
+It prints `joined` when it is connected, and `heard` after COUNT messages. It imports only what such a program needs.
 """
 
 from __future__ import annotations
@@ -15,7 +14,7 @@ Heard = Callable[[], None]
 
 
 def network(port: int, heard: Heard) -> None:
-    """Ours, as in the README."""
+    """Run a peer as shown in the README."""
     import threading
 
     from twisted_p2p import Network
@@ -28,7 +27,7 @@ def network(port: int, heard: Heard) -> None:
 
 
 def tls(port: int, heard: Heard) -> None:
-    """Lines over one TLS connection of Twisted, and no protocol."""
+    """Receive lines over one Twisted TLS connection, without a protocol."""
     from twisted.internet import reactor, ssl
     from twisted.internet.protocol import ClientFactory
     from twisted.protocols.basic import LineOnlyReceiver
@@ -37,7 +36,7 @@ def tls(port: int, heard: Heard) -> None:
         delimiter = b"\n"
 
         def lineReceived(self, line: bytes) -> None:
-            if line == b"welcome":  # the handshake is over
+            if line == b"welcome":  # the handshake is complete
                 print("joined", flush=True)
             else:
                 heard()
@@ -47,7 +46,7 @@ def tls(port: int, heard: Heard) -> None:
 
 
 def nats(port: int, heard: Heard) -> None:
-    """A client of a NATS server."""
+    """Run a NATS client."""
     import asyncio
 
     import nats
@@ -66,7 +65,7 @@ def nats(port: int, heard: Heard) -> None:
 
 
 def main(system: str, port: int, count: int) -> None:
-    """Take part until the process is killed."""
+    """Receive messages until the process is killed."""
     left = count
 
     def heard() -> None:

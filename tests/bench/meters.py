@@ -1,4 +1,4 @@
-"""What a benchmark reads off the machine: CPU, memory, bytes on loopback. Linux only."""
+"""Reads CPU time, memory and loopback traffic from /proc. Linux only."""
 
 from __future__ import annotations
 
@@ -11,18 +11,18 @@ _INSIDE = "BENCH_ALONE"
 
 
 def cpu_seconds(pid: int) -> float:
-    """What a process has used so far, in the kernel as well, in steps of its clock (10 ms)."""
+    """Return a process's user and system CPU seconds, with a resolution of one clock tick (10 ms)."""
     fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
 
 def thread_seconds(pid: int) -> float:
-    """What the threads that a process has now have used so far, to the nanosecond."""
+    """Return the CPU seconds of a process's current threads, with nanosecond resolution."""
     return sum(int(path.read_text().split()[0]) for path in Path(f"/proc/{pid}/task").glob("*/schedstat")) / 1e9
 
 
 def memory(pid: int) -> float:
-    """MiB of proportional set size: what it shares with others counts in parts."""
+    """Return a process's proportional set size (PSS), in MiB."""
     for line in Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines():
         if line.startswith("Pss:"):
             return int(line.split()[1]) / 1024
@@ -30,7 +30,7 @@ def memory(pid: int) -> float:
 
 
 def loopback_bytes() -> int:
-    """Bytes sent over loopback since this network namespace began, headers and acknowledgements with them."""
+    """Return the bytes sent over loopback in this network namespace, including headers and ACKs."""
     for line in Path("/proc/self/net/dev").read_text().splitlines():
         name, _, numbers = line.partition(":")
         if name.strip() == "lo":
@@ -39,13 +39,13 @@ def loopback_bytes() -> int:
 
 
 def machine() -> str:
-    """What was measured on."""
+    """Return a description of this machine."""
     cores = len(os.sched_getaffinity(0))
     return f"{cores} cores, Python {sys.version.split()[0]}, Linux {os.uname().release}"
 
 
 def be_alone() -> bool:
-    """Run this program again where nobody else uses loopback, if the system lets us; whether we are there."""
+    """Re-execute this program in a private network namespace if possible. Return whether it runs in one."""
     if _INSIDE in os.environ:
         return True
     command = ["unshare", "--map-root-user", "--net", "sh", "-c", 'ip link set lo up && exec "$@"', "sh"]

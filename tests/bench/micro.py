@@ -1,10 +1,10 @@
-"""What single steps cost: framing, decoding, signatures, the core's turn, the log.
+"""Microbenchmarks for framing, decoding, signatures, core turns and the log.
 
     python tests/bench/micro.py [--fast] [-o FILE.json] [--inherit-environ PYTHONPATH]
     python -m pyperf compare_to BEFORE.json AFTER.json --table
 
-Each name says for how much its time is: a chunk of 64 KiB, a bundle of 1 or 64 messages of 100 bytes, a turn with so
-many bundles. `pyperf` runs each in many processes, and warns where the machine was not quiet.
+Each name gives the unit of work: a 64 KiB chunk, a bundle of 1 or 64 messages of 100 bytes, or a turn with that many
+bundles. `pyperf` runs each benchmark in many processes, and warns if the machine is noisy.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ SIGNER = Ed25519Signer.from_seed(b"micro".ljust(32))
 
 
 def bundles(messages: int, count: int, signed: bool = True) -> list[bytes]:
-    """The first lines of a stream, with so many messages in each."""
+    """Return the first `count` bundles of a stream, each with `messages` messages."""
     encoder = Encoder(LAN.message_max, LAN.bundle_bytes)
     lines = []
     for seq in range(1, count + 1):
@@ -51,7 +51,7 @@ def bundles(messages: int, count: int, signed: bool = True) -> list[bytes]:
 
 
 def timed(call: Callable[[Any], object], inputs: Sequence[Any]) -> float:
-    """Seconds for a call with each of them."""
+    """Return the total seconds needed to call `call` with each input."""
     begin = time.perf_counter()
     for each in inputs:
         call(each)
@@ -59,15 +59,14 @@ def timed(call: Callable[[Any], object], inputs: Sequence[Any]) -> float:
 
 
 class Trusting:
-    """Checks nothing."""
+    """A verifier that accepts every signature."""
 
     def verify(self, peer: str, data: bytes, signature: str) -> bool:
-        """Always."""
         return True
 
 
 def linked(verifier: Any) -> tuple[PeerCore, int, float]:
-    """A core with one neighbour, the number of that link, and the time."""
+    """Return a core with one neighbour, the id of that link, and the current time."""
     pair = Pair(met=True)
     pair.dial_each_other()
     while pair.choices:
@@ -79,7 +78,7 @@ def linked(verifier: Any) -> tuple[PeerCore, int, float]:
 
 
 def core_in(messages: int, verifier: Any) -> Callable[[int], float]:
-    """Bundles that a core receives, each in a chunk of its own."""
+    """Return a benchmark in which a core receives bundles, one per read."""
 
     def run(loops: int) -> float:
         core, number, now = linked(verifier)
@@ -92,7 +91,7 @@ def core_in(messages: int, verifier: Any) -> Callable[[int], float]:
 
 
 def core_out(messages: int) -> Callable[[int], float]:
-    """Bundles that a core makes, signs and writes to one link."""
+    """Return a benchmark in which a core creates, signs and writes bundles to one link."""
 
     def run(loops: int) -> float:
         core, _, now = linked(Trusting())
@@ -105,7 +104,7 @@ def core_out(messages: int) -> Callable[[int], float]:
 
 
 def appending(make: Callable[[Path], Any], a_turn: int) -> Callable[[int], float]:
-    """Turns that append so many bundles of one message, with their position, and commit."""
+    """Return a benchmark of turns that each append `per_turn` single-message bundles and commit."""
 
     def run(loops: int) -> float:
         stream = (SIGNER.peer, EPOCH)
@@ -128,7 +127,7 @@ def appending(make: Callable[[Path], Any], a_turn: int) -> Callable[[int], float
 
 
 def benchmarks() -> Iterator[tuple[str, Callable[[int], float]]]:
-    """All: a name, and what takes a number of loops and returns how many seconds they took."""
+    """Yield each benchmark's name, and a function that runs a number of loops and returns the seconds."""
 
     def repeated(call: Callable[[], object]) -> Callable[[int], float]:
         return lambda loops: timed(lambda _: call(), range(loops))

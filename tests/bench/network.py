@@ -1,4 +1,4 @@
-"""A network of processes on this machine, seen from outside."""
+"""Controls a network of peer processes on this machine."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ from tests.bench.systems import System
 from tests.bench.workers import Worker
 
 PATIENCE = 30.0
-"""Seconds in which nothing more comes to a peer; then what it lacks counts as lost."""
+"""Seconds without a delivery after which a peer's missing messages count as lost."""
 POLL = 0.02
-"""Seconds from one look at a peer to the next."""
+"""Seconds between polls of a peer's counters."""
 
 
 @attrs.frozen
 class Usage:
-    """What all peers together have used, and counted, so far."""
+    """The cumulative resource usage and counters of all peers."""
 
     at: float
     cpu: float
@@ -33,10 +33,10 @@ class Usage:
 
 
 class Network:
-    """So many peers of a system, each in a process of its own. A context manager: at the end they are ended.
+    """Runs `peers` peers of one system, each in its own process. As a context manager, it kills them on exit.
 
     Args:
-        folder: for their logs, on the disk to be measured.
+        folder: The directory for their logs, on the disk to be measured.
     """
 
     def __init__(self, system: System, peers: int, folder: str | None = None) -> None:
@@ -62,27 +62,27 @@ class Network:
         self.end()
 
     def end(self) -> None:
-        """End all processes, and forget their logs."""
+        """Kill all processes, and delete their logs."""
         for worker in self.workers:
             worker.kill()
         self._folder.cleanup()
 
     def join(self) -> float:
-        """Seconds from all processes up to all knowing all."""
+        """Join all peers, and return the seconds until each knows all others."""
         begin = time.monotonic()
         for worker in self.workers:
             worker.tell(do="join", ports=self.ports)
         return max(worker.hear("join")["join"] for worker in self.workers) - begin
 
     def join_late(self) -> Worker:
-        """One more process, which is told to join, and what it was handed is counted from its start."""
+        """Start one more peer, which requests the full history when it joins."""
         worker = self._start(LATE)
         self.workers.append(worker)
         self.ports.append(worker.hear("port")["port"])
         return worker
 
     def usage(self) -> Usage:
-        """Of all of them."""
+        """Return the totals for all peers."""
         for worker in self.workers:
             worker.tell(do="usage")
         said = [worker.hear("usage") for worker in self.workers]
@@ -90,16 +90,18 @@ class Network:
         return Usage(at=time.monotonic(), wire=loopback_bytes(), **{n: sum(one[n] for one in said) for n in names})
 
     def memory(self) -> float:
-        """MiB a peer."""
+        """Return the mean memory per peer, in MiB."""
         return sum(memory(worker.process.pid) for worker in self.workers) / len(self.workers)
 
     def publish(self, plan: dict[int, int], size: int, burst: int, rate: float = 0.0) -> dict[str, Any]:
-        """Let the peers in `plan` publish so many messages each, and wait until they are everywhere.
+        """Make each peer in `plan` publish its number of messages, and wait until all are delivered.
 
         Args:
-            rate: messages a second of each; 0: as fast as the network takes them.
+            rate: Messages per second for each publisher, or 0 for as fast as backpressure allows.
+
         Returns:
-            What was measured; `p50_ms`, `p99_ms`, to the last peer, only where one publishes at a rate.
+            The measurements. `p50_ms` and `p99_ms`, to the last peer, are present only for one publisher at a fixed
+            rate.
         """
         total = sum(plan.values())
         timed = bool(rate) and len(plan) == 1
@@ -129,7 +131,7 @@ class Network:
         return found
 
     def _latency(self) -> dict[str, float]:
-        """Of the last run, milliseconds from the publisher to the last peer that had a message."""
+        """Return the last run's latency percentiles, in milliseconds from the publisher to the last receiver."""
         worst: dict[str, float] = {}
         for worker in self.workers:
             for number, delay in worker.ask(do="delays")["delays"].items():
@@ -139,7 +141,7 @@ class Network:
 
 
 def wait(workers: Sequence[Worker], due: Sequence[int]) -> list[dict[str, Any]]:
-    """Until each has got so many texts, or nothing more comes; the last that each said of itself."""
+    """Wait until each worker has received its due count or has stalled, and return their last reports."""
     reports = []
     for worker, count in zip(workers, due, strict=True):
         got, end = -1, 0.0
@@ -154,5 +156,5 @@ def wait(workers: Sequence[Worker], due: Sequence[int]) -> list[dict[str, Any]]:
 
 
 def percentile(values: list[float], percent: float) -> float:
-    """Of sorted values, the one that so many per cent are not above."""
+    """Return a percentile of sorted values."""
     return values[min(len(values) - 1, int(len(values) * percent / 100))]

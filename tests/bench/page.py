@@ -1,10 +1,10 @@
-"""What the web page costs its peer, and whether it stays smooth. Linux only, and it needs a Chromium.
+"""Measure the web UI's CPU cost and frame rate. Requires Linux and Chromium.
 
     python tests/bench/page.py [--peers 50] [--crowd 1000] [--seconds 20]
 
-So many live peers talk, two messages a second, and one of them has a page: its share of a core is compared with the
-mean of the others, with nobody looking, and with a browser. Then that looks at a crowd of made-up peers. Frames are
-counted while messages run through the picture; a screen shows 60 a second.
+A network of live peers sends two messages a second, and one peer serves the web UI. That peer's CPU use is compared
+with the mean of the others, without and with a browser. The browser then displays `--crowd` simulated peers. Frames are
+counted while messages are animated; a display shows 60 per second.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from tests.live.browser import Browser
 from tests.live.processes import Peers, TwistdPeer
 
 AT_ONCE = 7
-"""Peers that start at the same time."""
+"""The number of peers that start concurrently."""
 FRAMES = """(async () => {
   const next = window.requestAnimationFrame.bind(window), drawn = [];
   window.requestAnimationFrame = draw => next(now => {
@@ -42,26 +42,26 @@ FRAMES = """(async () => {
 
 
 def used(peer: TwistdPeer) -> float:
-    """Seconds of CPU that its process has taken."""
+    """Return the CPU seconds that a peer's process has used."""
     return int(Path(f"/proc/{peer.popen.pid}/schedstat").read_text().split()[0]) / 1e9
 
 
 def shares(peers: Sequence[TwistdPeer], seconds: float) -> list[float]:
-    """The share of a core that each takes in the next seconds, in per cent."""
+    """Return each peer's CPU use over the next `seconds`, as a percentage of a core."""
     before = [used(peer) for peer in peers]
     time.sleep(seconds)
     return [(used(peer) - start) / seconds * 100 for peer, start in zip(peers, before, strict=True)]
 
 
 def talk(peers: Sequence[TwistdPeer], is_over: threading.Event) -> None:
-    """Somebody says something every half second."""
+    """Broadcast from a random peer every half second."""
     chance = random.Random(1)
     while not is_over.wait(0.5):
         chance.choice(peers).say(f"message {chance.randrange(1000)}")
 
 
 def look(browser: Browser, address: str, count: int, seconds: float) -> tuple[Any, float, float]:
-    """The page, its frames a second, and how many ms it draws at each."""
+    """Open the page, and return it with its frame rate and its drawing time per frame in ms."""
     page = browser.open(address)
     page.wait(f"document.getElementById('summary').textContent.startsWith('{count:,} peers')")
     time.sleep(5)
@@ -90,12 +90,13 @@ def main() -> None:
             address = genesis.wait_output("See the network at ").partition("See the network at ")[2].split()[0]
             own, *rest = shares([genesis, *others], options.seconds)
             print(
-                f"nobody looks: {own:.1f} % of a core; peers without a page: {sum(rest) / len(rest):.1f} %", flush=True
+                f"without a browser: {own:.1f} % of a core; peers without the web UI: {sum(rest) / len(rest):.1f} %",
+                flush=True,
             )
             with Browser(Path(folder)) as browser:
                 page, frames, drawn = look(browser, address, options.peers, options.seconds)
-                print(f"{options.peers} live peers: {frames:.0f} frames a second, {drawn:.1f} ms each", flush=True)
-                print(f"somebody looks: {shares([genesis], options.seconds)[0]:.1f} % of a core", flush=True)
+                print(f"{options.peers} live peers: {frames:.0f} frames/s, {drawn:.1f} ms each", flush=True)
+                print(f"with a browser: {shares([genesis], options.seconds)[0]:.1f} % of a core", flush=True)
                 page.call("Page.navigate", url="about:blank")
                 is_over.set()
                 crowd = peers.process(
@@ -110,7 +111,7 @@ def main() -> None:
                 )
                 address = crowd.wait_output("http://").partition("http://")[2].split()[0]
                 _, frames, drawn = look(browser, f"http://{address}", options.crowd, options.seconds)
-                print(f"{options.crowd:,} made-up peers: {frames:.0f} frames a second, {drawn:.1f} ms each")
+                print(f"{options.crowd:,} simulated peers: {frames:.0f} frames/s, {drawn:.1f} ms each")
         finally:
             is_over.set()
             peers.destroy()

@@ -1,8 +1,8 @@
-"""One peer in a process of its own: commands come on standard input, answers go to standard output.
+"""Runs one benchmark peer, which reads commands from stdin and writes responses to stdout.
 
     python tests/bench/peer.py SYSTEM NUMBER FOLDER [TREE]
 
-TREE is the folder whose `twisted_p2p` is used, where that is not the one of this suite.
+TREE is the checkout from which to import `twisted_p2p`, if it is not this one.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 if sys.argv[4:]:
     sys.path.insert(0, sys.argv[4])
     importlib.import_module("twisted_p2p")
-    del sys.path[0]  # `tests` is ours
+    del sys.path[0]  # import `tests` from this checkout
 
 from twisted.internet.defer import Deferred
 
@@ -33,7 +33,7 @@ _origin = attrgetter("origin")
 
 
 class Ours:
-    """A peer of ours, seen as `BareRelay` is."""
+    """Adapts a `Node` to the interface of `BareRelay`."""
 
     def __init__(self, reactor: Any, number: int, took: Callable[[str, list[str]], object], **options: Any) -> None:
         from twisted_p2p import Node
@@ -49,9 +49,9 @@ class Ours:
         self.port = node.port
 
     def _count(self, node: Any) -> None:
-        """Count what the shell handles, chunk by chunk."""
+        """Count the frames and bundles that the shell handles."""
         shell = node.shell
-        links = getattr(shell, "connections", shell)  # of an older commit: the shell itself
+        links = getattr(shell, "connections", shell)  # older commits have no `connections`
         received = links.lines_received
 
         def lines_received(link: Any, lines: list[bytes]) -> None:
@@ -66,7 +66,7 @@ class Ours:
 
     @property
     def duplicates(self) -> int:
-        """Bundles that came once more."""
+        """The number of duplicate bundles received."""
         return int(self.node.shell.core.turn.counts["duplicate"])
 
     def _messages(self, messages: list[Any]) -> None:
@@ -82,7 +82,7 @@ class Ours:
             self._complete.callback(None)
 
     def join(self, ports: Sequence[int]) -> Deferred[None]:
-        """Join through the genesis; fires once it knows all."""
+        """Join through the genesis peer. The Deferred fires when all peers are known."""
         self._wanted = len(ports)
         if self.port != ports[0]:
             self.node.join_network("127.0.0.1", ports[0])
@@ -90,12 +90,12 @@ class Ours:
         return self._complete
 
     def broadcast(self, texts: list[str]) -> Deferred[Any]:
-        """Publish them in one turn; fires when the network has taken them."""
+        """Publish the texts in one turn. The Deferred fires when the network has accepted them."""
         return self.node.broadcast_all(texts)
 
 
 def make(reactor: Any, system: System, number: int, folder: Path, took: Callable[..., object]) -> Ours | BareRelay:
-    """A peer of this system."""
+    """Create a peer of the given system."""
     sync = system.synchronous
     if system.kind == "bare":
         path = folder / f"{number}.sqlite"
@@ -111,11 +111,11 @@ def make(reactor: Any, system: System, number: int, folder: Path, took: Callable
 
 
 LATE = 1000
-"""Peers from this number on come late, and want all that was said before."""
+"""Peers with this number or higher join late, and request the full history."""
 
 
 def work(system: System, number: int, folder: Path) -> None:
-    """Live, and obey."""
+    """Run the peer, and execute commands until stdin closes."""
     from twisted.internet import reactor
 
     clock: Any = reactor

@@ -1,11 +1,11 @@
-"""A question to a neighbour, beside a PING to it and beside NATS' request and reply, in one run.
+"""Benchmark request/response latency to a neighbour, against a PING and NATS request/reply.
 
-    python tests/bench/questions.py [--rounds 5] [--count 2000] [--size 100] [--write docs/reference/performance.md:questions]
+    python tests/bench/questions.py [--rounds 5] [--count 2000] [--size 100]
+                                    [--write docs/reference/performance.md:questions]
 
-Each of them is asked by one process and answered by another, one question after the other; in each round all take their
-turn. `ping` is the round trip of a sign of life on the same link, and `echo` that of a line over a bare encrypted
-connection: no less can be done. NATS needs `nats-server` (Debian has it) and `pip install nats-py`; without them it is
-left out, which is said.
+One process sends sequential requests and another responds. Each round runs all systems. `ping` is the RTT of a
+keepalive on the same link, and `echo` is that of a line over a bare TLS connection, which is the lower bound. NATS
+requires `nats-server` (Debian) and `pip install nats-py`, and is skipped with a notice otherwise.
 """
 
 from __future__ import annotations
@@ -36,16 +36,16 @@ from tests.bench.report import write
 from tests.bench.workers import Worker, obey, say
 
 WARM = 200
-"""Questions before anything is measured."""
+"""The number of warm-up requests."""
 PINGS = 1500
-"""The most that are measured: a peer that sends more than 2,000 at once loses its link."""
+"""The maximum number of pings measured. A peer that sends a burst of more than 2,000 loses its link."""
 PATIENCE = 10.0
-"""Seconds for an answer: what hangs must fail."""
+"""The response timeout in seconds, so that a hang fails the run."""
 Ask = Callable[[str], Any]
 
 
 async def measure(ask: Ask, count: int, size: int) -> list[float]:
-    """Seconds that each question took, in increasing order; each answer is the question."""
+    """Return the sorted durations of the requests, in seconds. Each response must echo its request."""
     text, taken = "x" * size, []
     for number in range(WARM + count):
         began = time.perf_counter()
@@ -60,7 +60,7 @@ async def measure(ask: Ask, count: int, size: int) -> list[float]:
 
 
 class Echo(Protocol):
-    """Sends lines, and gets them back; at the other end it gives them back."""
+    """Sends lines and waits for their echo, or echoes them at the other end."""
 
     transport: Any
 
@@ -68,11 +68,11 @@ class Echo(Protocol):
         self.answers, self.tail, self.waiting = answers, b"", Deferred[str]()
 
     def connectionMade(self) -> None:
-        """As our links do."""
+        """Disable Nagle's algorithm, as peer links do."""
         self.transport.setTcpNoDelay(True)
 
     def dataReceived(self, data: bytes) -> None:
-        """Only whole lines."""
+        """Buffer data until a line is complete."""
         self.tail += data
         if self.tail.endswith(b"\n"):
             line, self.tail = self.tail, b""
@@ -82,7 +82,7 @@ class Echo(Protocol):
                 self.waiting.callback(line[:-1].decode())
 
     def ask(self, text: str) -> Deferred[str]:
-        """Send it; fires with what comes back."""
+        """Send a line, and return a Deferred that fires with its echo."""
         self.waiting = Deferred()
         self.transport.write(text.encode() + b"\n")
         return self.waiting
@@ -92,13 +92,13 @@ def _factory(reactor: Any, protocol: Protocol, dials: bool) -> Any:
     from twisted_p2p.net.tls import Credentials, TLSFactory
     from twisted_p2p.store.identity import Ed25519Signer
 
-    factory: Any = Factory.forProtocol(lambda: protocol)  # type: ignore[arg-type]  # Twisted calls it, no more
+    factory: Any = Factory.forProtocol(lambda: protocol)  # type: ignore[arg-type]  # Twisted only calls it
     factory.noisy = False
     return TLSFactory(reactor, Credentials(Ed25519Signer()), dials, factory, print)
 
 
 def echo(reactor: Any, folder: Path, port: int) -> tuple[int, Callable[[], Any]]:
-    """One end: it listens, or asks whoever does."""
+    """Create the echo server, or a client if `port` is given."""
     if not port:
         listening = reactor.listenTCP(0, _factory(reactor, Echo(True), False), interface="127.0.0.1")
         return listening.getHost().port, lambda: None
@@ -111,11 +111,11 @@ def echo(reactor: Any, folder: Path, port: int) -> tuple[int, Callable[[], Any]]
     return 0, connected
 
 
-# --- ours
+# --- twisted_p2p
 
 
 def ours(reactor: Any, folder: Path, port: int, is_ping: bool = False) -> tuple[int, Callable[[], Any]]:
-    """One peer with the default settings: it answers, or asks whoever does."""
+    """Create a peer with default settings that responds, or that sends requests if `port` is given."""
     from twisted_p2p import Node
 
     node = Node(reactor, genesis=not port, data_dir=folder / f"peer{port}")
@@ -133,7 +133,7 @@ def ours(reactor: Any, folder: Path, port: int, is_ping: bool = False) -> tuple[
 
 
 def ping(node: Any, text: str) -> Deferred[str]:
-    """Fires with the text once a PING to its only neighbour is answered."""
+    """Ping the only neighbour, and return a Deferred that fires with `text` on the PONG."""
     answered = Deferred[str]()
 
     def call(core: Any, now: float) -> Any:
@@ -150,7 +150,7 @@ def ping(node: Any, text: str) -> Deferred[str]:
 
 
 async def nats(url: str, count: int, size: int) -> list[float]:
-    """The same through a broker: two clients, of which one answers in a process of its own."""
+    """Measure requests through a NATS broker to a responder in another process."""
     import nats as library
 
     client = await library.connect(url)
@@ -165,7 +165,7 @@ async def nats(url: str, count: int, size: int) -> list[float]:
 
 
 async def nats_answers(url: str) -> None:
-    """Answer until standard input ends."""
+    """Respond to requests until stdin closes."""
     import nats as library
 
     client = await library.connect(url)
@@ -181,7 +181,7 @@ async def nats_answers(url: str) -> None:
 
 
 def ask_nats(count: int, size: int) -> list[float]:
-    """Start a broker for it alone."""
+    """Start a private broker and a responder, and measure the requests."""
     with socket.socket() as free:
         free.bind(("127.0.0.1", 0))
         port = free.getsockname()[1]
@@ -205,7 +205,7 @@ def ask_nats(count: int, size: int) -> list[float]:
             broker.terminate()
 
 
-# --- the run
+# --- running the benchmark
 
 
 ENDS: dict[str, Callable[[Any, Path, int], tuple[int, Callable[[], Any]]]] = {
@@ -216,7 +216,7 @@ ENDS: dict[str, Callable[[Any, Path, int], tuple[int, Callable[[], Any]]]] = {
 
 
 def work(system: str, folder: Path, port: int) -> None:
-    """One of the two processes: with a port it asks."""
+    """Run a worker process: the requester if `port` is given, and otherwise the responder."""
     from twisted.internet import reactor
 
     clock: Any = reactor
@@ -236,7 +236,7 @@ def _end(failure: Any) -> None:
 
 
 def play(system: str, count: int, size: int) -> list[float]:
-    """Seconds of each question, asked by one process of another."""
+    """Return the duration of each request from one process to another, in seconds."""
     with tempfile.TemporaryDirectory() as folder:
         answerer = Worker(__file__, "--work", system, folder, 0)
         asker = Worker(__file__, "--work", system, folder, answerer.hear("port")["port"])
@@ -249,9 +249,9 @@ def play(system: str, count: int, size: int) -> list[float]:
 
 
 def table(found: dict[str, list[list[float]]]) -> str:
-    """Medians of the rounds."""
+    """Return a Markdown table of the medians."""
     trip = median(taken[len(taken) // 2] for taken in found["ping"])
-    lines = ["| | p50 ms | p99 ms | p50, of the ping |", "|---|---|---|---|"]
+    lines = ["| | p50 ms | p99 ms | p50 relative to ping |", "|---|---|---|---|"]
     for name, rounds in found.items():
         half, most = (median(taken[int(len(taken) * part)] for taken in rounds) for part in (0.5, 0.99))
         lines.append(f"| {name} | {half * 1000:.2f} | {most * 1000:.2f} | {half / trip:.1f} |")
@@ -259,19 +259,19 @@ def table(found: dict[str, list[list[float]]]) -> str:
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
-    """Measure, and print or write the table."""
+    """Run the benchmark, and print or write the table."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=5)
-    parser.add_argument("--count", type=int, default=2000, help="questions in a round")
-    parser.add_argument("--size", type=int, default=100, help="characters of a question")
-    parser.add_argument("--write", metavar="FILE:MARK", help="put the table between these marks of a document")
+    parser.add_argument("--count", type=int, default=2000, help="requests per round")
+    parser.add_argument("--size", type=int, default=100, help="request size in characters")
+    parser.add_argument("--write", metavar="FILE:MARK", help="write the table between the named markers in a document")
     options = parser.parse_args(arguments)
     plays: dict[str, Callable[[int, int], list[float]]] = {system: partial(play, system) for system in ENDS}
     plays["ping"] = lambda count, size: play("ping", min(count, PINGS), size)
     if shutil.which("nats-server") and find_spec("nats"):
         plays["NATS"] = ask_nats
     else:
-        print("NATS is left out: there is no nats-server, or no nats-py.", file=sys.stderr)
+        print("Skipping NATS: nats-server or nats-py is not installed.", file=sys.stderr)
     found: dict[str, list[list[float]]] = {name: [] for name in plays}
     for _ in range(options.rounds):
         for name, one in plays.items():

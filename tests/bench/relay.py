@@ -1,9 +1,9 @@
-"""The bare relay: the least that peers of the same libraries have to do, and so the limit for ours.
+"""The baseline: a minimal relay built on the same libraries, which bounds the achievable performance.
 
-A tree that is laid down beforehand, in which everybody passes on each line to all neighbours but the one that it came
-from. The lines of a chunk are written together; the messages of a turn share a line, and a signature, which everybody
-checks; the lines of a chunk are one transaction of the log. There is no protocol: nobody joins, is missed or replaced,
-nothing that is lost comes back, and whoever is slow is buffered for without bound.
+The peers form a static tree, and each forwards every line to all neighbours except its source. The lines of one read
+are written together and logged in one transaction. The messages of a turn share a line and a signature, which every
+peer verifies. There is no protocol: no membership, failure detection, repair or retransmission, and buffers for slow
+peers are unbounded.
 """
 
 from __future__ import annotations
@@ -24,13 +24,13 @@ from twisted_p2p.net.tls import Credentials, TLSFactory
 from twisted_p2p.store.identity import Ed25519Signer, Ed25519Verifier
 
 CHILDREN = 3
-"""Of each in the tree: a peer of ours has about as many links that it pushes on."""
+"""The children per tree node. A real peer has about as many eager links."""
 PAUSE = 0.001
-"""Seconds until a publisher whose links are full tries again."""
+"""Seconds until a publisher with congested links retries."""
 
 
 class Line(msgspec.Struct):
-    """Some texts of one publisher."""
+    """A batch of texts from one publisher."""
 
     origin: str
     seq: int
@@ -44,7 +44,7 @@ _encode = msgspec.json.Encoder().encode
 
 
 class Log:
-    """The lines in one table of a SQLite file, without anything by which they could be found or dropped."""
+    """Stores lines in one SQLite table, without indexes or retention."""
 
     def __init__(self, path: Path, synchronous: str) -> None:
         path.parent.mkdir(parents=True, exist_ok=True)
@@ -54,14 +54,14 @@ class Log:
         self._database.execute("CREATE TABLE entries (number INTEGER PRIMARY KEY, line BLOB)")
 
     def append(self, lines: Sequence[bytes]) -> None:
-        """Keep them, and commit."""
+        """Insert the lines and commit."""
         self._database.execute("BEGIN")
         self._database.executemany("INSERT INTO entries (line) VALUES (?)", [(line,) for line in lines])
         self._database.execute("COMMIT")
 
 
 class Link(Protocol):
-    """One connection."""
+    """A connection between two bare relays."""
 
     transport: Any
 
@@ -69,28 +69,24 @@ class Link(Protocol):
         self.relay, self.tail, self.paused = relay, b"", False
 
     def connectionMade(self) -> None:
-        """Count it."""
         self.transport.setTcpNoDelay(True)
         self.transport.registerProducer(self, True)
         self.relay.linked(self)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        """It is gone."""
         self.relay.links.pop(self, None)
 
     def pauseProducing(self) -> None:
-        """Full."""
         self.paused = True
 
     def resumeProducing(self) -> None:
-        """Empty."""
         self.paused = False
 
     def stopProducing(self) -> None:
-        """About to end."""
+        """Do nothing; `connectionLost` cleans up."""
 
     def dataReceived(self, data: bytes) -> None:
-        """Hand over whole lines."""
+        """Pass complete lines to the relay."""
         lines = (self.tail + data).split(b"\n")
         self.tail = lines.pop()
         if lines:
@@ -101,10 +97,10 @@ class BareRelay:
     """A peer of the bare relay.
 
     Args:
-        number: its place in the tree.
-        took: called with a publisher and its texts.
-        tls, signed: whether its lines are encrypted, and signed and checked.
-        synchronous: of its log at `path`; None: it keeps nothing.
+        number: The peer's index in the tree.
+        on_texts: Called with a publisher and its texts.
+        tls, signed: Whether lines are encrypted, and whether they are signed and verified.
+        synchronous: SQLite's setting for the log at `path`, or None for no log.
     """
 
     def __init__(
@@ -127,19 +123,19 @@ class BareRelay:
         self._log = None if synchronous is None else Log(path, synchronous)
         self._seq = 0
         self._wanted = -1
-        """So many links it has once all have joined; -1: it was not told to join."""
+        """The number of links once all peers have joined, or -1 before `join` is called."""
         self._joined: Deferred[None] = Deferred()
         self.port: int = reactor.listenTCP(0, self._factory(False), interface="127.0.0.1").getHost().port
 
     def _factory(self, dials: bool) -> Any:
-        factory: Any = Factory.forProtocol(lambda: Link(self))  # type: ignore[arg-type]  # Twisted calls it, no more
+        factory: Any = Factory.forProtocol(lambda: Link(self))  # type: ignore[arg-type]  # Twisted only calls it
         factory.noisy = False
         if self._credentials is None:
             return factory
         return TLSFactory(self.reactor, self._credentials, dials, factory, print)
 
     def join(self, ports: Sequence[int]) -> Deferred[Any]:
-        """Connect with the parent, and wait for the children."""
+        """Connect to the parent, and wait for the children."""
         dials = [ports[(self.number - 1) // CHILDREN]] if self.number else []
         first = CHILDREN * self.number + 1
         self._wanted = len(dials) + len(range(first, min(first + CHILDREN, len(ports))))
@@ -148,7 +144,7 @@ class BareRelay:
         return gatherResults([*made, self._joined])
 
     def linked(self, link: Link) -> None:
-        """A connection is there."""
+        """Register a new connection."""
         self.links[link] = None
         self._check_joined()
 
@@ -157,14 +153,14 @@ class BareRelay:
             self._joined.callback(None)
 
     def receive(self, lines: list[bytes], source: Link) -> None:
-        """Check, keep, pass on, hand over."""
+        """Verify, log, forward and deliver the lines."""
         taken: list[tuple[str, list[str]]] = []
         for line in lines:
             frame = _decode(line)
             if self.signed:
                 data = b"%b %d %b" % (frame.origin.encode(), frame.seq, bytes(frame.texts))
                 if not self._verifier.verify(frame.origin, data, frame.sig):
-                    raise ValueError("a bad signature")
+                    raise ValueError("invalid signature")
             taken.append((frame.origin, _decode_texts(frame.texts)))
         self._pass_on(lines, source)
         self.bundles += len(lines)
@@ -181,7 +177,7 @@ class BareRelay:
                 link.transport.write(data)
 
     def broadcast(self, texts: list[str]) -> Deferred[Any]:
-        """Publish them in one line; fires in the next turn, or once the links take more."""
+        """Publish the texts in one line. The Deferred fires in the next turn, or once the links have drained."""
         raw, origin = _encode(texts), self._signer.peer
         self._seq += 1
         sig = self._signer.sign(b"%b %d %b" % (origin.encode(), self._seq, raw)) if self.signed else ""

@@ -1,6 +1,6 @@
-"""Tables and a picture of what was measured, and where they go in a document.
+"""Formats benchmark results as tables and charts, and writes them into documents.
 
-A row is a dict: `scenario`, `system`, `round`, and what the scenario has measured, by name.
+A row is a dict with `scenario`, `system`, `round`, and the scenario's measurements by name.
 """
 
 from __future__ import annotations
@@ -30,36 +30,36 @@ COLUMNS = {
     "lost": "lost",
     "wrong": "wrong",
 }
-"""Names of figures, and their titles. CPU, wire bytes and memory: a delivery, or a peer."""
+"""The column title of each measurement. CPU, wire bytes and memory are per delivery or per peer."""
 COMPARED = ("a_second", "cpu_us", "p50_ms", "p99_ms", "wire", "seconds", "core_percent", "pss_mib", "join_s")
-"""Those that are set in relation to the first system of a table."""
+"""The measurements that are also shown as a ratio to the baseline."""
 
 
 def middle(rows: Sequence[Row], scenario: str, system: str) -> dict[str, float]:
-    """The medians of all rounds."""
+    """Return the medians over all rounds."""
     found = [row for row in rows if row["scenario"] == scenario and row["system"] == system]
     names = [name for name in COLUMNS if found and name in found[0]]
     return {name: median(row[name] for row in found) for name in names}
 
 
 def spread(rows: Sequence[Row], scenario: str, system: str, name: str) -> float:
-    """From the lowest to the highest of a figure, in relation to the median."""
+    """Return the range of a measurement, relative to its median."""
     values = [row[name] for row in rows if row["scenario"] == scenario and row["system"] == system]
     return (max(values) - min(values)) / (median(values) or 1)
 
 
 def in_order(rows: Sequence[Row], key: str) -> list[str]:
-    """The values of a key, each once."""
+    """Return the distinct values of a key, in order of appearance."""
     return [*dict.fromkeys(row[key] for row in rows)]
 
 
 def figure(value: float) -> str:
-    """With three digits that count."""
+    """Format a number with at least three significant digits."""
     return f"{value:,.0f}" if value >= 100 or value == int(value) else f"{value:.3g}"
 
 
 def tables(rows: Sequence[Row], beside: str) -> str:
-    """A table for each scenario; in brackets is how many times as much it is as of the system `beside`."""
+    """Return a table for each scenario, with ratios to the system `baseline` in brackets."""
     lines = []
     for scenario in in_order(rows, "scenario"):
         mine = [row for row in rows if row["scenario"] == scenario]
@@ -88,7 +88,7 @@ def _cell(name: str, value: float, base: dict[str, float]) -> str:
 
 
 def comparison(rows: Sequence[Row], first: str, second: str) -> str:
-    """Of two systems that ran in turn: the second in relation to the first, round by round."""
+    """Return a table of the second system relative to the first, paired by round."""
     lines = [f"| scenario | figure | {first} | {second} | ratio | lowest to highest |", "|---|---|---|---|---|---|"]
     for scenario in in_order(rows, "scenario"):
         pairs = _pairs(rows, scenario, first, second)
@@ -114,18 +114,18 @@ def _pairs(rows: Sequence[Row], scenario: str, first: str, second: str) -> list[
 
 
 def write(place: str, text: str) -> None:
-    """Put it into a document. `place`: FILE:NAME, a file with the marks <!-- NAME: begin --> and <!-- NAME: end -->."""
+    """Write `text` between <!-- NAME: begin --> and <!-- NAME: end --> in a document. `place` is FILE:NAME."""
     name, _, mark = place.rpartition(":")
     path, begin, end = Path(name), f"<!-- {mark}: begin -->\n", f"<!-- {mark}: end -->\n"
     before, _, rest = path.read_text().partition(begin)
     _, found, after = rest.partition(end)
     if not found:
-        raise ValueError(f"{path} has no marks for {mark}")
+        raise ValueError(f"{path} has no markers for {mark}")
     path.write_text(f"{before}{begin}\n{text.strip()}\n\n{end}{after}")
 
 
 def plot(rows: Sequence[Row], path: str | os.PathLike[str]) -> None:
-    """Bars of what a delivery costs, by scenario and system; a line from the lowest to the highest round."""
+    """Plot the CPU per delivery by scenario and system, with error bars for the range over the rounds."""
     import matplotlib
 
     matplotlib.use("Agg")
@@ -142,7 +142,7 @@ def plot(rows: Sequence[Row], path: str | os.PathLike[str]) -> None:
                 axis.bar(place, level, yerr=[[level - min(values)], [max(values) - level]], capsize=3)
         axis.set_title(scenario)
         axis.set_xticks(range(len(systems)), systems, rotation=60, ha="right")
-    axes[0][0].set_ylabel("µs of CPU a delivery")
+    axes[0][0].set_ylabel("CPU per delivery, µs")
     figure_.tight_layout()
     figure_.savefig(path)
     pyplot.close(figure_)

@@ -1,19 +1,18 @@
-"""Coming back: how long a start takes against the size of the log, and what it costs to catch up.
+"""Benchmark start-up time against log size, and the cost of catching up after downtime.
 
     python tests/bench/restart.py [--start 10000 100000 1000000] [--behind 100000] [--bundle 1 64] [--rounds 3]
                                   [--synchronous normal] [--folder DIR] [--json]
 
-Start: a peer with so many messages in its log is started as a process, beside one other that is level with it. Seconds
-until it listens, and until it is in the network again; "killed" after a kill -9. "dropping": its retention is then so
-low that half of its log is too much; the longest turn while that is dropped, and how long it takes.
+Start: a peer with `--start` messages in its log starts as a process, next to one peer that is in sync with it. The
+figures are the seconds until it listens and until it has rejoined; "killed" is the same after kill -9. For "dropping",
+the retention is lowered to half of the log, and the figures are the longest turn and the total time of the eviction.
 
-Catch-up: three peers; one comes back that lacks so many messages, another one holds them, and the third broadcasts 20
-messages a second all the time. Delays are those of what the third one sends after the first one was back. Core-seconds
-are those of the one that catches up, and of all three. Memory is in MiB: proportional set size before and after, and
-the most that was ever resident.
+Catch-up: one of three peers returns and lacks `--behind` messages. The second holds them, and the third broadcasts 20
+messages a second throughout. Delays are those of the third peer's messages after the first has returned. Core-seconds
+are given for the returning peer and for all three. Memory is in MiB: the PSS before and after, and the peak RSS.
 
-A turn is what the reactor does between two waits for events; the longest one, in wall time and in CPU of its own.
-All bundles are signed, as they would be. Linux only. `--bundle`: messages of 100 bytes in a bundle.
+A turn is the reactor's work between two polls; the longest is reported in wall time and CPU time. All bundles are
+signed. `--bundle` is the number of 100-byte messages per bundle. Linux only.
 """
 
 from __future__ import annotations
@@ -52,11 +51,11 @@ RATE = 20.0
 Bundle = tuple[Stream, int, bytes]
 
 
-# --- in the process of a peer
+# --- worker process
 
 
 class Ledger:
-    """What the application of a peer was handed: every message once, in order? `origin`: whose delays count."""
+    """Checks that the application receives every message once and in order, and records the live latency."""
 
     def __init__(self, seconds: Callable[[], float]) -> None:
         self._seconds = seconds
@@ -66,7 +65,7 @@ class Ledger:
         self.wanted = -1
 
     def took(self, messages: list[Any]) -> None:
-        """Check them."""
+        """Check and count delivered messages."""
         now = self._seconds()
         for message in messages:
             stream, number = (message.origin, message.epoch), int(message.id[48:], 16)
@@ -84,7 +83,7 @@ class Ledger:
 
 
 def timed_commits(spent: dict[str, float]) -> None:
-    """Note what commits take."""
+    """Patch the log to record the longest commit."""
     commit = SqliteLog.commit
 
     @functools.wraps(commit)
@@ -97,7 +96,7 @@ def timed_commits(spent: dict[str, float]) -> None:
 
 
 def work(options: argparse.Namespace) -> None:
-    """One peer: commands come on standard input, answers go to standard output."""
+    """Run one peer, which reads commands from stdin and writes responses to stdout."""
     from twisted.internet import reactor as any_reactor
     from twisted.internet.task import LoopingCall
 
@@ -152,18 +151,18 @@ def work(options: argparse.Namespace) -> None:
     reactor.run()
 
 
-# --- outside
+# --- controlling process
 
 
 class Peer:
-    """A peer with a data directory, that can be started again and again at the same port."""
+    """A peer with a data directory, which can be restarted on the same port."""
 
     def __init__(self, folder: Path, synchronous: str) -> None:
         self.folder, self._synchronous, self._port = folder, synchronous, 0
         self.worker: Worker
 
     def start(self, *join: Peer, keep: int = -1) -> dict[str, float]:
-        """Start it; seconds until it listens, and until it is in the network."""
+        """Start the peer, and return the seconds until it listens and until it has joined."""
         words = ["--work", "--data-dir", self.folder, "--synchronous", self._synchronous, "--port", self._port]
         ports = [peer._port for peer in join]
         self.worker = Worker(__file__, *words, "--keep", keep, *(["--join", *ports] if ports else []))
@@ -174,13 +173,13 @@ class Peer:
         return {"listens_s": listens["listens"] - began, "ready_s": ready["ready"] - began, "cpu_s": ready["cpu"]}
 
     def leave(self) -> None:
-        """Stop it as a user does."""
+        """Stop the peer gracefully."""
         self.worker.tell(do="leave")
         self.worker.process.wait(30)
 
 
 def bundles(count: int, size: int) -> Iterator[Bundle]:
-    """So many messages, by some origins in turn, signed; `size` to a bundle."""
+    """Yield signed bundles of `size` messages from several origins in rotation, for `count` messages in total."""
     signers, encoders = [Ed25519Signer() for _ in range(ORIGINS)], [Encoder(1 << 20, 1 << 20) for _ in range(ORIGINS)]
     text, made, seq = "x" * 100, 0, 0
     while made < count:
@@ -195,7 +194,7 @@ def bundles(count: int, size: int) -> Iterator[Bundle]:
 
 
 def fill(holder: Path, knows: list[Path], count: int, size: int) -> float:
-    """Have them in the log of a peer that does not run, and their positions in those of others; bytes a message."""
+    """Write messages to a stopped peer's log, and their positions to those in `knows`. Return bytes per message."""
     folder = DataDir.open(holder)
     log = folder.log(ENDLESS, "OFF")
     log.load()
@@ -221,7 +220,7 @@ def fill(holder: Path, knows: list[Path], count: int, size: int) -> float:
 
 
 def network(folder: Path, names: str, synchronous: str) -> list[Peer]:
-    """Peers that have met, and do not run."""
+    """Return stopped peers that have formed a network."""
     peers = [Peer(folder / name, synchronous) for name in names]
     for number, peer in enumerate(peers):
         peer.start(*peers[:1] if number else ())
@@ -232,7 +231,7 @@ def network(folder: Path, names: str, synchronous: str) -> list[Peer]:
 
 
 def starting(folder: Path, count: int, size: int, options: argparse.Namespace) -> dict[str, Any]:
-    """A start with so much in the log."""
+    """Measure start-up with `count` messages in the log."""
     other, peer = network(folder, "ab", options.synchronous)
     found: dict[str, Any] = {"messages": count, "a_bundle": size}
     found["disk_bytes"] = fill(peer.folder, [other.folder], count, size) if count else 0.0
@@ -259,7 +258,7 @@ def starting(folder: Path, count: int, size: int, options: argparse.Namespace) -
 
 
 def catching_up(folder: Path, count: int, size: int, options: argparse.Namespace) -> dict[str, Any]:
-    """One that comes back, one that serves, one that talks."""
+    """Measure catch-up with a returning peer, a serving peer and a publisher."""
     talker, server, late = network(folder, "abc", options.synchronous)
     fill(server.folder, [talker.folder], count, size)
     talker.start()
@@ -302,7 +301,7 @@ def catching_up(folder: Path, count: int, size: int, options: argparse.Namespace
 
 
 def show(rows: list[dict[str, Any]]) -> None:
-    """A column for each of them."""
+    """Print the results, one column per run."""
     for key in rows[0]:
         cells = [f"{row[key]:,.4g}" if isinstance(row[key], float) else f"{row[key]:,}" for row in rows]
         print(f"{key:>26}" + "".join(f"{cell:>12}" for cell in cells), flush=True)
@@ -310,14 +309,14 @@ def show(rows: list[dict[str, Any]]) -> None:
 
 
 def main() -> None:
-    """Measure, and print."""
+    """Run the benchmark and print the results."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--start", type=int, nargs="*", default=[10_000, 100_000, 1_000_000], metavar="MESSAGES")
     parser.add_argument("--behind", type=int, nargs="*", default=[100_000], metavar="MESSAGES")
     parser.add_argument("--bundle", type=int, nargs="+", default=[1, 64], metavar="MESSAGES")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--synchronous", choices=["off", "normal", "full"], default="normal")
-    parser.add_argument("--folder", help="for the data directories, on the disk to be measured")
+    parser.add_argument("--folder", help="parent of the data directories, on the disk to be measured")
     parser.add_argument("--json", action="store_true")
     for name in ("--work", "--data-dir"):
         parser.add_argument(name, help=argparse.SUPPRESS, **({"action": "store_true"} if name == "--work" else {}))

@@ -1,11 +1,11 @@
-"""Other peer-to-peer systems and a broker, at the same work beside us, in one table.
+"""Compare twisted_p2p with other peer-to-peer systems and a broker on the same workload.
 
-    python -m tests.bench.rivals --drivers DIR --home DIR [--rounds 3] [--peers 8] [--write docs/reference/performance.md:rivals]
+    python -m tests.bench.rivals --drivers DIR --home DIR [--rounds 3] [--peers 8] [--write FILE:MARK]
     python -m tests.bench.rivals --results DIR [--write docs/reference/performance.md:rivals]
 
-DRIVERS is the folder with `run.py` and a driver for each system, HOME the one that their `setup.sh` has installed them
-in. Each round plays all systems in turn; the figures are medians of the rounds. `--results` only makes the table again.
-Root is needed, for a network of its own. Linux only.
+`--drivers` is the folder with `run.py` and a driver for each system, and `--home` is where their `setup.sh` installed
+the systems. Each round runs all systems in turn, and figures are medians of the rounds. `--results` alone only rebuilds
+the table. Requires root, for a private network namespace. Linux only.
 """
 
 from __future__ import annotations
@@ -43,17 +43,17 @@ SYSTEMS = (
 SCENARIOS = "single,many,latency,big"
 ON = {OURS: "yes, yes, yes", "nats-safe": "no, yes, yes", "ipv8": "yes, no, no", "iroh": "no, yes, no"}
 ON |= dict.fromkeys(("js-libp2p", "py-libp2p"), "yes, yes, no")
-"""Whether messages are signed, encrypted, and kept; others: none of it."""
+"""Whether messages are signed, encrypted and logged. Unlisted systems do none of these."""
 HEAD = (
     "system",
     "signed, encrypted, logged",
-    "one publishes: a second · µs · spread · of ours",
-    "all publish: a second · µs · spread · of ours",
+    "one publisher: deliveries/s · µs · spread · relative to ours",
+    "all publish: deliveries/s · µs · spread · relative to ours",
     "p50 · p99 ms",
     "wire bytes",
-    "MB a peer",
+    "MB per peer",
     "idle % a peer",
-    "64 KiB a second",
+    "64 KiB deliveries/s",
     "join s",
 )
 
@@ -61,7 +61,7 @@ Metrics = dict[str, list[dict[str, Any]]]
 
 
 def run(options: argparse.Namespace) -> None:
-    """Play all systems, round by round; the results go to a folder for each round."""
+    """Run all systems, and write each round's results to its own folder."""
     driver = shlex.join([sys.executable, str(ROOT / "tests/bench/driver.py")])
     env = {**os.environ, "BENCH_HOME": str(options.home), "PYTHONPATH": str(options.drivers)}
     for number in range(options.rounds):
@@ -77,7 +77,7 @@ def run(options: argparse.Namespace) -> None:
 
 
 def read(results: Path) -> dict[str, Metrics]:
-    """What each system has said in all rounds, by metric."""
+    """Return each system's results from all rounds, by metric."""
     found: dict[str, Metrics] = {}
     for file in sorted(results.glob("*/*.jsonl")):
         metrics = found.setdefault(file.name.rpartition("-n")[0], defaultdict(list))
@@ -88,7 +88,7 @@ def read(results: Path) -> dict[str, Metrics]:
 
 
 def middle(metrics: Metrics, kind: str, name: str) -> float | None:
-    """The median of all rounds."""
+    """Return the median over all rounds."""
     values = [said[name] for said in metrics.get(kind, ()) if said.get(name) is not None]
     return median(values) if values else None
 
@@ -99,7 +99,7 @@ def _pair(metrics: Metrics, kind: str, *names: str) -> str:
 
 
 def _load(metrics: Metrics, kind: str, ours: float | None) -> str:
-    """At full speed, or at the highest rate at which nothing was lost."""
+    """Format the throughput at full speed, or at the highest rate without loss."""
     costs = [said["cpu_per_m"] for said in metrics.get(kind, ())]
     if not costs:
         return "loses"
@@ -113,13 +113,13 @@ def _load(metrics: Metrics, kind: str, ours: float | None) -> str:
 
 
 def row(name: str, metrics: Metrics, ours: Metrics) -> list[str]:
-    """The cells of a system."""
+    """Return the table cells of one system."""
     peers = metrics["system"][0]["n"]
     idle = middle(metrics, "idle", "cpu_pct")
     big = middle(metrics, "big", "per_s")
     lost = sum(said["lost"] for said in metrics.get("big", ()))
     latency = metrics.get("latency", [])
-    late = "" if all(said.get("complete") == said["messages"] for said in latency) else " of those that came"
+    late = "" if all(said.get("complete") == said["messages"] for said in latency) else " of delivered messages"
     return [
         f"{metrics['system'][0]['name']}, {metrics['system'][0]['version']}",
         ON.get(name, "no, no, no"),
@@ -134,7 +134,7 @@ def row(name: str, metrics: Metrics, ours: Metrics) -> list[str]:
 
 
 def table(found: dict[str, Metrics]) -> str:
-    """All systems in Markdown, each with what its driver says of its version."""
+    """Return a Markdown table of all systems, with the versions that their drivers report."""
     lines = ["| " + " | ".join(HEAD) + " |", "|---" * len(HEAD) + "|"]
     for name in sorted(found, key=lambda name: SYSTEMS.index(name) if name in SYSTEMS else len(SYSTEMS)):
         if found[name].get("system"):
@@ -143,18 +143,20 @@ def table(found: dict[str, Metrics]) -> str:
 
 
 def main() -> None:
-    """Measure unless that was done before, and print or write the table."""
+    """Run the benchmark unless earlier results are given, and print or write the table."""
     parser = argparse.ArgumentParser(
         prog="python -m tests.bench.rivals", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    parser.add_argument("--drivers", type=Path, help="the folder with run.py")
-    parser.add_argument("--home", type=Path, help="where the others are installed")
-    parser.add_argument("--results", type=Path, help="for what was measured; new without --drivers: of an earlier run")
+    parser.add_argument("--drivers", type=Path, help="directory that contains run.py")
+    parser.add_argument("--home", type=Path, help="directory in which the other systems are installed")
+    parser.add_argument(
+        "--results", type=Path, help="directory for the results; without --drivers, read an earlier run from it"
+    )
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--peers", type=int, default=8)
     parser.add_argument("--systems", nargs="+", default=SYSTEMS)
-    parser.add_argument("--args", default="", help="more words for every driver")
-    parser.add_argument("--write", metavar="FILE:MARK", help="put the table between these marks of a document")
+    parser.add_argument("--args", default="", help="extra arguments for every driver")
+    parser.add_argument("--write", metavar="FILE:MARK", help="write the table between the named markers in a document")
     options = parser.parse_args()
     if options.drivers:
         options.results = options.results or options.home / "results"

@@ -1,4 +1,4 @@
-"""What is played, the same for each system; each returns what was measured."""
+"""The benchmark scenarios, which are the same for every system and return their measurements."""
 
 from __future__ import annotations
 
@@ -11,23 +11,24 @@ import attrs
 from tests.bench.network import Network, wait
 
 PUBLISHER = 1
-"""Who publishes alone: not the genesis, which everybody joined through, and not the root of the bare relay's tree."""
+"""The single publisher. It is neither the genesis peer, through which all join, nor the root of the bare relay's tree.
+"""
 WARM = 50
-"""So many messages, before anything is measured, by those who publish: the tree is found meanwhile."""
+"""The number of warm-up messages, during which the broadcast tree forms."""
 UNLOADED = 320.0
-"""Deliveries a second that leave the machine idle for most of the time."""
+"""A rate in deliveries per second that leaves the machine mostly idle."""
 
 
 @attrs.frozen
 class Load:
-    """How much is done.
+    """The workload.
 
     Attributes:
-        messages: in a run at full speed, of all publishers together.
-        size: bytes of a text.
-        burst: messages that are broadcast in one turn.
-        idle: seconds over which idle cost is measured.
-        steady: seconds over which latency is measured; what comes before takes half as long.
+        messages: The total number of messages from all publishers in a throughput run.
+        size: The message size in bytes.
+        burst: The number of messages broadcast per turn.
+        idle: The duration of the idle measurement, in seconds.
+        steady: The duration of the latency measurement, in seconds. The warm-up takes half as long.
     """
 
     messages: int = 60_000
@@ -38,40 +39,40 @@ class Load:
 
 
 def warm(network: Network, load: Load, publishers: list[int]) -> None:
-    """Let them publish a little, so that the tree is found."""
+    """Publish a few messages, so that the broadcast tree forms."""
     count = max(2, WARM // len(publishers))
     network.publish(dict.fromkeys(publishers, count), 100, 1, 2 * count / load.steady)
 
 
 def one(network: Network, load: Load) -> dict[str, Any]:
-    """One publisher at full speed."""
+    """Measure one publisher at full speed."""
     warm(network, load, [PUBLISHER])
     return network.publish({PUBLISHER: load.messages}, load.size, load.burst)
 
 
 def everyone(network: Network, load: Load) -> dict[str, Any]:
-    """All publish at full speed."""
+    """Measure all peers publishing at full speed."""
     peers = [*range(len(network.workers))]
     warm(network, load, peers)
     return network.publish(dict.fromkeys(peers, load.messages // len(peers)), load.size, load.burst)
 
 
 def latency(network: Network, load: Load) -> dict[str, Any]:
-    """One message at a time in an idle network: how long to the last peer?"""
+    """Measure the latency to the last peer, for single messages in an idle network."""
     warm(network, load, [PUBLISHER])
     rate = min(40.0, UNLOADED / len(network.workers))
     return network.publish({PUBLISHER: max(50, int(load.steady * rate))}, load.size, 1, rate)
 
 
 def big(network: Network, load: Load) -> dict[str, Any]:
-    """Messages of 64 KiB at full speed."""
+    """Measure 64 KiB messages at full speed."""
     warm(network, load, [PUBLISHER])
     return network.publish({PUBLISHER: max(20, load.messages // 300)}, 65_536, 1)
 
 
 def idle(network: Network, load: Load) -> dict[str, Any]:
-    """Nobody says anything."""
-    time.sleep(5)  # what a join leaves to do
+    """Measure a network without application traffic."""
+    time.sleep(5)  # let the join settle
     before = network.usage()
     time.sleep(load.idle)
     after = network.usage()
@@ -85,7 +86,7 @@ def idle(network: Network, load: Load) -> dict[str, Any]:
 
 
 def late(network: Network, load: Load) -> dict[str, Any]:
-    """A peer comes that wants all that was said before: how soon has it that?"""
+    """Measure how long a new peer takes to receive the full history."""
     warm(network, load, [PUBLISHER])
     said = network.publish({PUBLISHER: load.messages}, load.size, load.burst)
     count = load.messages + WARM
@@ -112,4 +113,4 @@ SCENARIOS: dict[str, Callable[[Network, Load], dict[str, Any]]] = {
     "big": big,
     "late": late,
 }
-"""In an order in which none disturbs the next. Each has the time of the join as well."""
+"""Ordered so that no scenario disturbs the next. The join time is added to the results of each."""

@@ -1,20 +1,20 @@
-"""Sizes that a network has to bear, on real sockets, with the default settings. Linux only.
+"""Check size limits on real sockets, with the default settings. Linux only.
 
     python tests/bench/sizes.py join [--records 5000]
     python tests/bench/sizes.py message [--peers 5]
     python tests/bench/sizes.py stopped-reader [--peers 6] [--seconds 120 | --until-failed] [--rate 200] [--size 8192]
 
-Each prints what it measured, and what is not as it should be; then it exits with 1.
+Each command prints its measurements and any failed expectations, and exits with 1 if there are any.
 
-`join`: a newcomer takes a directory of so many records, and as many positions, from one peer. The records are signed
-with real keys. Nobody lives at their addresses: the newcomer has to come by them before they are declared failed.
+`join`: a new peer receives a directory of `--records` records, and as many positions, from one peer. The records are
+signed with real keys. Their addresses are dead, so the transfer must finish before those peers are declared failed.
 
-`message`: the largest message that may be sent reaches everybody whole, once; one byte more is refused.
+`message`: a message of the maximum size reaches every peer intact and once, and one more byte is rejected.
 
-`stopped-reader`: one peer publishes steadily, one is stopped for a while and goes on. The others get everything in
-time, and keep nothing for the stopped one but their log; the stopped one catches up. Memory is the proportional set
-size. With --until-failed it goes on as soon as all others have declared it failed. What is published meanwhile has to
-fit into a log, 256 MiB.
+`stopped-reader`: one peer publishes steadily while another is suspended and then resumed. The other peers must receive
+everything on time, and buffer nothing for the suspended peer beyond their logs. The suspended peer must catch up.
+Memory is the PSS. With --until-failed, it resumes as soon as all others have declared it failed. The messages published
+in the meantime must fit in a log (256 MiB).
 """
 
 from __future__ import annotations
@@ -57,29 +57,29 @@ MIB = 2**20
 
 
 class Findings:
-    """What was measured, printed at once, and what is not as it should be."""
+    """Prints measurements immediately, and collects failed expectations."""
 
     def __init__(self) -> None:
         self.faults: list[str] = []
 
     def say(self, line: str) -> None:
-        """A line of figures."""
+        """Print a line of results."""
         print(line, flush=True)
 
     def expect(self, good: bool, fault: str) -> None:
-        """Note the fault unless all is well."""
+        """Record and print `fault` unless `good` is true."""
         if not good:
             self.faults.append(fault)
             print(f"NOT AS EXPECTED: {fault}", flush=True)
 
 
 def answer(**fields: object) -> None:
-    """What a worker tells its starter: one JSON object a line."""
+    """Send a response from a worker to its parent, as a JSON line."""
     print(json.dumps(fields), flush=True)
 
 
 def answers(worker: Process, count: int) -> list[dict[str, Any]]:
-    """The first answers of a worker, once there are so many."""
+    """Wait for a worker's first `count` responses, and return them."""
 
     def whole() -> list[str] | None:
         lines = worker.stdout.split("\n")[:-1]
@@ -89,7 +89,7 @@ def answers(worker: Process, count: int) -> list[dict[str, Any]]:
 
 
 def work(reactor: Any, line_received: Callable[[], object]) -> None:
-    """Run until standard input ends; each line on it asks for something."""
+    """Run the reactor until stdin closes, calling `line_received` for each line."""
     from twisted.internet.stdio import StandardIO
     from twisted.protocols.basic import LineOnlyReceiver
 
@@ -107,7 +107,7 @@ def work(reactor: Any, line_received: Callable[[], object]) -> None:
 
 
 def start_worker(peers: Peers, *arguments: str) -> Process:
-    """This script as a process of its own."""
+    """Start this script as a worker process."""
     return peers.process(sys.executable, __file__, *arguments, name=arguments[0])
 
 
@@ -115,13 +115,13 @@ def start_worker(peers: Peers, *arguments: str) -> Process:
 
 
 JOIN_ENTRY = 3 * 1024
-"""Bytes of memory that a newcomer may take for a record and a position."""
+"""The bytes of memory that the new peer may use per record and position."""
 JOIN_ALLOWANCE = 4 * MIB
-"""What it may take besides: a few pages at a time."""
+"""The additional memory that it may use, for a few pages at a time."""
 
 
 class Measured(PeerService):
-    """A peer that counts what it reads."""
+    """A peer that counts the lines and bytes that it reads."""
 
     read = longest = lines = 0
 
@@ -135,10 +135,10 @@ class Measured(PeerService):
             self.longest = max(self.longest, *map(len, lines))
             received(link, lines)
 
-        self.connections.lines_received = count  # type: ignore[method-assign]  # it goes on as usual
+        self.connections.lines_received = count  # type: ignore[method-assign]  # the wrapper calls the original
 
     def holds(self) -> dict[str, Any]:
-        """Its directory and its positions, and what it has read."""
+        """Return the directory, the positions and the read counters."""
         entries, positions = self.core.membership.entries, self.core.positions
         return {
             "records": {peer: entry.record.sig for peer, entry in entries.items()},
@@ -151,7 +151,7 @@ class Measured(PeerService):
 
 
 class Lateness:
-    """How late the event loop comes to a call every 20 ms: how long it was busy with something else."""
+    """Measures event loop lag with a timer that fires every 20 ms."""
 
     INTERVAL = 0.02
 
@@ -163,7 +163,7 @@ class Lateness:
         loop.start(self.INTERVAL, now=False)
 
     def longest(self) -> float:
-        """The longest so far, in seconds; the time since the last call counts too."""
+        """Return the longest lag so far in seconds, including the time since the last call."""
         now = time.monotonic()
         self._longest = max(self._longest, now - self._last - self.INTERVAL)
         self._last = now
@@ -171,9 +171,9 @@ class Lateness:
 
 
 def resident(field: str) -> int:
-    """Bytes of resident memory of this process: VmRSS now, VmHWM at most.
+    """Return this process's resident memory in bytes: VmRSS for the current value, or VmHWM for the peak.
 
-    Not ru_maxrss: that of a new process begins with what its starter had.
+    ru_maxrss is unsuitable, because a new process inherits it from its parent.
     """
     for line in Path("/proc/self/status").read_text().splitlines():
         if line.startswith(f"{field}:"):
@@ -182,7 +182,7 @@ def resident(field: str) -> int:
 
 
 def strangers(count: int, port: int) -> list[Record]:
-    """Signed records of so many peers, all at one port of this machine."""
+    """Return `count` signed records that all have the same local port."""
     now, records = int(time.time() * 1000), []
     for _ in range(count):
         signer = Ed25519Signer()
@@ -192,12 +192,12 @@ def strangers(count: int, port: int) -> list[Record]:
 
 
 def hold(count: int) -> None:
-    """The worker through which the other one joins: it knows so many peers, and a stream of each."""
+    """Run the seed worker, which knows `count` peers and one stream of each."""
     from twisted.internet import reactor
 
     service = Measured(reactor, Settings(config=LAN))
     service.start()
-    # A port that is taken, and at which nobody listens: who dials it is refused at once.
+    # A bound port without a listener, so that dials are refused immediately.
     closed = socket.socket()
     closed.bind(("127.0.0.1", 0))
     records = strangers(count, closed.getsockname()[1])
@@ -209,7 +209,7 @@ def hold(count: int) -> None:
 
 
 def take(port: int) -> None:
-    """The worker that joins: it tells how that went, and what it had at that moment."""
+    """Run the joining worker, which reports its measurements and state as soon as it is ready."""
     from twisted.internet import reactor
 
     clock: Any = reactor
@@ -232,7 +232,7 @@ def take(port: int) -> None:
 
 
 def join(peers: Peers, findings: Findings, records: int) -> None:
-    """A newcomer takes a large directory and as many positions."""
+    """Check that a new peer receives a large directory and as many positions."""
     holder = start_worker(peers, "hold", str(records))
     port = answers(holder, 1)[0]["port"]
     newcomer = start_worker(peers, "take", str(port))
@@ -272,10 +272,10 @@ def join(peers: Peers, findings: Findings, records: int) -> None:
 
 
 def fit(node: Node, size: int) -> tuple[str, Prepared]:
-    """A text, and the message with it, which counts as `size` bytes.
+    """Return a text and its prepared message, which has exactly `size` bytes.
 
     Raises:
-        MessageTooBig: that is more than the limit.
+        MessageTooBig: `size` exceeds the limit.
     """
     special = '"\\\n\t\x7füß€🎉'
     noise = hashlib.shake_256(special.encode()).hexdigest(size)
@@ -284,7 +284,7 @@ def fit(node: Node, size: int) -> tuple[str, Prepared]:
 
 
 def publish(size: int) -> None:
-    """The worker that broadcasts one message of `size` bytes, and tries one that is a byte longer."""
+    """Run the worker that broadcasts a message of `size` bytes, and tries one that is a byte longer."""
     from twisted.internet import reactor
 
     node = Node(reactor, genesis=True)
@@ -308,7 +308,7 @@ def publish(size: int) -> None:
 
 
 def message(peers: Peers, findings: Findings, count: int) -> None:
-    """A message as large as may be, from a Node to `count` - 1 peers of twistd."""
+    """Check that a message of the maximum size goes from a Node to `count` - 1 twistd peers."""
     size = LAN.message_max
     publisher = start_worker(peers, "publish", str(size))
     address = f"127.0.0.1:{answers(publisher, 1)[0]['port']}"
@@ -320,7 +320,7 @@ def message(peers: Peers, findings: Findings, count: int) -> None:
     def arrived() -> bool:
         return all(reader.find("message") for reader in readers)
 
-    # Repeats would come by other neighbours, and at the latest with a comparison.
+    # Duplicates would arrive through other neighbours, at the latest during anti-entropy.
     try:
         wait_until(arrived, "the message at all", 30)
         time.sleep(2 * LAN.graft_timeout)
@@ -333,9 +333,9 @@ def message(peers: Peers, findings: Findings, count: int) -> None:
     findings.say(f"  at the last one after {(latest - said['sent']) * 1000:.0f} ms")
     findings.say(f"  one byte more: {said['refusal'] or 'not refused'}")
     findings.expect(said["size"] == size, f"it has not {size:,} bytes")
-    findings.expect(all(len(events) == 1 for events in heard), "not everybody got it once")
+    findings.expect(all(len(events) == 1 for events in heard), "not every peer received the message exactly once")
     whole = all(event["message"] == said["text"] for events in heard for event in events)
-    findings.expect(whole, "somebody got something else")
+    findings.expect(whole, "a peer received different content")
     findings.expect(f"{size + 1} bytes" in said["refusal"], "one byte more is not refused, or the error is not clear")
 
 
@@ -343,44 +343,44 @@ def message(peers: Peers, findings: Findings, count: int) -> None:
 
 
 WARM_UP = 3.0
-"""Seconds of publishing before the reader is stopped: links and buffers are then what they will be."""
+"""Seconds of publishing before the reader is suspended, so that links and buffers reach a steady state."""
 ALLOWANCE = 8 * MIB
-"""What the memory of a peer may grow by beside its log: buffers of links and of the --events file, and noise."""
+"""The allowed memory growth beyond the log: link buffers, the --events buffer, and noise."""
 MESSAGE = AROUND
-"""Bytes of a message in a log beside its text, where nothing else is broadcast in that millisecond."""
+"""The log overhead in bytes per message, if no other message is broadcast in the same millisecond."""
 BUNDLE = 500
-"""Bytes of a bundle in a log beside its messages: ids, a signature, names, and the objects that hold it."""
+"""The log overhead in bytes per bundle: ids, a signature, field names, and Python objects."""
 HOLES, HOLES_PUBLISHER = 1.25, 2.0
-"""Memory that a byte of a log may take: between the bundles lies what their coming, or making, took for a moment."""
+"""The allowed memory per byte of log, because temporary allocations between the bundles fragment the heap."""
 LATE = 2.5
-"""Seconds within which a message is at everybody who is not stopped: that a link is dead shows after more."""
+"""The maximum latency in seconds to the running peers. Detecting a dead link takes longer than this."""
 LEVEL = 1.0
-"""Who gets messages younger than this has caught up."""
+"""A peer has caught up when it receives messages younger than this, in seconds."""
 SLOWER = 5
-"""On a slow machine there are more seconds in both: so many times what messages took before the reader was stopped."""
+"""On a slow machine, both limits grow by this multiple of the latency before the reader was suspended."""
 CATCH_UP = 60.0
-"""Seconds in which the reader must have done so."""
+"""The seconds within which the reader must catch up."""
 EARLIEST, LATEST = LAN.handshake_timeout + LAN.suspicion_timeout, 30.0
-"""Seconds after which the stopped one may, and must, have been declared failed."""
+"""The earliest and latest time, in seconds, at which the suspended peer is declared failed."""
 
 
 @attrs.define
 class Watched:
-    """A peer, the numbered messages that it was told, and the memory that it had."""
+    """A peer, with the numbered messages that it has received and its memory samples."""
 
     peer: TwistdPeer
     heard: list[tuple[int, float, float]] = attrs.field(factory=list)
-    """Number, when it came, and how old it was then."""
+    """The number, arrival time and age of each message."""
     memory: list[float] = attrs.field(factory=list)
-    """In MiB; the first was taken when the reader was stopped."""
+    """Samples in MiB. The first is taken when the reader is suspended."""
     over: float = 0.0
-    """MiB by which it was at most above what its log explains."""
+    """The peak memory beyond what the log accounts for, in MiB."""
     bundles: int = 0
-    """How many the messages came in."""
+    """The number of bundles that carried the messages."""
     _read: int = 0
 
     def look(self) -> None:
-        """Take in what has happened. The texts are dropped: they would fill our own memory."""
+        """Process new events, discarding the message texts to save memory in this process."""
         events = self.peer.events
         for event in itertools.islice(events, self._read, None):
             if event["event"] == "message":
@@ -390,18 +390,18 @@ class Watched:
         self._read = len(events)
 
     def weigh(self, logged: float) -> None:
-        """Take its memory; its log explains so many MiB more than the first time."""
+        """Sample the peer's memory. Its log accounts for `logged` MiB of growth since the first sample."""
         self.memory.append(memory(self.peer.popen.pid))
         self.over = max(self.over, self.memory[-1] - self.memory[0] - logged)
 
     def has(self, number: int) -> bool:
-        """Whether this message has come."""
+        """Return whether `number` is the last message received."""
         self.look()
         return bool(self.heard) and self.heard[-1][0] == number
 
 
 class StoppedReader:
-    """The network of `stopped-reader`: one publishes, the last one is the reader that is stopped."""
+    """The `stopped-reader` scenario. The first peer publishes, and the last peer is suspended."""
 
     def __init__(self, network: LiveNetwork, findings: Findings, peers: int, rate: float, size: int) -> None:
         genesis = network.start("--genesis", "--port", "0")
@@ -413,12 +413,12 @@ class StoppedReader:
         self.readers, self.stopped = self.watched[1:-1], self.watched[-1]
         self.publishing = Publishing(genesis, rate, size)
         self.logged = 0.0
-        """MiB that each log has taken in since the reader was stopped."""
+        """The MiB added to each log since the reader was suspended."""
         self._said = self._bundles = 0
         self._late, self._level = LATE, LEVEL
 
     def weigh(self) -> None:
-        """Take the memory of all. Their logs have taken in what was published since the first time, up to a bound."""
+        """Sample every peer's memory, allowing for the log growth up to the retention limit."""
         messages, bundles = self.publishing.said - self._said, self.readers[0].bundles - self._bundles
         logged = min(messages * (self.size + MESSAGE) + bundles * BUNDLE, LAN.retention_bytes) / MIB
         self.logged = logged
@@ -426,7 +426,7 @@ class StoppedReader:
             each.weigh(logged * (HOLES_PUBLISHER if each is self.watched[0] else HOLES))
 
     def spend(self, done: Callable[[], bool], what: str, timeout: float) -> None:
-        """Watch all until something has happened."""
+        """Monitor all peers until `done` returns True."""
         end = time.monotonic() + timeout
         while not done():
             assert time.monotonic() < end, f"not within {timeout:g} s: {what}"
@@ -436,12 +436,12 @@ class StoppedReader:
             self.weigh()
 
     def declared(self, event: str) -> bool:
-        """Whether everybody else has told this of the stopped one."""
+        """Return whether every other peer has reported `event` for the suspended peer."""
         others = self.watched[:-1]
         return all(each.peer.find(event, peer=self.stopped.peer.peer) for each in others)
 
     def play(self, seconds: float, until_failed: bool) -> None:
-        """Stop the reader, let it go on, and wait until everybody has everything."""
+        """Suspend and resume the reader, and wait until every peer has every message."""
         self.publishing.start()
         try:
             time.sleep(WARM_UP)
@@ -459,7 +459,7 @@ class StoppedReader:
         self.report(begin, went_on, failed)
 
     def _stop(self) -> float:
-        """Stop the reader; when that was."""
+        """Suspend the reader, and return the time."""
         for each in self.readers:
             each.look()
         slower = SLOWER * max(age for each in self.readers for _, _, age in each.heard)
@@ -477,7 +477,7 @@ class StoppedReader:
             self.findings.expect(False, str(error))
 
     def _level_after(self, went_on: float) -> list[float]:
-        """When the stopped one got what had only just been said, in seconds since it went on."""
+        """Return the seconds after its resumption at which the suspended peer received fresh messages."""
         self.stopped.look()
         return [at - went_on for _, at, age in self.stopped.heard if at >= went_on and age < self._level]
 
@@ -487,7 +487,7 @@ class StoppedReader:
         )
 
     def report(self, begin: float, went_on: float, failed: bool) -> None:
-        """What has come of it."""
+        """Print the results and check the expectations."""
         say, expect, said = self.findings.say, self.findings.expect, self.publishing.said
         stood = went_on - begin
         say(f"  stopped for {stood:.1f} s; {said} messages in all, {self.logged:.1f} MiB in a log since it was stopped")
@@ -504,7 +504,7 @@ class StoppedReader:
         ends = [f"{event['reason']} after {event['at'] - begin:.1f} s" for event in links]
         say(f"  its links, as the others saw them: {', '.join(sorted(ends)) or 'none has ended'}")
         claims = [event["at"] - begin for each in self.watched[:-1] for event in each.peer.find("failed", peer=about)]
-        when = f"after {min(claims):.1f} to {max(claims):.1f} s" if claims else "by nobody"
+        when = f"after {min(claims):.1f} to {max(claims):.1f} s" if claims else "by no peer"
         say(f"  declared failed: {when}")
         expect(failed or stood < LATEST, f"it was not declared failed by all within {LATEST:g} s")
         expect(min(claims, default=LATEST) > EARLIEST, f"it was declared failed within {EARLIEST:g} s")
@@ -522,8 +522,8 @@ class StoppedReader:
         say(f"  the stopped one: {when}; it got {behind} messages late")
         for each in self.watched[1:]:
             numbers = [number for number, _, _ in each.heard]
-            expect(numbers == list(range(said)), f"{each.peer.name} got not every message, once, in order")
-            expect(not each.peer.find("gap"), f"{each.peer.name} was told of a gap")
+            expect(numbers == list(range(said)), f"{each.peer.name} did not receive every message once and in order")
+            expect(not each.peer.find("gap"), f"{each.peer.name} reported a gap")
 
 
 def stopped_reader(
@@ -535,16 +535,15 @@ def stopped_reader(
     rate: float,
     size: int,
 ) -> None:
-    """One reader is stopped for a while; nobody else notices, and it catches up."""
+    """Check that a suspended reader does not affect the other peers, and catches up."""
     findings.say(f"stopped-reader: {peers} peers, of which one publishes {rate:g} messages a second of {size:,} bytes")
     StoppedReader(network, findings, peers, rate, size).play(seconds, until_failed)
 
 
-# --- the command
+# --- command line
 
 
 def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
-    """What is to be done."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     commands = parser.add_subparsers(dest="command", required=True, metavar="join | message | stopped-reader")
     joining = commands.add_parser("join")
@@ -553,17 +552,19 @@ def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     large.add_argument("--peers", type=int, default=5)
     stopped = commands.add_parser("stopped-reader")
     stopped.add_argument("--peers", type=int, default=6)
-    stopped.add_argument("--seconds", type=float, default=120.0, help="how long the reader is stopped")
-    stopped.add_argument("--until-failed", action="store_true", help="until all others have declared it failed")
-    stopped.add_argument("--rate", type=float, default=200.0, help="messages a second")
-    stopped.add_argument("--size", type=int, default=8192, help="bytes of a message's text")
+    stopped.add_argument("--seconds", type=float, default=120.0, help="seconds for which the reader is suspended")
+    stopped.add_argument(
+        "--until-failed", action="store_true", help="resume once all other peers have declared the reader failed"
+    )
+    stopped.add_argument("--rate", type=float, default=200.0, help="messages per second")
+    stopped.add_argument("--size", type=int, default=8192, help="message size in bytes")
     for worker in ("hold", "take", "publish"):
         commands.add_parser(worker).add_argument("number", type=int)
     return parser.parse_args(arguments)
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Do it; 1 if something is not as it should be."""
+    """Run a command, and return 1 if an expectation failed."""
     options = parse(arguments)
     workers = {"hold": hold, "take": take, "publish": publish}
     if options.command in workers:

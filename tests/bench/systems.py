@@ -1,4 +1,4 @@
-"""What is measured beside one another: ours and the bare relay, with or without their parts."""
+"""The systems under test: twisted_p2p and the bare relay, with optional features disabled."""
 
 from __future__ import annotations
 
@@ -10,12 +10,13 @@ _WORDS = ("plaintext", "memory", "unsigned", *LOGS)
 
 @attrs.frozen
 class System:
-    """One of them.
+    """A system under test.
 
     Attributes:
-        name: "ours" or "bare", and after a colon and commas what is not as usual: `plaintext`; `memory`, or SQLite's
-            setting of the log: `off`, `normal`, `full`; of the bare relay also `unsigned`. Its "memory" keeps nothing.
-        tree: the folder whose `twisted_p2p` it is; "": the one of this suite.
+        name: "ours" or "bare", optionally followed by a colon and comma-separated options: `plaintext`; `memory`, or
+            SQLite's synchronous setting (`off`, `normal`, `full`); and `unsigned` for the bare relay, for which
+            `memory` means no log.
+        tree: The checkout from which to import `twisted_p2p`, or "" for this one.
     """
 
     name: str
@@ -23,31 +24,31 @@ class System:
 
     def __attrs_post_init__(self) -> None:
         if self.kind not in ("ours", "bare") or not self.words.issubset(_WORDS):
-            raise ValueError(f"{self.name} is no system: {System.__doc__}")
+            raise ValueError(f"Unknown system {self.name}. {System.__doc__}")
 
     @property
     def kind(self) -> str:
-        """ "ours" or "bare"."""
+        """Either "ours" or "bare"."""
         return self.name.partition(":")[0].partition("@")[0]
 
     @property
     def words(self) -> frozenset[str]:
-        """What is not as usual."""
+        """The options in the name."""
         return frozenset(filter(None, self.name.partition("@")[0].partition(":")[2].split(",")))
 
     @property
     def tls(self) -> bool:
-        """Whether its connections are encrypted."""
+        """Whether connections are encrypted."""
         return "plaintext" not in self.words
 
     @property
     def signed(self) -> bool:
-        """Whether what it passes on is signed and checked."""
+        """Whether messages are signed and verified."""
         return "unsigned" not in self.words
 
     @property
     def synchronous(self) -> str | None:
-        """SQLite's setting of its log; None: in memory."""
+        """SQLite's synchronous setting for the log, or None for a log in memory."""
         if "memory" in self.words:
             return None
         return next((log.upper() for log in LOGS if log in self.words), "NORMAL")

@@ -1,4 +1,4 @@
-"""What the benchmark counts and computes."""
+"""Tests for the benchmarks' bookkeeping and reports."""
 
 from __future__ import annotations
 
@@ -15,10 +15,9 @@ from tests.bench.systems import System
 
 
 class LedgerTests(SynchronousTestCase):
-    """Ledger."""
+    """Tests for the delivery checks of `Ledger`."""
 
-    def test_in_order(self) -> None:
-        """Whatever comes once and in order is right, of each publisher, and over several runs."""
+    def test_ordered_messages_are_accepted_per_publisher_and_across_resets(self) -> None:
         ledger = Ledger()
         ledger.take("a", [text(0, 100), text(1, 100)])
         ledger.take("b", [text(0, 100)])
@@ -27,15 +26,13 @@ class LedgerTests(SynchronousTestCase):
         ledger.take("a", [text(2, 100)])
         self.assertEqual((ledger.got, ledger.wrong), (1, 0))
 
-    def test_out_of_order(self) -> None:
-        """What comes too early, twice, or in another order is counted as wrong."""
+    def test_early_duplicate_or_reordered_messages_count_as_wrong(self) -> None:
         for numbers in ([1], [0, 0], [0, 2], [1, 0]):
             ledger = Ledger()
             ledger.take("a", [text(number, 100) for number in numbers])
             self.assertEqual(ledger.wrong, 1, numbers)
 
-    def test_delay(self) -> None:
-        """A text carries when it was made, and has the size that was asked for."""
+    def test_payload_has_the_requested_size_and_yields_its_latency(self) -> None:
         ledger = Ledger()
         ledger.reset(timed=True)
         made = text(0, 100)
@@ -45,17 +42,15 @@ class LedgerTests(SynchronousTestCase):
 
 
 class SystemTests(SynchronousTestCase):
-    """System."""
+    """Tests for parsing the name of a `System`."""
 
-    def test_words(self) -> None:
-        """A name says which parts are there."""
+    def test_options_in_the_name_select_the_features(self) -> None:
         usual, none = System("ours"), System("bare:plaintext,memory,unsigned")
         self.assertEqual((usual.kind, usual.tls, usual.signed, usual.synchronous), ("ours", True, True, "NORMAL"))
         self.assertEqual((none.kind, none.tls, none.signed, none.synchronous), ("bare", False, False, None))
         self.assertEqual(System("ours:full@main").synchronous, "FULL")
 
-    def test_unknown(self) -> None:
-        """A name that says something else is refused."""
+    def test_unknown_system_or_option_is_rejected(self) -> None:
         for name in ("theirs", "ours:fast"):
             self.assertRaises(ValueError, System, name)
 
@@ -68,25 +63,21 @@ ROWS = [
 
 
 class ReportTests(SynchronousTestCase):
-    """Tables."""
+    """Tests for the result tables."""
 
-    def test_medians(self) -> None:
-        """The medians of the rounds, and how far they lie apart."""
+    def test_median_spread_and_percentile_are_computed_correctly(self) -> None:
         self.assertEqual(middle(ROWS, "one", "ours")["cpu_us"], 4.0)
         self.assertEqual(spread(ROWS, "one", "ours", "cpu_us"), 0.5)
         self.assertEqual(percentile([1.0, 2.0, 3.0, 4.0], 50), 3.0)
         self.assertEqual(percentile([1.0], 99), 1.0)
 
-    def test_ratio(self) -> None:
-        """Beside a figure stands how many times as much it is as the bare relay's."""
+    def test_table_shows_the_ratio_to_the_baseline(self) -> None:
         self.assertIn("| ours | 4 (2.00) | 0 | 50 % |", tables(ROWS, "bare"))
 
-    def test_comparison(self) -> None:
-        """Ratios are those of the systems in one round."""
+    def test_comparison_pairs_the_systems_by_round(self) -> None:
         self.assertIn("| one | CPU µs | 2 | 4 | 2.000 | 1.000 to 2.500 |", comparison(ROWS, "bare", "ours"))
 
-    def test_write(self) -> None:
-        """The table goes between its marks, again and again."""
+    def test_write_replaces_the_text_between_markers_idempotently(self) -> None:
         with TemporaryDirectory() as folder:
             page = Path(folder) / "page.md"
             page.write_text("before\n<!-- this: begin -->\nold\n<!-- this: end -->\nafter\n")
@@ -97,10 +88,9 @@ class ReportTests(SynchronousTestCase):
 
 
 class RivalTests(SynchronousTestCase):
-    """The table of rivals."""
+    """Tests for the table that compares other systems."""
 
-    def test_lossy(self) -> None:
-        """Of a system that loses at full speed the highest rate that it kept is shown, with what it lost."""
+    def test_lossy_system_shows_its_highest_lossless_rate_and_its_loss(self) -> None:
         kept = {"metric": "single", "rate": 9, "per_s": 50.0, "cpu_per_m": 10.0}
         lost = {"metric": "single_lossy", "rate": 0, "got": 75, "lost": 25}
         found = {"single": [kept], "single_lossy": [lost]}
@@ -109,9 +99,8 @@ class RivalTests(SynchronousTestCase):
 
 
 class FootprintTests(SynchronousTestCase):
-    """The tables of what one peer takes."""
+    """Tests for the footprint tables."""
 
-    def test_table(self) -> None:
-        """Beside a figure stands how many times as much it is as the one below; not where that is nothing."""
+    def test_ratio_is_shown_unless_the_baseline_is_zero(self) -> None:
         made = footprint.table(["MiB", "%"], {"ours": [30.0, 0.5], "bare": [20.0, 0.0]}, "bare")
         self.assertIn("| ours | 30 (1.50) | 0.5 |\n| bare | 20 | 0 |", made)

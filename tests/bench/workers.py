@@ -1,4 +1,4 @@
-"""Processes that a benchmark starts: commands go to them as JSON lines, and answers come back."""
+"""Benchmark worker processes, which exchange commands and responses as JSON lines."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from typing import Any
 
 
 class Worker:
-    """A process, seen from outside.
+    """A handle to a worker process.
 
     Args:
-        script: its program; it calls `obey`.
-        words: the program's arguments.
+        script: The worker's program, which calls `serve_commands`.
+        words: The program's arguments.
     """
 
     def __init__(self, script: str, *words: object) -> None:
@@ -25,29 +25,29 @@ class Worker:
         self.process = subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
 
     def tell(self, **command: object) -> None:
-        """Send a command: `do` says what."""
+        """Send a command, whose name is in `do`."""
         assert self.process.stdin is not None
         self.process.stdin.write(json.dumps(command) + "\n")
         self.process.stdin.flush()
 
     def hear(self, key: str = "") -> dict[str, Any]:
-        """The next answer, or the next one with this key."""
+        """Return the next response, or the next one that contains `key`."""
         assert self.process.stdout is not None
         while True:
             line = self.process.stdout.readline()
             if not line:
-                raise EOFError(f"{self.process.args!r} has ended")
+                raise EOFError(f"{self.process.args!r} exited")
             answer: dict[str, Any] = json.loads(line)
             if not key or key in answer:
                 return answer
 
     def ask(self, **command: object) -> dict[str, Any]:
-        """Send a command, and wait for what answers it by name."""
+        """Send a command, and return the response that contains its name."""
         self.tell(**command)
         return self.hear(str(command["do"]))
 
     def memory(self) -> dict[str, float]:
-        """MiB: its proportional set size now, and the most that was resident."""
+        """Return the current PSS and the peak RSS, in MiB."""
         found = {}
         for file, name, ours in (("smaps_rollup", "Pss:", "pss_mib"), ("status", "VmHWM:", "peak_mib")):
             for line in Path(f"/proc/{self.process.pid}/{file}").read_text().splitlines():
@@ -56,24 +56,24 @@ class Worker:
         return found
 
     def end(self) -> None:
-        """Let it end by itself."""
+        """Close the worker's stdin, and wait for it to exit."""
         assert self.process.stdin is not None
         self.process.stdin.close()
         self.process.wait(30)
 
     def kill(self) -> None:
-        """End it at once."""
+        """Kill the worker."""
         self.process.kill()
         self.process.wait(30)
 
 
 def say(**answer: object) -> None:
-    """In a worker: answer."""
+    """Send a response from a worker."""
     print(json.dumps(answer), flush=True)
 
 
 def obey(orders: dict[str, Callable[[dict[str, Any]], object]], end: Callable[[], object]) -> None:
-    """In a worker: call what an order is named after with the command, and `end` once there are no more."""
+    """Dispatch a worker's commands to `handlers` by name, and call `end` when stdin closes."""
     from twisted.internet.protocol import connectionDone
     from twisted.internet.stdio import StandardIO
     from twisted.protocols.basic import LineOnlyReceiver
@@ -93,11 +93,11 @@ def obey(orders: dict[str, Callable[[dict[str, Any]], object]], end: Callable[[]
 
 
 async def bursts(clock: Any, count: int, burst: int, rate: float) -> AsyncIterator[range]:
-    """The numbers of so many messages, so many at a time, each time when it is due.
+    """Yield the numbers of `count` messages in bursts, each when it is due.
 
     Args:
-        clock: the reactor.
-        rate: messages a second; 0: whenever it is asked for the next ones.
+        clock: The reactor.
+        rate: Messages per second, or 0 for no pacing.
     """
     from twisted.internet.task import deferLater
 
@@ -109,9 +109,9 @@ async def bursts(clock: Any, count: int, burst: int, rate: float) -> AsyncIterat
 
 
 class Probe:
-    """The longest turns of an epoll reactor, from one wait for events to the next; what does not count is the wait.
+    """Records the longest turns of an epoll reactor, excluding the waits for events.
 
-    On a busy machine a turn is interrupted by other processes: `cpu` has what it used itself.
+    On a busy machine, other processes interrupt a turn, so `cpu` records only the reactor thread's own time.
     """
 
     def __init__(self, reactor: Any) -> None:
@@ -121,12 +121,12 @@ class Probe:
         reactor._poller = self
 
     def reset(self) -> None:
-        """Begin anew."""
+        """Reset the maxima."""
         self.wall = self.cpu = 0.0
         self.over = 0
 
     def poll(self, *arguments: Any) -> Any:
-        """Wait for events."""
+        """Record the turn that has ended, and wait for events."""
         wall, cpu = time.monotonic() - self._wall, time.thread_time() - self._cpu
         self.wall, self.cpu = max(self.wall, wall), max(self.cpu, cpu)
         self.over += wall > 0.05
@@ -139,5 +139,5 @@ class Probe:
         return getattr(self._poller, name)
 
     def said(self) -> dict[str, float]:
-        """What it has found: milliseconds, and how many turns were over 50."""
+        """Return the longest turn in milliseconds, and the number of turns over 50 ms."""
         return {"turn_ms": self.wall * 1e3, "turn_cpu_ms": self.cpu * 1e3, "turns_over_50_ms": self.over}
