@@ -37,10 +37,10 @@ MESSAGES, JOINS = 50, 12
 """The numbers of sequential messages and joins over which the cost is averaged."""
 TITLES = {
     "peers": "peers",
-    "known": "know",
+    "known": "known",
     "idle_frames": "idle: frames/s",
     "idle_bytes": "bytes/s",
-    "idle_most": "mostly",
+    "idle_most": "most frequent",
     "payload": "per delivery: payload frames",
     "control": "other frames",
     "delivery_bytes": "bytes",

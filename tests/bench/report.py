@@ -20,7 +20,7 @@ COLUMNS = {
     "p99_ms": "p99 ms",
     "wire": "wire bytes",
     "rmr": "RMR",
-    "a_bundle": "a bundle",
+    "a_bundle": "messages/bundle",
     "seconds": "s",
     "core_percent": "% of a core",
     "bytes_a_second": "bytes/s",

@@ -52,7 +52,7 @@ HEAD = (
     "p50 · p99 ms",
     "wire bytes",
     "MB per peer",
-    "idle % a peer",
+    "idle % per peer",
     "64 KiB deliveries/s",
     "join s",
 )

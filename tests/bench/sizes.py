@@ -244,26 +244,23 @@ def join(peers: Peers, findings: Findings, records: int) -> None:
     same = len(known & held["records"].items())
     level = sum(mine == theirs for mine, theirs in zip(streams, held["positions"], strict=False))
     grown, longest = found["peak"] - found["before"], max(found["longest"], held["longest"])
-    findings.say(f"join: {records} records and {records} streams, at one peer; one more joins through it")
+    findings.say(f"join: {records} records and {records} streams, at a seed peer, which a new peer joins")
     findings.say(f"  joined after {found['took']:.2f} s")
+    findings.say(f"  new peer's directory: {same} matching records, {found['alive']} alive; {level} matching positions")
     findings.say(
-        f"  the newcomer's directory: {same} records as the other has them, {found['alive']} of them alive;"
-        f" its positions: {level} the same"
-    )
-    findings.say(
-        f"  it read {found['lines']} lines, {found['read'] / MIB:.2f} MiB;"
-        f" the other read {held['lines']} lines, {held['read'] / MIB:.2f} MiB;"
+        f"  the new peer read {found['lines']} lines, {found['read'] / MIB:.2f} MiB;"
+        f" the seed read {held['lines']} lines, {held['read'] / MIB:.2f} MiB;"
         f" the longest line: {longest:,} bytes of {LAN.line_max:,}"
     )
     findings.say(
         f"  its memory: {found['before'] / MIB:.1f} MiB before, {found['peak'] / MIB:.1f} at most;"
-        f" its event loop stood still for {found['stall'] * 1000:.0f} ms at most"
+        f" maximum event loop lag {found['stall'] * 1000:.0f} ms"
     )
     whole = same == len(known) == len(held["records"]) == records + 2
     findings.expect(whole, f"the directory is not complete: {same} of {records + 2} records")
     findings.expect(streams == held["positions"] and len(streams) == records, "the positions are not the same")
-    findings.expect(longest < LAN.line_max, "a line as long as the limit allows, or longer")
-    findings.expect(found["stall"] < LAN.stall, f"it stood still for longer than {LAN.stall:g} s")
+    findings.expect(longest < LAN.line_max, "a line reached the length limit")
+    findings.expect(found["stall"] < LAN.stall, f"the event loop lag exceeded {LAN.stall:g} s")
     allowed = records * JOIN_ENTRY + JOIN_ALLOWANCE
     findings.expect(grown < allowed, f"its memory grew by {grown / MIB:.1f} MiB; {allowed / MIB:.1f} are allowed")
 
@@ -322,17 +319,17 @@ def message(peers: Peers, findings: Findings, count: int) -> None:
 
     # Duplicates would arrive through other neighbours, at the latest during anti-entropy.
     try:
-        wait_until(arrived, "the message at all", 30)
+        wait_until(arrived, "the message at every peer", 30)
         time.sleep(2 * LAN.graft_timeout)
     except AssertionError as error:
         findings.expect(False, str(error))
     heard = [reader.find("message") for reader in readers]
     findings.say(f"message: {said['size']:,} bytes as JSON, from one of {count} peers to the others")
-    findings.say(f"  arrived at {sum(map(bool, heard))}, in all {sum(map(len, heard))} times")
+    findings.say(f"  arrived at {sum(map(bool, heard))} peers, {sum(map(len, heard))} deliveries in total")
     latest = max((event["at"] for events in heard for event in events), default=said["sent"])
-    findings.say(f"  at the last one after {(latest - said['sent']) * 1000:.0f} ms")
+    findings.say(f"  reached the last peer after {(latest - said['sent']) * 1000:.0f} ms")
     findings.say(f"  one byte more: {said['refusal'] or 'not refused'}")
-    findings.expect(said["size"] == size, f"it has not {size:,} bytes")
+    findings.expect(said["size"] == size, f"the message size is not {size:,} bytes")
     findings.expect(all(len(events) == 1 for events in heard), "not every peer received the message exactly once")
     whole = all(event["message"] == said["text"] for events in heard for event in events)
     findings.expect(whole, "a peer received different content")
@@ -455,7 +452,7 @@ class StoppedReader:
             self._expect_within(CATCH_UP, lambda: bool(self._level_after(went_on)), "the reader caught up")
         finally:
             self.publishing.end()
-        self._expect_within(CATCH_UP, self._all_there, "the last message at all, and all in every directory")
+        self._expect_within(CATCH_UP, self._all_there, "the last message at every peer, and complete directories")
         self.report(begin, went_on, failed)
 
     def _stop(self) -> float:
@@ -502,7 +499,7 @@ class StoppedReader:
         about = self.stopped.peer.peer
         links = [event for each in self.watched[:-1] for event in each.peer.find("link-down", peer=about)]
         ends = [f"{event['reason']} after {event['at'] - begin:.1f} s" for event in links]
-        say(f"  its links, as the others saw them: {', '.join(sorted(ends)) or 'none has ended'}")
+        say(f"  its links, as closed by its neighbours: {', '.join(sorted(ends)) or 'none has ended'}")
         claims = [event["at"] - begin for each in self.watched[:-1] for event in each.peer.find("failed", peer=about)]
         when = f"after {min(claims):.1f} to {max(claims):.1f} s" if claims else "by no peer"
         say(f"  declared failed: {when}")
@@ -512,14 +509,14 @@ class StoppedReader:
         ages = [age for each in self.readers for _, _, age in each.heard]
         waits = [after[1] - before[1] for each in self.readers for before, after in itertools.pairwise(each.heard)]
         say(
-            f"  the other readers: every message after {max(ages, default=0) * 1000:.0f} ms at most;"
-            f" the longest time without one: {max(waits, default=0) * 1000:.0f} ms"
+            f"  the seed readers: maximum latency {max(ages, default=0) * 1000:.0f} ms;"
+            f" longest interval between messages: {max(waits, default=0) * 1000:.0f} ms"
         )
         expect(max(ages, default=self._late) < self._late, f"a message took longer than {self._late:.1f} s")
         level = self._level_after(went_on)
         behind = sum(at >= went_on for _, at, age in self.stopped.heard if age >= self._level)
-        when = f"level {level[0]:.2f} s after it went on" if level else "never level again"
-        say(f"  the stopped one: {when}; it got {behind} messages late")
+        when = f"caught up {level[0]:.2f} s after resuming" if level else "never caught up"
+        say(f"  the stopped reader: {when}; it received {behind} messages late")
         for each in self.watched[1:]:
             numbers = [number for number, _, _ in each.heard]
             expect(numbers == list(range(said)), f"{each.peer.name} did not receive every message once and in order")

@@ -38,7 +38,7 @@ class Far:
         return bits_to_bytes(manifest.all, manifest.count) if part == HELD else self.file.data[:size]
 
     def close(self) -> None:
-        """Nothing is to be done."""
+        """Do nothing: there is no connection."""
 
 
 class PieceRequesterTests(SynchronousTestCase):
