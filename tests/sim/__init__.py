@@ -1,4 +1,4 @@
-"""Networks in virtual time, mostly small ones; in full size by: python -m pytest tests/sim --full"""
+"""Tests on simulated networks, mostly small. Run them at full size with: python -m pytest tests/sim --full"""
 
 import gc
 

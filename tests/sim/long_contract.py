@@ -1,4 +1,4 @@
-"""The contract holds in every scenario, and each of its checks notices when a peer breaks it."""
+"""Tests that the contract holds in every scenario, and that each check detects a violation."""
 
 import io
 import os
@@ -28,24 +28,24 @@ from twisted_p2p.sim.world import World
 
 PEERS = sized(9, 12)
 SIZES = {"a-sample-each": 12, "joins-behind-one-router": sized(6, 12)}
-"""Of the scenarios that need more peers to show what they are to show, or play with many more than they are given."""
+"""Sizes for the scenarios that need more peers to be meaningful, or that multiply the number they are given."""
 LONG = ("quiet-origin-and-newcomer",)
 """Scenarios that take too long for a unit test."""
 
 
 class ScenarioTests(SynchronousTestCase):
-    """The contract holds, whatever happens to the network."""
+    """Runs each scenario as a test."""
 
     def hold(self, name: str) -> None:
-        """The scenario ends without a violation, and something was said in it and arrived."""
+        """Assert that the scenario delivers messages and ends without a violation."""
         peers = SIZES.get(name, PEERS)
         for seed in range(sized(1, 2)):
             outcome = play(name, peers, seed)
             self.assertEqual(outcome.violations, [], report(name, peers, seed, outcome))
             self.assertTrue(any(peer.received for peer in outcome.world.peers) or name == "genesis-comes-late")
 
-    def test_all_are_here(self) -> None:
-        """Every scenario is a test, or said to be too long for one, or an attack, which `long_hostile` plays."""
+    def test_every_scenario_has_a_test(self) -> None:
+        """The exceptions are those in `LONG`, and the attacks, which `long_hostile` runs."""
         names = {name[len("test_") :].replace("_", "-") for name in dir(self) if name.startswith("test_")}
         self.assertEqual(set(SCENARIOS) - names, {*LONG, *ATTACKS})
 
@@ -65,7 +65,7 @@ for _name, _scenario in SCENARIOS.items():
 
 
 def altered(peer: SimPeer, alter: Callable[[Deliver], Sequence[Action]]) -> None:
-    """From now on what this peer's core tells its application of bundles becomes something else."""
+    """Pass every later delivery of the peer's core through `alter`."""
     received = peer.core.lines_received
 
     def lines_received(number: int, lines: Sequence[bytes], now: float) -> Actions:
@@ -74,11 +74,11 @@ def altered(peer: SimPeer, alter: Callable[[Deliver], Sequence[Action]]) -> None
             actions += alter(action) if isinstance(action, Deliver) else [action]
         return actions
 
-    peer.core.lines_received = lines_received  # type: ignore[method-assign]  # the fault that is to be found
+    peer.core.lines_received = lines_received  # type: ignore[method-assign]  # the injected fault
 
 
-class BrokenTests(SynchronousTestCase):
-    """A peer breaks the contract in one way, and the check for that says so."""
+class ViolationDetectionTests(SynchronousTestCase):
+    """Each test breaks the contract in one way, and expects the matching check to report it."""
 
     def setUp(self) -> None:
         self.world = World(3)
@@ -89,57 +89,51 @@ class BrokenTests(SynchronousTestCase):
         self.assertEqual(checks.violations(self.world), [])
 
     def complains(self, check: checks.Check, *words: str) -> None:
-        """This check finds something that has these words."""
+        """Assert that `check` reports a violation containing each of `words`."""
         found = check(self.world, self.world.running)
         for word in words:
             self.assertTrue([text for text in found if word in text], (word, found))
 
     def content(self, *unbroken: checks.Check) -> None:
-        """These checks find nothing."""
+        """Assert that the given checks pass."""
         for check in unbroken:
             self.assertEqual(check(self.world, self.world.running), [])
 
     def talk(self, count: int = 3) -> None:
-        """The speaker says something, and all settles."""
+        """Broadcast from the sender, and let the network settle."""
         say([self.speaker], count)
         self.world.run(5)
 
-    def test_blamed(self) -> None:
-        """An honest peer is held to have broken the rules."""
+    def test_penalty_against_honest_peer_is_reported(self) -> None:
         link = next(iter(self.victim.core.overlay.active.values()))
         self.victim.do(lambda now: self.victim.core.lines_received(link.id, [b"junk"], now))
         self.complains(cores.nobody_blamed, "holds 40 points against")
         self.content(contract.integrity, contract.fifo)
 
-    def test_repeated(self) -> None:
-        """A message that is handed over twice breaks integrity."""
+    def test_duplicate_delivery_violates_integrity(self) -> None:
         altered(self.victim, lambda told: [told, told])
         self.talk()
-        self.complains(contract.integrity, f"{self.victim} was handed 3 messages twice")
+        self.complains(contract.integrity, f"{self.victim} received 3 messages twice")
 
-    def test_forgotten_position(self) -> None:
-        """A peer that forgets how far it was hands everything over again, which breaks integrity."""
+    def test_redelivery_after_lost_position_violates_integrity(self) -> None:
         stream = self.speaker.core.spread.own
         self.victim.core.positions.move(stream, 1)
         self.complains(cores.positions_equal, f"of stream {stream[0][:6]}")
         self.talk()
-        self.complains(contract.integrity, f"{self.victim} was handed 1 messages twice")
+        self.complains(contract.integrity, f"{self.victim} received 1 messages twice")
 
-    def test_invented(self) -> None:
-        """A message that its origin never broadcast breaks integrity."""
+    def test_message_that_was_never_broadcast_violates_integrity(self) -> None:
         encoded = b'{"id":"%b","time":1.0,"values":[1]}' % (b"0" * 64)
         self.speaker.do(lambda now: self.speaker.core.broadcast([encoded], now))
         self.world.run(1)
-        self.complains(contract.integrity, f"handed 1 that {self.speaker.peer[:6]} never broadcast")
+        self.complains(contract.integrity, f"received 1 messages that {self.speaker.peer[:6]} never broadcast")
 
-    def test_own_message(self) -> None:
-        """Handing a peer its own messages breaks integrity."""
+    def test_delivery_of_own_message_violates_integrity(self) -> None:
         self.talk()
         self.speaker.received += self.victim.received[-1:]
-        self.complains(contract.integrity, f"{self.speaker} was handed its own messages")
+        self.complains(contract.integrity, f"{self.speaker} received its own messages")
 
-    def test_swapped(self) -> None:
-        """Messages that change places break the order of their stream."""
+    def test_swapped_messages_violate_fifo_order(self) -> None:
         kept: list[Deliver] = []
 
         def swap(told: Deliver) -> list[Deliver]:
@@ -148,12 +142,12 @@ class BrokenTests(SynchronousTestCase):
 
         altered(self.victim, swap)
         self.talk(4)
-        self.complains(contract.fifo, f"{self.victim} was handed messages of {self.speaker.peer[:6]} out of order")
-        self.complains(contract.no_silent_loss, f"{self.victim} was handed bundle 3 of")
+        self.complains(contract.fifo, f"{self.victim} received messages of {self.speaker.peer[:6]} out of order")
+        self.complains(contract.no_silent_loss, f"{self.victim} received bundle 3 of")
         self.content(contract.integrity, contract.validity)
 
     def drop_second(self, peer: SimPeer) -> None:
-        """The second of the bundles to come is not handed over."""
+        """Drop the peer's second delivery from now on."""
         seen: list[Deliver] = []
 
         def drop(told: Deliver) -> list[Deliver]:
@@ -162,23 +156,20 @@ class BrokenTests(SynchronousTestCase):
 
         altered(peer, drop)
 
-    def test_dropped(self) -> None:
-        """A message that is missing amid others is a silent loss, and breaks validity."""
+    def test_dropped_message_is_a_silent_loss_and_violates_validity(self) -> None:
         self.drop_second(self.victim)
         self.talk()
-        self.complains(contract.no_silent_loss, f"{self.victim} was handed bundle 4 of {self.speaker.peer[:6]}, not 3")
+        self.complains(contract.no_silent_loss, f"{self.victim} received bundle 4 of {self.speaker.peer[:6]}, not 3")
         self.complains(contract.validity, f"{self.victim} lacks 1 of {self.speaker}")
         self.content(contract.integrity, contract.fifo, cores.positions_equal)
 
-    def test_last_dropped(self) -> None:
-        """A message that is missing at the end is found, too, though nothing came after it."""
+    def test_dropped_last_message_violates_validity(self) -> None:
         altered(self.victim, lambda told: [])
         self.talk(1)
         self.content(contract.no_silent_loss)
         self.complains(contract.validity, f"{self.victim} lacks 1 of {self.speaker}")
 
-    def test_dropped_of_a_dead_origin(self) -> None:
-        """What one member has of an origin that is dead every member must have, by agreement."""
+    def test_dropped_message_of_crashed_origin_violates_agreement(self) -> None:
         altered(self.victim, lambda told: [])
         say([self.speaker])
         self.world.run(1)
@@ -187,26 +178,22 @@ class BrokenTests(SynchronousTestCase):
         self.content(contract.validity)
         self.complains(contract.agreement, f"{self.victim} lacks 1 of {self.speaker}")
 
-    def test_seq_used_again(self) -> None:
-        """A speaker that forgets its own position and numbers its bundles anew is not heard, and that is found."""
+    def test_reused_sequence_number_violates_validity_unless_disk_was_restored(self) -> None:
         self.speaker.core.positions.move(self.speaker.core.spread.own, 1)
         self.talk(1)
         self.complains(contract.validity, f"lacks 1 of {self.speaker}")
         self.speaker.is_old_copy = True
         self.content(contract.validity)
 
-    def test_not_joined(self) -> None:
-        """A peer that never gets in counts as one that lacks everything."""
+    def test_peer_that_never_joins_violates_validity(self) -> None:
         self.world.newcomer(address=("10.9.9.9", 1))
         self.complains(contract.validity, "has not joined")
 
-    def test_lost_fact(self) -> None:
-        """A directory that lacks a member is found."""
+    def test_member_missing_from_directory_is_reported(self) -> None:
         del self.victim.core.membership.entries[self.other.peer]
         self.complains(cores.directories_equal, f"{self.victim} lacks {self.other.name}")
 
-    def test_facts_not_merged(self) -> None:
-        """A peer that takes no facts in does not learn of a newcomer, and that is found."""
+    def test_peer_that_ignores_membership_updates_is_reported(self) -> None:
         for kind in (wire.JoinedInNetwork, wire.NodesInNetwork):
             self.victim.core.routes.by_kind[kind] = lambda link, frame: None
         newcomer = self.world.newcomer(self.members[0])
@@ -216,26 +203,22 @@ class BrokenTests(SynchronousTestCase):
         self.assertIn(self.victim.name, missing)
         self.complains(cores.directories_equal, f"{self.victim} lacks {newcomer.name}", "not all are equal")
 
-    def test_ghost(self) -> None:
-        """A dead peer that is still listed as alive is found."""
+    def test_crashed_peer_listed_as_alive_is_reported(self) -> None:
         self.speaker.kill()
-        self.complains(cores.directories_equal, f"{self.victim} believes in 1 that are not there")
+        self.complains(cores.directories_equal, f"{self.victim} lists 1 departed peers as alive")
 
-    def test_one_directory_newer(self) -> None:
-        """Directories that name the same peers, but at different addresses, are not equal."""
+    def test_directories_with_different_addresses_are_reported(self) -> None:
         membership = self.victim.core.membership
         membership.introduce("10.3.3.3", 5050, above=membership.own.incarnation)
         self.complains(cores.directories_equal, "not all are equal")
 
-    def test_one_sided_neighbour(self) -> None:
-        """A neighbour that does not know of it is found, from both sides' views."""
+    def test_asymmetric_view_is_reported(self) -> None:
         other = next(iter(self.victim.core.overlay.active))
         peer = next(peer for peer in self.members if peer.peer == other)
         del peer.core.overlay.active[self.victim.peer]
-        self.complains(cores.views_symmetric, f"{self.victim} has the neighbour {other[:6]}, who does not have it")
+        self.complains(cores.views_symmetric, f"{self.victim} has the neighbour {other[:6]}, but not vice versa")
 
-    def test_too_few_and_too_many_neighbours(self) -> None:
-        """A view that is too small, or larger than it may be, is found."""
+    def test_view_outside_its_size_limits_is_reported(self) -> None:
         active = self.victim.core.overlay.active
         link = next(iter(active.values()))
         kept = dict(active)
@@ -244,31 +227,27 @@ class BrokenTests(SynchronousTestCase):
         active.update(kept | {f"{number:064x}": link for number in range(9)})
         self.complains(cores.views_symmetric, f"{self.victim} has {len(kept) + 9} neighbours")
 
-    def test_in_pieces(self) -> None:
-        """Two networks that know nothing of each other are not one."""
+    def test_disconnected_overlay_is_reported(self) -> None:
         again = self.world.genesis()
         for _ in range(4):
             self.world.newcomer(again)
         self.world.run(10)
         self.assertGreater(min(len(peer.core.overlay.active) for peer in self.world.running), 2)
-        self.complains(cores.views_symmetric, "the overlay is in pieces")
+        self.complains(cores.views_symmetric, "the overlay is disconnected")
 
-    def test_tree_one_sided(self) -> None:
-        """A link that is eager at one end only is found."""
+    def test_link_that_is_eager_at_only_one_end_is_reported(self) -> None:
         flow = next(flow for flow in self.victim.core.spread.flows.values() if flow.eager)
         flow.eager = False
-        self.complains(cores.links_agreed, "for whom it is lazy")
+        self.complains(cores.links_agreed, "which treats it as lazy")
 
-    def test_tree_cut(self) -> None:
-        """So is a tree that does not reach everybody."""
+    def test_disconnected_tree_is_reported(self) -> None:
         for peer in self.members:
             for flow in peer.core.spread.flows.values():
                 if self.victim.peer in (peer.peer, flow.link.peer):
                     flow.eager = False
-        self.complains(cores.tree_whole, "in pieces")
+        self.complains(cores.tree_whole, "eager links are disconnected")
 
-    def test_left_over(self) -> None:
-        """Whatever a peer should have done away with is found, each by its name."""
+    def test_each_kind_of_leftover_state_is_reported_by_name(self) -> None:
         core, stream = self.victim.core, self.speaker.core.spread.own
         flow = next(iter(core.spread.flows.values()))
         core.catchup.wants[stream] = Want(0.0)
@@ -283,17 +262,16 @@ class BrokenTests(SynchronousTestCase):
         self.complains(
             cores.nothing_left,
             "1 early bundles",
-            "1 streams that it wants",
-            "1 streams that it owes",
-            "1 streams on which a link is not level",
-            "1 neighbour links that carry nothing yet",
-            "1 positions that it has not told",
+            "1 wanted streams",
+            "1 owed streams",
+            "1 unsynchronised streams",
+            "1 neighbour links that are not live",
+            "1 unannounced positions",
             "1 suspicions",
-            "deadlines too many",
+            "excess timers",
         )
 
-    def test_every_check_counts(self) -> None:
-        """The verdict on a world is that of all its checks."""
+    def test_violations_combines_the_results_of_all_checks(self) -> None:
         self.drop_second(self.victim)
         self.talk()
         self.victim.core.catchup.wants[self.speaker.core.spread.own] = Want(0.0)
@@ -309,29 +287,27 @@ def run(*arguments: str, hash_seed: str = "0") -> subprocess.CompletedProcess[st
     return subprocess.run(command, capture_output=True, text=True, env=environment, cwd=root, check=False)
 
 
-class RepeatTests(SynchronousTestCase):
-    """A run can be repeated."""
+class DeterminismTests(SynchronousTestCase):
+    """Runs are reproducible."""
 
-    def test_hash_seeds(self) -> None:
-        """A run does not depend on the order of Python's hashes, so whoever repeats it sees the same."""
+    def test_output_does_not_depend_on_hash_seed(self) -> None:
         words = ["run", "churn", "--peers", str(sized(6, 10)), "--seed", "4"]
         one, two = run(*words, hash_seed="1"), run(*words, hash_seed="2")
         self.assertEqual((one.returncode, two.returncode), (0, 0), one.stderr + two.stderr)
         self.assertIn("fingerprint", one.stdout)
         self.assertEqual(one.stdout, two.stdout)
 
-    def test_seeds_differ(self) -> None:
-        """Two seeds give two runs; one seed gives one."""
+    def test_fingerprint_depends_only_on_the_seed(self) -> None:
         prints = [fingerprint(play("everyone-talks", 5, seed).world) for seed in (0, 0, 1)]
         self.assertEqual(prints[0], prints[1])
         self.assertNotEqual(prints[0], prints[2])
 
 
 class CommandLineTests(SynchronousTestCase):
-    """python -m twisted_p2p.sim"""
+    """Tests for `python -m twisted_p2p.sim`."""
 
     def call(self, *arguments: str) -> tuple[Any, str]:
-        """Its exit code, and what it prints."""
+        """Run the command line, and return its exit code and output."""
         out = io.StringIO()
         with redirect_stdout(out), redirect_stderr(io.StringIO()):
             try:
@@ -340,24 +316,21 @@ class CommandLineTests(SynchronousTestCase):
                 code = error.code
         return code, out.getvalue()
 
-    def test_list(self) -> None:
-        """`list` prints the names of all scenarios."""
+    def test_list_prints_all_scenario_names(self) -> None:
         code, out = self.call("list")
         self.assertEqual((code, out.split()), (0, list(SCENARIOS)))
 
-    def test_run(self) -> None:
-        """`run` says what happened, and exits with 0 where the contract holds; `--seeds` plays several."""
+    def test_run_prints_a_summary_per_seed_and_exits_with_0(self) -> None:
         code, out = self.call("run", "everyone-talks", "--peers", "5", "--seed", "3", "--seeds", "2")
         self.assertEqual(code, 0)
-        self.assertIn("everyone-talks, 5 peers, seed 3: Every peer says ten things", out)
+        self.assertIn("everyone-talks, 5 peers, seed 3: Every peer broadcasts ten messages", out)
         self.assertIn("everyone-talks, 5 peers, seed 4:", out)
         self.assertEqual(out.count("the contract holds"), 2)
 
-    def test_violated(self) -> None:
-        """Where the contract is violated the exit code is 1, and the command that repeats it is printed."""
+    def test_violation_exits_with_1_and_prints_the_command_to_reproduce_it(self) -> None:
 
         def broken(world: World, peers: int) -> float:
-            """A peer hands nothing over."""
+            """One peer delivers nothing."""
             members = build(world, peers)
             altered(members[1], lambda told: [])
             say(members[:1])
@@ -368,14 +341,13 @@ class CommandLineTests(SynchronousTestCase):
         code, out = self.call("run", "broken", "--peers", "5", "--seed", "3")
         self.assertEqual(code, 1)
         self.assertIn("VIOLATED validity", out)
-        self.assertIn("repeat it: python -m twisted_p2p.sim run broken --peers 5 --seed 3\n", out)
+        self.assertIn("to reproduce: python -m twisted_p2p.sim run broken --peers 5 --seed 3\n", out)
         self.assertNotIn("the contract holds", out)
 
-    def test_not_built(self) -> None:
-        """Where the network to begin with does not come about, that is a violation."""
+    def test_initial_network_that_does_not_settle_is_a_violation(self) -> None:
 
         def barren(world: World, peers: int) -> float:
-            """The genesis does not answer."""
+            """The genesis is unreachable."""
             world.add().start()
             world.cut(world.peers[0], world.add())
             world.peers[1].start()
@@ -389,8 +361,7 @@ class CommandLineTests(SynchronousTestCase):
         self.assertEqual(code, 1)
         self.assertIn("VIOLATED", out)
 
-    def test_usage(self) -> None:
-        """An unknown scenario, too few peers and no command at all are mistakes in the call: exit code 2."""
+    def test_usage_errors_exit_with_2(self) -> None:
         self.assertEqual(self.call("run", "nothing")[0], 2)
         self.assertEqual(self.call("run", "churn", "--peers", "3")[0], 2)
         self.assertEqual(self.call()[0], 2)

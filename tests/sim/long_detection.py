@@ -1,4 +1,4 @@
-"""Failure detection in a network: who is gone is found, who is there is not accused."""
+"""Tests that failure detection finds failed peers and does not accuse live ones."""
 
 from __future__ import annotations
 
@@ -23,18 +23,15 @@ from twisted_p2p.sim.world import World
 
 
 def told(peers: list[SimPeer], kind: Kind) -> Counter[str]:
-    """How often each peer was the subject of such a change, as told to any of these."""
+    """Count the membership changes of `kind` that `peers` received, by subject."""
     return Counter(change.peer for peer in peers for change in peer.changes if change.kind is kind)
 
 
-class FoundTests(SynchronousTestCase):
-    """Who is gone is found."""
+class TruePositiveTests(SynchronousTestCase):
+    """Failed peers are detected."""
 
-    def test_each_end(self) -> None:
-        """Whether killed, stopped or unplugged, a peer is suspected within two periods, and gone from all directories.
-
-        `first_detection` does it with up to a thousand peers.
-        """
+    def test_killed_paused_or_unplugged_peer_is_suspected_within_two_periods(self) -> None:
+        """It also leaves all directories. `first_detection` repeats this with up to a thousand peers."""
         peers = sized(32, 64)
         failures = [failure for seed in range(sized(1, 3)) for failure in detection.find(seed, peers, 3)[0]]
         suspected = [failure.suspected or 99.0 for failure in failures]
@@ -45,8 +42,8 @@ class FoundTests(SynchronousTestCase):
             if failure.kind == "killed":
                 self.assertLess(failure.suspected or 99.0, 0.1)
 
-    def test_of_two(self) -> None:
-        """In a network of two there is nobody to ask, and yet a silent peer is gone from the list within 30 s."""
+    def test_silent_peer_is_declared_failed_within_30_s_in_network_of_two(self) -> None:
+        """There is no third peer for indirect probes."""
         for seed in range(sized(10, 100)):
             world = World(seed)
             left, silent = build(world, 2)
@@ -58,8 +55,8 @@ class FoundTests(SynchronousTestCase):
             world.run(28)
             self.assertTrue(left.core.membership.has_failed(silent.peer))
 
-    def test_neighbours_die_too(self) -> None:
-        """Who dies together with all its neighbours is found by the others' probes, and nobody else is accused."""
+    def test_peer_that_fails_with_all_its_neighbours_is_detected_by_probes(self) -> None:
+        """No other peer is accused."""
         world = World(1)
         members = build(world, sized(20, 30))
         victims = [members[7].peer, *members[7].core.overlay.active]
@@ -72,34 +69,25 @@ class FoundTests(SynchronousTestCase):
         self.assertEqual(told(alive, Kind.FAILED), dict.fromkeys(victims, len(alive)))
 
 
-class NotAccusedTests(SynchronousTestCase):
-    """Who is there is not declared failed."""
+class FalsePositiveTests(SynchronousTestCase):
+    """Live peers are not declared failed."""
 
-    def test_stopped(self) -> None:
-        """A fifth is stopped again and again: without local health they accuse the healthy, with it nobody does.
-
-        `false_positives` does it with 128 members.
-        """
+    def test_local_health_prevents_false_positives_while_peers_pause(self) -> None:
+        """A fifth of the peers pause repeatedly. `false_positives` repeats this with 128 members."""
         members = sized(25, 40)
         pauses = Pauses("stopped", members, members // 5, 16.384, 0.001, lasting=60)
         seeds = range(1, 4)
         self.assertGreater(sum(detection.pause(seed, pauses, health=False).peers for seed in seeds), 3)
         self.assertEqual([detection.pause(seed, pauses).false for seed in seeds], [0, 0, 0])
 
-    def test_loss(self) -> None:
-        """Where a tenth of the packets is lost nobody is declared failed.
-
-        For a minute or two; `losses` does it for ten, and with more loss.
-        """
+    def test_ten_percent_packet_loss_causes_no_false_positives(self) -> None:
+        """This runs for a minute or two; `losses` runs for ten, and with more loss."""
         world = detection.lossy(1, 17, 0.1, sized(60, 120))
         self.assertEqual(world.news, [])
         self.assertGreater(world.count("suspicions"), 0)
 
-    def test_one_way(self) -> None:
-        """Where nothing gets from one to another, but all does the other way, both are in, since others reach them.
-
-        So it is for one way out of each peer.
-        """
+    def test_one_way_cuts_cause_no_false_positives(self) -> None:
+        """One outbound path of each peer is cut, but indirect probes succeed."""
         world = World(1)
         members = build(world, sized(12, 20))
         for source in members:
@@ -110,8 +98,7 @@ class NotAccusedTests(SynchronousTestCase):
         world.heal()
         self.assertEqual(settles(world, 30), [])
 
-    def test_deaf(self) -> None:
-        """To whom nothing gets, though from it all does, is out, once, and accuses nobody."""
+    def test_peer_that_receives_nothing_is_declared_failed_once_and_accuses_no_peer(self) -> None:
         world = World(1)
         members = build(world, sized(20, 40))
         deaf = members[10:12]
@@ -126,8 +113,8 @@ class NotAccusedTests(SynchronousTestCase):
         self.assertEqual(settles(world, 30), [])
         self.assertEqual(set(told(members, Kind.FAILED)), {peer.peer for peer in deaf})
 
-    def test_back_from_a_stop(self) -> None:
-        """Who was stopped for a minute is back under its own name, has what it missed, and nobody else was accused."""
+    def test_peer_paused_for_a_minute_rejoins_and_catches_up(self) -> None:
+        """It keeps its identity, and no other peer is accused."""
         world = World(1)
         members, seconds = build(world, sized(12, 20)), sized(60, 120)
         sleeper = members[5]
@@ -141,8 +128,7 @@ class NotAccusedTests(SynchronousTestCase):
         self.assertEqual(told(members, Kind.FAILED), {sleeper.peer: len(members) - 1})
         self.assertEqual(len(delivered(sleeper)[members[0].stream]), seconds)
 
-    def test_back_from_being_cut_off(self) -> None:
-        """So is one whose cable was drawn for a minute, while it ran on and reached nobody."""
+    def test_peer_unplugged_for_a_minute_rejoins_and_accuses_no_peer(self) -> None:
         world = World(1)
         members = build(world, 20)
         world.unplug(members[5])
@@ -153,13 +139,10 @@ class NotAccusedTests(SynchronousTestCase):
 
 
 class TableTests(SynchronousTestCase):
-    """The papers' experiments, at a small size."""
+    """The experiments of the papers, at a small size."""
 
-    def test_tables(self) -> None:
-        """Each has as many figures in a row as it names, and says what is being done; they are as good as they should.
-
-        A tenth of 32 members are cut off again and again: with local health, too, they accuse nobody.
-        """
+    def test_quick_tables_are_well_formed_and_meet_their_targets(self) -> None:
+        """A tenth of 32 members are cut off repeatedly, which causes false positives only without local health."""
         said: list[str] = []
         found = {table.name: table for table in detection.tables(1, True, said.append)}
         self.assertEqual(list(found), ["first_detection", "false_positives", "losses"])
@@ -175,10 +158,9 @@ class TableTests(SynchronousTestCase):
 
 
 class DirectoryTests(SynchronousTestCase):
-    """What becomes of the directory."""
+    """The directory under restarts, departures and partitions."""
 
-    def test_replayed(self) -> None:
-        """Who has failed is not revived by what it said before; only its own newer word does that."""
+    def test_replayed_record_does_not_revive_failed_peer(self) -> None:
         world = World(1)
         members = build(world, 12)
         victim = members[4]
@@ -192,8 +174,7 @@ class DirectoryTests(SynchronousTestCase):
         self.assertEqual(directories_equal(world, world.running), [])
         self.assertEqual(told(world.running, Kind.JOINED)[victim.peer], 0)
 
-    def test_all_restart(self) -> None:
-        """All restart at once, without keys: a minute later all know all, and nobody of before."""
+    def test_directories_converge_after_all_peers_restart_with_new_keys(self) -> None:
         world = World(1)
         members = build(world, sized(20, 40))
         for peer in members:
@@ -203,8 +184,7 @@ class DirectoryTests(SynchronousTestCase):
             world.newcomer(genesis, name=f"again {peer.name}", address=peer.address)
         self.assertEqual(settles(world, 60), [])
 
-    def test_restart_one_by_one(self) -> None:
-        """Of peers that restart one after another, at their old addresses, no former life stays in any directory."""
+    def test_rolling_restart_with_new_keys_leaves_no_stale_entries(self) -> None:
         world = World(1)
         members = build(world, 12)
         for peer in members[1:]:
@@ -214,8 +194,7 @@ class DirectoryTests(SynchronousTestCase):
             world.run(1)
         self.assertEqual(settles(world, 60), [])
 
-    def test_many_come_and_go(self) -> None:
-        """However many come and leave: directories hold those that are there, and those that left lately."""
+    def test_directory_stays_bounded_while_many_peers_join_and_leave(self) -> None:
         guests = sized(80, 150)
         world = World(1, config=attrs.evolve(LAN, departed_keep=120.0, retention_age=60.0))
         members = build(world, 8)
@@ -233,8 +212,7 @@ class DirectoryTests(SynchronousTestCase):
         self.assertEqual(sum(told(members, Kind.LEFT).values()), guests * len(members))
         self.assertEqual(sum(peer.core.turn.counts["suspicions"] for peer in members), 0)
 
-    def test_left(self) -> None:
-        """Who leaves is told of as left, is not suspected, and is sent nothing more."""
+    def test_graceful_leave_is_reported_as_left_and_raises_no_suspicion(self) -> None:
         world = World(1)
         members = build(world, 12)
         leaver = members[5]
@@ -247,8 +225,7 @@ class DirectoryTests(SynchronousTestCase):
         self.assertEqual(sum(peer.core.turn.counts["suspicions"] for peer in world.running), 0)
         self.assertEqual(settles(world, 5), [])
 
-    def test_left_at_once(self) -> None:
-        """Nor if it leaves in the very moment in which all know each other, when many links are still being made."""
+    def test_leave_while_links_are_still_opening_raises_no_suspicion(self) -> None:
         for seed in range(sized(10, 40)):
             world = World(seed, config=TEST)
             genesis = world.genesis()
@@ -260,8 +237,7 @@ class DirectoryTests(SynchronousTestCase):
             self.assertEqual(told(members, Kind.LEFT), {leaver.peer: 9}, seed)
             self.assertEqual(sum(peer.core.turn.counts["suspicions"] for peer in members), 0, seed)
 
-    def test_halves_for_long(self) -> None:
-        """Two halves that were apart for minutes are one again within half a minute, if silent."""
+    def test_idle_halves_merge_within_30_s_after_long_partition(self) -> None:
         world = World(1)
         members = build(world, 12)
         world.partition(members[:6], members[6:])
@@ -272,11 +248,8 @@ class DirectoryTests(SynchronousTestCase):
         say(members)
         self.assertEqual(settles(world, 5), [])
 
-    def test_clocks(self) -> None:
-        """Clocks that are half a day off, or jump by an hour, make nobody suspect anybody.
-
-        A peer whose clock is a year off is not let in: see long_eclipse.
-        """
+    def test_clock_errors_of_hours_cause_no_false_positives(self) -> None:
+        """A peer whose clock is a year off is refused: see long_eclipse."""
         world = World(1)
         members = build(world, 12)
         early, late = world.add(), world.add()
@@ -299,10 +272,10 @@ class DirectoryTests(SynchronousTestCase):
 
 
 class LatencyTests(SynchronousTestCase):
-    """News of members and broadcasts share the links."""
+    """Membership updates and broadcasts share the links."""
 
     def latency(self, churn: bool) -> float:
-        """Seconds within which 99 of 100 deliveries happened, while peers may come and go."""
+        """Return the 99th percentile of the delivery latency in seconds, with or without churn."""
         peers = sized(20, 40)
         world = Network(1, peers)
         members = list(world.peers)
@@ -321,12 +294,11 @@ class LatencyTests(SynchronousTestCase):
         self.assertGreater(len(took), 500 * peers)
         return quantiles(took, n=100)[-1]
 
-    def test_churn(self) -> None:
-        """Messages take as long while half as many peers again come, leave and die."""
+    def test_churn_does_not_increase_delivery_latency(self) -> None:
         self.assertLess(self.latency(churn=True), 1.2 * self.latency(churn=False) + 0.005)
 
 
 def _ages(world: World, what: object) -> list[float]:
-    """How long ago each message that is being delivered was broadcast."""
+    """Return the seconds since the broadcast of each message in a delivery."""
     bundles = getattr(what, "bundles", [])
     return [world.now - json.loads(bytes(bundle.messages))[0]["time"] for bundle in bundles]

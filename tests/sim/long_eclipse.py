@@ -1,4 +1,4 @@
-"""One attacker with many keys behind few address ranges: what it gets of views and directories, and what it can't."""
+"""Tests for Sybil and eclipse attacks from a few address ranges, stale directories and wrong clocks."""
 
 from __future__ import annotations
 
@@ -30,12 +30,12 @@ YEAR = 365 * 86_400.0
 
 @cache
 def attacked(ranges: int = 1, max_peers: int = LAN.max_peers, drawn: int = LAN.active_drawn) -> Eclipse:
-    """A small network under attack, played once."""
+    """Return the cached result of an attack on a small network."""
     return eclipse(PEERS, KEYS, ranges, 1, 25, attrs.evolve(LAN, max_peers=max_peers, active_drawn=drawn))
 
 
 def network(peers: int, config: Config = LAN, seed: int = 1) -> World:
-    """Honest peers, each in a range of its own."""
+    """Build a network of honest peers, each in its own address range."""
     world = World(seed, config)
     world.genesis(address=own_range(0))
     for number in range(1, peers):
@@ -45,15 +45,15 @@ def network(peers: int, config: Config = LAN, seed: int = 1) -> World:
 
 
 def is_ready(peer: SimPeer) -> bool:
-    """Whether it has joined."""
+    """Return whether the peer has joined."""
     return any(change.kind is Kind.READY for change in peer.changes)
 
 
 class EclipseTests(SynchronousTestCase):
-    """The attacker dials everybody, invites, and tells of its keys."""
+    """The attacker dials every peer, asks to become its neighbour, and advertises its keys."""
 
     def check(self, result: Eclipse) -> None:
-        """No honest peer is cut off, and all of them have what they say."""
+        """Assert that no honest peer was isolated, and that all messages were delivered."""
         self.assertTrue(result.is_withstood, result.text())
         wanted, lacking = result.missing()
         self.assertGreater(wanted, 1000)
@@ -63,30 +63,25 @@ class EclipseTests(SynchronousTestCase):
         self.assertLess(sum(result.old.hostile) / len(result.old.hostile), 0.4)
         self.assertGreater(sum(puppet.neighbours for puppet in result.swarm.puppets), 100)
 
-    def test_one_range(self) -> None:
-        """All keys in one /24: honest peers stay connected, those that come too, and nobody's message is lost."""
+    def test_attack_from_one_range_isolates_no_peer_and_loses_no_message(self) -> None:
         self.check(attacked())
 
-    def test_many_ranges(self) -> None:
-        """All keys in ten /24 of one /16, which are as one."""
+    def test_attack_from_ten_ranges_of_one_slash_16_is_withstood(self) -> None:
         self.check(attacked(ranges=10))
 
-    def test_full_directory(self) -> None:
-        """In directories that are full of the attacker all honest peers have their places."""
+    def test_full_directories_keep_all_honest_peers(self) -> None:
         result = attacked(max_peers=30)
         self.check(result)
         share, lacking = result.directories()
         self.assertEqual(lacking, 0)
         self.assertAlmostEqual(share, (29 - PEERS) / 29, places=2)
 
-    def test_without(self) -> None:
-        """The attack is one: where address ranges do not count honest peers are cut off from one another."""
+    def test_attack_succeeds_without_address_range_limits(self) -> None:
         result = attacked(drawn=0)
         self.assertGreater(result.pieces, 10)
         self.assertFalse(result.is_withstood)
 
-    def test_command(self) -> None:
-        """The figures are printed, the same ones again, and the exit code says whether all was well."""
+    def test_eclipse_command_prints_reproducible_results_and_exits_with_0(self) -> None:
         printed = []
         for _ in range(2):
             with mock.patch("builtins.print") as out:
@@ -97,11 +92,10 @@ class EclipseTests(SynchronousTestCase):
         self.assertIn("6 honest peers; 10 hostile keys", printed[0])
 
 
-class AimedTests(SynchronousTestCase):
-    """The attacker aims at one peer."""
+class TargetedAttackTests(SynchronousTestCase):
+    """The attacker targets one peer."""
 
-    def test_publisher(self) -> None:
-        """One peer is dialled by all keys, ten times as often; whatever it says reaches everybody."""
+    def test_messages_of_targeted_peer_reach_all_peers(self) -> None:
         world = network(PEERS)
         victim = world.peers[-1]
         swarm = Swarm(world, sized(50, 100), pause=1.0)
@@ -115,8 +109,7 @@ class AimedTests(SynchronousTestCase):
         for peer in world.peers[:-1]:
             self.assertEqual(sum(bundle.origin == victim.peer for bundle in peer.received), 20)
 
-    def test_way_in(self) -> None:
-        """Somebody who knows only the peer that is being attacked still gets in through it."""
+    def test_newcomer_can_join_through_targeted_peer(self) -> None:
         world = network(PEERS)
         victim = world.peers[-1]
         Swarm(world, sized(50, 100), pause=1.0).attack(victim)
@@ -127,8 +120,7 @@ class AimedTests(SynchronousTestCase):
         world.run(5)
         self.assertEqual(sum(bundle.origin == newcomer.peer for bundle in world.peers[0].received), 1)
 
-    def test_in_the_attackers_range(self) -> None:
-        """A newcomer that shares the attacker's /24 gets in, and has and is given all that is said."""
+    def test_newcomer_in_attackers_range_joins_and_exchanges_all_messages(self) -> None:
         world = network(PEERS)
         members = world.peers[:]
         Swarm(world, KEYS).attack(*members)
@@ -145,10 +137,9 @@ class AimedTests(SynchronousTestCase):
 
 
 class OneRangeTests(SynchronousTestCase):
-    """A network all of which is in one range, as on one LAN or one machine."""
+    """A network within one address range, as on one LAN or machine."""
 
-    def test_as_before(self) -> None:
-        """Nothing at all is different from a network in which ranges do not count."""
+    def test_address_range_limits_have_no_effect_within_one_range(self) -> None:
         prints = []
         for drawn in (0, LAN.active_drawn):
             world = World(3, attrs.evolve(LAN, active_drawn=drawn))
@@ -163,11 +154,11 @@ class OneRangeTests(SynchronousTestCase):
         self.assertEqual(prints[0], prints[1])
 
 
-class ComingBackTests(SynchronousTestCase):
-    """A peer comes back after a while, and few are left of those that it knew."""
+class StaleDirectoryTests(SynchronousTestCase):
+    """A peer restarts after most peers in its directory have gone."""
 
-    def test_dead_book(self) -> None:
-        """99 of 100 whom it remembers are gone without a trace, the genesis too: it has a link within 10 s."""
+    def test_peer_reconnects_quickly_when_99_percent_of_known_peers_are_gone(self) -> None:
+        """The genesis is gone too."""
         world = network(PEERS)
         peer, hole = world.peers[-1], world.add()
         world.run(30)
@@ -196,7 +187,7 @@ class ClockTests(SynchronousTestCase):
     """A peer's clock is wrong by a year."""
 
     def joined(self, error: float) -> tuple[World, SimPeer]:
-        """A newcomer with such a clock, after a while."""
+        """Return a world and a newcomer whose clock is off by `error`, 20 s after it started to join."""
         world = network(4)
         newcomer = world.add(address=own_range(4))
         newcomer.clock_error = error
@@ -205,8 +196,7 @@ class ClockTests(SynchronousTestCase):
         world.run(20)
         return world, newcomer
 
-    def test_wrong(self) -> None:
-        """It is told so, is not let in, and nobody else's directory has it; once it is right it joins."""
+    def test_newcomer_with_wrong_clock_is_refused_until_it_is_corrected(self) -> None:
         for error in (YEAR, -YEAR):
             world, newcomer = self.joined(error)
             self.assertFalse(is_ready(newcomer))
@@ -218,14 +208,12 @@ class ClockTests(SynchronousTestCase):
             newcomer.restart()
             self.assertEqual(settles(world, 30), [], error)
 
-    def test_an_hour(self) -> None:
-        """An hour does not matter."""
+    def test_clock_error_of_an_hour_is_tolerated(self) -> None:
         for error in (3600.0, -3600.0):
             _, newcomer = self.joined(error)
             self.assertTrue(is_ready(newcomer))
 
-    def test_member(self) -> None:
-        """A member that comes back with a clock that is behind declares nobody failed, and is well once it is right."""
+    def test_member_restarted_with_slow_clock_declares_no_peer_failed(self) -> None:
         world = network(4)
         peer = world.peers[-1]
         peer.kill()
@@ -238,8 +226,7 @@ class ClockTests(SynchronousTestCase):
         peer.restart()
         self.assertEqual(settles(world, 60), [])
 
-    def test_put_right_while_down(self) -> None:
-        """A member whose clock is set wrong, and put right while it is down, gets all that was said meanwhile."""
+    def test_member_whose_clock_is_corrected_while_down_catches_up(self) -> None:
         for error in (YEAR, -YEAR):
             for lives in (1, 2):
                 world = network(4)

@@ -14,7 +14,7 @@ class SeedTests(SynchronousTestCase):
     """The checks find no violation in the plans of these seeds."""
 
     def check(self, seed: int) -> None:
-        """Play the plan of a seed."""
+        """Run the plan of a seed, and assert that it has no violations."""
         self.assertEqual(list(fuzz.play(fuzz.draw(seed)).violations), [], f"seed {seed}")
 
     def test_request_open_when_stream_is_forgotten(self) -> None:
@@ -46,7 +46,7 @@ class SeedTests(SynchronousTestCase):
         self.check(31001883)
 
     def test_question_repeated_after_power_failure(self) -> None:
-        """An application whose data was rolled back may receive a question again."""
+        """An application whose data was rolled back may receive a request again."""
         self.check(20000001)
 
     def test_forgotten_stream_announced_again(self) -> None:
@@ -74,5 +74,5 @@ class SeedTests(SynchronousTestCase):
         self.check(20000688)
 
     def test_waves_on_slow_links(self) -> None:
-        """Waves stop circulating, so they do not use up the rate limit of later questions."""
+        """Waves stop circulating, so they do not use up the rate limit of later requests."""
         self.check(20001067)

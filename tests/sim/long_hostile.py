@@ -1,4 +1,4 @@
-"""Hostile members: whatever they do, what honest peers say reaches all honest peers, once, in order, without a gap."""
+"""Tests that honest peers deliver each other's messages once, in order and without gaps, despite hostile members."""
 
 from __future__ import annotations
 
@@ -24,21 +24,21 @@ from twisted_p2p.sim.world import World
 PEERS = 10
 PHASES = 4, 4, 3
 SILENT = 4, int(2 * LAN.gap_patience) + 2, 3
-"""Virtual seconds of talk, silence and talk; who lies about what is left needs twice the gap patience."""
+"""Attack phases in virtual seconds, with an idle phase long enough for a floor liar (twice `gap_patience`)."""
 
 
 FEW_REQUESTS = attrs.evolve(LAN, requests_burst=LAN.requests_burst // 5)
-"""With these settings it takes a fifth of the time until somebody has asked for too much."""
+"""Settings with which the request rate limit is reached in a fifth of the time."""
 
 
 @cache
 def unattacked(place: str, phases: tuple[int, int, int], seed: int, config: Config) -> Watched:
-    """The network that several attacks are compared with, played once."""
+    """Return the cached baseline run that attacks are compared with."""
     return watch(World(seed, config), PEERS, "", place, phases)
 
 
 class AttackCase(SynchronousTestCase):
-    """One attack, and the same without it."""
+    """Base class that runs an attack and its baseline."""
 
     def attack(
         self,
@@ -48,7 +48,7 @@ class AttackCase(SynchronousTestCase):
         seed: int = 0,
         config: Config = LAN,
     ) -> None:
-        """Watch it: the contract holds among the honest peers while it goes on, and no table is over its bound."""
+        """Run an attack. Assert that the contract holds among the honest peers, and that their state is bounded."""
         self.seen = watch(World(seed, config), PEERS, kind, place, phases)
         self.without = unattacked(place, phases, seed, config)
         self.assertEqual(list(self.seen.violations), [])
@@ -61,127 +61,112 @@ class AttackCase(SynchronousTestCase):
 
     @property
     def cost(self) -> Cost:
-        """What it costs the honest peers together, for each line and byte of the attackers."""
+        """The total extra work of the honest peers per line and byte that the attackers send."""
         return cost(self.seen, self.without)
 
     def p99(self, watched: Watched) -> float:
-        """Seconds within which 99 of 100 deliveries were made."""
+        """Return the 99th percentile of the delivery latency, in seconds."""
         delays = watched.meter.delays()
         return delays[len(delays) * 99 // 100]
 
     def ends(self, reason: Reason) -> int:
-        """How many links of honest peers have ended for this reason."""
+        """Return how many links of honest peers closed for `reason`."""
         return self.seen.meter.ends()[f"link_end_{reason.value}"]
 
     def banned(self) -> set[str]:
-        """Whom honest peers have banned."""
+        """Return the subjects that honest peers have banned."""
         return {ban.subject for peer in self.seen.honest for ban in peer.banned}
 
     def check_banned(self) -> None:
-        """All attackers were, by their keys, and nobody else."""
+        """Assert that the keys of all attackers, and of no honest peer, were banned."""
         self.assertEqual(self.banned() & {peer.peer for peer in self.seen.honest}, set())
         self.assertEqual({peer.peer for peer in self.seen.attackers} - self.banned(), set())
 
 
-class NotPassedOnTests(AttackCase):
-    """Members that take, and do not give."""
+class WithholdingTests(AttackCase):
+    """Members that receive bundles but do not forward them."""
 
-    def test_black_holes(self) -> None:
-        """Three black holes of ten delay some bundles by the graft time-out, and by little more."""
+    def test_black_holes_delay_bundles_by_little_more_than_the_graft_timeout(self) -> None:
         self.attack("black-hole")
         self.assertLess(self.p99(self.seen), 4 * LAN.graft_timeout)
         self.assertLess(self.seen.meter.delays()[-1], 10)
 
-    def test_around_one(self) -> None:
-        """One peer most of whose neighbours are black holes hears everything, in a few seconds more."""
+    def test_peer_surrounded_by_black_holes_receives_everything_within_seconds(self) -> None:
         for kind in ("black-hole", "silent-hole", "half-hole"):
             self.attack(kind, "most-neighbours", seed=1)
             self.assertLess(self.seen.meter.delays()[-1], 15)
 
-    def test_genesis(self) -> None:
-        """A genesis that is one lets newcomers in, and they hear everything."""
+    def test_newcomers_that_join_through_black_hole_genesis_receive_everything(self) -> None:
         self.attack("black-hole", "genesis", (10, 4, 3))
         self.assertEqual(len(self.seen.honest), PEERS - 1 + 3)
 
-    def test_leak(self) -> None:
-        """One of ten loses one bundle in a hundred: all arrive, and the delays stay what they were."""
+    def test_member_that_drops_one_percent_of_bundles_barely_affects_latency(self) -> None:
         delays = list[float]()
         for seed in range(sized(3, 8)):
             self.attack("leak", "one", seed=seed)
             delays += self.seen.meter.delays()
         self.assertLess(sorted(delays)[len(delays) * 99 // 100], 3 * self.p99(self.without))
 
-    def test_pruner(self) -> None:
-        """Members that ask all to push nothing to them, ten times a second, delay others by a graft at most."""
+    def test_prune_flood_delays_bundles_by_at_most_a_graft(self) -> None:
         self.attack("pruner")
         self.assertLess(self.p99(self.seen), 4 * LAN.graft_timeout)
         self.assertLess(self.cost.bytes, 3)
 
 
-class ClaimsTests(AttackCase):
-    """Members that claim to have what they have not."""
+class FalseAnnouncementTests(AttackCase):
+    """Members that announce bundles that they do not have."""
 
-    def test_promiser(self) -> None:
-        """Claims to be far ahead of everybody delay nothing, and cost those who make them their links."""
+    def test_false_positions_cause_no_delay_and_close_the_link(self) -> None:
         self.attack("promiser", phases=(4, 70, 3))
         self.assertLess(self.p99(self.seen), 3 * self.p99(self.without))
         self.assertGreater(self.ends(Reason.BROKEN_PROMISE), 0)
 
-    def test_inventor(self) -> None:
-        """So do claims to have streams that do not exist, a thousand a second."""
+    def test_invented_streams_cause_bounded_traffic(self) -> None:
         self.attack("inventor", "one")
         self.assertLess(self.cost.bytes, 3)
 
-    def test_silent_inventor(self) -> None:
-        """Three that answer nothing of what is asked for then make nobody ask others without end, nor be blamed."""
+    def test_unanswered_requests_for_invented_streams_are_not_retried_endlessly(self) -> None:
         self.attack("silent-inventor", phases=(4, 15, 3), seed=1)
         self.assertLess(self.p99(self.seen), 3 * self.p99(self.without))
         self.assertLess(sum(peer.core.turn.counts["given_up"] for peer in self.seen.honest), 30_000)
 
-    def test_floor_liar(self) -> None:
-        """Nobody skips anything since three of ten say that it is gone, and delays stay what they are."""
+    def test_false_expiry_claims_cause_no_gaps_or_delays(self) -> None:
         self.attack("floor-liar", phases=(4, 56, 3))
         self.assertLess(self.p99(self.seen), 3 * self.p99(self.without))
         self.assertLess(self.ends(Reason.DISPLACED), 60)
 
-    def test_floor_liars_around_one(self) -> None:
-        """Nor does a peer most of whose neighbours say so; nor does it begin streams of its own again and again."""
+    def test_peer_surrounded_by_floor_liars_reports_no_gaps_and_keeps_its_stream(self) -> None:
         for seed in (1, 3):
             self.attack("floor-liar", "most-neighbours", SILENT, seed)
 
 
-class RequestsTests(AttackCase):
-    """Members that ask for much."""
+class RequestFloodTests(AttackCase):
+    """Members that send too many requests."""
 
-    def test_grafter(self) -> None:
-        """What was sent is not sent again and again: the links end, and who goes on asking is banned."""
+    def test_repeated_grafts_close_the_link_and_lead_to_a_ban(self) -> None:
         self.attack("grafter", phases=(4, 100, 3))
         self.assertLess(self.cost.bytes, 10)
         self.assertGreater(self.ends(Reason.ASKS_AGAIN), 0)
         self.check_banned()
 
-    def test_asker(self) -> None:
-        """Questions with long answers, eighty a second, end their links, and who goes on is banned."""
+    def test_flood_of_expensive_requests_closes_the_link(self) -> None:
         self.attack("asker", "one", (4, sized(10, 50), 3), config=sized(FEW_REQUESTS, LAN))
         self.assertGreater(self.ends(Reason.FLOODING), 0)
 
-    def test_questioner(self) -> None:
-        """Who asks more than anybody may have open delays no message, and its links end."""
+    def test_too_many_open_requests_close_the_link_and_delay_no_message(self) -> None:
         self.attack("questioner")
         self.assertLess(self.p99(self.seen), 0.1)
         self.assertGreater(self.ends(Reason.FLOODING), 0)
         for peer in self.seen.honest:
             self.assertLessEqual(peer.core.answering._count, len(self.seen.attackers) * OPEN)
 
-    def test_wave_maker(self) -> None:
-        """Who has everybody asked all the time delays no message, and what is kept of it is bounded."""
+    def test_wave_flood_delays_no_message_and_uses_bounded_memory(self) -> None:
         self.attack("wave-maker")
         self.assertLess(self.p99(self.seen), 0.1)
         for peer in self.seen.honest:
             self.assertLessEqual(len(peer.core.receipts.waves._waves), KEPT)
 
-    def test_echo_liar(self) -> None:
-        """Who lies about others makes nobody one who has a message; all honest ones are named by other ways."""
+    def test_false_echoes_do_not_affect_the_receipt_for_honest_peers(self) -> None:
         world = World(1)
         members = build(world, PEERS)
         turn(members[3], "echo-liar")
@@ -193,70 +178,58 @@ class RequestsTests(AttackCase):
         self.assertEqual({*receipt.has}, {peer.peer for peer in members[1:] if peer is not members[3]})
 
 
-class FactsTests(AttackCase):
-    """Members that lie about others, or about themselves."""
+class FalseMembershipUpdateTests(AttackCase):
+    """Members that lie about other peers or themselves."""
 
-    def test_accuser(self) -> None:
-        """Who claims that all have failed is refuted by each, and believed at a bounded rate."""
+    def test_false_failure_claims_are_refuted_and_rate_limited(self) -> None:
         self.attack("accuser")
         claims = len(self.seen.attackers) * (LAN.facts_burst + sum(PHASES))
         self.assertTrue(0 < self.seen.meter.flaps() <= claims * len(self.seen.honest))
 
-    def test_verdict_liar(self) -> None:
-        """Nobody is declared failed since three of ten say of all that they are not there."""
+    def test_false_verdicts_cause_no_false_positives(self) -> None:
         self.attack("verdict-liar", phases=(4, 15, 3))
         self.assertEqual(self.seen.meter.flaps(), 0)
 
-    def test_suspecter(self) -> None:
-        """Questions without end about a peer cost a word each, and get nobody banned whom they are put to."""
+    def test_suspicion_flood_is_cheap_and_gets_no_honest_peer_disconnected(self) -> None:
         self.attack("suspecter", "most-neighbours", (4, sized(2, 20), 3), config=sized(FEW_REQUESTS, LAN))
         self.assertEqual(self.ends(Reason.FLOODING), 0)
         self.assertLess(self.cost.bytes, 2)
 
-    def test_introducer(self) -> None:
-        """Invented peers, a hundred a second, keep no message from anybody."""
+    def test_invented_peers_do_not_prevent_delivery(self) -> None:
         self.attack("introducer", "one")
         self.assertGreater(self.seen.meter.most["peers"], PEERS + LAN.introductions_burst // 3)
 
-    def test_restless(self) -> None:
-        """Who says something new of itself twenty times a second is passed on at a bounded rate."""
+    def test_frequent_record_updates_are_forwarded_at_a_bounded_rate(self) -> None:
         self.attack("restless")
         self.assertLess(self.seen.meter.spent(self.seen.honest)["checks"], 3 * (LAN.facts_burst + 100) + 500)
 
-    def test_not_dialled(self) -> None:
-        """Who says that nobody can dial others, or itself, delays nothing, and nobody is declared failed for it."""
+    def test_false_reachability_claims_cause_no_delay_or_false_positive(self) -> None:
         for kind in ("naysayer", "recluse"):
             self.attack(kind, phases=(4, 25, 3))
             self.assertEqual(self.seen.meter.flaps(), 0)
             self.assertLess(self.p99(self.seen), 3 * self.p99(self.without))
 
-    def test_clocks(self) -> None:
-        """A clock that is a year ahead, or behind, harms nobody but its peer."""
+    def test_member_with_clock_a_year_off_harms_no_other_peer(self) -> None:
         for kind in ("clock-ahead", "clock-behind"):
             self.attack(kind)
             self.assertEqual(self.seen.meter.flaps(), 0)
             self.assertLess(self.p99(self.seen), 4 * LAN.graft_timeout)
 
 
-class BundlesTests(AttackCase):
-    """Members that send bundles that they should not."""
+class InvalidBundleTests(AttackCase):
+    """Members that send forged, replayed or excessive bundles."""
 
-    def test_forger(self) -> None:
-        """What its origin has not signed goes no further, whatever it says its number is; its sender is banned.
-
-        Wrong authors, altered bodies, numbers that are still to come.
-        """
+    def test_forged_bundles_are_dropped_and_their_sender_is_banned(self) -> None:
+        """This covers wrong origins, altered bodies and future sequence numbers."""
         self.attack("forger", phases=(4, 30, 3))
         self.assertGreater(self.ends(Reason.BAD_SIGNATURE), 0)
         self.check_banned()
 
-    def test_replayer(self) -> None:
-        """What was said before is not handed over again, and not even checked again."""
+    def test_replayed_bundles_are_neither_delivered_nor_verified_again(self) -> None:
         self.attack("replayer")
         self.assertLess(self.cost.checks, 0.01)
 
-    def test_replayed_after_the_retention(self) -> None:
-        """Nor is it later, when no log holds it any more."""
+    def test_replayed_bundles_are_not_delivered_after_they_expired(self) -> None:
         world = World(1, config=attrs.evolve(LAN, retention_age=60.0))
         members = build(world, 5)
         turn(members[3], "replayer")
@@ -268,55 +241,47 @@ class BundlesTests(AttackCase):
         say(honest)
         self.assertEqual(checks.settles(world, 30, checks=checks.UNDER_ATTACK), [])
 
-    def test_forker(self) -> None:
-        """Two bundles for one number are told as a fork, and harm nobody but the stream of who has signed them."""
+    def test_conflicting_bundles_are_reported_as_fork_and_harm_no_other_stream(self) -> None:
         self.attack("forker")
         self.assertTrue(any(peer.forks for peer in self.seen.honest))
 
-    def test_early_bird(self) -> None:
-        """Streams without a beginning fill what is held back up to its bound; others are served all the same."""
+    def test_streams_without_a_start_fill_only_the_bounded_reorder_buffer(self) -> None:
         self.attack("early-bird")
         self.assertGreater(self.seen.meter.most["early bundles"], 100)
         self.assertLess(self.cost.checks, 1.5)
 
-    def test_chatterbox(self) -> None:
-        """Two hundred tiny bundles a second delay nobody's."""
+    def test_flood_of_tiny_bundles_delays_no_other_message(self) -> None:
         self.attack("chatterbox", "one")
         self.assertLess(self.p99(self.seen), 0.1)
 
-    def test_shouter(self) -> None:
-        """Nor do five messages a second that are as long as one may be."""
+    def test_flood_of_maximum_size_messages_delays_no_other_message(self) -> None:
         self.attack("shouter", "one")
         self.assertLess(self.p99(self.seen), 0.1)
 
-    def test_bomber(self) -> None:
-        """A line that is no frame ends its link, whatever is wrong with it; the third gets its sender banned."""
+    def test_invalid_frames_close_the_link_and_the_third_leads_to_a_ban(self) -> None:
         self.attack("bomber", phases=(4, 50, 3))
         self.assertGreaterEqual(self.ends(Reason.BAD_FRAME), 3 * len(self.seen.attackers))
         self.check_banned()
 
-    def test_bombs(self) -> None:
-        """Each of the bombs is found out at once."""
+    def test_each_invalid_frame_is_rejected_immediately(self) -> None:
         for bomb in BOMBS:
             world = World(1)
             genesis, liar = world.genesis(), world.newcomer()
             world.run(5)
             [flow] = turn(liar, "leak").flows
-            liar.mask.send_lines(flow.link.id, [bomb])  # type: ignore[union-attr]  # `turn` has put it on
+            liar.mask.send_lines(flow.link.id, [bomb])  # type: ignore[union-attr]  # set by `make_hostile`
             world.run(0.5)
             self.assertEqual((bomb[:40], genesis.core.turn.counts["link_end_bad-frame"]), (bomb[:40], 1))
 
 
-class ListTests(SynchronousTestCase):
-    """The attacks as scenarios, and in the fuzz."""
+class AttackScenarioTests(SynchronousTestCase):
+    """The attacks as scenarios, and in the fuzzer."""
 
-    def test_names(self) -> None:
-        """Each kind can be played by each place."""
+    def test_every_kind_and_placement_is_a_scenario(self) -> None:
         self.assertEqual(set(ATTACKS), {f"{kind}-by-{place}" for kind in KINDS for place in PLACES})
         self.assertLessEqual(set(ATTACKS), set(SCENARIOS))
 
-    def test_command(self) -> None:
-        """The command line plays one, and prints what it costs."""
+    def test_run_command_prints_the_cost_of_an_attack(self) -> None:
         code, output = command("run", "black-hole-by-one", "--peers", "8")
         self.assertEqual(code, 0, output)
         for words in (
@@ -329,8 +294,8 @@ class ListTests(SynchronousTestCase):
         ):
             self.assertIn(words, output)
 
-    def test_found_by_fuzz(self) -> None:
-        """A plan that once violated the contract: a claim by a clock that is ahead kept directories apart."""
+    def test_claim_from_fast_clock_does_not_keep_directories_apart(self) -> None:
+        """The fuzzer found this plan."""
         steps = (Step(2.0, "newcomer", 1), Step(9.0, "crash", 3), Step(25.0, "newcomer", 2))
         plan = Plan(1, PEERS, LAN, (0.001, 0.01), 0.0, 0.0, steps)
         self.patch(faults, "HOSTILE", ("clock-ahead",))

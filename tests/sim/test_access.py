@@ -1,4 +1,4 @@
-"""Who may join, in a network: keys that change, and peers that are left out."""
+"""Tests for access control in a network: key rotation and deny lists."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ from twisted_p2p.sim.world import World
 
 
 def failed(peers: list[SimPeer]) -> set[str]:
-    """Who was declared failed, as told to any of these."""
+    """Return the ids that were reported as failed to any of `peers`."""
     return {change.peer for peer in peers for change in peer.changes if change.kind is Kind.FAILED}
 
 
 def lose_links(world: World) -> None:
-    """All connections break."""
+    """Break all connections."""
     for peer in world.running:
         for number in list(peer.connections):
             peer.do(lambda now, peer=peer, number=number: peer.core.link_fault(number, Reason.CLOSED, now))  # type: ignore[misc]
@@ -28,11 +28,12 @@ def lose_links(world: World) -> None:
 
 
 class KeyChangeTests(SynchronousTestCase):
-    """The key is changed in steps, in any order."""
+    """The network key is rotated in steps, with the peers in any order."""
 
-    def test_halves(self) -> None:
-        """Whichever half takes a step first, at each one all links can be lost and are made anew across the halves,
-        newcomers of both halves join through the other one, and everybody hears everybody."""
+    def test_stepwise_key_rotation_keeps_both_halves_connected(self) -> None:
+        """At each step all links are broken and reopened, newcomers join through the other half, and all messages
+        arrive.
+        """
         for seed, first in ((1, slice(0, 4)), (2, slice(4, 8)), (3, slice(0, 8, 2)))[: sized(2, 3)]:
             world = World(seed)
             world.access, *steps = key_steps(world.network)
@@ -54,8 +55,7 @@ class KeyChangeTests(SynchronousTestCase):
             links = (link for peer in members for link in peer.core.links.by_id.values() if link.is_open)
             self.assertEqual({link.key for link in links}, {*steps[2].keys})
 
-    def test_too_fast(self) -> None:
-        """Without the steps between, the halves part; who was left behind is not dead, and is back with the new key."""
+    def test_skipping_rotation_steps_partitions_the_network_until_all_have_the_key(self) -> None:
         world = World(1)
         steps = key_steps(world.network)
         world.access = steps[0]
@@ -71,8 +71,7 @@ class KeyChangeTests(SynchronousTestCase):
             peer.admit(steps[3])
         self.assertEqual(settles(world, 60), [])
 
-    def test_left_behind_and_dead(self) -> None:
-        """Whoever does not admit the others, and then dies, is found to have failed all the same."""
+    def test_crash_of_peer_with_old_key_is_still_detected(self) -> None:
         world = World(1)
         steps = key_steps(world.network)
         world.access = steps[0]
@@ -86,11 +85,10 @@ class KeyChangeTests(SynchronousTestCase):
         self.assertEqual(failed(members[1:]), {members[0].peer})
 
 
-class LeftOutTests(SynchronousTestCase):
-    """Peers that others do not admit."""
+class DeniedPeerTests(SynchronousTestCase):
+    """Peers that are not admitted."""
 
-    def test_without_the_key(self) -> None:
-        """Who lacks the key hears of nobody but whom it has dialled, however long it tries."""
+    def test_peer_without_key_learns_nothing_about_the_network(self) -> None:
         world = World(1)
         world.access = key_steps(world.network)[0]
         members = build(world, 8)
@@ -106,8 +104,8 @@ class LeftOutTests(SynchronousTestCase):
             for peer in members:
                 self.assertNotIn(stranger.peer, peer.core.membership.entries)
 
-    def test_denied_by_all(self) -> None:
-        """Who is denied by all is cut off, and declared failed by nobody; forgiven, it gets all that it has missed."""
+    def test_peer_denied_by_all_is_isolated_and_catches_up_once_readmitted(self) -> None:
+        """It is never declared failed."""
         world = World(1)
         members = build(world, 12)
         denied, others = members[3], members[:3] + members[4:]
@@ -124,8 +122,8 @@ class LeftOutTests(SynchronousTestCase):
         self.assertEqual(settles(world, 60), [])
         self.assertEqual(len(denied.received), len(others))
 
-    def test_denied_by_one(self) -> None:
-        """What a denied peer says comes by others all the same: a deny list is no filter."""
+    def test_messages_of_denied_peer_still_arrive_through_other_peers(self) -> None:
+        """A deny list is not a message filter."""
         world = World(1)
         members = build(world, 8)
         denied, one = members[2], members[5]

@@ -1,4 +1,4 @@
-"""Broadcasts in a network to which something happens: what arrives, how soon, and what it costs."""
+"""Tests for the delivery, latency and cost of broadcasts under faults."""
 
 from __future__ import annotations
 
@@ -26,16 +26,16 @@ Spoken = tuple[str, int, int]
 
 
 class NetworkCase(SynchronousTestCase):
-    """A network whose payload is counted, and whose deliveries are timed."""
+    """Base class that counts a network's frames and times its deliveries."""
 
     def begin(self, peers: int, seed: int = 1, **settings: object) -> None:
-        """A network of so many that has come to rest."""
-        self.world = World(seed, **settings)  # type: ignore[arg-type]  # what World takes
+        """Build a settled network of `peers` peers."""
+        self.world = World(seed, **settings)  # type: ignore[arg-type]  # the arguments of World
         self.written: Counter[bytes] = Counter()
-        """Lines, and bytes of them, by the title of their frame."""
+        """The lines and bytes written, by frame title."""
         self.at: dict[Spoken, float] = {}
         self.late: list[tuple[SimPeer, str, float]] = []
-        """Who was handed a bundle, of whom, and how long after it was said."""
+        """The receiver, origin and latency of each delivery."""
         self.carry = self.world.write
         self.patch(self.world, "write", self.count)
         self.members = build(self.world, peers)
@@ -43,7 +43,7 @@ class NetworkCase(SynchronousTestCase):
             self.watch(peer)
 
     def count(self, peer: SimPeer, action: Write) -> None:
-        """Count what is written, and carry it."""
+        """Count a write, and pass it on."""
         for line in action.lines:
             title = line[10 : line.index(b'"', 10)]
             self.written[title] += 1
@@ -51,7 +51,7 @@ class NetworkCase(SynchronousTestCase):
         self.carry(peer, action)
 
     def watch(self, peer: SimPeer) -> None:
-        """Note when this peer is handed what."""
+        """Record the latency of each delivery to `peer`."""
 
         def note(told: Told) -> None:
             if isinstance(told, Deliver):
@@ -63,29 +63,26 @@ class NetworkCase(SynchronousTestCase):
         peer.listeners = [note]
 
     def say(self, peer: SimPeer, text: str | None = None, at_once: int = 1) -> None:
-        """One bundle of this peer; when it was said is noted."""
+        """Broadcast one bundle from `peer`, and record the time."""
         origin, epoch = peer.stream
         self.at[origin, epoch, peer.core.positions.of(peer.stream)] = self.world.now
         say([peer], text=text, at_once=at_once)
 
     def slowest(self, share: float) -> float:
-        """How late all but this share of what was handed over was."""
+        """Return the latency that only the fraction `share` of deliveries exceeded."""
         late = sorted(seconds for _, _, seconds in self.late)
         return late[int((1 - share) * (len(late) - 1))]
 
     def rests(self, limit: float, members: Sequence[SimPeer] | None = None) -> None:
-        """All comes to rest within this time, and nothing is violated."""
+        """Assert that the network settles within `limit` seconds without a violation."""
         self.assertEqual(settles(self.world, limit, members), [])
 
 
 class CostTests(NetworkCase):
-    """What a broadcast costs."""
+    """The traffic that a broadcast causes."""
 
-    def test_payload(self) -> None:
-        """The first bundle floods: two on each link less one for each peer; each later one comes once.
-
-        Plumtree's table of messages, section 4.1.
-        """
+    def test_first_bundle_floods_and_later_bundles_arrive_once(self) -> None:
+        """The flood costs two frames per link, minus one per receiver (Plumtree, section 4.1)."""
         peers, bundles = sized(30, 60), sized(60, 200)
         self.begin(peers)
         links = sum(len(peer.core.overlay.active) for peer in self.members) // 2
@@ -100,8 +97,7 @@ class CostTests(NetworkCase):
         self.assertEqual([len(peer.received) for peer in self.members if peer is not speaker], [bundles] * (peers - 1))
         self.assertEqual(violations(self.world), [])
 
-    def test_overload(self) -> None:
-        """All say more at once than all have the CPU to read for seconds: it is late, but still comes once."""
+    def test_cpu_overload_delays_bundles_but_causes_few_duplicates(self) -> None:
         peers, bundles = sized(16, 32), 20
         self.begin(peers)
         for _ in range(50):
@@ -120,8 +116,7 @@ class CostTests(NetworkCase):
         self.assertGreater(self.slowest(0.5), 2)
         self.assertLess(self.written[b"#BROADCAST"], 1.1 * deliveries)
 
-    def test_control(self) -> None:
-        """Telling of bundles costs less than half of what they do, though each is as small as can be."""
+    def test_control_traffic_is_under_half_the_payload_for_minimal_bundles(self) -> None:
         self.begin(30)
         self.say(self.members[0])
         self.world.run(1)
@@ -136,13 +131,10 @@ class CostTests(NetworkCase):
 
 
 class FaultTests(NetworkCase):
-    """Broadcasts that meet with a fault."""
+    """Broadcasts during faults."""
 
-    def test_link_dies_under_way(self) -> None:
-        """A link dies after a bundle was written and before it was read: it comes as soon as its lack shows.
-
-        By a lazy link the news is there within 0.12 s, and is waited for; a new link compares at once.
-        """
+    def test_bundle_lost_with_its_link_is_recovered_promptly(self) -> None:
+        """A lazy link announces it within 0.12 s, followed by the graft timeout. A new link compares positions at once."""
         for peers, limit in ((2, 2.5), (8, 0.12 + 1.5 * LAN.graft_timeout + 0.1)):
             self.begin(peers, latency=(0.01, 0.01))
             self.say(self.members[0])
@@ -156,7 +148,7 @@ class FaultTests(NetworkCase):
             self.rests(15)
 
     def break_link(self, one: SimPeer, other: SimPeer) -> None:
-        """A neighbour link breaks, and what is under way on it is lost."""
+        """Break a neighbour link, losing the data in flight."""
         number = one.core.overlay.active[other.peer].id
         connection = one.connections[number]
         for pipe in connection.ends:
@@ -164,16 +156,15 @@ class FaultTests(NetworkCase):
             del end.connections[pipe.number]
             end.do(partial(end.core.link_down, pipe.number, Reason.CLOSED))
 
-    def test_replayed(self) -> None:
-        """What was captured long ago is not handed over again, though no log holds it any more."""
+    def test_replayed_bundles_are_not_delivered_after_they_expired(self) -> None:
         self.replay(restarts=False)
 
-    def test_replayed_after_a_restart(self) -> None:
-        """Nor is it in the next life of who had it: positions outlive the process as they outlive the bundles."""
+    def test_replayed_bundles_are_not_delivered_after_a_restart(self) -> None:
+        """Positions outlive both the process and the bundles."""
         self.replay(restarts=True)
 
     def replay(self, restarts: bool) -> None:
-        """Messages are captured, and sent again when no log holds them any more."""
+        """Capture messages, and replay them after they have expired from all logs."""
         self.begin(3, config=attrs.evolve(LAN, retention_age=300.0))
         speaker, liar, victim = self.members
         captured: list[bytes] = []
@@ -202,11 +193,8 @@ class FaultTests(NetworkCase):
         self.assertGreaterEqual(victim.core.turn.counts["duplicate"], 5)
         self.rests(5)
 
-    def test_away(self) -> None:
-        """Who was away for minutes gets all of thousands of messages, in order, and delays nobody.
-
-        Each connection carries a megabyte a second.
-        """
+    def test_peer_paused_for_minutes_catches_up_without_delaying_others(self) -> None:
+        """There are thousands of messages, and each connection carries a megabyte a second."""
         bundles = sized(300, 1000)
         self.begin(6, bandwidth=1_000_000)
         speaker, away, *others = self.members
@@ -229,8 +217,7 @@ class FaultTests(NetworkCase):
         self.assertEqual(away.gaps, [])
         self.rests(30)
 
-    def test_parted_for_long(self) -> None:
-        """Two halves that talk for minutes without each other have all a minute after they met again."""
+    def test_halves_exchange_all_messages_within_a_minute_after_long_partition(self) -> None:
         rounds = sized(30, 100)
         self.begin(8)
         left, right = self.members[:4], self.members[4:]
@@ -246,10 +233,10 @@ class FaultTests(NetworkCase):
             expected = {origin.peer: rounds for origin in (left[0], right[0]) if origin is not peer}
             self.assertEqual(heard, Counter(expected))
 
-    def test_lossy_relays(self) -> None:
-        """Everybody drops 1 % of what it should forward, a fifth reads slowly: all arrives, not much later.
+    def test_lossy_forwarding_and_slow_readers_add_little_latency(self) -> None:
+        """Every peer drops 1 % of the bundles that it should forward, and a fifth read slowly.
 
-        iroh-gossip's simulator has such latencies, 10 to 100 ms.
+        The latencies, 10 to 100 ms, are those of iroh-gossip's simulator.
         """
         slowest: list[float] = []
         for loss in (0.0, 0.01):
@@ -271,7 +258,7 @@ class FaultTests(NetworkCase):
         self.assertLess(slowest[1], 3 * slowest[0])
 
     def lose(self, share: float, rng: random.Random) -> None:
-        """From now on so many of the bundles of others are not forwarded."""
+        """Drop the fraction `share` of forwarded bundles from now on."""
         carry = self.world.write
 
         def write(peer: SimPeer, action: Write) -> None:
@@ -285,11 +272,8 @@ class FaultTests(NetworkCase):
 
         self.world.write = write  # type: ignore[method-assign]
 
-    def test_most_die(self) -> None:
-        """40, 60 or 80 % die while a tree is in use: the others hear everything; soon there is one tree again.
-
-        Plumtree, figure 6.
-        """
+    def test_tree_recovers_and_delivers_everything_after_mass_failure(self) -> None:
+        """40, 60 or 80 % of the peers crash, as in Plumtree, figure 6."""
         peers = sized(20, 40)
         for share in (0.4, 0.6, 0.8):
             self.begin(peers)
@@ -304,24 +288,21 @@ class FaultTests(NetworkCase):
             self.rests(30)
 
     def talk(self, seconds: float) -> None:
-        """One after another of those that are up says something, ten times a second."""
+        """Broadcast from a random running peer ten times a second."""
         for _ in range(round(10 * seconds)):
             self.say(self.world.rng.choice(self.world.running))
             self.world.run(0.1)
 
     def duplicates(self) -> int:
-        """How many bundles came once more, in all."""
+        """Return the total number of duplicate bundles received."""
         return sum(peer.core.turn.counts["duplicate"] for peer in self.world.peers)
 
 
 class ChurnTests(NetworkCase):
-    """A network in which peers come and go."""
+    """A network in which peers join and crash."""
 
-    def test_steady(self) -> None:
-        """One in a hundred dies each second, and another one comes, for a minute or more.
-
-        Nobody is ever without neighbours, nobody has too many, and who is one's neighbour has one, a second later.
-        """
+    def test_views_stay_bounded_and_symmetric_under_steady_churn(self) -> None:
+        """1 % of the peers are replaced each second. No view is ever empty, and any asymmetry ends within a second."""
         self.begin(20)
         unmatched: list[set[tuple[str, str]]] = [set()]
         for n in range(sized(60, 300)):

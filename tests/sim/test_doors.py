@@ -1,4 +1,4 @@
-"""Peers at home that reach each other through a door, in virtual time; doors and homes that lie, or are old."""
+"""Tests for NAT traversal in virtual time, including dishonest and older relays and NATed peers."""
 
 from __future__ import annotations
 
@@ -26,14 +26,14 @@ from twisted_p2p.sim.world import World
 
 
 class Liar:
-    """A mask that puts another frame in the place of each `#PUNCH` that its peer sends, or none."""
+    """A traffic filter that replaces or drops each `#PUNCH` that its peer sends."""
 
     def __init__(self, lie: Callable[[Punch], Frame | None]) -> None:
         self._lie = lie
         self.told = 0
 
     def out(self, link: int, lines: list[bytes]) -> list[bytes]:
-        """What is sent in place of these."""
+        """Return the lines to send instead of `lines`."""
         said = []
         for line in lines:
             frame = wire.decode(line)
@@ -45,50 +45,49 @@ class Liar:
         return said
 
     def into(self, link: int, lines: list[bytes]) -> list[bytes]:
-        """What its core is given."""
+        """Pass incoming lines through unchanged."""
         return lines
 
 
 class DoorCase(SynchronousTestCase):
-    """One public peer, and homes."""
+    """Base class for a network of one public relay and several NATed peers."""
 
     def begin(
         self, ports: Ports, peers: int = 5, latency: tuple[float, float] = (0.0005, 0.005), refuse: bool = False
     ) -> None:
-        """All routers treat ports alike."""
+        """Build the network, with the same port policy on all routers."""
         self.world = World(1, latency=latency)
         self.world.routers.usual, self.world.routers.refuse = ports, refuse
         [self.door], self.homes = build(self.world, peers)
         self.ann, self.bob, *_ = self.homes
 
     def carry(self, ann: SimPeer, bob: SimPeer, give: bool = False) -> list[HandOver]:
-        """The first one asks for a link with the second one; returns what both are handed."""
+        """Request a file link from `ann` to `bob`, and return the hand-overs at both ends."""
         before = len(ann.handed), len(bob.handed)
         ann.run(lambda core, now: core.carry(bob.peer, give, now))
         self.world.run(15)
         return [*ann.handed[before[0] :], *bob.handed[before[1] :]]
 
     def check_peace(self) -> None:
-        """Nobody is accused or banned, or has lost a link."""
+        """Assert that no peer was declared failed or banned, or lost a link."""
         kinds = {change.kind for peer in self.world.peers for change in peer.changes}
         self.assertEqual(kinds & {Kind.FAILED, Kind.LINK_DOWN}, set())
         self.assertEqual([peer.banned for peer in self.world.peers if peer.banned], [])
 
     def count(self, what: str) -> int:
-        """How often this has happened to all of them."""
+        """Return the sum of a counter over the NATed peers."""
         return sum(peer.core.turn.counts[what] for peer in self.homes)
 
     @property
     def direct(self) -> list[int]:
-        """How many direct links each home has."""
+        """The number of direct links of each NATed peer."""
         return [peer.core.between_homes.direct for peer in self.homes]
 
 
 class DirectLinkTests(DoorCase):
-    """Homes that dial each other."""
+    """Hole punching between NATed peers."""
 
-    def test_routers(self) -> None:
-        """Each home has the links that it wants, where routers keep the port, choose another one, or soon forget it."""
+    def test_hole_punching_succeeds_with_endpoint_independent_nats(self) -> None:
         for ports in (Ports.KEEPS, Ports.CHOOSES, Ports.FORGETS):
             self.begin(ports, peers=7)
             self.assertGreaterEqual(min(self.direct), TARGET, ports)
@@ -98,8 +97,7 @@ class DirectLinkTests(DoorCase):
             self.assertTrue(ours.link and theirs.link)
             self.assertEqual(self.door.core.doorkeeper.relays, 0, "the file goes directly")
 
-    def test_soon(self) -> None:
-        """Each has its links seconds after the last one has joined, though some that are asked have enough already."""
+    def test_direct_links_open_within_seconds_although_some_peers_are_full(self) -> None:
         for seed in range(3, 6):
             self.world = World(seed, latency=(0.01, 0.05))
             self.world.genesis(address=("30.0.0.1", 5050))
@@ -109,19 +107,17 @@ class DirectLinkTests(DoorCase):
                 self.world.run(0.7)
             self.assertTrue(self.world.run_until(lambda: min(self.direct) >= TARGET, 20), self.direct)
 
-    def test_too_late(self) -> None:
-        """Where a router has forgotten the port before the door's word comes there are none, and all is as it was."""
+    def test_punch_fails_harmlessly_if_mapping_expires_before_relay_responds(self) -> None:
         self.begin(Ports.FORGETS, latency=(0.6, 0.7))
         self.assertEqual(self.direct, [0] * 4)
         self.check_peace()
 
-    def test_refusing(self) -> None:
-        """Routers that refuse strangers let the others in: each home has dialled before the other's dial comes."""
+    def test_punch_succeeds_through_nats_that_refuse_unsolicited_connections(self) -> None:
+        """Each peer dials before the other's SYN arrives."""
         self.begin(Ports.KEEPS, latency=(0.02, 0.025), refuse=True)
         self.assertEqual((self.direct, self.count("punched_in_vain")), ([3] * 4, 0))
 
-    def test_in_vain(self) -> None:
-        """Where routers draw ports nobody is accused, and each home tries less and less often."""
+    def test_punching_backs_off_behind_symmetric_nats(self) -> None:
         self.begin(Ports.DRAWS, peers=9)
         self.assertEqual(self.direct, [0] * 8)
         tried = [self.count("punched_in_vain")]
@@ -131,15 +127,13 @@ class DirectLinkTests(DoorCase):
         self.assertLess(tried[-1] - tried[-2], 8 * 3)
         self.check_peace()
 
-    def test_nobody_at_home(self) -> None:
-        """Peers that can be dialled have no timer for any of this, and dial nobody for it."""
+    def test_public_peers_set_no_hole_punching_timer(self) -> None:
         world = World(1)
         peers = [world.genesis(), *(world.newcomer() for _ in range(5))]
         world.run(60)
         self.assertEqual([peer.core.between_homes._timer for peer in peers], [None] * 6)
 
-    def test_cost(self) -> None:
-        """While there is a door the direct links carry no messages, and little else."""
+    def test_direct_links_carry_little_traffic_while_a_relay_exists(self) -> None:
         lines = {}
         for ports in (Ports.DRAWS, Ports.KEEPS):
             self.begin(ports, peers=9)
@@ -154,8 +148,7 @@ class DirectLinkTests(DoorCase):
         self.assertLess(lines[Ports.KEEPS][0], 1.1 * lines[Ports.DRAWS][0])
         self.assertLess(lines[Ports.KEEPS][1], 2.5 * lines[Ports.DRAWS][1])
 
-    def test_door_dies(self) -> None:
-        """Without the only public peer all hear all, and files go, too."""
+    def test_broadcasts_reach_all_peers_after_the_only_relay_fails(self) -> None:
         self.begin(Ports.CHOOSES, peers=7)
         self.door.kill()
         talk(self.world, 20, self.door)
@@ -164,11 +157,11 @@ class DirectLinkTests(DoorCase):
         self.assertEqual(heard, [20 * 5] * 6)
 
 
-class AppointmentTests(DoorCase):
-    """Homes whose only public peer is gone, while one of them was away."""
+class ScheduledPunchTests(DoorCase):
+    """The only public peer fails while a NATed peer is down."""
 
     def come_back(self, ports: Ports = Ports.KEEPS, clock_error: float = 0.0) -> float | None:
-        """Seconds after which the one that was away has found another one; None: it has not."""
+        """Return the seconds until the restarted peer has a neighbour, or None if it finds none."""
         self.begin(ports)
         self.ann.kill()
         self.world.run(10)
@@ -181,8 +174,7 @@ class AppointmentTests(DoorCase):
         has_found = self.world.run_until(lambda: self.ann.core.overlay.active, 100)
         return self.world.now - began if has_found else None
 
-    def test_found(self) -> None:
-        """It finds them at the next moment at which all dial, and gets what it has missed."""
+    def test_restarted_peer_reconnects_in_the_next_slot_and_catches_up(self) -> None:
         for clock_error in (0.0, 3.0, -3.0):
             took = self.come_back(clock_error=clock_error)
             assert took is not None
@@ -190,8 +182,7 @@ class AppointmentTests(DoorCase):
             self.world.run(5)
             self.assertEqual(len({bundle.origin for bundle in self.ann.received}), 3)
 
-    def test_not_found(self) -> None:
-        """Where clocks are too far apart, or routers choose ports, it finds nobody; and nobody is accused or banned."""
+    def test_scheduled_punch_fails_harmlessly_with_clock_skew_or_changed_ports(self) -> None:
         self.assertIsNone(self.come_back(clock_error=9.0))
         self.assertIsNone(self.come_back(Ports.CHOOSES))
         self.assertEqual([peer.banned for peer in self.homes if peer.banned], [])
@@ -202,18 +193,17 @@ class AppointmentTests(DoorCase):
         ]
         self.assertEqual(accused, [])
 
-    def test_with_a_door(self) -> None:
-        """As long as there is a door nobody has a timer for that."""
+    def test_no_punch_is_scheduled_while_a_relay_exists(self) -> None:
         self.begin(Ports.KEEPS)
         self.world.run(SLOT)
         self.assertEqual([peer.core.appointments._timer for peer in self.world.peers], [None] * 5)
 
 
-class NonsenseTests(DoorCase):
-    """Doors and homes that say any `#PUNCH` to each other, at any time, while files are wanted."""
+class RandomPunchFrameTests(DoorCase):
+    """Relays and NATed peers send each other random `#PUNCH` frames while file links are requested."""
 
     def say_anything(self, rng: random.Random, speaker: SimPeer, names: list[str]) -> None:
-        """One frame, on any link of this one, with values that mean something to the other end."""
+        """Send one `#PUNCH` with plausible random values on a random link of the peer."""
         links = [link for link in speaker.core.links.by_id.values() if link.is_open]
         hosts = [*self.world.routers.homes.values(), self.door.address[0], "127.0.0.1", "name", "", ""]
         peer = rng.choice([self.door, *self.homes]).peer
@@ -222,8 +212,7 @@ class NonsenseTests(DoorCase):
         if links:
             self.world.write(speaker, Write(rng.choice(links).id, [wire.encode(frame)]))
 
-    def test_nonsense(self) -> None:
-        """Nothing fails or piles up, nobody is banned for it, and everybody still has a link."""
+    def test_random_punch_frames_cause_no_errors_leaks_bans_or_isolation(self) -> None:
         for seed, ports in enumerate(Ports):
             rng = random.Random(seed)
             self.begin(ports, peers=6)
@@ -246,13 +235,13 @@ class NonsenseTests(DoorCase):
 
 
 class ReleasedTests(SynchronousTestCase):
-    """Doors and homes of earlier versions, which know nothing of all this."""
+    """Relays and NATed peers of earlier releases, which do not support hole punching."""
 
     def setUp(self) -> None:
         self.titles = Counter[bytes]()
 
     def begin(self, release: Path, is_door_old: bool) -> tuple[World, SimPeer, list[SimPeer]]:
-        """A door and three homes, of which either the door or the last home is of a release."""
+        """Build a relay and three NATed peers. Either the relay or the last peer runs `release`."""
         world = World(1)
 
         def add(is_old: bool, **options: Any) -> SimPeer:
@@ -276,8 +265,7 @@ class ReleasedTests(SynchronousTestCase):
         world.run(20)
         return world, door, homes
 
-    def test_old_door(self) -> None:
-        """It is never sent a `#PUNCH`, and all is as it was: each home has its link with the door, and no other one."""
+    def test_old_relay_is_sent_no_punch_and_remains_the_only_neighbour(self) -> None:
         for release in BEFORE_1:
             world, door, homes = self.begin(release, is_door_old=True)
             self.assertEqual([[*home.core.overlay.active] for home in homes], [[door.peer]] * 3)
@@ -288,8 +276,7 @@ class ReleasedTests(SynchronousTestCase):
             self.assertGreater(self.titles[b"#PING"], 0)
             self.assertNotIn(b"#PUNCH", self.titles)
 
-    def test_old_home(self) -> None:
-        """Today's homes have a link with each other, and the old one with the door; it is never sent a `#PUNCH`."""
+    def test_old_nat_peer_is_sent_no_punch_while_new_peers_link_directly(self) -> None:
         for release in BEFORE_1:
             world, door, homes = self.begin(release, is_door_old=False)
             new = {home.peer for home in homes[:2]}
@@ -303,13 +290,12 @@ class ReleasedTests(SynchronousTestCase):
 
 
 class FileLinkTests(DoorCase):
-    """Homes whose routers let nobody through want links for pieces of files with each other."""
+    """Peers behind symmetric NATs request file links with each other."""
 
     def setUp(self) -> None:
         self.begin(Ports.DRAWS)
 
-    def test_both_ways(self) -> None:
-        """Each can ask for pieces, or give them, by a link that both ends know for what it is."""
+    def test_relay_circuit_opens_for_fetching_and_for_serving_pieces(self) -> None:
         for give in (False, True):
             ours, theirs = self.carry(self.ann, self.bob, give)
             self.assertEqual((ours.peer, ours.give, ours.is_ours), (self.bob.peer, give, True))
@@ -320,19 +306,17 @@ class FileLinkTests(DoorCase):
         self.ann.kill()
         self.world.run(3)
         self.assertEqual(self.door.core.doorkeeper.relays, 0)
-        self.world.run(PATIENCE)  # a door may have been asked for a direct link just before
+        self.world.run(PATIENCE)  # a request for a direct link may still be pending at the relay
         self.assertEqual(len(self.bob.connections), 1)
 
-    def test_at_once(self) -> None:
-        """Two that want pieces of each other at the same time both get a link."""
+    def test_simultaneous_requests_both_get_a_link(self) -> None:
         self.ann.run(lambda core, now: core.carry(self.bob.peer, False, now))
         self.carry(self.bob, self.ann)
         handed = [*self.ann.handed, *self.bob.handed]
         self.assertEqual([bool(each.link) for each in handed], [True] * 4)
         self.check_peace()
 
-    def test_lying_door(self) -> None:
-        """A door that refuses, says nothing, or claims to have joined the two: there is no link, and no harm."""
+    def test_request_fails_cleanly_if_relay_refuses_ignores_or_lies(self) -> None:
         nobody = "0" * 64
         for lie in (
             lambda frame: None,
@@ -346,16 +330,14 @@ class FileLinkTests(DoorCase):
             self.assertGreater(liar.told, 0)
             self.check_peace()
             is_over = self.world.run_until(lambda: len(self.ann.connections) == len(self.bob.connections) == 1, 60)
-            self.assertTrue(is_over, "nothing is left but the link with the door")
+            self.assertTrue(is_over, "only the link to the relay remains")
 
-    def test_home_does_not_come(self) -> None:
-        """Who is called, and says nothing, has no link; whoever has asked hears so in time."""
+    def test_request_times_out_if_target_does_not_respond(self) -> None:
         self.bob.mask = Liar(lambda frame: None)
         self.assertEqual(self.carry(self.ann, self.bob), [HandOver(0, self.bob.peer, False, True)])
         self.check_peace()
 
-    def test_door_goes(self) -> None:
-        """The door dies while it joins the two, and comes back: then there is a link."""
+    def test_request_fails_when_relay_crashes_and_succeeds_after_its_restart(self) -> None:
         self.ann.run(lambda core, now: core.carry(self.bob.peer, False, now))
         self.world.run(0.01)
         self.door.kill()

@@ -1,4 +1,4 @@
-"""What is forgotten is not told anew: neither by one that was restarted, nor by one that was away for long."""
+"""Tests that forgotten streams are not delivered again after restarts or long absences."""
 
 from __future__ import annotations
 
@@ -14,29 +14,27 @@ from twisted_p2p.sim.world import World
 
 CONFIG = attrs.evolve(LAN, departed_keep=60.0, retention_age=240.0, gap_patience=5.0)
 ALL = CONFIG.departed_keep + 2 * CONFIG.retention_age
-"""Seconds after which everybody has forgotten the streams of one that has departed."""
+"""Seconds after which all peers have forgotten the streams of a departed peer."""
 
 
 class ForgettingTests(SynchronousTestCase):
-    """Four peers, of whom one has spoken, and goes for good or for long."""
+    """Four peers, one of which has broadcast and then departs permanently or for a long time."""
 
     def setUp(self) -> None:
-        """They are a network."""
         self.world = World(1, CONFIG)
         _, _, self.speaker, self.other = build(self.world, 4)
         say([self.speaker], 5)
         self.world.run(5)
 
     def assert_once(self) -> None:
-        """Nothing is handed to anybody twice, no gap is told, and all hear of one another."""
+        """Assert that all peers exchange messages, without duplicates or gaps."""
         self.world.run(ALL)
         say(self.world.running)
         self.assertEqual(settles(self.world, 60), [])
         self.assertEqual(integrity(self.world, self.world.running), [])
         self.assertEqual([peer.gaps for peer in self.world.running if peer.gaps], [])
 
-    def test_restarted(self) -> None:
-        """One is restarted shortly before the others forget the stream of one that has left."""
+    def test_restart_shortly_before_stream_is_forgotten_causes_no_duplicates(self) -> None:
         self.speaker.leave()
         self.world.run(ALL - 120)
         self.other.kill()
@@ -44,8 +42,7 @@ class ForgettingTests(SynchronousTestCase):
         self.other.restart()
         self.assert_once()
 
-    def test_sent_again(self) -> None:
-        """A hostile member has kept what one has said that left, and sends it again when its stream is forgotten."""
+    def test_replay_of_forgotten_stream_is_not_delivered(self) -> None:
         turn(self.other, "replayer")
         speaker = self.world.newcomer()
         self.world.run(5)
@@ -57,8 +54,7 @@ class ForgettingTests(SynchronousTestCase):
         self.assertFalse(any(peer.core.positions.epochs(speaker.peer) for peer in honest))
         self.assertEqual(integrity(self.world, honest), [])
 
-    def test_away(self) -> None:
-        """One is away, for any time, and somebody leaves meanwhile, of whom it knows nothing else."""
+    def test_peer_returning_after_departed_stream_is_forgotten_causes_no_duplicates(self) -> None:
         self.other.kill()
         self.world.run(30)
         self.speaker.leave()
@@ -66,8 +62,8 @@ class ForgettingTests(SynchronousTestCase):
         self.other.restart()
         self.assert_once()
 
-    def test_away_for_less(self) -> None:
-        """The same for a time after which the others know the stream still, but tell nobody."""
+    def test_peer_returning_just_before_departed_stream_is_forgotten_causes_no_duplicates(self) -> None:
+        """The other peers still know the stream, but no longer announce it."""
         self.other.kill()
         self.world.run(30)
         self.speaker.leave()
@@ -75,22 +71,20 @@ class ForgettingTests(SynchronousTestCase):
         self.other.restart()
         self.assert_once()
 
-    def test_away_itself(self) -> None:
-        """The speaker comes back when the others have forgotten its stream."""
+    def test_origin_restarting_after_its_stream_is_forgotten_causes_no_duplicates(self) -> None:
         self.speaker.kill()
         self.world.run(ALL + 120)
         self.speaker.restart()
         self.assert_once()
 
-    def test_stopped(self) -> None:
-        """The speaker's process stood still for so long: a laptop that was suspended."""
+    def test_origin_resuming_after_its_stream_is_forgotten_causes_no_duplicates(self) -> None:
+        """This models a suspended laptop."""
         self.speaker.freeze()
         self.world.run(ALL + 120)
         self.speaker.thaw()
         self.assert_once()
 
-    def test_all_away(self) -> None:
-        """Nobody was up for long."""
+    def test_long_outage_of_all_peers_causes_no_duplicates(self) -> None:
         peers = self.world.running
         for peer in peers:
             peer.kill()
@@ -100,8 +94,7 @@ class ForgettingTests(SynchronousTestCase):
         self.world.run(10)
         self.assert_once()
 
-    def test_nobody_there(self) -> None:
-        """One waits for long to join, and speaks before and after: its numbers go on, so what is lost is a gap."""
+    def test_messages_that_expired_while_waiting_to_join_are_reported_as_gap(self) -> None:
         lonely, away = self.world.add(), ("10.9.9.9", 5050)
         lonely.start()
         lonely.join([away])
@@ -115,11 +108,8 @@ class ForgettingTests(SynchronousTestCase):
                 self.assertEqual([(gap.origin, gap.first, gap.last) for gap in peer.gaps], [(lonely.peer, 1, 3)])
                 self.assertEqual([bundle.seq for bundle in peer.received if bundle.origin == lonely.peer], [4])
 
-    def test_clock_put_right(self) -> None:
-        """A newcomer with a wrong clock speaks before it gets in, and is restarted.
-
-        Once the clock is right its messages are sent: it seems to have been away for years, but nobody knew it.
-        """
+    def test_messages_broadcast_with_wrong_clock_are_sent_once_it_is_corrected(self) -> None:
+        """The restarted newcomer seems to have been down for years, but no peer knew it before."""
         new = self.world.add()
         new.clock_error = -3e8
         new.start()

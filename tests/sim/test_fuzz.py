@@ -1,4 +1,4 @@
-"""Faults by chance: some of them, and what becomes of a plan that fails."""
+"""Tests for the fuzzer: a sample of plans, and the handling of a failing plan."""
 
 from __future__ import annotations
 
@@ -22,13 +22,13 @@ from twisted_p2p.sim.stage import build, say
 from twisted_p2p.sim.world import World
 
 SEEDS = sized(10, 100)
-"""How many are played here; `python -m twisted_p2p.sim fuzz --seeds 2000` plays as many as one likes."""
+"""The number of seeds to run here. Use `python -m twisted_p2p.sim fuzz --seeds 2000` for more."""
 FEW = 4
-"""Peers of a plan that is played again and again."""
+"""The network size for plans that are run repeatedly."""
 
 
 def command(*arguments: str) -> tuple[int, str]:
-    """Exit code and output of the simulator's command line."""
+    """Run the simulator's command line, and return its exit code and output."""
     output = io.StringIO()
     with contextlib.redirect_stdout(output), contextlib.redirect_stderr(io.StringIO()):
         code = main(arguments)
@@ -36,22 +36,19 @@ def command(*arguments: str) -> tuple[int, str]:
 
 
 class PlanTests(SynchronousTestCase):
-    """Plans by chance."""
+    """Randomly generated plans."""
 
-    def test_holds(self) -> None:
-        """The contract holds in all of these."""
+    def test_contract_holds_for_the_first_seeds(self) -> None:
         for seed in range(SEEDS):
             self.assertEqual((seed, list(fuzz.play(fuzz.draw(seed)).violations)), (seed, []))
 
-    def test_same_seed_same_plan(self) -> None:
-        """A seed alone decides what happens."""
+    def test_same_seed_gives_same_plan_and_run(self) -> None:
         self.assertEqual(fuzz.draw(3), fuzz.draw(3))
         self.assertNotEqual(fuzz.draw(3), fuzz.draw(4))
         one, again = fuzz.play(fuzz.draw(3)), fuzz.play(fuzz.draw(3))
         self.assertEqual((one.events, one.happened), (again.events, again.happened))
 
-    def test_each_fault(self) -> None:
-        """Every fault can happen, more than once, whoever is left to suffer it."""
+    def test_each_fault_can_be_injected_repeatedly(self) -> None:
         for what in FAULTS:
             steps = tuple(Step(at, what, chance) for chance, at in enumerate((1.0, 1.5, 2.0, 9.0)))
             plan = Plan(1, 5, fuzz.draw(1).config, (0.001, 0.01), 0.0, 0.0, steps)
@@ -59,26 +56,23 @@ class PlanTests(SynchronousTestCase):
             self.assertEqual((what, result.happened[what], list(result.violations)), (what, 4, []))
 
 
-class FoundTests(SynchronousTestCase):
-    """Plans that once violated the contract, made short."""
+class RegressionPlanTests(SynchronousTestCase):
+    """Minimal plans that once violated the contract."""
 
     def hold(self, *steps: Step) -> None:
-        """This plan does not."""
+        """Assert that the plan with these steps has no violations."""
         plan = Plan(1, 5, LAN, (0.05, 0.4), 0.0, 0.0, steps)
         self.assertEqual(list(fuzz.play(plan).violations), [])
 
-    def test_behind_in_own_stream(self) -> None:
-        """Of two peers with one key the one is stopped that was further: the other one was never level again."""
+    def test_duplicate_identity_catches_up_after_the_one_ahead_is_killed(self) -> None:
         for chance in (0, 8, 30):
             self.hold(Step(1.0, "two with one key", chance), Step(12.0, "all talk", 1))
 
-    def test_busy_asker(self) -> None:
-        """Questions to everybody whose time was up when their turn came were sent all the same, as broken frames."""
+    def test_polls_that_expire_while_queued_are_not_sent_as_invalid_frames(self) -> None:
         for chance in range(3):
             self.hold(Step(1.0, "busy program asks everybody", chance))
 
-    def test_restart_while_dialling(self) -> None:
-        """A peer at home was started anew while it and another one dialled each other."""
+    def test_restart_during_hole_punching_keeps_the_contract(self) -> None:
         steps = (
             Step(16.44, "restart with a wrong clock", 3166585078),
             Step(24.6, "commit is the last thing", 3041138468),
@@ -120,11 +114,11 @@ class PauseTests(SynchronousTestCase):
         self.assertEqual(self.world.running, self.peers)
 
 
-class BrokenTests(SynchronousTestCase):
-    """A core that drops what it should hand over."""
+class BrokenCoreTests(SynchronousTestCase):
+    """The fuzzer runs a core that drops deliveries."""
 
     def setUp(self) -> None:
-        """Each tenth bundle of a stream is taken for granted."""
+        """Make the core accept every tenth bundle of a stream without delivering it."""
         accept = EagerPush._accept
 
         def accept_most(
@@ -133,14 +127,13 @@ class BrokenTests(SynchronousTestCase):
             accept(spread, source, stream, seq, line, None if seq % 10 == 0 else frame)  # type: ignore[arg-type]
 
         self.patch(EagerPush, "_accept", accept_most)
-        # To find a plan, to shorten it and to see that it is short, the same ones are played, with the same result.
+        # Searching, shrinking and checking minimality run the same deterministic plans, so cache the results.
         self.patch(fuzz, "play", cache(fuzz.play))
 
-    def test_told(self) -> None:
-        """The command line prints what is violated, how to see it again, and the plan, made so short that it holds
-        without any one of its steps; it exits with 1."""
+    def test_violation_is_printed_with_minimal_plan_and_exits_with_1(self) -> None:
+        """Removing any one step from the printed plan makes the contract hold."""
         plans = ((seed, fuzz.draw(seed, FEW)) for seed in range(20, 400))
-        short = (each for each in plans if len(each[1].steps) < 6)  # soon found, and soon played
+        short = (each for each in plans if len(each[1].steps) < 6)  # quick to find and to run
         seed = next(seed for seed, plan in short if fuzz.play(plan).violations)
         shrink, shrunk = fuzz.shrink, list[Plan]()
 
@@ -160,7 +153,6 @@ class BrokenTests(SynchronousTestCase):
             fewer = attrs.evolve(plan, steps=plan.steps[:n] + plan.steps[n + 1 :])
             self.assertFalse(fuzz.play(fewer).violations)
 
-    def test_nothing_happened(self) -> None:
-        """Nor is it content where a fault never occurred."""
+    def test_fuzz_exits_with_1_if_a_fault_never_occurred(self) -> None:
         code, output = command("fuzz", "--seeds", "0")
         self.assertEqual((code, "did not occur: one talks" in output), (1, True))

@@ -1,4 +1,4 @@
-"""Peers that may each begin the network, and say something before they have met."""
+"""Tests for peers that may each create the network, and broadcast before they have met."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ SEEDS = sized(10, 200)
 
 
 def begin(world: World, peers: Sequence[SimPeer], pause: float) -> None:
-    """Start each of these peers so that it may begin the network, `pause` seconds after the last; it says one word."""
+    """Start the peers as geneses, `pause` seconds apart, and broadcast one message from each."""
     addresses = [peer.address for peer in peers]
     for peer in peers:
         peer.start()
@@ -29,7 +29,7 @@ def begin(world: World, peers: Sequence[SimPeer], pause: float) -> None:
 
 
 def missing(peers: Sequence[SimPeer]) -> list[tuple[SimPeer, SimPeer, bytes]]:
-    """Who lacks which message of whom."""
+    """Return the receiver, origin and message of each missing delivery."""
     return [
         (peer, other, message)
         for peer in peers
@@ -39,11 +39,10 @@ def missing(peers: Sequence[SimPeer]) -> list[tuple[SimPeer, SimPeer, bytes]]:
     ]
 
 
-class FirstWordTests(SynchronousTestCase):
-    """Equal peers begin together."""
+class FirstMessageTests(SynchronousTestCase):
+    """Several geneses start together."""
 
-    def test_each_arrives(self) -> None:
-        """Every first word reaches every other peer, however far apart they have started, and no gap is told."""
+    def test_first_messages_reach_all_peers_whatever_the_start_interval(self) -> None:
         for seed in range(SEEDS):
             world = World(seed, latency=((0.0005, 0.005), (0.05, 0.4))[seed % 2])
             peers = [world.add() for _ in range((2, 6)[seed % 3 > 0])]
@@ -51,9 +50,10 @@ class FirstWordTests(SynchronousTestCase):
             self.assertEqual((seed, settles(world, 60), missing(peers)), (seed, [], []))
             self.assertEqual([peer.gaps for peer in peers if peer.gaps], [])
 
-    def test_beside_released_peers(self) -> None:
-        """If half of them are of a released version, today's lack nothing. A released one alone among them does not,
-        either: only from another one of its kind it takes positions behind what it has not heard.
+    def test_first_messages_arrive_in_network_with_released_peers(self) -> None:
+        """Current peers miss nothing, and neither does a single released peer.
+
+        A released peer skips unseen messages only when it adopts positions from another released peer.
         """
         for release in RELEASES:
             for seed in range(SEEDS):
@@ -64,8 +64,7 @@ class FirstWordTests(SynchronousTestCase):
                 lacking = [each for each in missing([*old, *new]) if each[0] in new or count == 1]
                 self.assertEqual((release.name, seed, lacking), (release.name, seed, []))
 
-    def test_apart_for_long(self) -> None:
-        """Two that could not reach each other for ten minutes get all that was said meanwhile."""
+    def test_geneses_partitioned_for_ten_minutes_exchange_all_messages(self) -> None:
         world = World(1)
         peers = [world.add() for _ in range(2)]
         world.cut(*peers)
@@ -78,10 +77,10 @@ class FirstWordTests(SynchronousTestCase):
 
 
 class RestartedTests(SynchronousTestCase):
-    """A genesis that comes back without its log, into a network that has been there for long."""
+    """A genesis restarts without its log in a long-running network."""
 
     def setUp(self) -> None:
-        """The others have talked before it started, and talk before they have met it."""
+        """Broadcast both before the genesis starts and before it meets the other peers."""
         self.world = World(2)
         first, *self.others = build(self.world, 5)
         first.kill()
@@ -100,8 +99,7 @@ class RestartedTests(SynchronousTestCase):
         self.world.run(10)
         self.world.heal()
 
-    def test_from_its_start_on(self) -> None:
-        """It is handed what was said since its start, and nothing from before."""
+    def test_genesis_receives_only_messages_broadcast_since_its_start(self) -> None:
         self.assertEqual(settles(self.world, 60), [])
         said = {message for other in self.others for at, message in other.said if at >= self.since}
         heard = [message for messages in delivered(self.genesis).values() for message in messages]

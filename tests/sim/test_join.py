@@ -1,4 +1,4 @@
-"""Joins that are not as they should be."""
+"""Tests for unusual and failing joins."""
 
 from __future__ import annotations
 
@@ -13,15 +13,14 @@ from twisted_p2p.sim.world import World
 
 
 def ready(peer: SimPeer) -> int:
-    """How often its application was told that it has joined."""
+    """Return how often the peer's application was notified that it has joined."""
     return sum(changed.kind is Kind.READY for changed in peer.changes)
 
 
 class MovingTests(SynchronousTestCase):
-    """A laptop goes from one network to another."""
+    """A laptop moves to another network."""
 
-    def test_moves(self) -> None:
-        """All know its new address soon, and what it said meanwhile arrives, as does what the others said."""
+    def test_new_address_propagates_and_no_message_is_lost(self) -> None:
         world = World(1)
         build(world, 6)
         laptop, others = world.peers[3], [peer for peer in world.peers if peer is not world.peers[3]]
@@ -33,18 +32,17 @@ class MovingTests(SynchronousTestCase):
             self.assertEqual(other.core.membership.entries[laptop.peer].record.ip_addr, "10.9.9.9")
 
 
-class NobodyToJoinTests(SynchronousTestCase):
+class NoGenesisTests(SynchronousTestCase):
     """There is no genesis."""
 
     def setUp(self) -> None:
-        """Two peers, each a network of one."""
+        """Start two separate peers."""
         self.world = World(1)
         self.one, self.two = self.world.add(), self.world.add()
         self.one.start()
         self.two.start()
 
-    def test_each_other(self) -> None:
-        """Two that join through each other are one network soon, whoever begins, and what they say arrives."""
+    def test_peers_that_join_through_each_other_form_one_network(self) -> None:
         self.one.join([self.two.address])
         self.two.join([self.one.address])
         self.assertEqual(settles(self.world, 15), [])
@@ -53,8 +51,7 @@ class NobodyToJoinTests(SynchronousTestCase):
         self.assertEqual((ready(self.one), ready(self.two)), (1, 1))
         self.assertEqual(sum(len(peer.received) for peer in (self.one, self.two)), 2)
 
-    def test_late_genesis(self) -> None:
-        """If they wait for a genesis besides, they are one network with it when it comes."""
+    def test_peers_that_joined_each_other_merge_with_late_genesis(self) -> None:
         genesis = self.world.add()
         self.one.join([genesis.address, self.two.address])
         self.two.join([genesis.address, self.one.address])
@@ -65,8 +62,7 @@ class NobodyToJoinTests(SynchronousTestCase):
         self.assertEqual(settles(self.world, 30), [])
         self.assertEqual(len(self.one.core.membership.entries), 3)
 
-    def test_only_one_calls(self) -> None:
-        """A newcomer that is called by another one, and has not called it, goes on waiting for its genesis."""
+    def test_newcomer_keeps_waiting_for_genesis_when_another_newcomer_dials_it(self) -> None:
         genesis = self.world.add()
         self.one.join([genesis.address])
         self.two.join([self.one.address])
@@ -76,8 +72,7 @@ class NobodyToJoinTests(SynchronousTestCase):
         genesis.join([], genesis=True)
         self.assertEqual(settles(self.world, 45), [])
 
-    def test_own_address(self) -> None:
-        """Who was told to join through itself can still be joined, and is told that it has; nobody else was there."""
+    def test_peer_that_joins_through_itself_is_ready_once_another_peer_joins_it(self) -> None:
         self.one.join([self.one.address])
         self.world.run(5)
         self.assertEqual(ready(self.one), 0)
@@ -92,23 +87,22 @@ class NobodyToJoinTests(SynchronousTestCase):
 
 
 class WithdrawnTests(SynchronousTestCase):
-    """A join that its user has given up."""
+    """The application withdraws a seed address."""
 
     def setUp(self) -> None:
-        """A peer that is alone, and another one."""
+        """Create two peers, and start the first."""
         self.world = World(3)
         self.one, self.two = self.world.add(), self.world.add()
         self.one.start()
         self.nobody = ("10.9.9.9", 5050)
 
     def try_and_give_up(self, peer: SimPeer, address: tuple[str, int], seconds: float = 5.0) -> None:
-        """Join through an address, and no more after so long."""
+        """Join through `address`, and withdraw it after `seconds`."""
         peer.join([address])
         self.world.run(seconds)
         peer.withdraw(address)
 
-    def test_the_first(self) -> None:
-        """Who finds nobody there is the first: others join through it, and hear what it says."""
+    def test_peer_that_withdraws_unreachable_seed_can_be_joined(self) -> None:
         self.try_and_give_up(self.one, self.nobody)
         self.two.start()
         self.two.join([self.one.address])
@@ -118,8 +112,7 @@ class WithdrawnTests(SynchronousTestCase):
         self.assertEqual([len(peer.received) for peer in (self.one, self.two)], [1, 1])
         self.assertEqual(violations(self.world), [])
 
-    def test_at_any_time(self) -> None:
-        """Wherever a join is when it is given up, the peer is alone, or in, and stays so until it joins again."""
+    def test_withdrawal_at_any_time_leaves_peer_either_alone_or_a_member(self) -> None:
         stayed_in = 0
         for step in range(40):
             world = World(step)
@@ -140,16 +133,14 @@ class WithdrawnTests(SynchronousTestCase):
             self.assertEqual(settles(world, 15), [], step)
         self.assertTrue(0 < stayed_in < 40)
 
-    def test_another_address(self) -> None:
-        """Who gives up one address of several goes on with the others."""
+    def test_join_continues_with_remaining_seeds(self) -> None:
         self.two.start()
         self.one.join([self.nobody, self.two.address])
         self.one.withdraw(self.nobody)
         self.assertEqual(settles(self.world, 10), [])
         self.assertEqual(ready(self.one), 1)
 
-    def test_a_member(self) -> None:
-        """A member that gives up an address is the member that it was, and others may join through it."""
+    def test_member_that_withdraws_a_seed_remains_a_member(self) -> None:
         self.two.start()
         self.one.join([self.two.address])
         self.assertEqual(settles(self.world, 10), [])
@@ -160,8 +151,7 @@ class WithdrawnTests(SynchronousTestCase):
         self.assertEqual(settles(self.world, 10), [])
         self.assertEqual([len(peer.core.membership.entries) for peer in (self.one, self.two, third)], [3, 3, 3])
 
-    def test_met_too_late(self) -> None:
-        """Whom a member had gone to before it gave up the address is not met any more: there are still two networks."""
+    def test_withdrawal_during_dial_prevents_the_merge(self) -> None:
         other = self.world.genesis()
         for delay in range(10):
             one = self.world.genesis()
@@ -173,8 +163,7 @@ class WithdrawnTests(SynchronousTestCase):
             self.world.run(30)
             self.assertEqual(len(one.core.membership.entries), 2)
 
-    def test_genesis_with_others(self) -> None:
-        """A genesis that gives up one address of several goes on as a newcomer, and after the last one as a genesis."""
+    def test_genesis_is_ready_again_only_after_withdrawing_its_last_seed(self) -> None:
         self.one.join([], genesis=True)
         self.two.start()
         self.one.join([self.nobody, self.two.address])
@@ -186,16 +175,15 @@ class WithdrawnTests(SynchronousTestCase):
         self.assertEqual([len(peer.core.membership.entries) for peer in (self.one, self.two)], [1, 1])
 
 
-class HintTests(SynchronousTestCase):
-    """An address to join through is a hint: what counts is to be in a network."""
+class SeedAddressTests(SynchronousTestCase):
+    """A join succeeds once the peer is in a network, whether or not through its seed address."""
 
     def setUp(self) -> None:
-        """A network of three."""
+        """Build a network of three peers."""
         self.world = World(4)
         self.seed, self.other, self.peer = build(self.world, 3)
 
-    def test_seed_gone(self) -> None:
-        """A member that starts again is told that it has joined, though nobody is where it is told to join."""
+    def test_restarted_member_is_ready_although_its_seed_is_down(self) -> None:
         self.peer.kill()
         self.seed.kill()
         self.world.run(1)
@@ -210,8 +198,7 @@ class HintTests(SynchronousTestCase):
             self.peer.kill()
             self.world.run(0.1)
 
-    def test_last_one(self) -> None:
-        """The last one of a network is told why nobody is met, and has joined as soon as somebody is there."""
+    def test_last_member_reports_unreachable_seed_and_joins_when_it_starts(self) -> None:
         self.seed.kill()
         self.other.kill()
         self.world.run(40)
@@ -227,18 +214,17 @@ class HintTests(SynchronousTestCase):
         self.assertEqual(settles(self.world, 10), [])
 
 
-class NameTests(SynchronousTestCase):
-    """A name stands for all its addresses."""
+class HostNameTests(SynchronousTestCase):
+    """A host name resolves to several addresses."""
 
     def setUp(self) -> None:
-        """Four peers that are not started yet; the name stands for all of them."""
+        """Create four unstarted peers, and a name that resolves to all of them."""
         self.world = World(5)
         self.peers = [self.world.add() for _ in range(4)]
         self.name = ("peers", 5050)
         self.world.names["peers"] = [peer.address[0] for peer in self.peers]
 
-    def test_all_by_one_name(self) -> None:
-        """Peers that are all told the name of all of them, themselves included, become one network."""
+    def test_peers_that_share_one_seed_name_form_one_network(self) -> None:
         for seed in range(10):
             self.world = World(seed)
             self.setUp()
@@ -249,8 +235,7 @@ class NameTests(SynchronousTestCase):
             self.assertEqual(settles(self.world, 30), [], seed)
             self.assertEqual([ready(peer) for peer in self.peers], [1] * 4, seed)
 
-    def test_published_late(self) -> None:
-        """Peers each of which found nobody but itself at first are one network once the name stands for all."""
+    def test_peers_merge_once_the_name_resolves_to_all_of_them(self) -> None:
         for peer in self.peers:
             self.world.names["peers"] = [peer.address[0]]
             peer.start()
@@ -261,8 +246,7 @@ class NameTests(SynchronousTestCase):
         self.assertEqual(settles(self.world, 60), [])
         self.assertEqual([ready(peer) for peer in self.peers], [1] * 4)
 
-    def test_compat(self) -> None:
-        """A name that was our own is looked up again, and followed to where it has moved."""
+    def test_name_that_resolved_to_self_is_looked_up_again(self) -> None:
         one, two = self.peers[:2]
         one.start()
         two.start()
@@ -274,8 +258,7 @@ class NameTests(SynchronousTestCase):
         self.assertEqual(settles(self.world, 10), [])
         self.assertEqual(ready(one), 1)
 
-    def test_another_network(self) -> None:
-        """Where the first address is of no use the next one is tried at once; where none is, it is said why."""
+    def test_wrong_network_is_reported_and_next_address_is_tried(self) -> None:
         one, two, three, _ = self.peers
         one.core.links.network = "another"
         one.start()

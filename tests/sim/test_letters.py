@@ -1,4 +1,4 @@
-"""Messages between peers of which one is behind a router, so that a third peer has to pass them on."""
+"""Tests for relayed messages to peers behind NAT."""
 
 from __future__ import annotations
 
@@ -18,21 +18,21 @@ from twisted_p2p.sim.world import World
 
 
 def answer(peer: SimPeer, asked: Asked) -> None:
-    """Say the same back."""
+    """Echo the request."""
     peer.run(lambda core, now: core.answer(asked.peer, asked.number, asked.value, "", now))
 
 
-class DoorTests(SynchronousTestCase):
-    """Peers that pass letters on, and do not always have room for them."""
+class CongestedRelayTests(SynchronousTestCase):
+    """Relays whose send queues are sometimes full."""
 
-    def test_full(self) -> None:
-        """Each message ends, without a time limit, though doors drop three in ten letters and answers."""
+    def test_every_message_completes_although_relays_drop_30_percent(self) -> None:
+        """The messages have no timeout, and responses are dropped too."""
         chance = random.Random(5)
         self.patch(Outlets, "has_room", lambda outlets, link: chance.random() < 0.7)
         asked = 0
         for seed in range(sized(3, 30)):
             world = World(seed, LAN, latency=(0.01, 0.05), at_home=0.6)
-            world.routers.usual = Ports.DRAWS  # homes have no direct links, so that letters are needed
+            world.routers.usual = Ports.DRAWS  # prevents direct links, so that messages must be relayed
             world.genesis()
             for _ in range(9):
                 world.newcomer()

@@ -1,4 +1,4 @@
-"""The papers' experiments: what they measure, and that a figure which is not good enough is seen."""
+"""Tests for the experiments of the papers, and for the detection of results that miss their targets."""
 
 from __future__ import annotations
 
@@ -23,33 +23,32 @@ needs_matplotlib = skipUnless(find_spec("matplotlib"), "matplotlib is not instal
 
 PEERS = 60
 PAGE = Path(__file__).resolve().parents[2] / "docs" / "internals/simulator.md"
-"""It has the tables as they are printed."""
+"""The page that reproduces the printed tables."""
 
 
 def silent(what: str) -> None:
-    """Progress that nobody looks at."""
+    """Ignore a progress message."""
 
 
 def plain(text: str) -> str:
-    """Without numbers, which depend on the size of the network."""
+    """Mask the numbers in `text`, which depend on the network size."""
     return re.sub(r"\d[\d,.]*", "N", text)
 
 
 @cache
 def settled() -> Network:
-    """A network that is built once."""
+    """Return a cached, stabilised network."""
     return build(PEERS, 0, 3, FLOOD, silent)
 
 
 class NetworkTests(SynchronousTestCase):
-    """A small network as the papers have it."""
+    """A small network with the settings of the papers."""
 
     def setUp(self) -> None:
-        """It has settled; what is done to it is done to copies."""
+        """Use the shared network. Tests modify it only in forked processes."""
         self.network = settled()
 
-    def test_overlay(self) -> None:
-        """Views are full, symmetric and in one piece; nobody knows more than it may, and samples are full."""
+    def test_views_are_full_symmetric_connected_and_bounded(self) -> None:
         graph = self.network.graph()
         self.assertEqual(len(pieces(graph)), 1)
         self.assertGreater(sum(len(others) == 5 for others in graph.values()), 0.9 * PEERS)
@@ -58,8 +57,7 @@ class NetworkTests(SynchronousTestCase):
         self.assertLessEqual(max(known), 35)
         self.assertGreater(sum(known), 30 * PEERS)
 
-    def test_flood(self) -> None:
-        """A flood reaches everybody by the shortest ways, and crosses each link as it must."""
+    def test_flood_reaches_all_peers_by_shortest_paths_with_expected_payload(self) -> None:
         origin = self.network.anyone()
         far = distances(self.network.graph(), origin)
         links = sum(map(len, self.network.graph().values()))
@@ -67,8 +65,7 @@ class NetworkTests(SynchronousTestCase):
         self.assertEqual((result.others, result.delivered, result.reliability), (PEERS - 1, PEERS - 1, 1.0))
         self.assertEqual((result.payload, result.last_hop), (links - PEERS + 1, max(far.values())))
 
-    def test_tree(self) -> None:
-        """The second broadcast goes along a tree, and is told of on all other links, in one direction at least."""
+    def test_second_broadcast_follows_tree_and_is_announced_on_lazy_links(self) -> None:
 
         def second() -> Measured:
             reconfigure(self.network, PAPER)
@@ -83,24 +80,21 @@ class NetworkTests(SynchronousTestCase):
         lazy = links // 2 - (PEERS - 1)
         self.assertTrue(lazy <= result.control <= 2 * lazy, (lazy, result.control))
 
-    def test_aftermath(self) -> None:
-        """Most of the peers die: the first flood loses some of the others, and in the end nobody lacks anything."""
+    def test_mass_failure_reduces_first_flood_but_loses_no_message(self) -> None:
         [row] = [row for row in overlay.reliability(self.network, silent)[0].rows if row[0] == 70]
         assert isinstance(row[5], float) and isinstance(row[6], float)
         self.assertLess(row[5], 100)
         self.assertGreater(row[6], 98)
         self.assertEqual(row[7:9], (100.0, 100.0))
 
-    def test_apart(self) -> None:
-        """An experiment leaves the network as it was; one that fails says so."""
+    def test_forked_experiment_leaves_network_unchanged_and_reports_failure(self) -> None:
         before = self.network.world.now, len(self.network.world.running)
         apart(lambda: self.network.fail(0.5))
         self.assertEqual((self.network.world.now, len(self.network.world.running)), before)
         with mock.patch("sys.stderr"):
             self.assertRaises(RuntimeError, apart, lambda: 1 // 0)
 
-    def test_all(self) -> None:
-        """There is a figure wherever there should be one, and the same figures again for the same seed."""
+    def test_tables_are_complete_reproducible_and_match_the_documented_notes(self) -> None:
         self.patch(tree, "CHURN_SECONDS", 4)
         self.patch(tree, "CYCLES", 10)
 
@@ -162,10 +156,10 @@ GOOD = [
 
 
 class VerdictTests(SynchronousTestCase):
-    """A figure that is not good enough is named."""
+    """Results that miss their targets are reported."""
 
     def changed(self, name: str, row: int, column: int, cell: Cell) -> list[str]:
-        """The verdict with one cell changed."""
+        """Return the verdicts for the good tables with one cell changed."""
         tables = list[Table]()
         for table in GOOD:
             if table.name == name:
@@ -175,15 +169,13 @@ class VerdictTests(SynchronousTestCase):
             tables.append(table)
         return report.verdicts(tables)
 
-    def test_good(self) -> None:
-        """Good figures pass."""
+    def test_results_that_meet_targets_pass(self) -> None:
         self.assertEqual(report.verdicts(GOOD), [])
 
-    def test_each(self) -> None:
-        """Each that is not good enough is seen, alone."""
+    def test_each_missed_target_is_reported_alone(self) -> None:
         for name, row, column, cell, words in (
-            ("hyparview_graph", 0, 2, 6.0, "no random graph"),
-            ("hyparview_graph", 0, 2, 6.7, "no random graph"),
+            ("hyparview_graph", 0, 2, 6.0, "not a random graph"),
+            ("hyparview_graph", 0, 2, 6.7, "not a random graph"),
             ("hyparview_graph", 1, 2, 40_001, "did not cross each link once"),
             ("hyparview_reliability", 4, 6, 99.4, "80 % failed: reliability is 0.60 below"),
             ("hyparview_reliability", 5, 8, 99.99, "90 % failed: at rest"),
@@ -191,35 +183,32 @@ class VerdictTests(SynchronousTestCase):
             ("plumtree_counts", 2, 1, 0.051, "many senders"),
             ("plumtree_hops", 0, 1, 21, "21 hops"),
             ("first_detection", 1, 1, 2.1, "1000 peers: a failure is suspected after 2.1 periods"),
-            ("false_positives", 1, 4, 1, "told 1 times that a healthy peer has failed"),
-            ("losses", 0, 2, 1, "10.0 % loss: 1 live ones"),
+            ("false_positives", 1, 4, 1, "1 false positives at healthy members"),
+            ("losses", 0, 2, 1, "10.0 % loss: 1 live peers"),
         ):
             [found] = self.changed(name, row, column, cell)
             self.assertIn(words, found)
 
-    def test_beyond(self) -> None:
-        """What the papers do not reach is not asked for."""
+    def test_no_target_applies_at_95_percent_failures(self) -> None:
         self.assertEqual(self.changed("hyparview_reliability", 6, 6, 10.0), [])
         self.assertEqual(self.changed("hyparview_reliability", 6, 8, 10.0), [])
 
 
 class OutputTests(SynchronousTestCase):
-    """Tables as text, JSON and pictures."""
+    """Tables as Markdown, JSON and plots."""
 
-    def test_text(self) -> None:
-        """Markdown: figures with four digits, and nothing where there is none."""
+    def test_markdown_has_four_significant_digits_and_empty_cells(self) -> None:
         table = Table("name", "Title", "where", ("a", "b"), ((1, 2.34567), ("x", None)), ("a note",))
         text = "### Title\n\nSource: where\n\n| a | b |\n| --- | --- |\n| 1 | 2.346 |\n| x |  |\n\n- a note"
         self.assertEqual(table.text(), text)
 
     @needs_matplotlib
-    def test_command(self) -> None:
-        """`paper` prints the tables and the verdict, writes JSON and pictures, and exits with 1 if one is bad."""
+    def test_paper_command_writes_all_outputs_and_exits_with_1_on_missed_target(self) -> None:
         folder = Path(self.mktemp())
         folder.mkdir()
         words = ["paper", "--json", str(folder / "f.json"), "--plots", str(folder / "plots")]
         for tables, code, last in (
-            (GOOD, 0, "All figures are as good as they are to be."),
+            (GOOD, 0, "All results meet their targets."),
             ([*GOOD[:-1], attrs.evolve(GOOD[-1], rows=((17, 10.0, 3),))], 1, "NOT REACHED 17 peers, 10.0 % loss"),
         ):
             with mock.patch.object(report, "run", return_value=tables), mock.patch("builtins.print") as printed:
@@ -229,22 +218,19 @@ class OutputTests(SynchronousTestCase):
         self.assertEqual(set(json.loads((folder / "f.json").read_text())), {table.name for table in GOOD})
         self.assertIn("hyparview_healing_cycles_until_healed.svg", [path.name for path in (folder / "plots").iterdir()])
 
-    def test_parts(self) -> None:
-        """`--only` leaves the other parts out."""
+    def test_only_option_selects_the_parts(self) -> None:
         with mock.patch.object(report, "run", return_value=GOOD[:1]) as run, mock.patch("builtins.print"):
             main(["paper", "--only", "tree", "--only", "detection"])
             main(["paper"])
         self.assertEqual([call.args[-1] for call in run.call_args_list], [["tree", "detection"], report.PARTS])
 
     @needs_matplotlib
-    def test_pictures_repeat(self) -> None:
-        """The same table gives the same file."""
+    def test_same_table_gives_identical_plot_file(self) -> None:
         one, two = Path(self.mktemp()), Path(self.mktemp())
         for path, again in zip(draw(GOOD, one), draw(GOOD, two), strict=True):
             self.assertEqual(path.read_bytes(), again.read_bytes())
 
-    def test_wrong(self) -> None:
-        """Too few peers, and files that can't be written, are refused in a line."""
+    def test_too_few_peers_and_unwritable_file_are_reported(self) -> None:
         with mock.patch("sys.stderr"):
             self.assertRaises(SystemExit, main, ["paper", "--peers", "10"])
         with mock.patch.object(report, "run", return_value=GOOD), mock.patch("builtins.print") as printed:

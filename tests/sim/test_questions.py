@@ -1,4 +1,4 @@
-"""Questions to everybody, while peers die or stand still: all that are alive answer, and nobody is asked twice."""
+"""Tests that polls reach each live peer exactly once while peers crash or pause."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ SEEDS = sized(6, 40)
 
 
 class AskAllCase(SynchronousTestCase):
-    """Peers of which each answers half a second after it was asked."""
+    """Base class for peers that respond to each request after half a second."""
 
     def begin(self, seed: int, peers: int, timeout: float) -> list[SimPeer]:
-        """The first of them asks all others."""
+        """Build a network, and start a poll from its first peer."""
         self.world = World(seed)
         found = build(self.world, peers)
         self.results: list[Polled] = []
@@ -42,10 +42,9 @@ class AskAllCase(SynchronousTestCase):
 
 
 class AskAllTests(AskAllCase):
-    """What comes of one question."""
+    """The result of one poll."""
 
-    def test_one_dies(self) -> None:
-        """Those behind a peer that dies are asked by another way, or their answers come by one, long before the end."""
+    def test_poll_routes_around_crashed_peer_well_before_its_timeout(self) -> None:
         for seed in range(SEEDS):
             peers = self.begin(seed, 20, 10.0)
             self.world.run(0.1)
@@ -57,8 +56,8 @@ class AskAllTests(AskAllCase):
             self.assertEqual((seed, living - set(result.answers)), (seed, set()))
             self.assertEqual({times for peer in peers for times in peer.heard.values()}, {1})
 
-    def test_tree_in_pieces(self) -> None:
-        """While nobody broadcasts the tree may be in pieces. Everybody is asked all the same."""
+    def test_poll_reaches_all_peers_while_tree_is_disconnected(self) -> None:
+        """The tree may stay disconnected as long as no peer broadcasts."""
         for seed in range(SEEDS):
             peers = self.begin(seed, 8, 10.0)
             self.world.run(5)
@@ -69,8 +68,7 @@ class AskAllTests(AskAllCase):
             self.world.run(5)
             self.assertEqual((seed, [len(result.answers) for result in self.results]), (seed, [7, 7]))
 
-    def test_restarted(self) -> None:
-        """A peer that dies with a question, and comes back at once, is not asked that question again."""
+    def test_restarted_peer_does_not_receive_the_same_poll_again(self) -> None:
         for seed in range(SEEDS):
             peers = self.begin(seed, 8, 10.0)
             self.world.run(0.1)
@@ -79,8 +77,7 @@ class AskAllTests(AskAllCase):
             self.world.run(11)
             self.assertEqual((seed, {times for peer in peers for times in peer.heard.values()}), (seed, {1}))
 
-    def test_one_stands_still(self) -> None:
-        """A peer that passes a question on long after its time does not have anybody asked twice."""
+    def test_poll_forwarded_after_its_timeout_is_not_delivered_twice(self) -> None:
         for seed in range(SEEDS):
             self.begin(seed, 8, 1.0)
             slow = self.world.peers[3]

@@ -1,4 +1,4 @@
-"""Receipts in a simulated network: whoever is named has the message, whatever happens, and it costs little."""
+"""Tests that receipts are accurate under faults, and cheap."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from twisted_p2p.sim.world import World
 
 
 class ReceiptCase(SynchronousTestCase):
-    """A network in which peers ask who has what they have said."""
+    """Base class for a network in which peers request receipts."""
 
     def setUp(self) -> None:
         self.world = World(5)
@@ -28,7 +28,7 @@ class ReceiptCase(SynchronousTestCase):
         self.bytes: Counter[str] = Counter()
 
     def count(self) -> None:
-        """From now on, what is written."""
+        """Count the frames and bytes written from now on."""
 
         def written(action: Write) -> None:
             for line in action.lines:
@@ -39,13 +39,13 @@ class ReceiptCase(SynchronousTestCase):
         self.world.on_write = written
 
     def talk(self, *peers: SimPeer, seconds: int = 8) -> None:
-        """So that there is a tree."""
+        """Broadcast for a while, so that a tree forms."""
         for _ in range(seconds):
             say(peers)
             self.world.run(1)
 
     def receipt(self, peer: SimPeer, limit: float = 30.0) -> Receipt:
-        """Who has the last thing that this peer has said; as soon as that is complete."""
+        """Return the receipt for the peer's last message, as soon as it is complete."""
         caller = peer.ask_who_has(peer.said[-1][1], limit)
 
         def is_complete() -> bool:
@@ -59,11 +59,10 @@ class ReceiptCase(SynchronousTestCase):
 
 
 class CostTests(ReceiptCase):
-    """A receipt costs a wave and an echo for each peer."""
+    """A receipt costs one wave and one echo per peer."""
 
-    def test_quiet(self) -> None:
-        """In a quiet network each peer is asked once, and answers once: 300 bytes, and 0.2 s until all have."""
-        # Where each knows a few others, and nobody probes, a large network costs no more than it has to.
+    def test_receipt_in_idle_network_costs_300_bytes_per_peer_and_0_2_seconds(self) -> None:
+        # Sampled directories and no probes keep a large network cheap to simulate.
         self.world = World(5, attrs.evolve(PAPER, active_target=LAN.active_target, active_max=LAN.active_max))
         speaker = self.world.genesis()
         others = sized(60, 1_000) - 1
@@ -87,8 +86,7 @@ class CostTests(ReceiptCase):
         self.assertLessEqual(self.bytes["#WAVE"] + self.bytes["#ECHO"], 300 * others)
         self.assertLess(took, 0.2)
 
-    def test_unasked(self) -> None:
-        """Who does not ask pays nothing."""
+    def test_broadcast_without_receipt_sends_no_waves(self) -> None:
         peers = build(self.world, 8)
         self.count()
         self.talk(*peers)
@@ -96,7 +94,7 @@ class CostTests(ReceiptCase):
 
 
 class FaultTests(ReceiptCase):
-    """Whoever is missing is named; whoever is named as having it has it."""
+    """Receipts list the missing peers, and list only real recipients as having the message."""
 
     def setUp(self) -> None:
         super().setUp()
@@ -106,9 +104,7 @@ class FaultTests(ReceiptCase):
     def assertHold(self) -> None:
         self.assertEqual(answers.receipts_true(self.world, self.world.honest), [])
 
-    def test_killed(self) -> None:
-        """A quarter is killed while the message is on its way: all others are named at once, the rest once it is found
-        out."""
+    def test_receipt_lists_survivors_at_once_and_crashed_peers_once_detected(self) -> None:
         say(self.peers[:1])
         for peer in self.peers[-4:]:
             peer.kill()
@@ -121,8 +117,7 @@ class FaultTests(ReceiptCase):
         self.assertEqual(str(self.peers[0].seen[caller]), "11 of 15 have it, 4 gone")
         self.assertHold()
 
-    def test_split(self) -> None:
-        """In a network in two halves the sender's half is named; the others follow once it is one again."""
+    def test_receipt_lists_senders_half_and_completes_after_partition_heals(self) -> None:
         near, far = self.peers[:8], self.peers[8:]
         self.world.partition(near, far)
         say(near[:1])
@@ -137,8 +132,7 @@ class FaultTests(ReceiptCase):
         self.assertEqual(str(near[0].seen[caller]), "15 of 15 have it")
         self.assertHold()
 
-    def test_churn(self) -> None:
-        """Peers come and go all the time: nobody who came later is ever named."""
+    def test_receipt_never_lists_peers_that_joined_later(self) -> None:
         for step in range(12):
             speaker = self.peers[step % 4]
             say([speaker])
@@ -158,10 +152,9 @@ class FaultTests(ReceiptCase):
 
 
 class ReleasedTests(ReceiptCase):
-    """Half of the peers are of a release."""
+    """Half of the peers run an earlier release."""
 
-    def test_half(self) -> None:
-        """None of them is sent what it does not know, and the receipt says who is silent, as the first release is."""
+    def test_peers_without_wave_support_are_sent_none_and_listed_as_silent(self) -> None:
         for release in RELEASES:
             self.world = World(5)
             peers, old = [self.world.genesis()], list[SimPeer]()

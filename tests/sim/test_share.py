@@ -1,4 +1,4 @@
-"""A flood pushes out what its origin has said, and not what others have."""
+"""Tests that a flood evicts only its own origin's messages from the logs."""
 
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -9,10 +9,9 @@ PEERS = 12
 
 
 class FloodTests(SynchronousTestCase):
-    """One peer says so much that every log is full several times over."""
+    """One peer broadcasts enough to fill every log several times."""
 
-    def test_who_was_away(self) -> None:
-        """Who was away meanwhile gets all that the others have said, and has a gap only in the stream of that one."""
+    def test_restarted_peer_has_a_gap_only_in_the_flooders_stream(self) -> None:
         for seed in range(sized(2, 5)):
             outcome = play("flood-while-away", PEERS, seed)
             self.assertEqual(outcome.violations, [], report("flood-while-away", PEERS, seed, outcome))

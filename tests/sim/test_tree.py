@@ -1,4 +1,4 @@
-"""The tree in a network: one bundle leaves a tree that spans it, whoever talks, and it mends."""
+"""Tests that Plumtree builds a spanning tree from one bundle, and repairs it."""
 
 from __future__ import annotations
 
@@ -15,34 +15,33 @@ PEERS = sized(24, 40)
 
 
 class TreeTests(SynchronousTestCase):
-    """A network of some dozens."""
+    """A network of a few dozen peers."""
 
     def setUp(self) -> None:
-        """It has come to rest, and nobody looks for another neighbour."""
+        """Build a network, and wait until the views are stable."""
         self.world = World(1)
         self.members = build(self.world, PEERS)
         self.world.run(5)
 
     def count(self, what: str) -> int:
-        """A counter, of all peers together."""
+        """Return the sum of a counter over all members."""
         return sum(peer.core.turn.counts[what] for peer in self.members)
 
     def links(self) -> float:
-        """How many eager links there are."""
+        """Return the number of eager links."""
         return sum(len(eager_neighbours(peer)) for peer in self.world.running) / 2
 
     def grafts(self) -> int:
-        """How many GRAFTs were sent on the links that there are."""
+        """Return the number of GRAFTs sent on the current links."""
         return sum(flow.grafts_sent for peer in self.world.running for flow in peer.core.spread.flows.values())
 
     def talk(self, speakers: list[SimPeer], seconds: float, rate: int = 50) -> None:
-        """So many bundles a second, each of somebody drawn by chance."""
+        """Broadcast `rate` bundles a second, each from a random sender."""
         for _ in range(round(seconds * rate)):
             say([self.world.rng.choice([peer for peer in speakers if peer.running])])
             self.world.run(1 / rate)
 
-    def test_one_bundle_is_enough(self) -> None:
-        """The first bundle floods, and costs a duplicate on each link that is not in the tree; no other one does."""
+    def test_first_bundle_builds_the_tree_and_later_ones_cause_no_duplicates(self) -> None:
         say(self.members[5:6])
         self.world.run(1)
         duplicates = self.count("duplicate")
@@ -53,27 +52,23 @@ class TreeTests(SynchronousTestCase):
         self.assertEqual((self.count("duplicate"), self.links(), self.grafts()), (duplicates, PEERS - 1, 0))
         self.assertEqual(violations(self.world), [])
 
-    def test_all_at_the_same_instant(self) -> None:
-        """Everybody speaks first in the same instant: all prune by the same bundle, and nothing is cut."""
+    def test_simultaneous_first_broadcasts_leave_one_spanning_tree(self) -> None:
+        """All peers prune after the same bundle."""
         say(self.members)
         self.world.run(1)
         self.assertEqual((self.links(), self.grafts()), (PEERS - 1, 0))
         self.assertEqual(tree_whole(self.world, self.members), [])
         self.assertEqual(violations(self.world), [])
 
-    def test_all_all_the_time(self) -> None:
-        """Everybody talks at the same time, all the time: the tree neither changes nor is cut."""
+    def test_tree_is_stable_while_all_peers_broadcast_continuously(self) -> None:
         self.talk(self.members, 1)
         tree, duplicates = [eager_neighbours(peer) for peer in self.members], self.count("duplicate")
         self.talk(self.members, 3, 200)
         self.assertEqual([eager_neighbours(peer) for peer in self.members], tree)
         self.assertEqual((self.count("duplicate"), self.links(), self.grafts()), (duplicates, PEERS - 1, 0))
 
-    def test_narrow_links(self) -> None:
-        """All say more than their links carry: what is late is behind other bundles, and is asked of nobody else.
-
-        The news of it, on the other links, is faster by up to a second.
-        """
+    def test_bundles_queued_on_saturated_links_are_not_requested_elsewhere(self) -> None:
+        """Their announcements on the other links arrive up to a second earlier."""
         self.world = World(1, bandwidth=1e6)
         self.members = build(self.world, 8)
         self.talk(self.members, 1)
@@ -89,8 +84,7 @@ class TreeTests(SynchronousTestCase):
         self.assertGreater(bundles, 500)
         self.assertLess(self.count("duplicate") - duplicates, 0.02 * bundles * (len(self.members) - 1))
 
-    def test_mended(self) -> None:
-        """A third dies while all talk: a few seconds later there is one tree again, and nobody lacks anything."""
+    def test_tree_is_repaired_within_seconds_after_a_third_crash(self) -> None:
         self.talk(self.members, 1)
         for peer in self.world.rng.sample(self.members[1:], PEERS // 3):
             peer.kill()
@@ -99,8 +93,7 @@ class TreeTests(SynchronousTestCase):
         self.assertEqual(tree_whole(self.world, self.world.running), [])
         self.assertEqual(settles(self.world, 30), [])
 
-    def test_stopped_in_the_middle(self) -> None:
-        """A peer on the way to others takes nothing any more: those get all by other links, and it does later."""
+    def test_tree_routes_around_paused_peer_which_catches_up_later(self) -> None:
         self.talk(self.members, 1)
         speaker = self.members[0]
         others = [peer for peer in self.members if peer is not speaker]
@@ -122,8 +115,7 @@ class TreeTests(SynchronousTestCase):
         self.talk(self.members, 3)
         self.assertEqual(settles(self.world, 20), [])
 
-    def test_newcomers(self) -> None:
-        """Newcomers join while all talk: they are in the tree soon, and it stays one."""
+    def test_newcomers_are_added_to_the_tree_during_broadcasts(self) -> None:
         self.talk(self.members, 1)
         for _ in range(10):
             self.world.newcomer()

@@ -1,4 +1,4 @@
-"""The simulated network: TCP as a peer sees it, and a run that its seed alone decides."""
+"""Tests for the simulated network: its TCP model, virtual time and determinism."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from twisted_p2p.sim.world import BEGINNING, WINDOW, World
 
 
 class FakeCore:
-    """Stands for a PeerCore: it notes what it is told and when, and asks for nothing."""
+    """A fake `PeerCore` that records each call with its time, and returns no actions."""
 
     next_wake: float | None = None
     member_since: float | None = None
@@ -34,62 +34,52 @@ class FakeCore:
         self.links: list[int] = []
 
     def is_outdated(self, now: float) -> bool:
-        """As PeerCore has it."""
         return False
 
     def clock_set(self, ahead: float) -> None:
-        """The date was set."""
         self.note("clock", ahead)
 
     def note(self, what: str, detail: object = None) -> list[object]:
-        """Something happened."""
+        """Record an event."""
         self.seen.append((self.world.now, what, detail))
         return []
 
     def link_up(
         self, number: int, dial: int | None, now: float, host: str, ports: tuple[int, int] = (0, 0)
     ) -> list[object]:
-        """As PeerCore has it."""
         self.links.append(number)
         return self.note("up", dial)
 
     def link_down(self, number: int, reason: Reason, now: float) -> list[object]:
-        """As PeerCore has it."""
         return self.note("down", reason)
 
     def dial_failed(self, dial: int, now: float) -> list[object]:
-        """As PeerCore has it."""
         return self.note("failed", dial)
 
     def lines_received(self, number: int, lines: list[bytes], now: float) -> list[object]:
-        """As PeerCore has it."""
         return self.note("lines", list(lines))
 
     def congested(self, number: int, now: float) -> list[object]:
-        """As PeerCore has it."""
         return self.note("congested")
 
     def drained(self, number: int, now: float) -> list[object]:
-        """As PeerCore has it."""
         return self.note("drained")
 
     def wake(self, now: float) -> list[object]:
-        """As PeerCore has it."""
         self.next_wake = None
         return self.note("wake", now)
 
 
 class NetworkCase(SynchronousTestCase):
-    """Two peers whose cores only take notes."""
+    """Base class for two peers with fake cores."""
 
     def setUp(self) -> None:
-        """Both listen."""
         self.world = World(1, latency=(0.1, 0.1))
         self.one, self.two = self.peer(), self.peer()
         self.there, self.back = 0, 0
 
     def peer(self) -> SimPeer:
-        """A peer that listens."""
+        """Return a new listening peer."""
         peer = self.world.add()
         peer.core = FakeCore(self.world)  # type: ignore[assignment]
         peer.running = True
@@ -97,11 +87,10 @@ class NetworkCase(SynchronousTestCase):
         return peer
 
     def dial(self, peer: SimPeer, target: SimPeer, timeout: float = 4.0) -> None:
-        """Connect."""
         self.world.dial(peer, Dial(7, *target.address, timeout))
 
     def connect(self) -> None:
-        """A connection from the first peer to the second."""
+        """Connect the first peer to the second."""
         self.dial(self.one, self.two)
         self.world.run(1)
         [self.there] = self.fake(self.one).links
@@ -109,42 +98,40 @@ class NetworkCase(SynchronousTestCase):
         self.clear()
 
     def fake(self, peer: SimPeer) -> FakeCore:
-        """A peer's core."""
+        """Return the peer's fake core."""
         core = peer.core
         assert isinstance(core, FakeCore)
         return core
 
     def clear(self) -> None:
-        """Forget what was noted."""
+        """Clear the recorded events."""
         for peer in (self.one, self.two):
             self.fake(peer).seen = []
 
     def write(self, *lines: bytes) -> None:
-        """The first peer writes."""
+        """Write lines from the first peer."""
         self.world.write(self.one, Write(self.there, list(lines)))
 
     def seen(self, peer: SimPeer) -> list[tuple[str, object]]:
-        """What a peer noted."""
+        """Return the peer's recorded events."""
         return [(what, detail) for _, what, detail in self.fake(peer).seen]
 
     def lines(self, peer: SimPeer) -> list[object]:
-        """The lines that a peer has read, in order."""
+        """Return the lines that the peer has read, in order."""
         return [line for what, detail in self.seen(peer) if what == "lines" for line in detail]  # type: ignore[attr-defined]
 
 
 class DialTests(NetworkCase):
-    """Connections come about as they do on a network."""
+    """Connection establishment."""
 
-    def test_connected(self) -> None:
-        """Who dials is connected after a round trip, and the other end at the same time."""
+    def test_both_ends_are_connected_after_one_round_trip(self) -> None:
         self.dial(self.one, self.two)
         self.world.run(0.19)
         self.assertEqual(self.seen(self.one), [])
         self.world.run(0.02)
         self.assertEqual((self.seen(self.one), self.seen(self.two)), ([("up", 7)], [("up", None)]))
 
-    def test_nobody_there(self) -> None:
-        """Where nobody listens a dial fails at once."""
+    def test_dial_fails_immediately_if_no_peer_listens(self) -> None:
         self.two.kill()
         self.dial(self.one, self.two)
         self.world.run(0.3)
@@ -152,8 +139,7 @@ class DialTests(NetworkCase):
         self.world.run(10)
         self.assertEqual(self.seen(self.one), [("failed", 7)])
 
-    def test_cut(self) -> None:
-        """Where nothing gets through a dial fails after the time-out, for good."""
+    def test_dial_over_cut_path_fails_permanently_after_timeout(self) -> None:
         self.world.cut(self.one, self.two)
         self.dial(self.one, self.two)
         self.world.run(3.9)
@@ -164,8 +150,7 @@ class DialTests(NetworkCase):
         self.world.run(5)
         self.assertEqual((self.seen(self.one), self.seen(self.two)), ([("failed", 7)], []))
 
-    def test_one_way(self) -> None:
-        """A dial needs both ways."""
+    def test_dial_fails_if_either_direction_is_cut(self) -> None:
         for number in (0, 1):
             self.setUp()
             ends = [self.one, self.two]
@@ -174,8 +159,7 @@ class DialTests(NetworkCase):
             self.world.run(5)
             self.assertEqual(self.seen(self.one), [("failed", 7)])
 
-    def test_unplugged(self) -> None:
-        """Nor does a dial get to or from one whose cable is drawn, before it is plugged in again."""
+    def test_dial_fails_while_either_peer_is_unplugged(self) -> None:
         for number in (0, 1):
             self.setUp()
             self.world.unplug(self.one if number == 0 else self.two)
@@ -188,8 +172,7 @@ class DialTests(NetworkCase):
         self.world.run(1)
         self.assertEqual(self.seen(self.one)[-1], ("up", 7))
 
-    def test_lost(self) -> None:
-        """Where the first packet of a connection is lost it is sent again after a second, and then after two more."""
+    def test_lost_syn_is_retransmitted_after_one_and_then_two_seconds(self) -> None:
         found = set()
         for seed in range(100):
             self.setUp()
@@ -201,8 +184,7 @@ class DialTests(NetworkCase):
             found.add((self.seen(self.one)[0][0], round(self.world.now - BEGINNING - 0.2)))
         self.assertEqual(found, {("up", 0), ("up", 1), ("up", 2), ("up", 3), ("failed", 4)})
 
-    def test_frozen(self) -> None:
-        """The system of a stopped process still accepts connections."""
+    def test_paused_process_still_accepts_connections(self) -> None:
         self.two.freeze()
         self.dial(self.one, self.two)
         self.world.run(1)
@@ -212,23 +194,20 @@ class DialTests(NetworkCase):
 
 
 class StreamTests(NetworkCase):
-    """What is written on a connection arrives in order, late, or not at all."""
+    """Data on a connection arrives in order, possibly late, or not at all."""
 
     def setUp(self) -> None:
-        """There is a connection."""
         super().setUp()
         self.connect()
 
-    def test_latency(self) -> None:
-        """What is written arrives after the latency, in one piece."""
+    def test_write_arrives_whole_after_the_latency(self) -> None:
         self.write(b"a", b"b")
         self.world.run(0.09)
         self.assertEqual(self.seen(self.two), [])
         self.world.run(0.02)
         self.assertEqual(self.seen(self.two), [("lines", [b"a", b"b"])])
 
-    def test_order(self) -> None:
-        """Nothing overtakes on a connection, whatever the latencies."""
+    def test_writes_arrive_in_order_despite_varying_latency(self) -> None:
         self.world.latency = (0.0, 1.0)
         lines = [b"%d" % number for number in range(50)]
         for line in lines:
@@ -237,8 +216,7 @@ class StreamTests(NetworkCase):
         self.world.run(2)
         self.assertEqual(self.lines(self.two), lines)
 
-    def test_cut_and_healed(self) -> None:
-        """What is written while the way is cut arrives once it is healed, in order; the other way is open."""
+    def test_one_way_cut_stalls_only_that_direction_until_healed(self) -> None:
         self.world.cut(self.one, self.two, both=False)
         self.write(b"a")
         self.write(b"b")
@@ -249,8 +227,7 @@ class StreamTests(NetworkCase):
         self.world.run(1)
         self.assertEqual(self.lines(self.two), [b"a", b"b"])
 
-    def test_healed_in_part(self) -> None:
-        """What is healed between two groups concerns nobody else."""
+    def test_healing_between_two_groups_leaves_other_cuts(self) -> None:
         third = self.world.add("three")
         self.world.cut(self.one, self.two)
         self.world.cut(self.one, third)
@@ -262,8 +239,7 @@ class StreamTests(NetworkCase):
         self.world.run(1)
         self.assertEqual(self.lines(self.two), [b"a"])
 
-    def test_unplugged(self) -> None:
-        """What is written to or from one whose cable is drawn arrives, in order, once nothing is in the way."""
+    def test_stalled_writes_arrive_in_order_once_plugged_in_and_healed(self) -> None:
         self.world.unplug(self.two)
         self.write(b"a")
         self.world.cut(self.one, self.two)
@@ -281,8 +257,7 @@ class StreamTests(NetworkCase):
         self.world.run(1)
         self.assertEqual((self.lines(self.two), self.lines(self.one)), ([b"a", b"b", b"d"], [b"c"]))
 
-    def test_lost(self) -> None:
-        """What is lost arrives later, by a fifth of a second or more, all in order; some of it is on time."""
+    def test_lost_packets_arrive_in_order_after_retransmission_timeouts(self) -> None:
         self.world.loss = 0.3
         lines = [b"%d" % number for number in range(300)]
         took = []
@@ -298,8 +273,7 @@ class StreamTests(NetworkCase):
         twice = sum(0.65 < time < 0.75 for time in took)
         self.assertTrue(190 < on_time < 230 and 40 < once < 85 and 8 < twice < 40, (on_time, once, twice))
 
-    def test_frozen(self) -> None:
-        """A stopped process reads nothing, is woken for nothing, and has it all when it goes on."""
+    def test_paused_process_reads_nothing_until_it_resumes(self) -> None:
         self.two.freeze()
         self.write(b"a")
         self.world.run(1)
@@ -309,8 +283,7 @@ class StreamTests(NetworkCase):
         self.two.thaw()
         self.assertEqual(self.lines(self.two), [b"a", b"b"])
 
-    def test_congestion(self) -> None:
-        """Who writes more than a window is told so, and told again when half of it has been read; nothing is lost."""
+    def test_writer_is_congested_above_the_window_and_drained_at_half(self) -> None:
         self.two.freeze()
         line = b"x" * (WINDOW // 2)
         self.write(line)
@@ -334,8 +307,7 @@ class StreamTests(NetworkCase):
         self.world.run(1)
         self.assertEqual(self.two.connections, {})
 
-    def test_slow_reader(self) -> None:
-        """Who reads slowly has everything in the end, at that rate, and the writer is told to wait."""
+    def test_slow_reader_receives_everything_and_causes_backpressure(self) -> None:
         self.two.read_rate = WINDOW / 10
         for _ in range(4):
             self.write(b"x" * (WINDOW // 2))
@@ -345,8 +317,7 @@ class StreamTests(NetworkCase):
         self.assertEqual(len(self.lines(self.two)), 4)
         self.assertEqual(self.seen(self.one), [("congested", None), ("drained", None)])
 
-    def test_no_longer_slow(self) -> None:
-        """What it has not read yet when it reads fast again is not overtaken by what comes then, nor by the end."""
+    def test_backlog_is_not_overtaken_when_reader_speeds_up(self) -> None:
         self.two.read_rate = 1000.0
         self.write(b"x" * 1000)
         self.world.run(0.5)
@@ -357,8 +328,7 @@ class StreamTests(NetworkCase):
         self.assertEqual(self.lines(self.two), [b"x" * 1000, b"y"])
         self.assertEqual(self.seen(self.two)[-1], ("down", Reason.CLOSED))
 
-    def test_closed(self) -> None:
-        """The other end reads what was written before the end, then the end, once; the closer hears no more."""
+    def test_close_delivers_earlier_writes_and_then_eof(self) -> None:
         self.write(b"last words")
         self.world.write(self.two, Write(self.back, [b"in vain"]))
         self.one._perform([Hangup(self.there, Reason.DONE)])
@@ -367,8 +337,7 @@ class StreamTests(NetworkCase):
         self.assertEqual(self.seen(self.two), [("lines", [b"last words"]), ("down", Reason.CLOSED)])
         self.assertEqual(self.seen(self.one), [])
 
-    def test_killed(self) -> None:
-        """Whose other end was killed sees the connection end."""
+    def test_killing_a_peer_closes_its_connections(self) -> None:
         self.two.kill()
         self.world.run(1)
         self.assertEqual(self.seen(self.one), [("down", Reason.CLOSED)])
@@ -376,8 +345,7 @@ class StreamTests(NetworkCase):
         self.world.run(1)
         self.assertEqual(self.seen(self.two), [])
 
-    def test_killed_behind_a_cut(self) -> None:
-        """Whose other end was killed behind a cut sees nothing until it is healed."""
+    def test_kill_behind_a_cut_is_noticed_only_after_healing(self) -> None:
         self.world.cut(self.one, self.two)
         self.two.kill()
         self.world.run(60)
@@ -390,8 +358,7 @@ class StreamTests(NetworkCase):
 class TimeTests(NetworkCase):
     """Virtual time."""
 
-    def test_interfaces(self) -> None:
-        """A peer is a shell, and the world a clock, as a Node and Twisted know them."""
+    def test_peer_and_world_provide_the_shell_and_clock_interfaces(self) -> None:
         self.assertTrue(verifyObject(IPeerShell, self.one))
         for name in ("seconds", "callLater"):
             self.assertIn(name, IReactorTime)
@@ -399,8 +366,7 @@ class TimeTests(NetworkCase):
         for name in ("cancel", "active"):
             self.assertIn(name, IDelayedCall)
 
-    def test_calls(self) -> None:
-        """Calls are made in order of time, then of setting; cancelled ones are not."""
+    def test_calls_run_in_time_then_scheduling_order_unless_cancelled(self) -> None:
         called: list[str] = []
         self.world.callLater(2, called.append, "c")
         self.world.callLater(1, called.append, "a")
@@ -413,8 +379,7 @@ class TimeTests(NetworkCase):
         self.world.run(1)
         self.assertEqual(called, ["a", "b", "c"])
 
-    def test_cancelled_twice(self) -> None:
-        """To cancel a call that was cancelled, or made, is an error, as in Twisted."""
+    def test_cancelling_a_finished_or_cancelled_call_raises(self) -> None:
         call = self.world.callLater(1, lambda: None)
         call.cancel()
         self.assertRaises(AlreadyCancelled, call.cancel)
@@ -423,8 +388,7 @@ class TimeTests(NetworkCase):
         self.assertFalse(made.active())
         self.assertRaises(AlreadyCalled, made.cancel)
 
-    def test_run_until(self) -> None:
-        """It stops as soon as the condition holds, or at the limit, and says which."""
+    def test_run_until_stops_at_condition_or_limit_and_returns_which(self) -> None:
         called: list[int] = []
         for number in range(5):
             self.world.callLater(number, called.append, number)
@@ -433,8 +397,7 @@ class TimeTests(NetworkCase):
         self.assertFalse(self.world.run_until(lambda: len(called) == 9, 100))
         self.assertEqual(self.world.now, BEGINNING + 102)
 
-    def test_wakes(self) -> None:
-        """A core is woken when it asked for it, by its own clock; a stopped process when it goes on."""
+    def test_core_is_woken_on_time_or_when_paused_process_resumes(self) -> None:
         core = self.fake(self.one)
         core.next_wake = BEGINNING + 5
         self.one.do(lambda now: [])
@@ -449,8 +412,7 @@ class TimeTests(NetworkCase):
         self.world.run(0)
         self.assertEqual(core.seen, [(BEGINNING + 30, "wake", BEGINNING + 30)])
 
-    def test_clock_that_drifts(self) -> None:
-        """A clock that runs fast or slow goes on from where it was; when it will read something is known."""
+    def test_drifting_clock_is_continuous_and_predictable(self) -> None:
         for drift, passed in ((0.25, 10), (0.0, 8), (-0.2, 8)):
             before = self.one.steady.seconds()
             self.one.drift(drift)
@@ -460,8 +422,7 @@ class TimeTests(NetworkCase):
             self.assertAlmostEqual(self.one.steady.when(self.one.steady.seconds()), self.world.now, 5)
             self.assertGreaterEqual(self.one.steady.when(self.one.steady.seconds()), self.world.now)
 
-    def test_clock_set(self) -> None:
-        """A peer is told when its date is set, and steady time goes on."""
+    def test_wall_clock_step_is_reported_and_leaves_monotonic_time_unchanged(self) -> None:
         core, times = self.fake(self.one), list[float]()
 
         def note(now: float) -> list[object]:
@@ -477,7 +438,7 @@ class TimeTests(NetworkCase):
 
 
 def digest(seed: int) -> str:
-    """A hash of every line that is written in a run with some faults, and of who wrote it when."""
+    """Return a hash of every line written in a run with faults, with its writer and time."""
     whole = sha256()
     world = World(seed)
     carry = world.write
@@ -492,11 +453,10 @@ def digest(seed: int) -> str:
     return whole.hexdigest()
 
 
-class RepeatTests(SynchronousTestCase):
+class DeterminismTests(SynchronousTestCase):
     """A run is a function of its seed."""
 
-    def test_same_seed(self) -> None:
-        """The same seed writes the same bytes at the same times, whatever the order of Python's hashes."""
+    def test_same_seed_gives_same_traffic_for_any_hash_seed(self) -> None:
         found = set()
         for hash_seed in ("0", "1"):
             command = "from tests.sim.test_world import digest; print(digest(3))"
@@ -507,16 +467,15 @@ class RepeatTests(SynchronousTestCase):
             found.add(done.stdout.strip())
         self.assertEqual(found, {digest(3)})
 
-    def test_other_seed(self) -> None:
-        """Another seed is another run."""
+    def test_different_seeds_give_different_traffic(self) -> None:
         self.assertNotEqual(digest(3), digest(4))
 
 
 class DiskTests(SynchronousTestCase):
-    """What is not committed is not kept."""
+    """Uncommitted changes are lost."""
 
-    def test_nothing_to_do(self) -> None:
-        """A turn that has changed the log is committed, also if it asks for nothing: alone, one has nobody to tell."""
+    def test_turn_that_changes_the_log_commits_even_without_actions(self) -> None:
+        """A peer without neighbours has nothing to send."""
         peer = World(0).add()
         peer.start()
         self.assertFalse(peer.log.is_changed)
@@ -525,11 +484,10 @@ class DiskTests(SynchronousTestCase):
         self.assertEqual((peer.said, len(peer.log), peer.running), ([], 0, False))
 
 
-class SpokenAgainTests(SynchronousTestCase):
-    """A peer that publishes its messages again in a new stream."""
+class RepublishTests(SynchronousTestCase):
+    """A peer republishes its messages in a new stream."""
 
-    def test_two_streams_in_a_turn(self) -> None:
-        """The checks know in which stream a message is now, also if the peer begins another one in the same turn."""
+    def test_message_is_tracked_when_two_streams_start_in_one_turn(self) -> None:
         world = World(1)
         peer = world.genesis()
         say([peer])
@@ -546,10 +504,9 @@ class SpokenAgainTests(SynchronousTestCase):
 
 
 class NarrowLinkTests(SynchronousTestCase):
-    """Connections that carry little, and a burst that fills them for seconds."""
+    """Low-bandwidth connections that a burst saturates for seconds."""
 
-    def test_slow_is_not_dead(self) -> None:
-        """No neighbour is cut off, suspected or declared failed, though its answers to pings wait behind bundles."""
+    def test_pongs_queued_behind_bundles_cause_no_suspicion_or_timeout(self) -> None:
         world = World(0)
         SCENARIOS["narrow-links"](world, 12)
         self.assertEqual(settles(world, 60), [])

@@ -1,1 +1,1 @@
-"""The shell that runs many `PeerCore`s in virtual time."""
+"""A deterministic network simulator that runs many `PeerCore`s in virtual time."""

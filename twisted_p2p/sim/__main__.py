@@ -1,4 +1,4 @@
-"""python -m twisted_p2p.sim: play what may happen to a network, and say whether the contract holds.
+"""Simulate network faults and check the delivery contract.
 
     python -m twisted_p2p.sim list
     python -m twisted_p2p.sim run halves-partitioned --peers 50 --seed 7
@@ -7,14 +7,12 @@
     python -m twisted_p2p.sim paper --peers 10000 --json figures.json
     python -m twisted_p2p.sim eclipse --peers 50 --keys 1000
 
-`run` runs a scenario. `fuzz` runs random faults, with one plan for each seed. A plan that violates the contract is
-shortened and printed. `paper` repeats the experiments of the papers on which the protocol is based. `eclipse` runs an
-attacker with many keys in few address ranges, which dial all peers. The standard output of these commands depends only
-on their arguments.
+`run` runs a scenario. `fuzz` injects random faults, with one plan per seed, and shrinks and prints any plan that
+violates the contract. `paper` reproduces the experiments of the papers on which the protocol is based. `eclipse` runs
+an eclipse attack with many keys in a few address ranges. Standard output depends only on the arguments.
 
-The commands exit with 1 if the contract is violated. `fuzz` also exits with 1 if one of the faults, or one of the
-outcomes that are wanted, did not occur, `paper` if its figures are not as good as they should be, and `eclipse` if an
-honest peer was cut off.
+The commands exit with 1 if the contract is violated. `fuzz` also exits with 1 if a fault or an expected outcome never
+occurred, `paper` if a result misses its target, and `eclipse` if an honest peer was isolated.
 """
 
 from __future__ import annotations
@@ -31,7 +29,7 @@ from pathlib import Path
 import attrs
 
 from twisted_p2p.core.config import LAN
-from twisted_p2p.sim import fuzz, natscenarios  # noqa: F401  # `homes` puts its scenarios on the list
+from twisted_p2p.sim import fuzz, natscenarios  # noqa: F401  # registers the NAT scenarios
 from twisted_p2p.sim.attacks import ATTACKS
 from twisted_p2p.sim.eclipse import eclipse
 from twisted_p2p.sim.faults import FAULTS
@@ -50,32 +48,47 @@ def main(argv: Sequence[str] | None = None) -> int:
     )
     commands = parser.add_subparsers(dest="command", required=True)
     commands.add_parser("list", help="print the names of the scenarios")
-    run = commands.add_parser("run", help="play one scenario, all attacks by hostile members, or all others")
-    run.add_argument("name", choices=[*SCENARIOS, "all", "attacks"], metavar="NAME", help="as `list` has it")
-    run.add_argument("--peers", type=int, default=20, help="how many the network begins with (at least 4)")
-    run.add_argument("--seed", type=int, default=0, help="all chance comes from it")
-    run.add_argument("--seeds", type=int, default=1, help="play so many seeds, from --seed on")
-    run.add_argument("--at-home", type=float, default=0.0, help="share of the peers that nobody can dial, 0 to 1")
-    fuzzing = commands.add_parser("fuzz", help="play faults by chance")
-    fuzzing.add_argument("--seeds", type=int, default=200, help="how many plans")
-    fuzzing.add_argument("--first", type=int, default=0, help="the first one's seed")
-    fuzzing.add_argument("--peers", type=int, default=fuzz.PEERS, help="how many a network begins with (at least 4)")
-    paper = commands.add_parser("paper", help="repeat the experiments of the papers")
-    paper.add_argument(
-        "--peers", type=int, default=1_000, help=f"how many (at least {papers.LEAST}); the papers: 10000"
+    run = commands.add_parser("run", help="run one scenario, all attacks (`attacks`), or all other scenarios (`all`)")
+    run.add_argument(
+        "name", choices=[*SCENARIOS, "all", "attacks"], metavar="NAME", help="a name from `list`, `all` or `attacks`"
     )
-    paper.add_argument("--seed", type=int, default=0, help="all chance comes from it")
-    paper.add_argument("--cycles", type=int, default=50, help="for the overlay to settle; the papers: 50")
-    paper.add_argument("--only", choices=papers.PARTS, action="append", help="one part; may be repeated")
-    paper.add_argument("--json", type=Path, metavar="FILE", help="where the tables are written to as JSON, too")
-    paper.add_argument("--plots", type=Path, metavar="FOLDER", help="where pictures are drawn (needs matplotlib)")
-    attack = commands.add_parser("eclipse", help="have one attacker with many keys dial everybody")
-    attack.add_argument("--peers", type=int, default=50, help="honest peers, each in an address range of its own")
-    attack.add_argument("--keys", type=int, default=1_000, help="of the attacker")
-    attack.add_argument("--ranges", type=int, default=1, help="in how many /24 of one /16 they are")
-    attack.add_argument("--seconds", type=int, default=60, help="how long, at least 25")
-    attack.add_argument("--max-peers", type=int, default=LAN.max_peers, help="directory entries that a peer keeps")
-    attack.add_argument("--seed", type=int, default=0, help="all chance comes from it")
+    run.add_argument("--peers", type=int, default=20, help="initial number of peers (at least 4; default: 20)")
+    run.add_argument("--seed", type=int, default=0, help="random seed (default: 0)")
+    run.add_argument("--seeds", type=int, default=1, help="number of seeds to run, starting at --seed (default: 1)")
+    run.add_argument("--at-home", type=float, default=0.0, help="fraction of peers behind NAT, 0 to 1 (default: 0)")
+    fuzzing = commands.add_parser("fuzz", help="inject random faults")
+    fuzzing.add_argument("--seeds", type=int, default=200, help="number of plans to run (default: 200)")
+    fuzzing.add_argument("--first", type=int, default=0, help="first seed (default: 0)")
+    fuzzing.add_argument(
+        "--peers", type=int, default=fuzz.PEERS, help="initial number of peers (at least 4; default: %(default)s)"
+    )
+    paper = commands.add_parser("paper", help="reproduce the experiments of the papers")
+    paper.add_argument(
+        "--peers",
+        type=int,
+        default=1_000,
+        help=f"number of peers (at least {papers.LEAST}; default: 1000; the papers use 10000)",
+    )
+    paper.add_argument("--seed", type=int, default=0, help="random seed (default: 0)")
+    paper.add_argument("--cycles", type=int, default=50, help="stabilisation cycles (default: 50, as in the papers)")
+    paper.add_argument("--only", choices=papers.PARTS, action="append", help="run only this part; may be repeated")
+    paper.add_argument("--json", type=Path, metavar="FILE", help="also write the tables to this file as JSON")
+    paper.add_argument("--plots", type=Path, metavar="FOLDER", help="write plots to this folder (needs matplotlib)")
+    attack = commands.add_parser("eclipse", help="run an eclipse attack with many keys")
+    attack.add_argument(
+        "--peers", type=int, default=50, help="number of honest peers, each in its own address range (default: 50)"
+    )
+    attack.add_argument("--keys", type=int, default=1_000, help="number of attacker keys (default: 1000)")
+    attack.add_argument(
+        "--ranges", type=int, default=1, help="number of attacker /24 ranges, all in one /16 (default: 1)"
+    )
+    attack.add_argument(
+        "--seconds", type=int, default=60, help="duration in virtual seconds (at least 25; default: 60)"
+    )
+    attack.add_argument(
+        "--max-peers", type=int, default=LAN.max_peers, help="maximum directory entries per peer (default: %(default)s)"
+    )
+    attack.add_argument("--seed", type=int, default=0, help="random seed (default: 0)")
     options = parser.parse_args(argv)
     if options.command == "list":
         print("\n".join(SCENARIOS))
@@ -85,7 +98,7 @@ def main(argv: Sequence[str] | None = None) -> int:
             parser.error(f"--peers must be at least {papers.LEAST}, and --cycles at least 1")
         return _paper(options)
     if options.peers < 4:
-        parser.error("--peers must be at least 4: with fewer there is nothing to cut in two")
+        parser.error("--peers must be at least 4, so that the network can be partitioned")
     if options.command == "eclipse":
         return _eclipse(options)
     if options.command == "fuzz":
@@ -120,7 +133,7 @@ def _fuzz(first: int, seeds: int, peers: int) -> int:
         if (seed - first) % 50 == 49:
             took = time.perf_counter() - begin
             print(f"  {seed - first + 1} of {seeds} seeds, {events / took:,.0f} events a second", file=sys.stderr)
-    print(f"{seeds} seeds from {first} on, {peers} peers: {bad} violate the contract. Seeds with each:")
+    print(f"{seeds} seeds starting at {first}, {peers} peers: {bad} violate the contract. Seeds per fault and outcome:")
     for what, number in occurred.items():
         print(f"  {number:6} {what}")
     missing = [what for what, number in occurred.items() if not number]
@@ -146,18 +159,18 @@ def _paper(options: argparse.Namespace) -> int:
     tables = papers.run(options.peers, options.seed, options.cycles, progress, options.only or papers.PARTS)
     print("\n\n".join(table.text() for table in tables))
     found = papers.verdicts(tables)
-    print("\n" + ("\n".join(f"NOT REACHED {what}" for what in found) or "All figures are as good as they are to be."))
+    print("\n" + ("\n".join(f"NOT REACHED {what}" for what in found) or "All results meet their targets."))
     try:
         if options.json is not None:
             options.json.write_text(papers.as_json(tables) + "\n")
         if options.plots is not None:
             for path in draw(tables, options.plots):
-                progress(f"drawn: {path}")
+                progress(f"wrote {path}")
     except NoMatplotlib as error:
         print(error.__doc__, file=sys.stderr)
         return 1
     except OSError as error:
-        print(f"Can't write {error.filename}: {error.strerror}.", file=sys.stderr)
+        print(f"Cannot write {error.filename}: {error.strerror}.", file=sys.stderr)
         return 1
     return int(bool(found))
 
@@ -165,9 +178,9 @@ def _paper(options: argparse.Namespace) -> int:
 def _failed(seed: int, peers: int, result: fuzz.Result) -> str:
     short = fuzz.play(fuzz.shrink(result.plan))
     lines = [f"seed {seed}", *(f"  VIOLATED {violation}" for violation in result.violations[:SHOWN])]
-    lines += ["  what is needed of it:", describe(short.plan)]
+    lines += ["  minimal plan:", describe(short.plan)]
     lines += [f"  VIOLATED {violation}" for violation in short.violations[:SHOWN]]
-    lines += [f"  repeat it: python -m twisted_p2p.sim fuzz --first {seed} --seeds 1 --peers {peers}"]
+    lines += [f"  to reproduce: python -m twisted_p2p.sim fuzz --first {seed} --seeds 1 --peers {peers}"]
     return "\n".join(lines)
 
 

@@ -1,6 +1,6 @@
-"""Checks the answers that simulated peers get: receipts, and the results of questions.
+"""Checks the receipts and request results of simulated peers.
 
-Each check returns what is wrong, as sentences. `members`: the peers that are checked.
+Each check takes the peers to check (`members`) and returns a list of violation messages.
 """
 
 from __future__ import annotations
@@ -16,13 +16,13 @@ from twisted_p2p.sim.streams import delivered
 from twisted_p2p.sim.world import World
 
 ANSWERED = 10.0
-"""Virtual seconds within which every peer has answered whether it has a message."""
+"""Virtual seconds within which every peer must respond to a receipt query or a poll."""
 
 
 def receipts_true(world: World, members: Sequence[SimPeer]) -> list[str]:
-    """Each peer that a receipt names as having a message has been handed this message.
+    """Check that every peer that a receipt lists as having a message has received that message.
 
-    Nothing is checked if there are hostile peers, since they may claim to have any message.
+    The check is skipped if there are hostile peers, because they can claim to have any message.
     """
     found: list[str] = []
     asking = [peer for peer in world.peers if peer.seen]
@@ -40,14 +40,14 @@ def receipts_true(world: World, members: Sequence[SimPeer]) -> list[str]:
             message = said.get(peer.asked.get(caller, ""))
             for other in receipt.has if receipt is not None and message is not None else ():
                 if message not in holders.get(other, ()) and other not in excused:
-                    found.append(f"receipts: {peer} was told that {other[:6]} has {message!r}, and it has not")
+                    found.append(f"receipts: {peer} has a receipt that wrongly lists {other[:6]} as having {message!r}")
     return found
 
 
 def receipts_complete(world: World, members: Sequence[SimPeer]) -> list[str]:
-    """Each member soon gets a complete receipt for the last message that it has broadcast since its last start.
+    """Check that each member soon gets a complete receipt for its last broadcast since it last started.
 
-    This is true only once the network is at rest.
+    This holds only once the network has settled.
     """
     asked = {peer: peer.ask_who_has(peer.said[-1][1], ANSWERED) for peer in members if peer.said}
     lives = {peer: peer.lives for peer in asked}
@@ -61,7 +61,7 @@ def receipts_complete(world: World, members: Sequence[SimPeer]) -> list[str]:
 
 
 def everybody_answers(world: World, members: Sequence[SimPeer]) -> list[str]:
-    """Once the network is at rest, every member answers a question to everybody before its time limit."""
+    """Check that every member of a settled network responds to a poll before its timeout."""
     asking, *others = members
     results = list[Polled]()
 
@@ -78,21 +78,21 @@ def everybody_answers(world: World, members: Sequence[SimPeer]) -> list[str]:
     asking.run(lambda core, now: core.ask_all(0, "", b"1", ANSWERED, now))
     world.run_until(lambda: results, ANSWERED - 1)
     if len(results) != 1:
-        return [f"questions: {asking} has asked everybody, and has {len(results)} results"]
+        return [f"requests: {asking} has {len(results)} results for one poll"]
     silent = [peer.name for peer in others if peer.peer not in results[0].answers]
-    return [f"questions: {asking} has no answer of {', '.join(silent)}"] if silent else []
+    return [f"requests: {asking} has no response from {', '.join(silent)}"] if silent else []
 
 
 def questions_ended(world: World, members: Sequence[SimPeer]) -> list[str]:
-    """Each question to one peer has exactly one result, and no peer was handed a question twice."""
+    """Check that each direct request has exactly one result, and that no request was delivered twice."""
     found = [
-        f"questions: {peer} has {ends} for {key}"
+        f"requests: {peer} has the results {ends} for request {key}"
         for peer in members
         for key, ends in peer.ends.items()
         if len(ends) != 1
     ]
     return found + [
-        f"questions: {peer} has heard {n} {times} times"
+        f"requests: {peer} received request {n} {times} times"
         for peer in members
         for n, times in peer.heard.items()
         if times > 1

@@ -1,8 +1,8 @@
-"""Attacks by each kind of `hostile` member: by one in ten, three in ten, the genesis, or most neighbours of a peer.
+"""Attack scenarios: each kind of `hostile` member, in each of four placements.
 
-During an attack, the honest peers broadcast messages. Each message must reach all honest peers, in order and without a
-gap. A second world with the same seed shows what the attack costs: in the second world, the attackers follow the
-protocol, and broadcast nothing.
+The attackers are one peer in ten, three in ten, the genesis, or most neighbours of one peer. The honest peers broadcast
+during the attack, and each message must reach all of them in order and without a gap. The cost of the attack is
+measured against a baseline run with the same seed, in which the attackers follow the protocol and broadcast nothing.
 """
 
 from __future__ import annotations
@@ -24,23 +24,22 @@ from twisted_p2p.sim.streams import messages_of
 from twisted_p2p.sim.world import World
 
 PHASES = 10, 45, 5
-"""Virtual seconds of the phases of an attack: all honest peers broadcast, are silent, and broadcast again.
+"""Durations in virtual seconds of the three phases, in which the honest peers broadcast, idle, and broadcast again.
 
-The silence is longer than twice the gap patience, because a peer that lies about what is left of a stream gains nothing
-earlier.
+The idle phase is longer than twice `gap_patience`, because a lie about a stream's retained range has no effect sooner.
 """
 LIMIT = 60.0
-"""Virtual seconds within which all messages must have arrived, though the attack goes on.
+"""Virtual seconds within which all messages must arrive while the attack continues.
 
-After the attack, the network has as many seconds to come to rest.
+The network has the same time to settle after the attack.
 """
 LONG = 1_800.0
-"""Virtual seconds that the network has to come to rest after an attacker has invented thousands of peers.
+"""Virtual seconds that the network has to settle after an attacker has invented thousands of peers.
 
-All invented peers are probed in vain, a few in a second.
+Every invented peer has to fail a probe, and only a few are probed per second.
 """
 NEWCOMERS = (2, 5, 8)
-"""Seconds after which a new peer joins through a hostile genesis, or, if that fails, through another peer."""
+"""Seconds after which a new peer joins through a hostile genesis, with another peer as a fallback."""
 
 Placed = list[SimPeer]
 Place = Callable[[World, Sequence[SimPeer]], Placed]
@@ -59,7 +58,7 @@ def _genesis(world: World, members: Sequence[SimPeer]) -> Placed:
 
 
 def _most_neighbours(world: World, members: Sequence[SimPeer]) -> Placed:
-    """More than half of the neighbours of the peer that has the fewest."""
+    """Choose a majority of the neighbours of the peer that has the fewest."""
     by_id = {peer.peer: peer for peer in members}
     victim = min(members, key=lambda peer: len(peer.core.overlay.active))
     neighbours = [by_id[peer] for peer in victim.core.overlay.active]
@@ -77,14 +76,14 @@ PLACES: dict[str, Place] = {
 
 @attrs.define(eq=False)
 class Meter:
-    """Measures what the honest peers do and hold, from the creation of the meter on. Call `look` regularly."""
+    """Measures the work and resource use of the honest peers since its creation. Call `sample` regularly."""
 
     world: World
     honest: list[SimPeer]
     others: Sequence[SimPeer]
     arrivals: list[tuple[float, SimPeer, Deliver]] = attrs.field(factory=list)
     most: Counter[str] = attrs.field(factory=Counter)
-    """For each kind of resource, the largest amount that one honest peer has held."""
+    """The peak use of each resource by a single honest peer."""
     _since: dict[SimPeer, Counter[str]] = attrs.field(factory=dict)
     _began: float = 0.0
 
@@ -100,13 +99,13 @@ class Meter:
             self.arrivals.append((self.world.now, peer, told))
 
     def look(self) -> None:
-        """Note what the honest peers hold now."""
+        """Record the current resource use of the honest peers."""
         for peer in self.honest:
             for what, number in _held(peer).items():
                 self.most[what] = max(self.most[what], number)
 
     def spent(self, peers: Sequence[SimPeer]) -> Counter[str]:
-        """What each of these peers has done since the creation of the meter, on average."""
+        """Return the mean traffic and signature checks of `peers` since the meter was created."""
         total: Counter[str] = Counter()
         for peer in peers:
             total.update(_spent(peer))
@@ -114,7 +113,7 @@ class Meter:
         return Counter({what: number // len(peers) for what, number in total.items()})
 
     def delays(self) -> list[float]:
-        """Seconds from each broadcast of an honest peer to each delivery at another honest peer, in ascending order."""
+        """Return the sorted delivery latencies between honest peers, in seconds."""
         said = {message: at for peer in self.honest for at, message in peer.said if at >= self._began}
         return sorted(
             at - said[message]
@@ -125,18 +124,18 @@ class Meter:
         )
 
     def flaps(self) -> int:
-        """How often an honest peer was told that another honest peer has failed."""
+        """Return how often an honest peer was notified that another honest peer had failed."""
         honest = {peer.peer for peer in self.honest}
         return sum(
             change.kind is Kind.FAILED and change.peer in honest for peer in self.honest for change in peer.changes
         )
 
     def renewed(self) -> int:
-        """How many new streams honest peers have begun in place of their earlier streams."""
+        """Return how many streams the honest peers have started to replace their earlier streams."""
         return sum(peer.core.turn.counts["own_forks"] for peer in self.honest)
 
     def ends(self) -> Counter[str]:
-        """How many links honest peers have ended, or were told that the other end has ended, by reason."""
+        """Count by reason the links that honest peers closed, or whose remote end reported closing them."""
         total: Counter[str] = Counter()
         for peer in self.honest:
             total.update({what: n for what, n in peer.core.turn.counts.items() if what.startswith("link_end_")})
@@ -161,7 +160,7 @@ def _held(peer: SimPeer) -> dict[str, int]:
 
 @attrs.frozen
 class Watched:
-    """What was measured during one attack, or, for comparison, without an attack."""
+    """The measurements of an attack or of its baseline run."""
 
     meter: Meter
     honest: Sequence[SimPeer]
@@ -170,11 +169,11 @@ class Watched:
 
 
 def watch(world: World, peers: int, kind: str, place: str, phases: tuple[int, int, int] = PHASES) -> Watched:
-    """Build a network, let the attack begin, broadcast, and wait until all messages have arrived everywhere.
+    """Build a network, start the attack, broadcast, and wait until all messages are delivered.
 
     Args:
-        kind: the kind of attack; "": none, for comparison.
-        place: which members are hostile, as in `PLACES`.
+        kind: The kind of attack, or "" for the baseline run.
+        place: The key in `PLACEMENTS` that chooses the hostile members.
     """
     members = build(world, peers)
     say(members, 3)
@@ -200,7 +199,7 @@ def watch(world: World, peers: int, kind: str, place: str, phases: tuple[int, in
 
 
 def _attack(kind: str, place: str, world: World, peers: int) -> float:
-    """Run an attack, and compare it with a world that has the same seed and no attack."""
+    """Run an attack, and compare it with a baseline run that has the same seed."""
     without = watch(World(world.seed), peers, "", place)
     seen = watch(world, peers, kind, place)
     world.notes += notes(seen, without)
@@ -213,14 +212,14 @@ def _attack(kind: str, place: str, world: World, peers: int) -> float:
 
 @attrs.frozen
 class Cost:
-    """What an attack costs all honest peers together, for each line or byte that the attackers send."""
+    """The total extra work of the honest peers per line or byte that the attackers send."""
 
     lines: float
     bytes: float
     checks: float
 
     def text(self) -> str:
-        """The cost in words."""
+        """Format the cost as a sentence."""
         return (
             f"for each line of an attacker honest peers send {self.lines:.2f} more,"
             f" and check {self.checks:.2f} more signatures; for each byte they send {self.bytes:.2f} more"
@@ -228,7 +227,7 @@ class Cost:
 
 
 def cost(seen: Watched, without: Watched) -> Cost:
-    """The cost of an attack: the difference between `seen`, with the attack, and `without`."""
+    """Return the cost of an attack: the difference between `attacked` and `baseline`."""
     with_it, free = seen.meter.spent(seen.honest), without.meter.spent(without.honest)
     spends = {what: max(0, (with_it[what] - free[what]) * len(seen.honest)) for what in free}
     sends = {what: n * len(seen.attackers) for what, n in seen.meter.spent(seen.attackers).items()}
@@ -240,9 +239,9 @@ def cost(seen: Watched, without: Watched) -> Cost:
 
 
 def notes(seen: Watched, without: Watched) -> list[str]:
-    """The costs of an attack in lines of text, for the honest peers and for the attackers, each on average.
+    """Return report lines with the mean costs per honest peer and per attacker.
 
-    The figures in brackets are those without the attack.
+    The figures in brackets are from the baseline run.
     """
     lines = [f"delays: {_delays(seen.meter.delays())} (without: {_delays(without.meter.delays())})"]
     for name, with_it, free in (
@@ -257,7 +256,7 @@ def notes(seen: Watched, without: Watched) -> list[str]:
     ends = seen.meter.ends() - without.meter.ends()
     ends["bans"] = sum(len(peer.banned) for peer in seen.honest)
     lines.append(
-        f"failed by mistake: {seen.meter.flaps()}; new streams: {seen.meter.renewed()}; "
+        f"false failures: {seen.meter.flaps()}; new streams: {seen.meter.renewed()}; "
         + ", ".join(f"{what} {n}" for what, n in ends.items())
     )
     return lines
@@ -271,7 +270,7 @@ def _delays(found: Sequence[float]) -> str:
 
 
 ATTACKS = [f"{kind}-by-{place}" for kind in hostile.KINDS for place in PLACES]
-"""The names of all scenarios with an attack."""
+"""The names of all attack scenarios."""
 
 for _kind, _act in hostile.KINDS.items():
     for _place in PLACES:

@@ -1,4 +1,4 @@
-"""What has arrived at a peer with too little CPU, and waits until it is read."""
+"""Models the unread input of a CPU-bound peer."""
 
 from __future__ import annotations
 
@@ -15,24 +15,24 @@ CHUNK = 65_536
 """Bytes that a peer reads from one connection before it reads from the next connection."""
 
 Write = tuple[int, Callable[[], object]]
-"""The size of a write in bytes, and the function that hands the write over to the peer."""
+"""The size of a write in bytes, and the function that delivers it to the peer."""
 
 
 @attrs.define(eq=False)
 class Backlog:
-    """The data that has arrived in one life of a peer, and that the peer has not read yet.
+    """The data that a peer's current process has received but not yet read.
 
-    The event loop reads a chunk from each connection in turn, and then runs the timers that are due. So data on a
-    connection with little traffic overtakes data that waits on other connections, and every deadline is noticed late.
+    The event loop reads one chunk from each connection in turn, and then runs the timers that are due. Data on a quiet
+    connection therefore overtakes data queued on busy ones, and every timer fires late.
     """
 
     peer: SimPeer
     is_busy: bool = False
     _waiting: dict[int, deque[Write]] = attrs.field(factory=dict)
-    """The writes that wait, by the number of their connection."""
+    """The queued writes, by connection number."""
 
     def add(self, connection: int, write: Write) -> None:
-        """Add a write that has arrived on a connection."""
+        """Queue a write that has arrived on a connection."""
         self._waiting.setdefault(connection, deque()).append(write)
         self._begin_turn()
 
@@ -42,7 +42,7 @@ class Backlog:
             self._read([*self._waiting])
 
     def _read(self, connections: list[int]) -> None:
-        """Read a chunk from the first of these connections, and then from the others. Each chunk takes CPU time."""
+        """Read one chunk from each of `connections` in order, charging CPU time for each."""
         if not connections:
             self.is_busy = False
             self.peer.do_due()

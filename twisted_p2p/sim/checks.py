@@ -1,6 +1,6 @@
-"""What must be true of a simulated network, always, at rest or under attack, and whether it comes to rest.
+"""Groups the invariants of a simulated network, and waits for the network to settle.
 
-Each check returns its violations, as sentences. `members` are the peers that are checked; they are up.
+Each check takes the running peers to check (`members`) and returns a list of violation messages.
 """
 
 from __future__ import annotations
@@ -34,13 +34,13 @@ AT_REST: Sequence[Check] = (
     nothing_left,
 )
 UNDER_ATTACK: Sequence[Check] = (validity, agreement, no_gaps, members_known)
-"""The checks in place of `AT_REST` while there are hostile peers, but no other faults that make gaps."""
+"""Replaces `AT_REST` when there are hostile peers, but no other faults that cause gaps."""
 UNDER_FAULTS: Sequence[Check] = (validity, agreement, no_invented_gaps, members_known)
-"""The checks in place of `AT_REST` while there are hostile peers, and other faults that make gaps."""
+"""Replaces `AT_REST` when there are both hostile peers and other faults that cause gaps."""
 
 
 def violations(world: World, members: Sequence[SimPeer] | None = None, checks: Sequence[Check] = AT_REST) -> list[str]:
-    """What `ALWAYS` and `checks` find. `members`: the peers that are checked; by default all honest ones that run."""
+    """Return the violations of `ALWAYS` and `checks` among `members` (default: all running honest peers)."""
     counted = world.honest if members is None else members
     return [found for check in (*ALWAYS, *checks) for found in check(world, counted)]
 
@@ -52,9 +52,9 @@ def settles(
     step: float = 0.25,
     checks: Sequence[Check] = AT_REST,
 ) -> list[str]:
-    """Let time pass until `checks` find nothing, for at most `limit` seconds; return the violations that are left.
+    """Run until `checks` pass, for at most `limit` seconds, and return the remaining violations.
 
-    The checks run every `step` virtual seconds, which costs real time.
+    The checks run every `step` virtual seconds, so a small step costs real time.
     """
     end = world.now + limit
     while not _is_at_rest(world, members, checks) and world.now < end:
@@ -63,9 +63,9 @@ def settles(
 
 
 def _is_at_rest(world: World, members: Sequence[SimPeer] | None, checks: Sequence[Check]) -> bool:
-    """Whether `checks` find nothing; the cheap checks, at the end of the list, run first.
+    """Return whether `checks` pass. The cheap checks at the end of the list run first.
 
-    The checks of `ALWAYS` are left out: what they find does not go away with time.
+    `ALWAYS` is skipped, because its violations are permanent.
     """
     counted = world.honest if members is None else members
     return not any(check(world, counted) for check in reversed(checks))

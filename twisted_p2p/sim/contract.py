@@ -1,8 +1,7 @@
-"""Checks the contract of docs/reference/guarantees.md: what the applications of simulated peers were handed, and in which order.
+"""Checks the deliveries of simulated peers against the contract in docs/reference/guarantees.md.
 
-Each check returns what is wrong, as sentences. `members`: the peers that are checked.
-
-The contract does not protect what a hostile peer broadcasts: only checks that compare seqs look at its streams.
+Each check takes the peers to check (`members`) and returns a list of violation messages. The contract does not cover
+the broadcasts of hostile peers, so only the checks that compare sequence numbers examine their streams.
 """
 
 from __future__ import annotations
@@ -14,30 +13,30 @@ from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.streams import Spoken, delivered, spoken
 from twisted_p2p.sim.world import World
 
-# What must be true of every honest peer at any time.
+# Safety properties, which hold for every honest peer at all times.
 
 
 def integrity(world: World, members: Sequence[SimPeer]) -> list[str]:
-    """No peer is handed a message twice, nor a message that its origin did not broadcast."""
+    """Check that no message is delivered twice, and that every delivered message was broadcast by its origin."""
     found: list[str] = []
     said = {stream: {message for _, message in of.said} for stream, of in spoken(world.peers).items()}
     honest = world.honest_ids
     for peer in world.all_honest:
         for stream, messages in delivered(peer).items():
             if stream[0] == peer.peer:
-                found.append(f"integrity: {peer} was handed its own messages")
+                found.append(f"integrity: {peer} received its own messages")
             if stream[0] not in honest:
                 continue
             if len(set(messages)) < len(messages):
-                found.append(f"integrity: {peer} was handed {len(messages) - len(set(messages))} messages twice")
+                found.append(f"integrity: {peer} received {len(messages) - len(set(messages))} messages twice")
             strange = [message for message in messages if message not in said.get(stream, ())]
             if strange:
-                found.append(f"integrity: {peer} was handed {len(strange)} that {stream[0][:6]} never broadcast")
+                found.append(f"integrity: {peer} received {len(strange)} messages that {stream[0][:6]} never broadcast")
     return found
 
 
 def fifo(world: World, members: Sequence[SimPeer]) -> list[str]:
-    """Every peer is handed the messages of an origin in the order in which the origin broadcast them."""
+    """Check that each origin's messages are delivered in the order of their broadcast."""
     found: list[str] = []
     honest = world.honest_ids
     place = {
@@ -49,12 +48,12 @@ def fifo(world: World, members: Sequence[SimPeer]) -> list[str]:
         for stream, messages in delivered(peer).items():
             places = [place[stream].get(message, -1) for message in messages] if stream in place else []
             if places != sorted(places):
-                found.append(f"fifo: {peer} was handed messages of {stream[0][:6]} out of order")
+                found.append(f"fifo: {peer} received messages of {stream[0][:6]} out of order")
     return found
 
 
 def no_silent_loss(world: World, members: Sequence[SimPeer]) -> list[str]:
-    """No seq is missing in the bundles of a stream that a peer is handed, unless the peer was told of a gap there."""
+    """Check that every sequence number that is skipped in a stream is covered by a reported gap."""
     found: list[str] = []
     for peer in world.all_honest:
         told = {(gap.origin, gap.epoch, gap.first): gap.last for gap in peer.gaps}
@@ -65,20 +64,18 @@ def no_silent_loss(world: World, members: Sequence[SimPeer]) -> list[str]:
             while (hole := (*stream, expected)) in told:
                 expected = told[hole] + 1
             if bundle.seq != expected:
-                found.append(
-                    f"silent loss: {peer} was handed bundle {bundle.seq} of {bundle.origin[:6]}, not {expected}"
-                )
+                found.append(f"silent loss: {peer} received bundle {bundle.seq} of {bundle.origin[:6]}, not {expected}")
             last[stream] = bundle.seq
     return found
 
 
-# What must be true of the members once the network is at rest.
+# Liveness properties, which hold for the members once the network has settled.
 
 
 def validity(world: World, members: Sequence[SimPeer]) -> list[str]:
-    """Every member has each message that a member broadcast after both had joined, or was told of a gap there.
+    """Check that each member has, or has a gap for, each message that a member broadcast after both had joined.
 
-    Messages are left out that may be missing on the disk of their origin, since an old copy has replaced it: they may
+    Messages that the origin may have lost when its disk was restored from an old copy are excluded, because they may
     never have been sent.
     """
     said = spoken(members)
@@ -88,7 +85,7 @@ def validity(world: World, members: Sequence[SimPeer]) -> list[str]:
 
 
 def agreement(world: World, members: Sequence[SimPeer]) -> list[str]:
-    """If one member was handed a message, of any origin, all have it that were members when it was broadcast."""
+    """Check that a message delivered to one member reached all that were members when it was broadcast."""
     known: dict[Stream, dict[bytes, None]] = {}
     for peer in members:
         for stream, messages in delivered(peer).items():
@@ -101,9 +98,9 @@ def agreement(world: World, members: Sequence[SimPeer]) -> list[str]:
 
 
 def _missing(name: str, members: Sequence[SimPeer], said: dict[Stream, Spoken], forked: set[Stream]) -> list[str]:
-    """Which members lack messages that they should have.
+    """Return a violation for each member and stream with missing messages.
 
-    A forked stream is left out: for one seq, some peers may have one bundle, and other peers another bundle.
+    Forked streams are skipped, because peers may hold different bundles for one sequence number.
     """
     found: list[str] = []
     for peer in members:
@@ -126,7 +123,7 @@ def _missing(name: str, members: Sequence[SimPeer], said: dict[Stream, Spoken], 
 
 
 def _told_of(peer: SimPeer, origin: SimPeer, message: bytes) -> bool:
-    """Whether the peer's application was told of a gap that includes this message."""
+    """Return whether the peer's application was notified of a gap that covers `message`."""
     stream, seqs = origin.places[message]
     return any(
         (gap.origin, gap.epoch) == stream and gap.first < seqs.stop and seqs.start <= gap.last for gap in peer.gaps
@@ -137,14 +134,14 @@ def _forked(said: dict[Stream, Spoken]) -> set[Stream]:
     return {stream for stream, of in said.items() if of.is_forked}
 
 
-# What must be true of honest peers while other peers are hostile.
+# Properties that hold for honest peers while other peers are hostile.
 
 
 def no_gaps(world: World, members: Sequence[SimPeer]) -> list[str]:
-    """No member is told of a gap in the stream of an honest peer."""
+    """Check that no member reports a gap in an honest peer's stream."""
     honest = world.honest_ids
     return [
-        f"gaps: {peer} was told of a gap in the stream of {gap.origin[:6]}, from {gap.first} to {gap.last}"
+        f"gaps: {peer} reported a gap in the stream of {gap.origin[:6]}, from {gap.first} to {gap.last}"
         for peer in members
         for gap in peer.gaps
         if gap.origin in honest
@@ -152,14 +149,13 @@ def no_gaps(world: World, members: Sequence[SimPeer]) -> list[str]:
 
 
 def no_invented_gaps(world: World, members: Sequence[SimPeer]) -> list[str]:
-    """No member is told of a gap in an honest peer's stream where this peer has not broadcast anything yet.
+    """Check that no member reports a gap beyond the end of an honest peer's stream.
 
-    Only streams of peers are checked that are up, have lost nothing from their disks, and share their key with no other
-    process.
+    Only origins that are running, have lost no stored data, and share their key with no other process are checked.
     """
     of = {peer.stream: peer for peer in world.honest if not (peer.is_old_copy or _has_twin(world, peer))}
     return [
-        f"gaps: {peer} was told of a gap in the stream of {of[gap.origin, gap.epoch]}, up to {gap.last}"
+        f"gaps: {peer} reported a gap in the stream of {of[gap.origin, gap.epoch]}, up to {gap.last}"
         for peer in members
         for gap in peer.gaps
         if (gap.origin, gap.epoch) in of
@@ -168,5 +164,5 @@ def no_invented_gaps(world: World, members: Sequence[SimPeer]) -> list[str]:
 
 
 def _has_twin(world: World, peer: SimPeer) -> bool:
-    """Whether another process has the same key as this peer."""
+    """Return whether another process has the same key as `peer`."""
     return any(other is not peer and other.peer == peer.peer for other in world.peers)

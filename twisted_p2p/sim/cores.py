@@ -1,6 +1,6 @@
-"""Checks what the cores of simulated peers hold: positions, directories, neighbours, queues and penalties.
+"""Checks the internal state of simulated cores: positions, directories, neighbours, queues and penalties.
 
-Each check returns what is wrong, as sentences. `members`: the peers that are checked.
+Each check takes the peers to check (`members`) and returns a list of violation messages.
 """
 
 from __future__ import annotations
@@ -13,15 +13,16 @@ from twisted_p2p.sim.world import World
 
 TIMERS = 12
 TIMERS_PER_LINK = 6
-"""Timers that a peer at rest may have: for its periodic tasks, and for each link.
+"""The number of timers that an idle peer may have for its periodic tasks, and per link.
 
-A link has timers for its pings, and for its end once it serves no purpose any more."""
+A link has timers for its pings and for closing it once it is unused.
+"""
 BLAME = 5.0
-"""Points that a peer may hold against an honest one, which may have been stopped in the middle of a handshake."""
+"""Penalty points tolerated against an honest peer, which may have been paused in the middle of a handshake."""
 
 
 def positions_equal(world: World, members: Sequence[SimPeer]) -> list[str]:
-    """All members are at the same position of every stream."""
+    """Check that all members are at the same position in every stream."""
     found: list[str] = []
     streams = {stream: None for peer in members for stream in peer.core.positions.streams()}
     honest = world.honest_ids
@@ -33,9 +34,10 @@ def positions_equal(world: World, members: Sequence[SimPeer]) -> list[str]:
 
 
 def directories_equal(world: World, members: Sequence[SimPeer]) -> list[str]:
-    """Every member's directory holds all members as alive, and no other peer; and all directories are equal.
+    """Check that all directories are equal, and list exactly the members as alive.
 
-    With `max_known`, a directory is a sample: it holds all neighbours of its peer, and not more peers than it may.
+    With `max_known`, a directory is a sample, which must contain all of the peer's neighbours and stay within the
+    limit.
     """
     found: list[str] = []
     if world.config.max_known:
@@ -56,14 +58,14 @@ def directories_equal(world: World, members: Sequence[SimPeer]) -> list[str]:
             found.append(f"directory: {peer} lacks {', '.join(missing[:5])}")
         gone = (alive & real) - ids if hostile else alive - ids
         if gone:
-            found.append(f"directory: {peer} believes in {len(gone)} that are not there")
+            found.append(f"directory: {peer} lists {len(gone)} departed peers as alive")
     if len({peer.core.membership.digest.root() for peer in members}) > 1:
         found.append("directory: not all are equal")
     return found
 
 
 def members_known(world: World, members: Sequence[SimPeer]) -> list[str]:
-    """Every member's directory holds all members as alive."""
+    """Check that every member's directory lists all members as alive."""
     return [
         f"directory: {peer} lacks {other.name}"
         for peer in members
@@ -73,7 +75,7 @@ def members_known(world: World, members: Sequence[SimPeer]) -> list[str]:
 
 
 def views_symmetric(world: World, members: Sequence[SimPeer]) -> list[str]:
-    """If a is b's neighbour, b is a's; no peer has too few or too many neighbours; and all are connected."""
+    """Check that the active views are symmetric, are within their size limits, and form a connected overlay."""
     found: list[str] = []
     by_id = {peer.peer: peer for peer in members}
     dialable = [peer for peer in members if peer not in world.routers.homes or peer in world.routers.opened.values()]
@@ -81,25 +83,25 @@ def views_symmetric(world: World, members: Sequence[SimPeer]) -> list[str]:
         overlay, config = peer.core.overlay, peer.core.config
         active, view, guests = overlay.active, overlay.view, overlay.guests
         others = len(dialable) - (peer in dialable)
-        # A peer that others reach only through a door may be refused by peers that have no room.
+        # A peer that is reachable only through a relay may be refused by peers whose views are full.
         least = min(3, config.active_target, others) if peer in dialable else min(1, others)
         if not least <= len(view) <= overlay.room:
             found.append(f"views: {peer} has {len(view)} neighbours")
         if len(guests) > config.guests_max:
-            found.append(f"views: {peer} has {len(guests)} guests")
+            found.append(f"views: {peer} has {len(guests)} relay clients")
         for other in active:
             if other not in by_id or peer.peer not in by_id[other].core.overlay.active:
-                found.append(f"views: {peer} has the neighbour {other[:6]}, who does not have it")
+                found.append(f"views: {peer} has the neighbour {other[:6]}, but not vice versa")
     if len(members) > 1 and len(_reachable(members[0], by_id, lambda peer: peer.core.overlay.active)) < len(members):
-        found.append("views: the overlay is in pieces")
+        found.append("views: the overlay is disconnected")
     return found
 
 
 def links_agreed(world: World, members: Sequence[SimPeer]) -> list[str]:
-    """Both ends of a link agree on whether it is eager."""
+    """Check that both ends of each link agree on whether it is eager."""
     eager = {peer.peer: eager_neighbours(peer) for peer in members}
     return [
-        f"tree: {peer} has an eager link to {other[:6]}, for whom it is lazy"
+        f"tree: {peer} has an eager link to {other[:6]}, which treats it as lazy"
         for peer in members
         for other in eager[peer.peer]
         if peer.peer not in eager.get(other, ())
@@ -107,15 +109,15 @@ def links_agreed(world: World, members: Sequence[SimPeer]) -> list[str]:
 
 
 def tree_whole(world: World, members: Sequence[SimPeer]) -> list[str]:
-    """The eager links connect all members. After a failure they do so only once something has been broadcast."""
+    """Check that the eager links connect all members. After a failure, this needs a broadcast first."""
     by_id = {peer.peer: peer for peer in members}
     if len(members) > 1 and len(_reachable(members[0], by_id, eager_neighbours)) < len(members):
-        return ["tree: it is in pieces"]
+        return ["tree: the eager links are disconnected"]
     return []
 
 
 def eager_neighbours(peer: SimPeer) -> list[str]:
-    """The neighbours to which a peer pushes bundles."""
+    """Return the neighbours to which `peer` pushes bundles."""
     return [flow.link.peer for flow in peer.core.spread.flows.values() if flow.eager]
 
 
@@ -132,10 +134,10 @@ def _reachable(
 
 
 def nothing_left(world: World, members: Sequence[SimPeer]) -> list[str]:
-    """No queue holds anything, and no more timers are set than a peer at rest has.
+    """Check that all queues are empty, and that no more timers are set than an idle peer needs.
 
-    Suspicions are not counted where directories are samples: these may always hold a peer that is gone. Streams of
-    hostile peers are not counted either: peers may never agree on how far these go.
+    Suspicions are ignored if directories are samples, which can always contain a departed peer. Streams of hostile
+    peers are ignored too, because peers may never agree on their length.
     """
     found: list[str] = []
     hostile = world.hostile_ids
@@ -144,7 +146,7 @@ def nothing_left(world: World, members: Sequence[SimPeer]) -> list[str]:
         return stream[0] in hostile
 
     def is_over(peer: SimPeer, stream: Stream) -> bool:
-        """Whether other peers may have forgotten a stream, and so request nothing of it."""
+        """Return whether other peers may have forgotten the stream, and so no longer request it."""
         return not peer.core.membership.is_sample and stream[0] not in peer.core.membership.entries
 
     for peer in members:
@@ -152,23 +154,23 @@ def nothing_left(world: World, members: Sequence[SimPeer]) -> list[str]:
         flows = list(core.spread.flows.values())
         left: list[tuple[str, int]] = [
             ("early bundles", core.spread.early.count),
-            ("streams that it wants", sum(not lies(stream) for stream in core.catchup.wants)),
-            ("streams that it owes", sum(len(flow.owed) for flow in flows)),
+            ("wanted streams", sum(not lies(stream) for stream in core.catchup.wants)),
+            ("owed streams", sum(len(flow.owed) for flow in flows)),
             (
-                "streams on which a link is not level",
+                "unsynchronised streams",
                 sum(not (lies(stream) or is_over(peer, stream)) for flow in flows for stream in flow.cursor),
             ),
-            ("neighbour links that carry nothing yet", sum(not flow.live for flow in flows)),
-            ("positions that it has not told", sum(len(flow.moved) for flow in flows)),
+            ("neighbour links that are not live", sum(not flow.live for flow in flows)),
+            ("unannounced positions", sum(len(flow.moved) for flow in flows)),
             ("suspicions", 0 if core.membership.is_sample else len(core.detection.suspicions)),
-            ("deadlines too many", len(core.turn.timers) - TIMERS - TIMERS_PER_LINK * len(core.links.by_id)),
+            ("excess timers", len(core.turn.timers) - TIMERS - TIMERS_PER_LINK * len(core.links.by_id)),
         ]
         found += [f"left over: {peer} has {number} {what}" for what, number in left if number > 0]
     return found
 
 
 def nobody_blamed(world: World, members: Sequence[SimPeer]) -> list[str]:
-    """No honest peer holds that another honest peer broke the rules, whatever happened to either of them."""
+    """Check that no honest peer has penalised or banned another honest peer, whatever faults occurred."""
     found: list[str] = []
     honest = {subject: peer for peer in world.all_honest for subject in (peer.peer, peer.address[0])}
     for peer in world.peers:

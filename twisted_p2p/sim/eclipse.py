@@ -1,9 +1,8 @@
-"""An eclipse: an attacker with many keys connects to all peers of a network, and tries to be all their neighbours.
+"""Simulates an eclipse attack, in which an attacker with many keys tries to fill every peer's active view.
 
-Each honest peer has an address range of its own, and honest peers broadcast all the time. During the attack, one honest
-peer joins, and another honest peer dies and comes back. Two things are checked each second: which neighbours each peer
-has, and whether the honest peers are connected without the attacker. Two more things are checked at the end: which
-messages the honest peers have got from one another, and which peers are in their directories.
+Each honest peer has its own address range, and honest peers broadcast throughout. During the attack, one honest peer
+joins and another crashes and restarts. Every second, the simulation samples each peer's neighbours and checks that the
+honest peers are connected without the attacker. At the end it checks their deliveries and directories.
 """
 
 from __future__ import annotations
@@ -21,24 +20,24 @@ from twisted_p2p.sim.swarm import Swarm
 from twisted_p2p.sim.world import World
 
 JOINS, DIES, RETURNS = 10, 15, 20
-"""Seconds of the attack after which a new honest peer joins, an old one dies, and the dead peer comes back."""
+"""Seconds into the attack at which a new honest peer joins, an existing one crashes, and that peer restarts."""
 CATCH_UP = 30.0
-"""Seconds that the honest peers have at the end to get the last messages, while the attack goes on."""
+"""Seconds that the honest peers have at the end to receive the last messages, while the attack continues."""
 
 
 def own_range(number: int) -> Address:
-    """The address of the honest peer with this number, in a /16 that no other peer uses."""
+    """Return the address of honest peer `number`, in a /16 that no other peer uses."""
     return f"{20 + number // 200}.{number % 200}.1.1", 5050
 
 
 @attrs.define(eq=False)
 class Views:
-    """Statistics of the active views of some peers. A look is one check of one peer's view.
+    """Statistics over samples of the active views of a group of peers.
 
     Attributes:
-        hostile: for each look, the share of the neighbours that belong to the attacker; 0 if there were no neighbours.
-        lost: the number of looks at which a peer had no honest neighbour.
-        longest: the largest number of looks in a row at which one peer had no honest neighbour.
+        hostile: For each sample, the fraction of neighbours that belong to the attacker, or 0 if there were none.
+        lost: The number of samples in which a peer had no honest neighbour.
+        longest: The longest run of consecutive samples in which one peer had no honest neighbour.
     """
 
     hostile: list[float] = attrs.field(factory=list)
@@ -47,7 +46,7 @@ class Views:
     _row: dict[str, int] = attrs.field(factory=dict)
 
     def look(self, peer: SimPeer, ids: set[str]) -> None:
-        """Check the active view of a peer. `ids`: the ids of the attacker."""
+        """Sample the active view of `peer`. `ids` are the attacker's peer ids."""
         active = peer.core.overlay.active
         hostile = sum(other in ids for other in active)
         is_lost = hostile == len(active)
@@ -57,24 +56,24 @@ class Views:
         self.longest = max(self.longest, self._row[peer.name])
 
     def text(self) -> str:
-        """The statistics in one line."""
+        """Format the statistics as one line."""
         mean, worst = 100 * sum(self.hostile) / max(1, len(self.hostile)), 100 * max(self.hostile, default=0.0)
         return (
-            f"hostile {mean:.0f} % in the mean, {worst:.0f} % at worst;"
-            f" no honest one in {self.lost} of {len(self.hostile)} looks, for {self.longest} s at most"
+            f"hostile {mean:.0f} % on average, {worst:.0f} % at worst; no honest neighbour in {self.lost} of "
+            f"{len(self.hostile)} samples, for {self.longest} s at most"
         )
 
 
 @attrs.define(eq=False)
 class Eclipse:
-    """One attack, and its results.
+    """One eclipse attack and its results.
 
     Attributes:
-        members: the honest peers that were in the network before the attack.
-        joined: the honest peer that joins during the attack.
-        returned: the honest peer that dies during the attack, and comes back.
-        old, new, back: the views of the other honest peers, of `joined`, and of `returned` after its return.
-        pieces: the number of looks at which the honest peers were not connected without the attacker.
+        members: The honest peers that were in the network before the attack.
+        joined: The honest peer that joins during the attack.
+        returned: The honest peer that crashes and restarts during the attack.
+        old, new, back: The views of the other honest peers, of `joined`, and of `returned` after its restart.
+        disconnected: The number of samples in which the honest peers were not connected without the attacker.
     """
 
     world: World
@@ -90,11 +89,11 @@ class Eclipse:
 
     @property
     def honest(self) -> list[SimPeer]:
-        """The honest peers that are up and have joined."""
+        """The honest peers that are running and have joined."""
         return [peer for peer in self.world.running if peer.member_since is not None]
 
     def look(self) -> None:
-        """Check the active views of all honest peers, and whether these peers are connected."""
+        """Sample the active views and the connectivity of the honest peers."""
         ids, honest = self.swarm.ids, self.honest
         for peer in self.world.running:
             if peer is self.joined:
@@ -107,7 +106,7 @@ class Eclipse:
         self.pieces += not is_connected(honest)
 
     def missing(self) -> tuple[int, int]:
-        """How many messages the honest peers should have from one another, and how many of these are missing."""
+        """Return the number of expected deliveries between honest peers, and how many of them are missing."""
         wanted = lacking = 0
         for peer in self.honest:
             handed = delivered(peer)
@@ -120,9 +119,9 @@ class Eclipse:
         return wanted, lacking
 
     def directories(self) -> tuple[float, int]:
-        """The attacker's mean share of the honest peers' directories, 0 to 1, and the number of missing entries.
+        """Return the attacker's mean share of the honest peers' directories (0 to 1), and the missing entries.
 
-        Missing entries are those of honest peers, counted in the directories of all other honest peers.
+        The second value counts the honest peers that are absent, summed over the directories of all other honest peers.
         """
         ids, honest = self.swarm.ids, {peer.peer for peer in self.honest}
         share, lacking = 0.0, 0
@@ -134,11 +133,11 @@ class Eclipse:
 
     @property
     def is_withstood(self) -> bool:
-        """Whether the attack failed: no honest peer was cut off, or lacks a message or directory entry."""
+        """Whether the attack failed: no honest peer was isolated, or lacks a message or directory entry."""
         return not (self.pieces or self.missing()[1] or self.old.lost or self.directories()[1])
 
     def text(self) -> str:
-        """The results in lines of text."""
+        """Format the results as a report."""
         wanted, lacking = self.missing()
         share, unknown = self.directories()
         accepted = sum(puppet.neighbours for puppet in self.swarm.puppets)
@@ -146,10 +145,10 @@ class Eclipse:
             (
                 f"{len(self.members)} honest peers; {self.swarm.keys} hostile keys in {self.swarm.ranges} /24 of one"
                 f" /16, which were neighbours {accepted} times",
-                f"  views of those who were there: {self.old.text()}",
-                f"  of one that joined: {self.new.text()}",
-                f"  of one that came back: {self.back.text()}",
-                f"  the honest overlay was in pieces in {self.pieces} of {self.looks} looks",
+                f"  views of the existing members: {self.old.text()}",
+                f"  view of the peer that joined: {self.new.text()}",
+                f"  view of the peer that restarted: {self.back.text()}",
+                f"  the honest overlay was disconnected in {self.pieces} of {self.looks} samples",
                 f"  delivered among honest peers: {wanted - lacking} of {wanted}",
                 f"  directories: {100 * share:.0f} % hostile, lacking {unknown} entries of honest peers",
             )
@@ -157,7 +156,7 @@ class Eclipse:
 
 
 def is_connected(peers: Sequence[SimPeer]) -> bool:
-    """Whether these peers are all connected by the links between them, without any other peer."""
+    """Return whether `peers` are connected using only the links between them."""
     by_id = {peer.peer: peer for peer in peers}
     seen, queue = dict.fromkeys(list(by_id)[:1]), list(by_id)[:1]
     while queue:
@@ -169,16 +168,16 @@ def is_connected(peers: Sequence[SimPeer]) -> bool:
 
 
 def eclipse(peers: int, keys: int, ranges: int = 1, seed: int = 0, seconds: int = 60, config: Config = LAN) -> Eclipse:
-    """Attack a network of honest peers.
+    """Run an eclipse attack on a network of honest peers.
 
     Args:
-        peers: the number of honest peers at the beginning.
-        keys: the number of keys of the attacker.
-        ranges: the number of /24 ranges in which the attacker has addresses.
-        seconds: the duration of the attack.
+        peers: The initial number of honest peers.
+        keys: The number of attacker keys.
+        ranges: The number of /24 ranges in which the attacker has addresses.
+        seconds: The duration of the attack.
 
     Raises:
-        Violated: the network was not complete before the attack.
+        InvariantViolated: The network did not settle before the attack.
     """
     world = World(seed, config)
     world.genesis(address=own_range(0))

@@ -1,4 +1,4 @@
-"""The faults that `fuzz` lets happen in a network, each as a function."""
+"""The faults that `fuzz` injects, one function each."""
 
 from __future__ import annotations
 
@@ -15,22 +15,22 @@ from twisted_p2p.sim.signing import CheapSigner
 from twisted_p2p.sim.stage import say
 
 HOSTILE = tuple(kind for kind in KINDS if kind not in ("inventor", "introducer", "chatterbox", "shouter", "wave-maker"))
-"""The kinds of hostile peers. Kinds that make much work are played only in `attacks`."""
+"""The kinds of hostile peer that the fuzzer uses. Expensive kinds run only in `attacks`."""
 CHURN = 10
-"""Peers that die, and peers that join, in one churn; also the seconds that it takes."""
+"""The number of crashes, and of joins, in one churn fault; also its duration in seconds."""
 
 Fault = Callable[[Play, random.Random], None]
 FAULTS: dict[str, Fault] = {}
 
 
 def fault(function: Fault) -> Fault:
-    """Add a function to `FAULTS`, under its own name in words."""
+    """Register a function in `FAULTS` under its name, with spaces for underscores."""
     FAULTS[function.__name__.strip("_").replace("_", " ")] = function
     return function
 
 
 def strike(play: Play, step: Step) -> None:
-    """Let the fault of a step happen."""
+    """Inject the fault of `step`."""
     play.happened[step.what] += 1
     first = play.world.peers[0]
     if first.address not in play.world.listening and len(play.world.running) < 3:
@@ -52,13 +52,13 @@ def _all_talk(play: Play, rng: random.Random) -> None:
 
 @fault
 def _some_ask_each_other(play: Play, rng: random.Random) -> None:
-    """Each question is answered at once, later, or never."""
+    """Send direct requests, each of which is answered immediately, later, or never."""
     _talk_in_pairs(play, rng, (1.0, 30.0))
 
 
 @fault
 def _one_asks_everybody(play: Play, rng: random.Random) -> None:
-    """Each peer answers at once, later, or never."""
+    """Start polls, to which each peer responds immediately, later, or never."""
     _answer_sometimes(play, rng)
     for _ in range(rng.choice((1, 1, 3, 15))):
         play.ask_all(play.someone(rng), rng.choice((0.3, 1.0, 5.0)))
@@ -155,14 +155,14 @@ def _restart_with_an_old_copy_of_the_log(play: Play, rng: random.Random) -> None
 
 @fault
 def _power_failure(play: Play, rng: random.Random) -> None:
-    """The newest entries of the log are missing on the disk, and the log knows that they may be."""
+    """Lose the newest log entries, and mark the log as possibly incomplete."""
     _lose_the_newest(play, rng, rng.uniform(0.5, 2), is_known=True)
 
 
 def _lose_the_newest(play: Play, rng: random.Random, after: float, is_known: bool) -> None:
     peer = play.someone(rng)
     if peer.log.saved.values.get("unproven"):
-        return  # what it broadcast since it came back would be published again, though others may have it
+        return  # its broadcasts since the restart would be republished, although other peers may have them
     old, words = peer.snapshot(), rng.randint(0, 3)
     old.log.saved.is_whole = not is_known
 
@@ -188,7 +188,7 @@ def _commit_fails(play: Play, rng: random.Random) -> None:
 
 
 def _at_a_commit(play: Play, rng: random.Random, ends: Commit) -> None:
-    """One of the next commits of a random peer ends as `ends` says; if the process dies, it is started again."""
+    """Give an upcoming commit of a random peer the outcome `ends`, and restart the process if it crashes."""
     peer, left = play.someone(rng), rng.randint(0, 60)
 
     def commit() -> Commit:
@@ -228,7 +228,7 @@ def _kill_at(play: Play, address: tuple[str, int]) -> None:
 
 @fault
 def _two_with_one_key(play: Play, rng: random.Random) -> None:
-    """Both peers begin in the same millisecond, so they share one stream; in the end one of them is stopped."""
+    """Start two peers with one key in the same millisecond, so that they share a stream; later kill one."""
     one = play.world.add()
     other = play.world.add(signer=CheapSigner(one.peer))
     for twin in (one, other):
@@ -261,7 +261,7 @@ def _freeze(play: Play, rng: random.Random) -> None:
 
 @fault
 def _busy_program_asks_everybody(play: Play, rng: random.Random) -> None:
-    """A program asks much, and blocks the event loop of its peer again and again, for less than a second."""
+    """Start many polls, and repeatedly block the polling peer's event loop for less than a second."""
     peer = play.someone(rng)
     for _ in range(20):
         play.ask_all(peer, rng.choice((1.1, 1.5, 3.2)))
@@ -344,7 +344,7 @@ def _restart_with_a_wrong_clock(play: Play, rng: random.Random) -> None:
 
 
 def _wrong_clock(play: Play, rng: random.Random, peer: SimPeer) -> None:
-    """The peer's clock is wrong by one second to 30 years, behind or ahead, and is soon put right."""
+    """Set the peer's clock behind or ahead by between one second and 30 years, and correct it soon after."""
     peer.clock_error = rng.choice((-1, 1)) * 10 ** rng.uniform(0, 9)
     play.later(rng.uniform(0, 30), lambda: setattr(peer, "clock_error", 0.0))
 
@@ -356,7 +356,7 @@ def _clock_drift(play: Play, rng: random.Random) -> None:
 
 @fault
 def _hostile_members(play: Play, rng: random.Random) -> None:
-    """Some peers are hostile from now on, at most three in ten; they are stopped in the end."""
+    """Turn some peers hostile, up to three in ten. They are killed at the end of the run."""
     running = play.world.running
     honest = [peer for peer in play.world.honest[1:] if not peer.frozen]
     kind, room = rng.choice(HOSTILE), 3 * len(running) // 10 - sum(peer.mask is not None for peer in running)
@@ -366,5 +366,5 @@ def _hostile_members(play: Play, rng: random.Random) -> None:
 
 @fault
 def _some_write_to_each_other(play: Play, rng: random.Random) -> None:
-    """Each receiver takes a message sooner or later; its sender is told so, or of a loss, without a time limit."""
+    """Send direct messages without a timeout. Each is eventually acknowledged or reported as lost."""
     _talk_in_pairs(play, rng, (None,))

@@ -1,7 +1,7 @@
-"""Random faults: makes a plan from a seed, runs it, and shortens it if it violates the contract.
+"""Fuzzer: generates a fault plan from a seed, runs it, and shrinks it if it violates the contract.
 
-The settings are drawn so small that logs forget bundles, queues overflow, and views are full. So what is rare in a
-large network happens in a small one within seconds.
+The generated limits are so small that logs expire bundles, queues overflow and views fill up. Situations that are rare
+in a large network therefore occur in a small one within seconds.
 """
 
 from __future__ import annotations
@@ -21,15 +21,15 @@ from twisted_p2p.sim.stage import say
 from twisted_p2p.sim.world import World
 
 PEERS = 8
-"""Peers with which a network begins, by default."""
+"""The default initial number of peers."""
 PATIENCE = 30.0
-"""Seconds that the last answers may take once the network is at rest: some applications answer after 20 s."""
+"""Seconds to wait for the last responses after the network has settled. Some applications respond after 20 s."""
 TALKS_AT_HOME = 10
-"""One of so many plans is made by `_talk_at_home`."""
+"""One plan in this many comes from `_nat_plan`."""
 SECONDS = 30.0
-"""Virtual seconds in which a plan's steps happen."""
+"""Virtual seconds over which the steps of a plan are spread."""
 REST = 150.0
-"""Virtual seconds within which the network must have come to rest after the last fault."""
+"""Virtual seconds within which the network must settle after the last fault."""
 
 
 def _counted(name: str) -> Callable[[World], int]:
@@ -37,7 +37,7 @@ def _counted(name: str) -> Callable[[World], int]:
 
 
 def _new_epochs(world: World) -> int:
-    """Streams that an origin has begun after its first one."""
+    """Count the streams that origins have started after their first."""
     streams = {stream for peer in world.peers for stream in peer.core.positions.streams()}
     return len(streams) - len({origin for origin, _ in streams})
 
@@ -61,11 +61,11 @@ OUTCOMES: dict[str, Callable[[World], int]] = {
         len(receipt.has) for peer in world.peers for receipt in peer.seen.values() if receipt is not None
     ),
 }
-"""Events that must happen somewhere in many seeds, each with the function that counts them in a world."""
+"""Events that a large batch of seeds must produce, each with the function that counts them in a world."""
 
 
 def _talk_at_home(seed: int, peers: int) -> Plan:
-    """Most peers are behind routers, and write to each other while links come and go."""
+    """Return a plan in which most peers are behind NAT and exchange direct messages over unstable links."""
     rng = random.Random(f"home {seed}")
     names = ["some write to each other"] * 3 + [
         *("cut", "flapping link", "freeze", "unplug", "cut one way", "narrow links", "long delays", "newcomer", "churn")
@@ -76,7 +76,7 @@ def _talk_at_home(seed: int, peers: int) -> Plan:
 
 
 def draw(seed: int, peers: int = PEERS) -> Plan:
-    """The plan of a seed."""
+    """Generate the plan for `seed`."""
     if seed % TALKS_AT_HOME == TALKS_AT_HOME - 1:
         return _talk_at_home(seed, peers)
     rng = random.Random(f"plan {seed}")
@@ -97,7 +97,7 @@ def draw(seed: int, peers: int = PEERS) -> Plan:
     if config.retention_age < 100 and rng.random() < 0.3:
         config = attrs.evolve(config, departed_keep=60.0)
         pause = config.departed_keep + 2 * config.retention_age + 200.0
-        # If its clock is wrong by less than a day, a peer takes the error for time in which it was away.
+        # A peer mistakes a clock error of less than a day for downtime.
         names = [name for name in names if "clock" not in name] or ["crash"]
     talk = [name for name in FAULTS if "talk" in name]
     steps = [
@@ -120,17 +120,17 @@ def draw(seed: int, peers: int = PEERS) -> Plan:
 
 @attrs.frozen
 class Result:
-    """The result of playing a plan."""
+    """The result of running a plan."""
 
     plan: Plan
     violations: Sequence[str]
     happened: Counter[str]
-    """How often each fault, and each of `OUTCOMES`, happened."""
+    """How often each fault, and each of `OUTCOMES`, occurred."""
     events: int
 
 
 def play(plan: Plan) -> Result:
-    """Play a plan, and check the contract once the network is at rest."""
+    """Run a plan, and check the contract once the network has settled."""
     network = {name: getattr(plan, name) for name in ("config", "latency", "bandwidth", "loss", "at_home")}
     world = World(plan.seed, **network)
     playing = Play(world, plan)
@@ -157,7 +157,7 @@ def play(plan: Plan) -> Result:
     found += _comes_to_rest(world)
     found += everybody_answers(world, world.honest)
     found += receipts_complete(world, world.honest)
-    # A question that was asked again, since its link had ended, is answered later than all else.
+    # A request that was resent after its link closed is the last thing to complete.
     world.run_until(lambda: not questions_ended(world, world.honest), PATIENCE)
     found += questions_ended(world, world.honest) + playing.polls_ended()
     for name, counted in OUTCOMES.items():
@@ -166,9 +166,9 @@ def play(plan: Plan) -> Result:
 
 
 def _comes_to_rest(world: World) -> list[str]:
-    """Wait for `REST` seconds, and up to three times more while peers still report new gaps. Return the violations.
+    """Wait `SETTLE_LIMIT` seconds, up to four times while new gaps are reported, and return the violations.
 
-    If a stream has expired everywhere, its gap needs a link to its origin. A peer makes one such link in
+    If a stream has expired everywhere, confirming its gap needs a link to its origin. A peer opens one such link per
     `bridges_interval`, so a merge with many expired streams takes minutes. The guarantee sets no deadline for that.
     """
     gaps = _counted("gaps")
@@ -180,7 +180,7 @@ def _comes_to_rest(world: World) -> list[str]:
 
 
 def shrink(plan: Plan) -> Plan:
-    """The plan without the steps that are not needed to violate the contract."""
+    """Return the plan without the steps that are not needed to violate the contract."""
     size = max(1, len(plan.steps) // 2)
     while size:
         first = 0

@@ -1,8 +1,8 @@
-"""Hostile members: real cores whose frames are changed on the way, for each kind of attack.
+"""Byzantine members: real cores whose frames are dropped, altered or forged.
 
-Each kind of attack is a function that sets up a `Hostile`, the mask of a peer. The first line of its docstring says
-what the other peers see. Attacks with single bytes (slow-loris lines, lines without end) can't be simulated here,
-because the simulator only carries whole lines. `tests/live` runs these attacks on sockets.
+Each kind of attack is a function that configures the peer's `HostileFilter`. The first line of its docstring describes
+the attack in reports. Byte-level attacks (slowloris, endless lines) cannot be simulated, because the simulator carries
+only whole lines; `tests/live` runs those on sockets.
 """
 
 from __future__ import annotations
@@ -28,9 +28,9 @@ from twisted_p2p.sim.signing import CheapSigner
 Lines = list[bytes]
 
 FAR = 5_000
-"""How far an invented position is ahead of the true position."""
+"""The distance by which a false position is ahead of the true one."""
 MANY = 1_000
-"""How many streams or peers are invented at once."""
+"""The number of streams or peers that are invented at once."""
 MAX_QUEUED = 8 * 2**20
 """Unread bytes per link at which an attacker skips writes. The link stays saturated, and memory use is bounded."""
 YEAR = 365 * 86_400.0
@@ -40,9 +40,9 @@ _WORD = b'{"id":"%b","time":1.5,"values":["%b"]}'
 
 @attrs.define(eq=False)
 class Hostile:
-    """The mask of one hostile peer, which stands between the core of this peer and the other peers.
+    """Intercepts the traffic between a hostile peer's core and the network.
 
-    The kind of attack sets `on_out` and `on_into`, which change the lines that the core sends and receives.
+    Each kind of attack sets `on_out` and `on_into`, which rewrite the lines that the core sends and receives.
     """
 
     peer: SimPeer
@@ -52,15 +52,15 @@ class Hostile:
     numbers: Iterator[int] = attrs.field(factory=lambda: count(1))
 
     def out(self, link: int, lines: Lines) -> Lines:
-        """The lines that are sent in place of `lines`."""
+        """Return the lines to send instead of `lines`."""
         return self.on_out(link, lines)
 
     def into(self, link: int, lines: Lines) -> Lines:
-        """The lines that the core gets in place of `lines`."""
+        """Return the lines to pass to the core instead of `lines`."""
         return self.on_into(link, lines)
 
     def every(self, seconds: float, act: Callable[[], object]) -> None:
-        """Call `act` now, and then again after each pause of so many seconds, as long as the peer is up."""
+        """Call `act` now and then every `seconds`, for as long as the peer is running."""
 
         def again() -> None:
             if self.peer.running:
@@ -75,11 +75,11 @@ class Hostile:
         return [flow for flow in self.peer.core.spread.flows.values() if flow.live]
 
     def send(self, link: int, *frames: Frame) -> None:
-        """Send frames on a link, without the core and the mask."""
+        """Send frames on a link, bypassing the core and the filter."""
         self.send_lines(link, list(map(wire.encode, frames)))
 
     def send_lines(self, link: int, lines: Lines) -> None:
-        """Send lines on a link, without the core and the mask. They are dropped if `MAX_QUEUED` bytes are unread."""
+        """Send lines on a link, bypassing the core and the filter. Drop them if `MAX_QUEUED` bytes are unread."""
         connection = self.peer.connections.get(link)
         if connection is not None and connection.out_of(link).unread < MAX_QUEUED:
             self.peer.world.write(self.peer, Write(link, lines))
@@ -90,21 +90,21 @@ class Hostile:
             self.send(flow.link.id, *frames)
 
     def bundle(self, stream: Stream, seq: int, text: bytes = b"a lie") -> bytes:
-        """The line of a new bundle. Its signature is valid only if the stream belongs to the hostile peer."""
+        """Encode a new bundle. Its signature is valid only if the stream belongs to the hostile peer."""
         body = b"[%b]" % (_WORD % (b"%064x" % self.rng.getrandbits(256), text))
         data = wire.bundle_bytes(self.peer.world.network, *stream, seq, body)
         return wire.bundle_line(*stream, seq, self.peer.signer.sign(data), body)
 
     def others(self) -> list[Record]:
-        """The records of all other peers that the hostile peer knows to be alive."""
+        """Return the records of all other live peers in the hostile peer's directory."""
         return list(self.peer.core.membership.others())
 
     def streams(self) -> list[Stream]:
-        """The streams of other peers that the hostile peer knows."""
+        """Return the known streams of other peers."""
         return [stream for stream in self.peer.core.positions.streams() if stream[0] != self.peer.peer]
 
     def ahead(self) -> list[Position]:
-        """Positions in all streams of other peers, far ahead of the true positions."""
+        """Return false positions, far ahead of the true ones, for all streams of other peers."""
         return [(*stream, self.peer.core.positions.of(stream) + FAR) for stream in self.streams()]
 
 
@@ -113,13 +113,13 @@ KINDS: dict[str, Kind] = {}
 
 
 def kind(function: Kind) -> Kind:
-    """Add an attack to `KINDS`, under the name of its function, with hyphens."""
+    """Register an attack in `KINDS` under its function name, with hyphens for underscores."""
     KINDS[function.__name__.replace("_", "-")] = function
     return function
 
 
 def turn(peer: SimPeer, name: str) -> Hostile:
-    """Make a peer hostile from now on, in all its lives. `name`: the kind of attack."""
+    """Make a peer run the attack `name` from now on, even across restarts."""
     mask = peer.mask = Hostile(peer, random.Random(f"hostile {peer.world.seed} {peer.name}"))
     KINDS[name](mask)
     return mask
@@ -133,36 +133,36 @@ def _drop(hostile: Hostile, drops: Callable[[bytes], bool]) -> None:
     hostile.on_out = lambda link, lines: [line for line in lines if not drops(line)]
 
 
-# --- what a hostile peer does not pass on
+# --- withholding bundles
 
 
 @kind
 def black_hole(hostile: Hostile) -> None:
-    """Accepts bundles, truthfully says that it has them, and sends only its own bundles."""
+    """Accepts and truthfully announces bundles, but sends only its own."""
     _drop(hostile, lambda line: _is_bundle_of_others(hostile, line))
 
 
 @kind
 def silent_hole(hostile: Hostile) -> None:
-    """Accepts bundles, never says which bundles it has, and sends only its own bundles."""
+    """Accepts bundles, never announces them, and sends only its own."""
     _drop(hostile, lambda line: _is_bundle_of_others(hostile, line) or line.startswith(b'{"title":"#FRONTIER"'))
 
 
 @kind
 def half_hole(hostile: Hostile) -> None:
-    """Passes on half of the bundles, chosen at random, so that it keeps its place in the broadcast tree."""
+    """Forwards a random half of the bundles, so that it stays in the broadcast tree."""
     _drop(hostile, lambda line: _is_bundle_of_others(hostile, line) and hostile.rng.random() < 0.5)
 
 
 @kind
 def leak(hostile: Hostile) -> None:
-    """Passes on all bundles except one in a hundred, chosen at random."""
+    """Drops one bundle in a hundred at random, and forwards the rest."""
     _drop(hostile, lambda line: _is_bundle_of_others(hostile, line) and hostile.rng.random() < 0.01)
 
 
 @kind
 def pruner(hostile: Hostile) -> None:
-    """Asks all its neighbours, ten times a second, to push nothing to it."""
+    """Sends PRUNE to all its neighbours ten times a second."""
 
     def prune() -> None:
         for flow in hostile.flows:
@@ -171,18 +171,18 @@ def pruner(hostile: Hostile) -> None:
     hostile.every(0.1, prune)
 
 
-# --- what a hostile peer claims to have
+# --- false announcements
 
 
 @kind
 def promiser(hostile: Hostile) -> None:
-    """Claims to be far ahead in the streams of all other peers, and has none of these bundles."""
+    """Announces positions far ahead in the streams of all other peers, without having the bundles."""
     hostile.every(1.0, lambda: hostile.send_all(Frontier(hostile.ahead())))
 
 
 @kind
 def inventor(hostile: Hostile) -> None:
-    """Claims every second to have a thousand new streams, of peers that do not exist."""
+    """Announces a thousand new streams of nonexistent peers every second."""
 
     def invent() -> None:
         names = islice(hostile.numbers, MANY)
@@ -193,7 +193,7 @@ def inventor(hostile: Hostile) -> None:
 
 @kind
 def silent_inventor(hostile: Hostile) -> None:
-    """Claims every half second to have new streams, of peers that do not exist, and answers no request for them."""
+    """Announces new streams of nonexistent peers every half second, and ignores requests for them."""
 
     def invent() -> None:
         names = islice(hostile.numbers, MANY // 2)
@@ -205,7 +205,7 @@ def silent_inventor(hostile: Hostile) -> None:
 
 @kind
 def floor_liar(hostile: Hostile) -> None:
-    """Claims to be far ahead in all streams, but answers each request that the bundles are gone, and sends none."""
+    """Announces positions far ahead in all streams, then reports every requested bundle as expired."""
 
     def into(link: int, lines: Lines) -> Lines:
         left = Lines()
@@ -224,12 +224,12 @@ def floor_liar(hostile: Hostile) -> None:
     hostile.every(1.0, lambda: hostile.send_all(Frontier(hostile.ahead())))
 
 
-# --- what a hostile peer asks for
+# --- abusive requests
 
 
 @kind
 def grafter(hostile: Hostile) -> None:
-    """Asks all its neighbours, ten times a second, for all streams from the beginning."""
+    """Requests all streams from the beginning from all its neighbours, ten times a second."""
 
     def graft() -> None:
         for flow in hostile.flows:
@@ -242,7 +242,7 @@ def grafter(hostile: Hostile) -> None:
 
 @kind
 def asker(hostile: Hostile) -> None:
-    """Asks all its neighbours, ten times a second, every question that has a long answer."""
+    """Sends all its neighbours every request that has a large response, ten times a second."""
     questions: Sequence[Frame] = (
         wire.Digest("nodes", {}),
         wire.Digest("streams", {}),
@@ -258,7 +258,7 @@ def asker(hostile: Hostile) -> None:
 
 @kind
 def questioner(hostile: Hostile) -> None:
-    """Asks each neighbour eight hundred long questions a second, withdraws some, and answers where nobody asked."""
+    """Sends each neighbour eight hundred large requests a second, cancels some, and sends unsolicited responses."""
     value = msgspec.Raw(b'"%b"' % (b"x" * 10_000))
 
     def ask() -> None:
@@ -271,7 +271,7 @@ def questioner(hostile: Hostile) -> None:
 
 @kind
 def wave_maker(hostile: Hostile) -> None:
-    """Makes all peers ask, two hundred times a second, who has a bundle that does not exist."""
+    """Starts two hundred receipt waves a second for bundles that do not exist."""
 
     def ask() -> None:
         for n in islice(hostile.numbers, 20):
@@ -282,7 +282,7 @@ def wave_maker(hostile: Hostile) -> None:
 
 @kind
 def echo_liar(hostile: Hostile) -> None:
-    """Answers, if asked who has a message, that all others have lost it, and names a thousand invented peers."""
+    """Answers receipt waves by reporting that all other peers lost the message, and lists a thousand invented peers."""
 
     def into(link: int, lines: Lines) -> Lines:
         left = Lines()
@@ -298,7 +298,7 @@ def echo_liar(hostile: Hostile) -> None:
     hostile.on_into = into
 
 
-# --- what a hostile peer says of others, and of itself
+# --- false membership updates
 
 
 @kind
@@ -319,7 +319,7 @@ def _claim(hostile: Hostile, record: Record) -> Claim:
 
 @kind
 def verdict_liar(hostile: Hostile) -> None:
-    """Asks all neighbours every second to look for all other peers, and says that no peer can be reached."""
+    """Raises a suspicion about every other peer each second, and reports every peer as unreachable."""
 
     def out(link: int, lines: Lines) -> Lines:
         return [line.replace(b'"reached":true', b'"reached":false') if b"#VERDICT" in line else line for line in lines]
@@ -335,7 +335,7 @@ def verdict_liar(hostile: Hostile) -> None:
 
 @kind
 def suspecter(hostile: Hostile) -> None:
-    """Asks all its neighbours, two hundred times a second, whether one peer is there, so that all ask this peer."""
+    """Sends its neighbours two hundred suspicions a second about one peer, so that they all probe that peer."""
 
     def ask() -> None:
         target = min(hostile.others(), key=lambda record: record.peer, default=None)
@@ -359,7 +359,7 @@ def introducer(hostile: Hostile) -> None:
 
 
 def _stranger(hostile: Hostile, number: int, address: tuple[str, int]) -> Record:
-    """The record of an invented peer. If `number` is odd, the peer is at `address`, otherwise at an unused address."""
+    """Return the record of an invented peer, at `address` if `number` is odd and otherwise at an unused address."""
     peer = _invented(hostile, number)
     host, port = address if number % 2 else (f"10.{number >> 16 & 255}.{number >> 8 & 255}.{number & 255}", 9)
     said = (peer, int(hostile.peer.world.now * 1000), "alive", host, port, "")
@@ -368,13 +368,13 @@ def _stranger(hostile: Hostile, number: int, address: tuple[str, int]) -> Record
 
 
 def _invented(hostile: Hostile, number: int) -> str:
-    """The id of a peer that does not exist. Each hostile peer invents ids of its own."""
+    """Return the id of a nonexistent peer. Each hostile peer generates different ids."""
     return blake2b(f"{hostile.peer.peer} {number}".encode(), digest_size=32).hexdigest()
 
 
 @kind
 def restless(hostile: Hostile) -> None:
-    """Publishes something new about itself twenty times a second."""
+    """Publishes a new record of itself twenty times a second."""
 
     def introduce(now: float) -> Actions:
         membership = hostile.peer.core.membership
@@ -386,13 +386,13 @@ def restless(hostile: Hostile) -> None:
 
 @kind
 def naysayer(hostile: Hostile) -> None:
-    """Tells all its neighbours, every second, that nobody can dial them."""
+    """Notifies all its neighbours every second that they are unreachable."""
     hostile.every(1.0, lambda: hostile.send_all(wire.NotReached()))
 
 
 @kind
 def recluse(hostile: Hostile) -> None:
-    """Says that nobody can dial it, and names other peers as its doors, different ones every ten seconds."""
+    """Claims to be unreachable, and lists different peers as its relays every ten seconds."""
 
     def hide(now: float) -> Actions:
         membership = hostile.peer.core.membership
@@ -405,13 +405,13 @@ def recluse(hostile: Hostile) -> None:
 
 @kind
 def clock_ahead(hostile: Hostile) -> None:
-    """Its clock is a year ahead, and so are its epochs, incarnations and claims."""
+    """Runs with a clock that is a year ahead, which affects its epochs, incarnations and claims."""
     hostile.peer.clock_error += YEAR
 
 
 @kind
 def clock_behind(hostile: Hostile) -> None:
-    """Its clock is a year behind."""
+    """Runs with a clock that is a year behind."""
     hostile.peer.clock_error -= YEAR
 
 
@@ -420,7 +420,7 @@ def clock_behind(hostile: Hostile) -> None:
 
 @kind
 def forger(hostile: Hostile) -> None:
-    """Signs, every second, bundles in the streams of other peers, and changes the bundles that it passes on."""
+    """Forges bundles in the streams of other peers every second, and alters the bundles that it forwards."""
 
     def forge() -> None:
         streams = hostile.streams()
@@ -437,7 +437,7 @@ def forger(hostile: Hostile) -> None:
 
 @kind
 def replayer(hostile: Hostile) -> None:
-    """Repeats, every second, all bundles that it has ever received."""
+    """Replays every bundle that it has ever received, once a second."""
     heard: dict[bytes, None] = {}
 
     def into(link: int, lines: Lines) -> Lines:
@@ -454,7 +454,7 @@ def replayer(hostile: Hostile) -> None:
 
 @kind
 def forker(hostile: Hostile) -> None:
-    """Signs, every second, two different bundles with one seq, and sends each to half of its neighbours."""
+    """Signs two bundles with the same sequence number every second, and sends each to half of its neighbours."""
     stream = (hostile.peer.peer, 7)
 
     def fork() -> None:
@@ -468,7 +468,7 @@ def forker(hostile: Hostile) -> None:
 
 @kind
 def early_bird(hostile: Hostile) -> None:
-    """Sends two hundred bundles a second in streams of its own, and never the beginning of these streams."""
+    """Sends two hundred bundles a second in its own streams, but never the start of those streams."""
 
     def send() -> None:
         seq = next(hostile.numbers)
@@ -490,7 +490,7 @@ def chatterbox(hostile: Hostile) -> None:
 
 @kind
 def shouter(hostile: Hostile) -> None:
-    """Broadcasts five messages a second, each of the greatest length that is allowed."""
+    """Broadcasts five messages of the maximum size a second."""
     word = _WORD % (b"0" * 64, b"x" * 262_000)
     hostile.every(0.2, lambda: hostile.peer.do(lambda now: hostile.peer.core.broadcast([word], now)))
 
@@ -506,12 +506,12 @@ BOMBS: Sequence[bytes] = (
     b"\x00" * 100_000,
     b'{"title":"#GRAFT","streams":[' + b",".join([b'["%b",1,1]' % (b"a" * 64)] * 4_001) + b"]}",
 )
-"""Lines that are not valid frames, and that cost the receiver much time or memory until it finds this out."""
+"""Invalid frames that may cost the receiver a lot of time or memory to reject."""
 
 
 @kind
 def bomber(hostile: Hostile) -> None:
-    """Sends, every second, a line that is no frame: deep, long, with huge numbers, not UTF-8, with repeated names."""
+    """Sends an invalid frame every second: deeply nested, oversized, huge numbers, invalid UTF-8 or duplicate keys."""
 
     def throw() -> None:
         for flow in hostile.flows:

@@ -1,4 +1,4 @@
-"""Plays a scenario until its network is at rest, and says what has happened."""
+"""Runs a scenario until its network settles, and reports the outcome."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from twisted_p2p.sim.stage import Violated
 from twisted_p2p.sim.world import BEGINNING, World
 
 SHOWN = 10
-"""How many violations are printed. Of all further violations, only their number is printed."""
+"""The maximum number of violations to print. The rest are only counted."""
 
 
 @attrs.frozen
@@ -22,9 +22,9 @@ class Outcome:
     """The result of a run.
 
     Attributes:
-        happened: the world's time at the end of the scenario.
-        rested: the world's time at which the network came to rest, or should have.
-        limit: seconds that the network had to come to rest.
+        happened: The virtual time at which the scenario ended.
+        rested: The virtual time at which the network settled, or the limit expired.
+        limit: The seconds that the network had to settle.
     """
 
     world: World
@@ -35,7 +35,7 @@ class Outcome:
 
 
 def play(name: str, peers: int, seed: int, at_home: float = 0.0) -> Outcome:
-    """Run a scenario, and then go on until its world has come to rest, or should have."""
+    """Run a scenario, and continue until the network settles or the scenario's time limit expires."""
     world = World(seed, at_home=at_home)
     try:
         limit = SCENARIOS[name](world, peers)
@@ -47,7 +47,7 @@ def play(name: str, peers: int, seed: int, at_home: float = 0.0) -> Outcome:
 
 
 def fingerprint(world: World) -> str:
-    """A hash of all that the applications of all peers were told, and of the time when the world came to rest."""
+    """Return a hash of the application events of all peers, and of the time at which the network settled."""
     whole = sha256()
     for peer in world.peers:
         for bundle in peer.received:
@@ -59,7 +59,7 @@ def fingerprint(world: World) -> str:
 
 
 def report(name: str, peers: int, seed: int, outcome: Outcome) -> str:
-    """The summary of a run: what happened, and whether the contract holds."""
+    """Return the summary of a run: its statistics, and whether the contract holds."""
     world = outcome.world
     counts: Counter[str] = Counter()
     for peer in world.peers:
@@ -68,11 +68,11 @@ def report(name: str, peers: int, seed: int, outcome: Outcome) -> str:
     doc = SCENARIOS[name].__doc__ or ""
     lines = [
         f"{name}, {peers} peers, seed {seed}: {doc.splitlines()[0]}",
-        f"  happened: {outcome.happened - BEGINNING:.2f} s, {world.events} events, fingerprint {fingerprint(world)}",
+        f"  duration: {outcome.happened - BEGINNING:.2f} s, {world.events} events, fingerprint {fingerprint(world)}",
         f"  peers: {len(world.peers)} in all, {len(world.running)} up at the end, degrees {_range(degrees)}",
-        f"  said: {sum(len(peer.said) for peer in world.peers)} messages;"
-        f" delivered: {sum(len(peer.received) for peer in world.peers)} bundles;"
-        f" gaps: {sum(len(peer.gaps) for peer in world.peers)}",
+        f"  sent: {sum(len(peer.said) for peer in world.peers)} messages; delivered: "
+        f"{sum(len(peer.received) for peer in world.peers)} bundles; gaps: "
+        f"{sum(len(peer.gaps) for peer in world.peers)}",
         *(f"  {what}: {counts[what]}" for what in sorted(counts) if counts[what]),
     ]
     lines += [f"  {note}" for note in world.notes]
@@ -81,10 +81,10 @@ def report(name: str, peers: int, seed: int, outcome: Outcome) -> str:
         lines.append(f"  VIOLATED and {len(outcome.violations) - SHOWN} more")
     if outcome.violations:
         home = f" --at-home {world.at_home:g}" if world.at_home else ""
-        lines.append(f"  repeat it: python -m twisted_p2p.sim run {name} --peers {peers} --seed {seed}{home}")
+        lines.append(f"  to reproduce: python -m twisted_p2p.sim run {name} --peers {peers} --seed {seed}{home}")
     else:
         lines.append(
-            f"  the contract holds; quiet {outcome.rested - outcome.happened:.2f} s later (limit {outcome.limit:g} s)"
+            f"  the contract holds; settled after {outcome.rested - outcome.happened:.2f} s (limit {outcome.limit:g} s)"
         )
     return "\n".join(lines)
 

@@ -1,4 +1,4 @@
-"""The shell of one simulated peer, and what may happen to its process."""
+"""The shell of a simulated peer, with fault injection for its process, disk and clock."""
 
 from __future__ import annotations
 
@@ -59,21 +59,21 @@ if TYPE_CHECKING:
 
 Address = tuple[str, int]
 RETRY = 1.0
-"""Seconds after which a peer whose log has failed starts anew."""
+"""Seconds after which a peer restarts when its log has failed."""
 
 
 class Commit(enum.Enum):
-    """How a commit ends."""
+    """The outcome of a simulated commit."""
 
     WORKS = enum.auto()
     FAILS = enum.auto()
-    DIES_BEFORE = enum.auto()  # the process dies, and nothing is stored
-    DIES_AFTER = enum.auto()  # everything is stored, and then the process dies
+    DIES_BEFORE = enum.auto()  # the process crashes, and nothing is stored
+    DIES_AFTER = enum.auto()  # everything is stored, and then the process crashes
 
 
 @attrs.frozen
 class Snapshot:
-    """A copy of a peer's disk, made at the time `at`. `received`, `gaps`, `heard`: its application's data."""
+    """A copy of a peer's disk at time `at`. `received`, `gaps` and `request_counts` are the application's data."""
 
     at: float
     log: MemoryLog
@@ -84,7 +84,7 @@ class Snapshot:
 
 @attrs.define
 class Traffic:
-    """How many lines and bytes have gone over the links of a peer."""
+    """Counts the lines and bytes that a peer has sent and received."""
 
     lines_in: int = 0
     bytes_in: int = 0
@@ -93,25 +93,25 @@ class Traffic:
 
 
 class Mask(Protocol):
-    """Stands between the core of a hostile peer and the others."""
+    """Intercepts the traffic between a hostile peer's core and the network."""
 
     def out(self, link: int, lines: list[bytes]) -> list[bytes]:
-        """The lines that are sent in place of `lines`."""
+        """Return the lines to send instead of `lines`."""
 
     def into(self, link: int, lines: list[bytes]) -> list[bytes]:
-        """The lines that the core gets in place of `lines`."""
+        """Return the lines to pass to the core instead of `lines`."""
 
 
 @implementer(IPeerShell)
 class SimPeer:
-    """The shell of one simulated peer. What the application is told is kept: `received`, `gaps`, `changes`."""
+    """The shell of a simulated peer. Records application events in `received`, `gaps` and `changes`."""
 
     def __init__(self, world: World, name: str, address: Address, config: Config, signer: ISigner) -> None:
         self.world, self.name, self.address = world, name, address
         self.clock, self.port, self.config, self.signer = world, address[1], config, signer
         self._rng = random.Random(f"{world.seed} {name}")
         self.log = MemoryLog(config)
-        """The disk of the peer. It outlives the process."""
+        """The peer's disk, which survives restarts."""
         self.dictionaries = KeptEntries()
         self._history: History | None = None
         self._access = world.access
@@ -119,16 +119,16 @@ class SimPeer:
         self.verifier = CountingVerifier(world.verifier)
         self.traffic = Traffic()
         self.mask: Mask | None = None
-        """What makes the peer hostile; None for an honest peer."""
+        """The traffic filter of a hostile peer, or None for an honest peer."""
         self.core = self._make_core()
         self.peer = signer.peer
         self.near: list[Address] = []
-        """Addresses near this peer, where `look_around` finds peers of which this peer was not told."""
+        """The addresses on the peer's LAN at which `look_around` can discover peers."""
         self.connections: dict[int, Connection] = {}
         self.joined: dict[int, int] = {}
-        """For each link that this peer relays, the other link, on which it sends all that arrives."""
+        """The relay circuits: maps each relayed link to the link on which its data is forwarded."""
         self.handed: list[HandOver] = []
-        """The links for pieces of files, and those that could not be made. The simulator sends nothing on them."""
+        """The links for file transfers, including failed attempts. The simulator sends nothing on them."""
         self.listeners: list[Callable[[Told], object]] = []
         self.received: list[Bundle] = []
         self.gaps: list[Gap] = []
@@ -137,47 +137,47 @@ class SimPeer:
         self.changes: list[Changed] = []
         self.refused: list[Refused] = []
         self.asked: dict[int, str] = {}
-        """For each caller of `ask_who_has`, the id of the message."""
+        """The message id of each `ask_who_has` call, by caller number."""
         self.seen: dict[int, Receipt | None] = {}
-        """For each caller of `ask_who_has`, the last receipt that the caller was given."""
+        """The latest receipt of each `ask_who_has` call, by caller number."""
         self.ends: dict[int, list[Answered]] = {}
-        """The results of this peer's questions to single peers, by key.
+        """The results of this peer's direct requests, by key.
 
-        A question that is open when the process ends never gets an answer. After the restart, its result is
-        `Fault.LOST`.
+        A request that is pending when the process exits never gets a response. After the restart, its result is
+        `RequestFault.LOST`.
         """
         self.heard: Counter[tuple[str, int]] = Counter()
-        """How often this peer was handed each question, by the id of the peer that asks, and the question's number."""
+        """How often each request was delivered to this peer, by requester id and request number."""
         self.on_asked: Callable[[Asked], object] = lambda asked: None
         self.on_commit: Callable[[], Commit] = lambda: Commit.WORKS
-        """Says how the next commit ends."""
+        """Decides the outcome of the next commit."""
         self._joins: dict[Address, bool] = {}
-        """The addresses through which this peer joins, each with the `genesis` that `join` was given."""
+        """The seed addresses, each with the `genesis` argument that was passed to `join`."""
         self._genesis = False
         self._epoch = 0
         self._retry: Call | None = None
         self.lives = 1
-        """How many lives the peer has had, with the present one."""
+        """The number of processes that have run this peer, including the current one."""
         self._returns = False
         """Whether the peer was a member of the network before its last restart."""
         self.running = self.frozen = self.finished = False
         self.clock_error = 0.0
-        """Seconds by which the date of the peer is ahead of the true date. It may be changed at any time."""
+        """Seconds by which the peer's wall clock is ahead of the true time. It may be changed at any time."""
         self._told_error = 0.0
-        """The `clock_error` of which the core was told last."""
+        """The `clock_error` that was last reported to the core."""
         self.steady = SteadyClock(world)
         self.read_rate = 0.0
-        """How many bytes the peer has the CPU to read in a second; 0: all that arrive."""
+        """Bytes per second that the peer has the CPU to read, or 0 for no limit."""
         self.said: list[tuple[float, bytes]] = []
         """The messages that the peer has broadcast, each with the time of its broadcast."""
         self.places: dict[bytes, tuple[Stream, range]] = {}
-        """For each message of this peer, its stream, and a range of seqs: one of these has the message."""
+        """For each message of this peer, its stream and a range of sequence numbers that contains it."""
         self.doubtful: dict[bytes, None] = {}
         """The messages that the peer has broadcast, and that may be missing on its disk."""
         self.is_old_copy = False
-        """Whether the disk of the peer was replaced by an old copy of this disk."""
+        """Whether the peer's disk was restored from an old copy."""
         self.member_since: float | None = None
-        """When the peer became a member of the network, in the world's time."""
+        """The virtual time at which the peer became a member of the network."""
         self._since: float | None = None
         self.backlog = Backlog(self)
         self._is_due = False
@@ -211,7 +211,7 @@ class SimPeer:
 
     @property
     def history(self) -> History | None:
-        """How many of the earlier messages the peer asks for when it joins. Set this before the start."""
+        """How much history the peer requests when it joins. Set this before `start`."""
         return self._history
 
     @history.setter
@@ -219,38 +219,38 @@ class SimPeer:
         self._history = self.core.baseline.wanted = history
 
     def admit(self, access: Access) -> None:
-        """Set the rules that say which peers may join, from now on."""
+        """Replace the access rules, which decide which peers may join."""
         self._access = access
         if self.running:
             self.do(lambda now: self.core.admit(access, now))
         else:
             self.core = self._make_core()
 
-    # --- what an application does
+    # --- the application's interface
 
     def start(self) -> None:
-        """Listen, and be a network of one."""
+        """Start listening, as a network of one peer."""
         self.running = True
         self.world.listening[self.address] = self
         self.do(lambda now: self.core.start(self.address, now))
 
     def join(self, addresses: Sequence[Address], genesis: bool = False) -> None:
-        """Join through these addresses. `genesis`: this peer is one of several, and is ready alone, too."""
+        """Join through `addresses`. With `genesis`, the peer may also create the network, and is ready while alone."""
         self._joins = {address: genesis or self._joins.get(address, False) for address in addresses}
         self._genesis |= genesis
         self.do(lambda now: self.core.join(addresses, now, genesis))
 
     def look_around(self) -> Deferred[list[Address]]:
-        """The addresses that the test has put in `near`, and at which a peer listens."""
+        """Return the addresses in `near` at which a peer is listening."""
         return succeed([address for address in self.near if address in self.world.listening])
 
     def invitation(self, last_day: int, is_founder: bool) -> Invitation:
-        """What other peers need to join the network of this peer."""
+        """Return an invitation to this peer's network."""
         keys = self._access.keys
         return Invitation(self.core.reachable(0), self.core.network, keys[0] if keys else b"", last_day=last_day)
 
     def adopt(self, invitation: Invitation) -> None:
-        """Take the key of an invitation. All peers of a world are in one network, so only the key may be different."""
+        """Adopt the key of an invitation. A world has a single network name, so only the key can differ."""
         self.admit(Access(keys=(invitation.key,) if invitation.key else ()))
 
     def has_joined(self, invitation: Invitation) -> bool:
@@ -258,22 +258,22 @@ class SimPeer:
         return invitation.key in self._access.keys
 
     def withdraw(self, address: Address) -> None:
-        """Do not join through this address any more."""
+        """Stop trying to join through `address`."""
         self._joins.pop(address, None)
         self.do(lambda now: self.core.withdraw(address, now))
 
     def was_refused(self, address: Address) -> bool:
-        """No simulated machine says that nobody listens there."""
+        """Return False, because the simulator does not report refused connections."""
         return False
 
     @property
     def tally(self) -> Tally:
-        """What has gone over the links of this peer, and which links were refused."""
+        """The peer's traffic counters, and the counts of refused links."""
         refused = Counter(refused.why for refused in self.refused)
         return Tally(self.traffic.bytes_in, self.traffic.bytes_out, refused=refused)
 
     def broadcast(self, encoded: Sequence[bytes]) -> None:
-        """Broadcast encoded messages. A stopped process broadcasts nothing."""
+        """Broadcast encoded messages. Do nothing if the process is down or paused."""
         if self.running and not self.frozen:
             stream = self.stream
             first = self.core.positions.of(stream)
@@ -283,9 +283,9 @@ class SimPeer:
                 self.places.update(dict.fromkeys(encoded, (stream, places)))
 
     def ask_who_has(self, message: bytes, timeout: float) -> int:
-        """Find out which peers have a message that this peer has broadcast.
+        """Request a receipt for a message that this peer has broadcast.
 
-        Returns the number of the caller, under which `seen` has the receipt.
+        Returns the caller number, which is the key of the receipt in `seen`.
         """
         caller = len(self.asked) + 1
         identity = self.asked[caller] = message[GROUP_ID].decode()
@@ -293,10 +293,9 @@ class SimPeer:
         return caller
 
     def move(self, address: Address) -> None:
-        """Move to another local network, as a laptop does: the peer gets a new address, and its connections are dead.
+        """Move the peer to another LAN, like a laptop: it gets a new address, and its connections go dead.
 
-        Both ends of each connection are closed, so that nothing gets through. No peer is told that a connection has
-        ended.
+        Both directions of each connection stop carrying data, and neither end is notified.
         """
         for connection in self.connections.values():
             for pipe in connection.ends:
@@ -307,15 +306,15 @@ class SimPeer:
         self.do(lambda now: self.core.moved(address, now))
 
     def mapped(self, address: Address | None) -> None:
-        """The router of this peer lets others in at this address; None: no more."""
+        """Report that the router forwards `address` to this peer, or with None that the mapping is gone."""
         self.do(lambda now: self.core.mapped(address, now))
 
     def secret(self, purpose: str) -> bytes:
-        """The secret of this peer for a purpose. In the simulator, anybody could compute it."""
+        """Return this peer's secret for `purpose`. Simulated secrets are derived from public data."""
         return hashlib.sha256(f"{purpose} {self.peer}".encode()).digest()
 
     def describe(self, about: str) -> None:
-        """Tell everybody what the application says of itself."""
+        """Publish the application's metadata."""
         self._about = about
         if self.running:
             self.do(lambda now: self.core.describe(about, now))
@@ -323,20 +322,20 @@ class SimPeer:
             self.core.membership.describe(about)
 
     def run(self, call: Callable[[PeerCore, float], Actions]) -> None:
-        """Call into the core, and perform its actions. This happens a moment later, since the core may be at work."""
+        """Schedule a call into the core, and perform its actions. The delay avoids re-entering the core."""
         self.world.callLater(0, lambda: self.do(lambda now: call(self.core, now)))
 
     def ask(self, peer: str, timeout: float | None) -> None:
-        """Ask a peer; `ends` gets the result.
+        """Send a request to `peer`, and record the result in `request_results`.
 
-        Without a time-out, this is a message instead of a question, and has no answer.
+        Without a timeout, send a direct message, which has no response.
         """
         key = len(self.ends) + 1
         self.ends[key] = []
         self.run(lambda core, now: core.ask(peer, Question(key, b"%d" % key, answer=timeout is not None), timeout, now))
 
     def reload(self) -> None:
-        """Do nothing: a simulated peer has no files with rules that it could read again. `admit` sets the rules."""
+        """Do nothing, because a simulated peer has no access files. Use `admit` to set the rules."""
 
     def leave(self) -> Deferred[None]:
         """Leave gracefully."""
@@ -344,20 +343,20 @@ class SimPeer:
         return self.left
 
     def bans(self) -> list[Banned]:
-        """The peers and addresses that are banned."""
+        """Return the current bans of peers and addresses."""
         return [ban for ban in self.banned if self.core.conduct.is_banned(ban.subject)]
 
     def lift(self, subject: str) -> bool:
-        """End a ban, and return whether there was one."""
+        """Lift a ban, and return whether there was one."""
         bans = {ban.subject: ban.until for ban in self.bans()}
         is_banned = bans.pop(subject, None) is not None
         self.do(lambda now: self.core.set_bans(bans, now))
         return is_banned
 
-    # --- what happens to a process
+    # --- process faults
 
     def kill(self) -> None:
-        """End the process, as kill -9 does: the kernel closes the sockets."""
+        """Kill the process, as SIGKILL does. The kernel closes its sockets."""
         if self._retry is not None and self._retry.active():
             self._retry.cancel()
         if not self.running:
@@ -369,7 +368,7 @@ class SimPeer:
         self.connections = {}
 
     def restart(self) -> None:
-        """Start again after a kill, with what was committed. The application reads on from where it was."""
+        """Restart a killed peer from its committed state. The application resumes from its last position."""
         if self.running or self.address in self.world.listening:
             return
         self.load()
@@ -378,7 +377,7 @@ class SimPeer:
             self.join([*self._joins], self._genesis and all(self._joins.values()))
 
     def load(self) -> None:
-        """Become a new process on the old disk. The new process is not started yet."""
+        """Create a new process on the existing disk, without starting it."""
         self.dictionaries = self.dictionaries.handed_over()
         self.core = self._make_core()
         self.finished, self.left = False, Deferred()
@@ -394,29 +393,29 @@ class SimPeer:
             self._read(entry)
 
     def snapshot(self) -> Snapshot:
-        """A copy of the peer's disk, with what the application has stored there."""
+        """Return a copy of the peer's disk, including the application's data."""
         return Snapshot(self.world.now, copy.deepcopy(self.log), [*self.received], [*self.gaps], self.heard.copy())
 
     def restore(self, snapshot: Snapshot) -> None:
-        """Replace the disk of the peer by an old copy. The peer must be down."""
+        """Replace the peer's disk with an old copy. The peer must be down."""
         self.log, self.received, self.gaps = snapshot.log, snapshot.received, snapshot.gaps
-        # The log's record of recent questions is lost, too. Duplicates from before the restore are still reported.
+        # The log's record of recent requests is lost too. Duplicates from before the restore are still reported.
         self.heard = snapshot.heard | Counter({question: n for question, n in self.heard.items() if n > 1})
         self.is_old_copy = True
         self.doubtful.update(dict.fromkeys(message for at, message in self.said if at >= snapshot.at))
 
     def forget(self) -> None:
-        """Let the application begin anew, as that of a newcomer. What it has broadcast before may not reach others."""
+        """Reset the application to that of a newcomer. Its earlier broadcasts may not reach other peers."""
         self.received, self.gaps, self._returns = [], [], False
         self.member_since = None if self.core.member_since is None else self.world.now
         self.doubtful.update(dict.fromkeys(message for _, message in self.said))
 
     def _number(self) -> int:
-        """The number of the last log entry that the application has had."""
+        """Return the number of the last log entry that the application has received."""
         return max([each[-1].number for each in (self.received, self.gaps) if each], default=0)
 
     def _read(self, entry: LogEntry) -> None:
-        """Hand an entry of the log to the application."""
+        """Deliver a log entry to the application."""
         origin, epoch = entry.stream
         if origin == self.peer:
             return
@@ -427,15 +426,15 @@ class SimPeer:
             self.received.append(Bundle(origin, epoch, entry.seq, messages, entry.number, entry.replayed))
 
     def freeze(self) -> None:
-        """Stop the process, as SIGSTOP does: connections stay, nothing is read, no timer fires."""
+        """Pause the process, as SIGSTOP does: connections stay open, but nothing is read and no timer fires."""
         self.frozen = True
 
     def when_thawed(self, call: Callable[[], object]) -> None:
-        """Make a call as soon as the stopped process goes on."""
+        """Schedule `call` for when the paused process resumes."""
         self._waiting.append(call)
 
     def thaw(self) -> None:
-        """Let the process go on, as SIGCONT does."""
+        """Resume the process, as SIGCONT does."""
         self.frozen = False
         waiting, self._waiting = self._waiting, []
         for call in waiting:
@@ -443,16 +442,16 @@ class SimPeer:
         self._set_timer()
 
     def drift(self, rate: float) -> None:
-        """From now on the steady clock of the peer gains `rate` seconds in each second."""
+        """Make the peer's monotonic clock gain `rate` seconds per second from now on."""
         self.steady.drift(rate)
         self._set_timer()
 
     # --- running the core
 
     def do(self, call: Callable[[float], Actions]) -> bool:
-        """Call into the core, and perform its actions. A frozen process does so later.
+        """Call into the core, and perform its actions. A paused process defers the call until it resumes.
 
-        Returns whether the log has stored what the core did in this call.
+        Returns whether the changes of this call were stored in the log.
         """
         if not self.running:
             return False
@@ -499,12 +498,12 @@ class SimPeer:
         return ends in (Commit.WORKS, Commit.DIES_AFTER)
 
     def _note_republished(self) -> None:
-        """Note the new places of the peer's own messages, if the core has published them again in a new stream."""
+        """Record the new positions of the peer's own messages if the core has republished them in a new stream."""
         epoch, before = self.log.saved.values.get("epoch", 0), self._epoch
         if epoch != before:
             self._epoch = epoch
-            # The core may have begun two new streams in this turn: one because its log lacks bundles that others have
-            # of its stream, and one because another process has its key.
+            # The core may have started two streams in this turn: one because its log lacks some of its own bundles that
+            # other peers have, and one because another process has its key.
             begun = [stream for stream in self.log.saved.positions if stream[0] == self.peer and stream[1] > before]
             for stream in dict.fromkeys([*begun, (self.peer, epoch)]):
                 for seq, line in enumerate(self.log.read(stream, 1, sys.maxsize), 1):
@@ -532,14 +531,11 @@ class SimPeer:
 
     @property
     def is_slow(self) -> bool:
-        """Whether the peer takes time to read what arrives.
-
-        This is so if the peer has too little CPU, or has not yet read what arrived before.
-        """
+        """Whether incoming data is queued, because the peer is CPU-bound or has not yet read earlier data."""
         return bool(self.read_rate) or self.backlog.is_busy
 
     def do_due(self) -> None:
-        """Wake the core, if this became due while the peer was reading."""
+        """Wake the core if its timer expired while the peer was reading."""
         if self._is_due:
             self._is_due = False
             self.do(lambda now: self.core.wake(now))
@@ -577,7 +573,7 @@ class SimPeer:
                     listener(action)
 
     def _renew(self) -> None:
-        """Go on with a new core. A real shell does so without losing its process."""
+        """Replace the core. A real shell does this without restarting its process."""
         self.kill()
         self.restart()
 

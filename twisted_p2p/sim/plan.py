@@ -1,4 +1,4 @@
-"""A plan of faults in a network, and the network in which such a plan is played."""
+"""Fault plans, and the state of a network that runs one."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from twisted_p2p.sim.world import World
 
 @attrs.frozen
 class Step:
-    """A fault and its time. `chance` is the seed of its random choices, such as which running peers it strikes."""
+    """A fault and its time. `chance` seeds its random choices, such as which peers it affects."""
 
     at: float
     what: str
@@ -31,7 +31,7 @@ class Step:
 
 @attrs.frozen
 class Plan:
-    """A network, and the faults that happen in it."""
+    """The parameters of a network, and the faults to inject into it."""
 
     seed: int
     peers: int
@@ -42,21 +42,22 @@ class Plan:
     steps: tuple[Step, ...]
     at_home: float = 0.0
     equals: bool = False
-    """Each of the first peers may begin the network, and broadcasts something before it has met the others."""
+    """Whether each initial peer may create the network, and broadcasts before it has met the other peers."""
     pause: float = 0.0
-    """Seconds after the steps until dead peers come back with their logs; by then all others have forgotten them."""
+    """Seconds from the last step until crashed peers restart with their logs, by when the network has forgotten them.
+    """
 
 
 def describe(plan: Plan) -> str:
-    """The plan in words: what differs from the usual settings, and the steps."""
+    """Format a plan: its non-default settings and its steps."""
     unusual = [
         f"{field.name}={getattr(plan.config, field.name):g}"
         for field in attrs.fields(Config)
         if getattr(plan.config, field.name) != getattr(LAN, field.name)
     ]
     lines = [
-        f"  {plan.peers} peers, latency {plan.latency[0]:g} to {plan.latency[1]:g} s, {plan.bandwidth:g} bytes/s,"
-        f" {plan.loss:.0%} of the packets lost, {plan.at_home:.0%} of the newcomers at home",
+        f"  {plan.peers} peers, latency {plan.latency[0]:g} to {plan.latency[1]:g} s, {plan.bandwidth:g} bytes/s, "
+        f"{plan.loss:.0%} packet loss, {plan.at_home:.0%} of the newcomers behind NAT",
         f"  {', '.join(unusual)}",
         *(f"  {step}" for step in plan.steps),
     ]
@@ -79,16 +80,16 @@ def _unacquainted_parts(peers: list[SimPeer]) -> list[list[SimPeer]]:
 
 @attrs.define(eq=False)
 class Play:
-    """A plan that is being played."""
+    """The state of a running plan."""
 
     world: World
     plan: Plan
     happened: Counter[str] = attrs.field(factory=Counter)
     polls: dict[tuple[SimPeer, int, int], list[Polled]] = attrs.field(factory=dict)
-    """The results of each question to everybody, by the peer that asked, the number of its life, and the question's."""
+    """The results of each poll, by requesting peer, its process number, and the poll number."""
 
     def begin(self) -> None:
-        """Start the first peers."""
+        """Start the initial peers."""
         if not self.plan.equals:
             self.world.genesis()
             for _ in range(self.plan.peers - 1):
@@ -102,12 +103,12 @@ class Play:
         say(peers)
 
     def pause(self) -> None:
-        """Let time pass until all peers have forgotten the dead ones; then the dead peers come back with their logs.
+        """Run until the network has forgotten the crashed peers, and then restart them with their logs.
 
-        For the returned peers the contract begins anew, so what their applications had before is not checked any more.
-        If several processes have one key, none of them comes back: they would contradict each other. A peer that is
-        alone by now is stopped: the logs of other peers do not keep for so long what it lacks. For the same
-        reason, if the network consists of parts that do not know of each other, only the largest part keeps running.
+        The contract starts afresh for the restarted peers, so their earlier deliveries are no longer checked. Processes
+        that share a key are not restarted, because they would conflict. An isolated peer is killed, because the other
+        logs do not retain its missing messages for that long. For the same reason, if the network consists of parts
+        that do not know of each other, only the largest part keeps running.
         """
         keys = Counter(peer.peer for peer in self.world.peers)
         dead = [peer for peer in self.world.peers if not peer.running and keys[peer.peer] == 1]
@@ -121,21 +122,21 @@ class Play:
         for peer in dead:
             self.back(peer)
             peer.forget()
-        # A hostile peer that all have forgotten may broadcast everything once more: this harms only its own stream.
-        # A key that a running honest peer shares with it was not forgotten, and that peer's messages are still checked.
+        # A forgotten hostile peer may broadcast everything again, which harms only its own stream. If a running honest
+        # peer shares its key, the key was not forgotten, and the honest peer's messages are still checked.
         hostile = self.world.hostile_ids - {peer.peer for peer in self.world.honest}
         for peer in self.world.peers:
             peer.seen.clear()
             peer.received = [bundle for bundle in peer.received if bundle.origin not in hostile]
             peer.gaps = [gap for gap in peer.gaps if gap.origin not in hostile]
         self.world.run(2)
-        # A forgotten genesis is ready at once, but of older streams it is only promised what its first neighbour has
-        # (guarantee.md, "Two networks merge"). That neighbour may be another returning peer, so let the two meet first.
+        # A forgotten genesis is ready at once, but for older streams it is guaranteed only what its first neighbour has
+        # (guarantees.md, on merging networks). That neighbour may be another restarted peer, so let the two meet first.
         alone = [peer for peer in dead if peer.member_since is not None]
         self.world.run_until(lambda: all(peer.core.has_company for peer in alone), 60)
 
     def ask_all(self, peer: SimPeer, timeout: float) -> None:
-        """Let a peer ask everybody a question."""
+        """Start a poll from `peer`, and record its results."""
         key = (peer, peer.lives, len(self.polls) + 1)
         self.polls[key] = []
 
@@ -147,25 +148,25 @@ class Play:
         peer.run(lambda core, now: core.ask_all(key[-1], "", b'"?"', timeout, now))
 
     def polls_ended(self) -> list[str]:
-        """Each question to everybody has one result; it may have none if the peer that asked has died since."""
+        """Check that each poll has exactly one result, or none if the requesting peer has crashed since."""
         return [
-            f"questions: {peer} has {len(polled)} results of its question {number} to everybody"
+            f"requests: {peer} has {len(polled)} results for poll {number}"
             for (peer, life, number), polled in self.polls.items()
             if len(polled) != 1 and (polled or (peer.running and peer.lives == life))
         ]
 
     def someone(self, rng: random.Random) -> SimPeer:
-        """A random peer that is up."""
+        """Return a random running peer."""
         return rng.choice(self.world.running)
 
     def join(self, peer: SimPeer) -> None:
-        """Start a peer that joins through the address of the world's first peer, and of three that are up."""
+        """Start a peer and join through the world's first peer and three running peers."""
         addresses = [other.address for other in self.world.running[:3]]
         peer.start()
         peer.join([self.world.peers[0].address, *addresses])
 
     def again(self, peer: SimPeer, same_key: bool) -> None:
-        """Start a new peer without a log at the address of a dead one."""
+        """Start a new peer with an empty log at the address of a crashed peer."""
         if peer.address in self.world.listening:
             return
         if same_key and any(other.peer == peer.peer for other in self.world.running):
@@ -180,13 +181,13 @@ class Play:
             self.join(new)
 
     def back(self, peer: SimPeer) -> None:
-        """Restart a dead peer with its log, unless another peer has its address or its key by now."""
+        """Restart a crashed peer with its log, unless another peer now has its address or key."""
         twin = any(other.peer == peer.peer for other in self.world.running)
         if not (peer.running or peer.finished or twin or peer.address in self.world.listening):
             peer.restart()
 
     def one_of_each_key(self) -> None:
-        """Of the running peers with one key, stop all but the first: they would contradict each other for ever."""
+        """Kill all but the first running peer with each key, because they would conflict forever."""
         kept: dict[str, SimPeer] = {}
         for peer in self.world.running:
             kept.setdefault(peer.peer, peer)
@@ -195,5 +196,5 @@ class Play:
                 peer.kill()
 
     def later(self, seconds: float, call: Callable[[], object]) -> None:
-        """Make a call after so many virtual seconds."""
+        """Schedule `call` after `seconds` of virtual time."""
         self.world.at(self.world.now + seconds, call)

@@ -1,4 +1,4 @@
-"""`Process`: the shell of a node in a simulated network. It ends when the node is started again."""
+"""The shell of a node in a simulated network, which lasts for one process lifetime."""
 
 from __future__ import annotations
 
@@ -17,24 +17,24 @@ if TYPE_CHECKING:
 
 
 class Timers:
-    """The clock of one process. Its timers end with the process."""
+    """The clock of one simulated process. Its timers stop when the process ends."""
 
     def __init__(self, world: World) -> None:
         self._world = world
         self.is_over = self.is_killed = False
 
     def seconds(self) -> float:
-        """As IReactorTime has it."""
+        """See `IReactorTime.seconds`."""
         return self._world.seconds()
 
     def callLater(self, delay: float, function: Callable[..., object], *args: Any, **kwargs: Any) -> Call:
-        """As IReactorTime has it."""
+        """See `IReactorTime.callLater`."""
 
         def call() -> None:
             if not (self.is_over or self.is_killed):
                 function(*args, **kwargs)
             else:
-                handle.function = call  # its owner was not called, and may still cancel it
+                handle.function = call  # the owner was not called, and may still cancel the call
 
         handle = self._world.callLater(delay, call)
         return handle
@@ -44,13 +44,12 @@ class Timers:
 class Process:
     """A process that runs a simulated peer.
 
-    A peer that is started again is the same `SimPeer`, but the node that uses it is another one. So each node has a
-    `Process` of its own, which has all attributes of the peer. After `end` the old node is told nothing more, and
-    nothing that it does reaches the peer.
+    A restart keeps the `SimPeer` but creates a new node. Each node therefore has its own `SimProcess`, which proxies
+    all attributes of the peer. After `end`, the old node receives no events, and its calls no longer reach the peer.
 
     Attributes:
-        clock: for everything that belongs to the process.
-        listeners: as `IPeerShell` has them.
+        clock: The clock for all timers of the process.
+        listeners: See `IPeerShell`.
     """
 
     def __init__(self, peer: SimPeer) -> None:
@@ -66,9 +65,9 @@ class Process:
             listener(told)
 
     def start(self) -> None:
-        """Listen. Raises ValueError after `end`."""
+        """Start listening. Raises ValueError after `end`."""
         if self.clock.is_over:
-            raise ValueError("The node was started again before. Use the node that `restart` has returned.")
+            raise ValueError("This node has already been restarted. Use the node that `restart` returned.")
         self._peer.start()
 
     def leave(self) -> Deferred[None]:
@@ -79,5 +78,5 @@ class Process:
         """End the process. Its peer must be down."""
         self.clock.is_over = True
         self._peer.listeners.remove(self._tell)
-        # A copy of a peer that is down stays down, and can still be asked what it knew.
+        # The copy stays down, and lets the old node still query its last state.
         self._peer = copy.copy(self._peer)

@@ -1,7 +1,7 @@
-"""Scenarios for a network, each as a function, whose first line is its description.
+"""The simulator's scenarios. The first line of each docstring is the description in reports.
 
-A scenario builds a network, lets things happen to it, and returns a number of virtual seconds. Within this time the
-network must come to rest: nothing is missing, nothing is left over, and every check of `checks` holds.
+A scenario builds a network, injects faults, and returns a limit in virtual seconds. Within that limit the network must
+settle: all messages are delivered, all queues are empty, and every check in `checks` passes.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from twisted_p2p.core.wire import History
 from twisted_p2p.sim.peer import Address, Commit, SimPeer
 from twisted_p2p.sim.signing import CheapSigner
 from twisted_p2p.sim.stage import JOIN_LIMIT, SPEAKERS, build, say, settle, talk
-from twisted_p2p.sim.stage import Violated as Violated  # programs may import it from here
+from twisted_p2p.sim.stage import Violated as Violated  # re-exported for applications
 from twisted_p2p.sim.world import World
 from twisted_p2p.store.identity import Ed25519Signer, Ed25519Verifier
 
@@ -27,14 +27,14 @@ SCENARIOS: dict[str, Scenario] = {}
 
 
 def scenario(function: Scenario) -> Scenario:
-    """Add a function to `SCENARIOS`, under its own name with hyphens."""
+    """Register a function in `SCENARIOS` under its name, with hyphens for underscores."""
     SCENARIOS[function.__name__.replace("_", "-")] = function
     return function
 
 
 @scenario
 def join_one_by_one(world: World, peers: int) -> float:
-    """Peers join one after another through the genesis, and some say something as soon as they have joined."""
+    """Peers join one at a time through the genesis, and some broadcast as soon as they have joined."""
     world.genesis()
     for _ in range(peers - 1):
         newcomer = world.newcomer()
@@ -46,7 +46,7 @@ def join_one_by_one(world: World, peers: int) -> float:
 
 @scenario
 def join_at_once(world: World, peers: int) -> float:
-    """All peers start in the same instant, and say something within the first seconds."""
+    """All peers start at the same instant, and broadcast within the first seconds."""
     world.genesis()
     for _ in range(peers - 1):
         world.newcomer()
@@ -58,7 +58,7 @@ def join_at_once(world: World, peers: int) -> float:
 
 @scenario
 def newcomers_through_each_other(world: World, peers: int) -> float:
-    """Two newcomers at once are told to join through each other and through the genesis."""
+    """Two newcomers join simultaneously through each other and through the genesis."""
     members = build(world, peers)
     say(members)
     world.run(1)
@@ -85,14 +85,14 @@ def genesis_comes_late(world: World, peers: int) -> float:
 
 @scenario
 def everyone_talks(world: World, peers: int) -> float:
-    """Every peer says ten things, all at the same time."""
+    """Every peer broadcasts ten messages, all at the same time."""
     say(build(world, peers), 10)
     return 10
 
 
 @scenario
 def one_talks_much(world: World, peers: int) -> float:
-    """One peer says a thousand things in ten bursts."""
+    """One peer broadcasts a thousand messages in ten bursts."""
     members = build(world, peers)
     speaker = world.rng.choice(members)
     for _ in range(10):
@@ -103,7 +103,7 @@ def one_talks_much(world: World, peers: int) -> float:
 
 @scenario
 def third_dies(world: World, peers: int) -> float:
-    """A third of the peers dies at once, neighbours together, while everybody talks."""
+    """A connected third of the peers crash at once during broadcasts."""
     members = build(world, peers)
     by_id = {peer.peer: peer for peer in members}
     victims: dict[str, None] = {}
@@ -122,7 +122,7 @@ def third_dies(world: World, peers: int) -> float:
 
 @scenario
 def freeze_and_thaw(world: World, peers: int) -> float:
-    """A peer is stopped for a minute, is declared failed, and goes on; another one stops for three seconds only."""
+    """One peer is paused for a minute, is declared failed, and resumes; another is paused for three seconds."""
     members = build(world, peers)
     long, short = world.rng.sample(members, 2)
     long.freeze()
@@ -136,13 +136,13 @@ def freeze_and_thaw(world: World, peers: int) -> float:
 
 @scenario
 def link_cut(world: World, peers: int) -> float:
-    """Nothing gets through between two neighbours for half a minute."""
+    """The link between two neighbours drops all traffic for half a minute."""
     return _cut(world, peers, both=True)
 
 
 @scenario
 def link_cut_one_way(world: World, peers: int) -> float:
-    """For half a minute nothing gets from one neighbour to another, but everything gets through the other way."""
+    """The link between two neighbours drops all traffic in one direction for half a minute."""
     return _cut(world, peers, both=False)
 
 
@@ -163,7 +163,7 @@ def _halve(world: World, members: Sequence[SimPeer]) -> None:
 
 @scenario
 def halves_partitioned(world: World, peers: int) -> float:
-    """The network is cut in two halves for a minute, and both go on talking."""
+    """The network is partitioned for a minute, and both halves keep broadcasting."""
     members = build(world, peers)
     _halve(world, members)
     talk(world, members, 60)
@@ -173,7 +173,7 @@ def halves_partitioned(world: World, peers: int) -> float:
 
 @scenario
 def halves_apart_for_longer_than_logs(world: World, peers: int) -> float:
-    """The network is cut in two halves for three minutes, and both talk at first; logs are kept for half a minute."""
+    """The network is partitioned for three minutes; both halves broadcast at first, and retention is 30 seconds."""
     world.config = attrs.evolve(world.config, retention_age=30.0)
     members = build(world, peers)
     _halve(world, members)
@@ -185,7 +185,7 @@ def halves_apart_for_longer_than_logs(world: World, peers: int) -> float:
 
 @scenario
 def genesis_comes_back_empty(world: World, peers: int) -> float:
-    """The genesis dies; a newcomer joins through another peer; the genesis returns with nothing; all is one network."""
+    """The genesis crashes, a newcomer joins through another peer, and the genesis returns empty; the networks merge."""
     members = build(world, peers)
     say(members[:SPEAKERS])
     world.run(1)
@@ -203,7 +203,7 @@ def genesis_comes_back_empty(world: World, peers: int) -> float:
 
 @scenario
 def some_restart(world: World, peers: int) -> float:
-    """A third of the peers dies while everybody talks; they come back with their logs, and say more at once."""
+    """A third of the peers crash during broadcasts, restart with their logs, and broadcast again."""
     members = build(world, peers)
     dead = world.rng.sample(members, max(1, peers // 3))
     talk(world, members, 5)
@@ -220,7 +220,7 @@ def some_restart(world: World, peers: int) -> float:
 
 @scenario
 def all_restart(world: World, peers: int) -> float:
-    """All peers die in the same instant, while they talk; within half a minute all are back with their logs."""
+    """All peers crash at once during broadcasts, and restart with their logs within half a minute."""
     members = build(world, peers)
     talk(world, members, 5)
     say(members, 2)
@@ -238,7 +238,7 @@ def all_restart(world: World, peers: int) -> float:
 
 @scenario
 def old_copy_of_the_log(world: World, peers: int) -> float:
-    """Peers come back with a copy of their disks that is five seconds old, and talk before they have met anybody."""
+    """Peers restart from a disk copy that is five seconds old, and broadcast before they reconnect."""
     members = build(world, peers)
     victims = world.rng.sample(members, max(1, peers // 5))
     talk(world, members, 3)
@@ -259,7 +259,7 @@ def old_copy_of_the_log(world: World, peers: int) -> float:
 
 @scenario
 def disks_fail(world: World, peers: int) -> float:
-    """While everybody talks, processes die just before or after a commit, and some commits fail."""
+    """During broadcasts, processes crash just before or after a commit, and some commits fail."""
     members = build(world, peers)
 
     def fail(peer: SimPeer) -> Commit:
@@ -282,7 +282,7 @@ def disks_fail(world: World, peers: int) -> float:
 
 @scenario
 def newcomers_with_history(world: World, peers: int) -> float:
-    """After a minute of talk, peers join and ask for all messages, the last half minute, or the last 25 bundles."""
+    """After a minute of broadcasts, peers join and request all history, the last 30 seconds, or the last 25 bundles."""
     members = build(world, peers)
     talk(world, members, 60)
     for history in (History(), History(age=30.0), History(count=25)):
@@ -297,7 +297,7 @@ def newcomers_with_history(world: World, peers: int) -> float:
 
 @scenario
 def slow_reader(world: World, peers: int) -> float:
-    """For two minutes a peer reads a few kilobytes a second, while another says far more than that."""
+    """For two minutes, one peer reads a few kilobytes a second while another broadcasts much faster."""
     members = build(world, peers)
     slow, speaker = world.rng.sample(members, 2)
     slow.read_rate = 20_000
@@ -310,7 +310,7 @@ def slow_reader(world: World, peers: int) -> float:
 
 @scenario
 def leave_while_talking(world: World, peers: int) -> float:
-    """A peer leaves while it says much, and while others talk."""
+    """A peer leaves right after a burst of broadcasts, while other peers are broadcasting."""
     members = build(world, peers)
     leaver = world.rng.choice(members)
     say(members[:SPEAKERS], 2)
@@ -322,11 +322,11 @@ def leave_while_talking(world: World, peers: int) -> float:
 
 HOUR, DAY, YEAR = 3600.0, 86_400.0, 31_536_000.0
 CLOCK_STEPS = (5.0, HOUR, 2 * DAY, 60 * DAY, 50 * YEAR)
-"""Seconds by which a peer's clock may be wrong, or be set, behind or ahead."""
+"""The sizes of clock errors in seconds, applied in either direction."""
 
 
 def _put_right(world: World, members: Sequence[SimPeer]) -> None:
-    """Set all wrong clocks right, one after another, while all peers talk."""
+    """Correct all wrong clocks, one at a time, during broadcasts."""
     for peer in members:
         if peer.clock_error:
             peer.clock_error = 0.0
@@ -335,7 +335,7 @@ def _put_right(world: World, members: Sequence[SimPeer]) -> None:
 
 @scenario
 def clocks_step(world: World, peers: int) -> float:
-    """The clocks of some peers are set, either way, by seconds or by decades, twice; then all are put right."""
+    """Twice, some clocks jump forwards or backwards by seconds or decades; then all are corrected."""
     members = build(world, peers)
     for _ in range(2):
         for peer in world.rng.sample(members, max(1, peers // 4)):
@@ -347,7 +347,7 @@ def clocks_step(world: World, peers: int) -> float:
 
 @scenario
 def clocks_wrong_together(world: World, peers: int) -> float:
-    """A network begins 60 days behind, or ahead; its clocks are put right one after another."""
+    """A network starts with all clocks 60 days behind or ahead, and they are corrected one at a time."""
     error = world.rng.choice((-60, 60)) * DAY
     for _ in range(peers):
         peer = world.add()
@@ -362,7 +362,7 @@ def clocks_wrong_together(world: World, peers: int) -> float:
 
 @scenario
 def clocks_wrong_at_restart(world: World, peers: int) -> float:
-    """Some peers are killed, and come back with clocks that are wrong by different times, and are soon put right."""
+    """Some peers crash and restart with different clock errors, which are soon corrected."""
     members = build(world, peers)
     talk(world, members, 5)
     victims = world.rng.sample(members, max(1, peers // 3))
@@ -380,7 +380,7 @@ def clocks_wrong_at_restart(world: World, peers: int) -> float:
 
 @scenario
 def two_with_one_key(world: World, peers: int) -> float:
-    """Two processes begin in the same millisecond with the same key, and talk; after five seconds one is stopped."""
+    """Two processes with one key start in the same millisecond and broadcast; one is killed after five seconds."""
     members = build(world, peers)
     one = world.newcomer()
     other = world.newcomer(signer=CheapSigner(one.peer))
@@ -395,7 +395,7 @@ def two_with_one_key(world: World, peers: int) -> float:
 
 @scenario
 def quiet_origin_and_newcomer(world: World, peers: int) -> float:
-    """A peer is silent for six minutes, while logs are kept for two; a newcomer gets just its new messages."""
+    """A peer is idle for six minutes, with a retention of two; a newcomer receives only its new messages."""
     world.config = attrs.evolve(world.config, retention_age=120.0)
     members = build(world, peers)
     speaker = world.rng.choice(members)
@@ -409,7 +409,7 @@ def quiet_origin_and_newcomer(world: World, peers: int) -> float:
 
 @scenario
 def flood_while_away(world: World, peers: int) -> float:
-    """While a peer is down, the others say a little, and one says so much that it fills every log three times."""
+    """While a peer is down, the others broadcast a little, and one sender overflows every log three times."""
     world.config = attrs.evolve(world.config, retention_count=20 * peers)
     members = build(world, peers)
     flooder, away = world.rng.sample(members[1:], 2)
@@ -424,7 +424,7 @@ def flood_while_away(world: World, peers: int) -> float:
 
 @scenario
 def equal_texts(world: World, peers: int) -> float:
-    """Two peers say the same text two thousand times each, alone and many at once."""
+    """Two peers each broadcast the same text two thousand times, singly and in batches."""
     members = build(world, peers)
     speakers = world.rng.sample(members, 2)
     for _ in range(20):
@@ -436,7 +436,7 @@ def equal_texts(world: World, peers: int) -> float:
 
 @scenario
 def real_signatures(world: World, peers: int) -> float:
-    """Peers with real keys join and talk, and one of them dies; all other scenarios sign with a hash."""
+    """Peers with Ed25519 keys join and broadcast, and one crashes. All other scenarios sign with a hash."""
     world.verifier = Ed25519Verifier()
     for _ in range(peers):
         signer = Ed25519Signer(SigningKey(world.rng.randbytes(32)))
@@ -452,7 +452,7 @@ def real_signatures(world: World, peers: int) -> float:
 
 @scenario
 def narrow_links(world: World, peers: int) -> float:
-    """Every connection carries just 50 kilobytes a second, and a peer says ten times as much in a burst."""
+    """Every connection is limited to 50 kilobytes a second, and a peer broadcasts ten times that in a burst."""
     world.bandwidth = 50_000
     members = build(world, peers)
     say([world.rng.choice(members)], 250, "x" * 2_000)
@@ -462,7 +462,7 @@ def narrow_links(world: World, peers: int) -> float:
 
 @scenario
 def returns_over_narrow_links(world: World, peers: int) -> float:
-    """A peer comes back after the others have said much, over connections that carry 20 kilobytes a second each."""
+    """A peer restarts and catches up on a large backlog, over connections limited to 20 kilobytes a second each."""
     members = build(world, peers)
     late = world.rng.choice(members[1:])
     late.kill()
@@ -479,7 +479,7 @@ def returns_over_narrow_links(world: World, peers: int) -> float:
 
 @scenario
 def joins_behind_one_router(world: World, peers: int) -> float:
-    """Twelve times as many peers as usual, behind one address, start at once, and join through a genesis elsewhere."""
+    """Twelve times the usual number of peers start at once on one IP address, and join through a remote genesis."""
     world.genesis(address=("30.1.1.1", 5050))
     for number in range(1, 12 * peers):
         world.newcomer(address=("20.1.1.1", 5050 + number))
@@ -491,7 +491,7 @@ def joins_behind_one_router(world: World, peers: int) -> float:
 
 @scenario
 def churn(world: World, peers: int) -> float:
-    """For a minute peers come, leave and die, and those that are there talk."""
+    """For a minute, peers join, leave and crash while the members broadcast."""
     build(world, peers)
     for _ in range(40):
         running = world.running
@@ -507,14 +507,14 @@ def churn(world: World, peers: int) -> float:
 
 
 def key_steps(network: str) -> list[Access]:
-    """The steps in which a network changes its key. Peers in two successive steps understand each other."""
+    """Return the access rules for each step of a key rotation. Peers in consecutive steps can connect."""
     old, new = (derive_key(secret, network) for secret in (b"the old key of all", b"the new key of all"))
     return [Access((old,)), Access((old, new)), Access((new, old)), Access((new,))]
 
 
 @scenario
 def key_changes(world: World, peers: int) -> float:
-    """The network's key is changed while all talk, each peer at a time of its own within each step."""
+    """The network key is rotated during broadcasts, and each peer takes each step at a different time."""
     world.access, *steps = key_steps(world.network)
     members = build(world, peers)
     for access in steps:
@@ -528,7 +528,7 @@ def key_changes(world: World, peers: int) -> float:
 
 @scenario
 def denied_by_some(world: World, peers: int) -> float:
-    """One peer is denied by a third of the others while all talk; some of these are denied by it, and some restart."""
+    """During broadcasts, a third of the peers deny one peer, which denies some of them in turn; some restart."""
     members = build(world, peers)
     denied, *others = world.rng.sample(members, len(members))
     third = others[: len(others) // 3]
@@ -545,11 +545,11 @@ def denied_by_some(world: World, peers: int) -> float:
 
 
 KNOWN = 24
-"""Peers that each peer knows in the scenario `a_sample_each`."""
+"""The directory size (`max_known`) in the scenario `a_sample_each`."""
 
 
 def _replace_a_third(world: World, members: Sequence[SimPeer], add: Callable[[int], SimPeer]) -> float:
-    """Many peers talk while a third dies, and others join; `add` makes a new peer from its number."""
+    """Crash a third of the peers and add new ones during broadcasts. `add` creates a peer from its number."""
     peers = len(members)
     talk(world, members, 5)
     for peer in world.rng.sample(members[1:], peers // 3):
@@ -563,7 +563,7 @@ def _replace_a_third(world: World, members: Sequence[SimPeer], add: Callable[[in
 
 @scenario
 def a_sample_each(world: World, peers: int) -> float:
-    """Each peer knows only a sample of the network; many talk, a third dies, and others join."""
+    """Each peer knows only a sample of the network; during broadcasts, a third crash and new peers join."""
     world.config = attrs.evolve(world.config, max_known=KNOWN)
     members = build(world, peers)
     return _replace_a_third(world, members, lambda _: world.newcomer())
@@ -571,7 +571,7 @@ def a_sample_each(world: World, peers: int) -> float:
 
 @scenario
 def many_address_ranges(world: World, peers: int) -> float:
-    """Most peers are at four sites, one in five is alone in its address range; many talk, a third dies, others join."""
+    """Most peers are at four sites and a fifth have their own address range; a third crash and new peers join."""
 
     def address(number: int) -> Address:
         return (f"30.{number % 256}.1.1" if number % 5 == 0 else f"20.1.{number % 5}.{number // 5 % 250 + 1}"), 5050

@@ -1,4 +1,4 @@
-"""Cheap signatures for simulated peers. They protect nothing."""
+"""Fast, insecure signatures for simulated peers."""
 
 from __future__ import annotations
 
@@ -13,61 +13,61 @@ from twisted_p2p.core.interfaces import ISigner, IVerifier
 @implementer(ISigner)
 @attrs.define(eq=False)
 class CheapSigner:
-    """Signs with a hash, which takes a microsecond. The hash shows whether bytes were changed, but needs no secret."""
+    """Signs with a hash, which takes a microsecond. It detects altered bytes, but needs no secret."""
 
     peer: str
 
     def sign(self, data: bytes) -> str:
-        """The signature of `data`, as 128 hex digits."""
+        """Return the signature of `data` as 128 hex digits."""
         return cheap_signature(self.peer, data)
 
     def seal(self, peer: str, data: bytes) -> bytes | None:
-        """The data with a signature, which shows whether anything was changed. Nothing is encrypted."""
+        """Return `data` with a signature that detects changes. Nothing is encrypted."""
         return cheap_signature(self.peer, peer.encode() + data).encode() + data
 
     def unseal(self, peer: str, box: bytes) -> bytes | None:
-        """The data that `peer` has sealed for us; None if `peer` has not sealed this box."""
+        """Return the data that `peer` sealed for this signer, or None if `peer` did not seal `box`."""
         sig, data = box[:128], box[128:]
         return data if sig == cheap_signature(peer, self.peer.encode() + data).encode() else None
 
 
 @implementer(IVerifier)
 class CheapVerifier:
-    """Checks the signatures of CheapSigner."""
+    """Verifies the signatures of `CheapSigner`."""
 
     def verify(self, peer: str, data: bytes, signature: str) -> bool:
-        """Whether this is the signature that `cheap_signature` makes."""
+        """Return whether `signature` matches `cheap_signature`."""
         return signature == cheap_signature(peer, data)
 
     def is_disputed(self, peer: str, data: bytes, signature: str) -> bool:
-        """Whether this is the signature that `disputed_signature` makes."""
+        """Return whether `signature` matches `disputed_signature`."""
         return signature == disputed_signature(peer, data)
 
 
 @implementer(IVerifier)
 @attrs.define(eq=False)
 class CountingVerifier:
-    """Checks signatures with another verifier, and counts the checks."""
+    """Wraps a verifier and counts its signature checks."""
 
     verifier: IVerifier
     checks: int = 0
 
     def verify(self, peer: str, data: bytes, signature: str) -> bool:
-        """Whether the other verifier accepts the signature."""
+        """Return whether the wrapped verifier accepts the signature."""
         self.checks += 1
         return self.verifier.verify(peer, data, signature)
 
     def is_disputed(self, peer: str, data: bytes, signature: str) -> bool:
-        """Whether the other verifier says that the signature is disputed."""
+        """Return whether the wrapped verifier considers the signature disputed."""
         self.checks += 1
         return self.verifier.is_disputed(peer, data, signature)
 
 
 def cheap_signature(peer: str, data: bytes) -> str:
-    """The hash that is used as a signature in a simulated world."""
+    """Return the hash that serves as a signature in the simulator."""
     return blake2b(data, key=bytes.fromhex(peer)).hexdigest()
 
 
 def disputed_signature(peer: str, data: bytes) -> str:
-    """A signature that some peers accept and others refuse, in a simulated world."""
+    """Return a simulated signature that some peers accept and others reject."""
     return cheap_signature(peer, b"disputed " + data)

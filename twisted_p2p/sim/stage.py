@@ -1,4 +1,4 @@
-"""What scenarios begin with: a network in which all know each other, and peers that talk."""
+"""Helpers for scenarios: building a settled network, and generating broadcasts."""
 
 from __future__ import annotations
 
@@ -9,20 +9,20 @@ from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.world import World
 
 JOIN_LIMIT = 30.0
-"""Virtual seconds within which any number of peers that start at once have joined and know each other."""
+"""Virtual seconds within which any number of peers that start together must join and discover each other."""
 SPEAKERS = 20
-"""How many peers talk in a scenario of any size. Only in everyone-talks, all peers talk."""
+"""The maximum number of senders in a scenario of any size, except in everyone-talks."""
 
 
 class Violated(Exception):
-    """The network at the beginning of a scenario was not complete in time, or something went wrong later.
+    """The initial network of a scenario did not settle in time, or a later check failed.
 
-    The arguments of this exception are the violations.
+    The exception's arguments are the violations.
     """
 
 
 def say(peers: Sequence[SimPeer], count: int = 1, text: str | None = None, at_once: int = 1) -> None:
-    """Each of these peers, in turn, broadcasts `at_once` messages, `count` times. Stopped peers broadcast nothing."""
+    """Broadcast `at_once` messages from each peer in turn, `count` times. Paused peers broadcast nothing."""
     for _ in range(count):
         for peer in peers:
             peer.broadcast([_encoded(peer, len(peer.said) + n, text) for n in range(at_once)])
@@ -35,7 +35,7 @@ def _encoded(peer: SimPeer, number: int, text: str | None) -> bytes:
 
 
 def build(world: World, peers: int) -> list[SimPeer]:
-    """Build a network of a genesis and other peers, which all join through the genesis at once."""
+    """Build a settled network of `peers` peers, which all join through the genesis at once."""
     world.genesis()
     for _ in range(peers - 1):
         world.newcomer()
@@ -44,14 +44,14 @@ def build(world: World, peers: int) -> list[SimPeer]:
 
 
 def settle(world: World) -> None:
-    """Let time pass until all peers are in the network and know each other; raises Violated."""
+    """Run until all peers have joined and discovered each other, or raise `InvariantViolated`."""
     found = settles(world, JOIN_LIMIT)
     if found:
         raise Violated(*found)
 
 
 def talk(world: World, peers: Sequence[SimPeer], seconds: float, pause: float = 1.0) -> None:
-    """Choose up to `SPEAKERS` of the peers at random. Each of them broadcasts a message every `pause` seconds."""
+    """Broadcast a message every `pause` seconds from each of up to `MAX_SENDERS` randomly chosen peers."""
     speakers = world.rng.sample(list(peers), min(SPEAKERS, len(peers)))
     for _ in range(round(seconds / pause)):
         say([peer for peer in speakers if peer.running])

@@ -1,4 +1,4 @@
-"""The steady clock of a simulated peer, which may run fast or slow."""
+"""The monotonic clock of a simulated peer, which may drift."""
 
 from __future__ import annotations
 
@@ -8,32 +8,32 @@ if TYPE_CHECKING:
     from twisted_p2p.sim.world import World
 
 _ROUNDING = 1e-6
-"""The largest error, in seconds, of reading a clock that runs fast or slow.
+"""The maximum rounding error of a drifting clock, in seconds.
 
-A float with the seconds since 1970 is not more precise.
+A float that holds a Unix timestamp is no more precise than this.
 """
 
 
 class SteadyClock:
-    """A clock that agrees with the time of the world until it drifts."""
+    """A monotonic clock that matches the world's time until it is made to drift."""
 
     def __init__(self, world: World) -> None:
         self._world = world
         self._gained, self._drift, self._drifts_since = 0.0, 0.0, world.now
 
     def drift(self, rate: float) -> None:
-        """From now on the clock gains `rate` seconds in each second."""
+        """Gain `rate` seconds per second from now on."""
         self._gained = self.seconds() - self._world.now
         self._drift, self._drifts_since = rate, self._world.now
 
     def seconds(self) -> float:
-        """What the clock reads."""
+        """Return the clock's current reading."""
         return self._world.now + self._gained + self._drift * (self._world.now - self._drifts_since)
 
     def when(self, reads: float) -> float:
-        """The world's time at which the clock reads `reads`, or just after.
+        """Return the world's time at which the clock shows `reads`.
 
-        The time may be later because a float can't hold every fraction exactly.
+        The result may be slightly late, to allow for floating-point rounding.
         """
         if not (self._drift or self._gained):
             return reads

@@ -1,4 +1,4 @@
-"""What simulated peers have broadcast, and what their applications were handed, by stream."""
+"""Indexes the sent and delivered messages of simulated peers by stream."""
 
 from __future__ import annotations
 
@@ -23,15 +23,15 @@ def _messages(body: bytes) -> list[bytes]:
 
 
 def messages_of(body: msgspec.Raw) -> list[bytes]:
-    """The encoded groups of messages in a bundle. In the simulator each group has one message."""
+    """Return the encoded message groups in a bundle. In the simulator, each group has one message."""
     return _messages(bytes(body))
 
 
 @attrs.define
 class _Sorted:
-    """The messages that one peer's application was handed, by stream.
+    """An incremental index of one peer's delivered messages, by stream.
 
-    `bundles` is the peer's own list of received bundles. The first `count` of them are sorted into `messages`.
+    `bundles` is the peer's own list of received bundles. The first `count` of them are indexed in `messages`.
     """
 
     bundles: list[Bundle]
@@ -40,13 +40,13 @@ class _Sorted:
     messages: dict[Stream, list[bytes]] = attrs.field(factory=dict)
 
     def is_of(self, bundles: list[Bundle]) -> bool:
-        """Whether `bundles` is the list that was sorted, and has only grown since."""
+        """Return whether `bundles` is the indexed list, and has only been appended to."""
         return self.bundles is bundles and (
             not self.count or (len(bundles) >= self.count and bundles[self.count - 1] is self.last)
         )
 
     def go_on(self) -> dict[Stream, list[bytes]]:
-        """Sort the bundles that have come since the last call; return all messages by stream."""
+        """Index the bundles received since the last call, and return all messages by stream."""
         for bundle in islice(self.bundles, self.count, None):
             self.messages.setdefault((bundle.origin, bundle.epoch), []).extend(messages_of(bundle.messages))
             self.count, self.last = self.count + 1, bundle
@@ -57,7 +57,7 @@ _sorted: WeakKeyDictionary[SimPeer, _Sorted] = WeakKeyDictionary()
 
 
 def delivered(peer: SimPeer) -> dict[Stream, list[bytes]]:
-    """The messages that a peer's application was handed, by stream, in the order of delivery; not to be changed."""
+    """Return a peer's delivered messages by stream, in delivery order. The caller must not modify the result."""
     known = _sorted.get(peer)
     if known is None or not known.is_of(peer.received):
         known = _sorted[peer] = _Sorted(peer.received)
@@ -66,10 +66,10 @@ def delivered(peer: SimPeer) -> dict[Stream, list[bytes]]:
 
 @attrs.define
 class Spoken:
-    """What was broadcast in one stream.
+    """The messages that were broadcast in one stream.
 
-    `is_forked`: two processes with one key have both broadcast in it, or a process went on from an old copy of its log.
-    Only then may one seq stand for two different bundles.
+    `is_forked` is true if two processes with one key both broadcast in the stream, or a process continued from an old
+    copy of its log. Only then may two different bundles have the same sequence number.
     """
 
     origin: SimPeer
@@ -85,7 +85,7 @@ class Spoken:
 
 
 def spoken(peers: Sequence[SimPeer]) -> dict[Stream, Spoken]:
-    """What these peers broadcast, by stream."""
+    """Return the messages that `peers` have broadcast, by stream."""
     found: dict[Stream, Spoken] = {}
     for peer in peers:
         for at, message in peer.said:

@@ -1,8 +1,8 @@
-"""An attacker with many keys in few address ranges, in a simulated network.
+"""A simulated Sybil attacker with many keys in a few address ranges.
 
-Each key has a `Puppet`, a simple substitute for a peer, without a core. A puppet makes the handshake, asks to be a
-neighbour, accepts every neighbour, and names other puppets as peers. It answers all frames that keep a link open, and
-pretends to be level on all streams and on the directory. It passes on no bundles.
+Each key has a `SybilPeer`, a lightweight stand-in for a peer without a core. It completes the handshake, asks to become
+a neighbour, accepts every neighbour, and advertises the other Sybil peers. It answers the frames that keep a link open,
+and pretends that its streams and directory are in sync. It forwards no bundles.
 """
 
 from __future__ import annotations
@@ -23,12 +23,12 @@ if TYPE_CHECKING:
     from twisted_p2p.sim.world import Connection, World
 
 _TOLD = 100
-"""How many other puppets one answer names."""
+"""The number of other Sybil peers that one response advertises."""
 
 
 @attrs.define(eq=False)
 class _Meeting:
-    """The handshake on one connection of a puppet. `theirs`: the nonce of the other end, once it is known."""
+    """The handshake state of one connection. `theirs` is the remote nonce, once known."""
 
     nonce: str
     peer: str = ""
@@ -37,7 +37,7 @@ class _Meeting:
 
 @attrs.define(eq=False)
 class Puppet:
-    """One key of the attacker. It has the methods that a world calls on a peer, and those that it calls on a core."""
+    """One key of the attacker. It implements the methods that the world calls on a peer and on its core."""
 
     swarm: Swarm
     signer: CheapSigner
@@ -51,21 +51,21 @@ class Puppet:
     connections: dict[int, Connection] = attrs.field(factory=dict)
     traffic: Traffic = attrs.field(factory=Traffic)
     neighbours: int = 0
-    """How often another peer has accepted this puppet as a neighbour."""
+    """How often another peer has accepted this one as a neighbour."""
     _meetings: dict[int, _Meeting] = attrs.field(factory=dict)
     _dials: int = 0
 
     @property
     def peer(self) -> str:
-        """The id of this puppet."""
+        """The peer id."""
         return self.signer.peer
 
     @property
     def core(self) -> Puppet:
-        """The puppet itself, because a world calls some methods on the core of a peer."""
+        """This object, which also stands in for the core."""
         return self
 
-    # --- what a world calls
+    # --- called by the world
 
     def do(self, call: Callable[[float], Actions]) -> None:
         """Make a call, and perform the actions that it returns."""
@@ -80,25 +80,25 @@ class Puppet:
     def link_up(
         self, number: int, dial: int | None, now: float, host: str = "", ports: tuple[int, int] = (0, 0)
     ) -> Actions:
-        """A connection is open. The end that has dialled sends the first frame."""
+        """Start the handshake on a new connection. The dialler sends the first frame."""
         self._meetings[number] = _Meeting(f"{self.swarm.rng.getrandbits(128):032x}")
         return [] if dial is None else [self._write(number, self._hello(number))]
 
     def link_down(self, number: int, reason: Reason, now: float) -> Actions:
-        """A connection has ended. The reason does not matter."""
+        """Discard the state of a closed connection, whatever the reason."""
         self._meetings.pop(number, None)
         return []
 
     def dial_failed(self, dial: int, now: float) -> Actions:
-        """Do nothing. The puppet soon dials another peer."""
+        """Do nothing, because the next dial is already scheduled."""
         return []
 
     def congested(self, number: int, now: float) -> Actions:
-        """Do nothing. A puppet holds no frames back."""
+        """Ignore backpressure."""
         return []
 
     def drained(self, number: int, now: float) -> Actions:
-        """Do nothing. A puppet has held no frames back."""
+        """Do nothing, because no frames are ever held back."""
         return []
 
     def receive(self, link: int, lines: list[bytes]) -> None:
@@ -106,7 +106,7 @@ class Puppet:
         self.do(lambda now: self.lines_received(link, lines, now))
 
     def lines_received(self, number: int, lines: Sequence[bytes], now: float) -> Actions:
-        """Answer the frames that need an answer. If the other end says BYE, close the connection."""
+        """Respond to the frames that need a response, and close the connection on BYE."""
         answers: list[wire.Frame] = []
         for line in lines:
             frame = wire.decode(line)
@@ -116,7 +116,7 @@ class Puppet:
                 answers += self._answer(number, frame)
         return [self._write(number, *answers)] if answers else []
 
-    # --- what a puppet does
+    # --- the attack
 
     def dial(self, address: Address) -> None:
         """Connect to the peer at this address."""
@@ -130,9 +130,9 @@ class Puppet:
         return wire.Hello(wire.VERSION, self.swarm.world.network, self.record, self._meetings[number].nonce, True)
 
     def _greet(self, number: int, frame: wire.Hello) -> list[wire.Frame]:
-        """Prove the key of this puppet.
+        """Return the proof of this peer's key.
 
-        The end that has dialled may ask to be a neighbour at once, right after its own proof.
+        The dialler may ask to become a neighbour immediately after its own proof.
         """
         meeting, network = self._meetings[number], self.swarm.world.network
         meeting.peer, meeting.theirs = frame.record.peer, frame.nonce
@@ -168,7 +168,7 @@ class Puppet:
         return answers
 
     def _was_dialled(self, number: int) -> bool:
-        """Whether the other end has dialled. The second pipe of a connection leads to the end that was dialled."""
+        """Return whether the connection is inbound. Its second pipe leads to the end that was dialled."""
         return self.connections[number].ends[1].number == number
 
     def _fellows(self, number: int = _TOLD) -> list[wire.Record]:
@@ -178,14 +178,13 @@ class Puppet:
 
 @attrs.define(eq=False)
 class Swarm:
-    """The attacker.
+    """An attacker that controls many keys.
 
     Attributes:
-        keys: the number of its keys.
-        ranges: the number of /24 ranges that have these keys, all in one /16. Up to 250 keys of a range have addresses
-            of their own. If there are more, keys share addresses, and have different ports: 1,000 keys in one range are
-            four to an address.
-        pause: seconds from one dial of a key to the next dial of this key.
+        keys: The number of keys.
+        ranges: The number of /24 ranges that hold the keys, all in one /16. Up to 250 keys per range have their own
+            address. Further keys share addresses on different ports, so 1,000 keys in one range are four to an address.
+        pause: Seconds between two dials of one key.
     """
 
     world: World
@@ -208,17 +207,17 @@ class Swarm:
 
     @property
     def ids(self) -> set[str]:
-        """The ids of all keys of the attacker."""
+        """The peer ids of all the attacker's keys."""
         return {puppet.peer for puppet in self.puppets}
 
     def signed(self, signer: CheapSigner, address: Address) -> wire.Record:
-        """A signed record of one of the attacker's keys, at any address."""
+        """Return a signed record for one of the attacker's keys, at any address."""
         incarnation = int(self.world.now * 1000)
         data = wire.record_bytes(self.world.network, signer.peer, incarnation, "alive", *address, "")
         return wire.Record(signer.peer, incarnation, "alive", *address, signer.sign(data))
 
     def attack(self, *targets: SimPeer) -> None:
-        """From now on every key also dials these peers, one after another, in random order, for ever."""
+        """Add `targets` to the peers that every key keeps dialling in random order."""
         begins = not self.targets
         self.targets += [peer.address for peer in targets]
         for puppet in self.puppets if begins else ():

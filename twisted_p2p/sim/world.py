@@ -1,9 +1,8 @@
-"""A network of PeerCores in virtual time: one process, one heap, one seed.
+"""A discrete-event simulation of a network of PeerCores: one process, one event heap, one seed.
 
-It runs the shipped core unchanged, and carries the real bytes of the protocol. A link behaves as TCP does for a peer:
-what is written arrives in order after a latency, and later where packets are lost. It stalls while the way is cut or
-the reader is stopped, and it is lost if the connection ends. A peer that writes faster than the other end reads is told
-that the link is congested.
+It runs the production core unchanged, and carries the real bytes of the protocol. A link behaves like TCP: writes
+arrive in order after a latency, which packet loss increases. Data stalls while the path is cut or the reader is paused,
+and is lost if the connection closes. A peer that writes faster than the other end reads is notified of congestion.
 """
 
 from __future__ import annotations
@@ -28,32 +27,34 @@ from twisted_p2p.sim.routers import Routers
 from twisted_p2p.sim.signing import CheapSigner, CheapVerifier
 
 BEGINNING = 1_600_000_000.0
-"""The time at which a world begins, in seconds since 1970."""
+"""The Unix time at which every simulation starts."""
 GARBAGE_THRESHOLD = 200_000
-"""Objects that a program with a large world lets Python make before the garbage collector runs.
+"""The garbage collector's allocation threshold for programs with a large world.
 
-At the usual threshold of 700, the collector took 40 % of the time, and found nothing."""
+At the default threshold of 700, the collector took 40 % of the time and found nothing.
+"""
 WINDOW = 262_144
-"""Bytes that a connection holds in each direction before its writer is told that it is congested."""
+"""Bytes that a connection buffers in each direction before the writer is notified of congestion."""
 RETRANSMISSION, SYN_RETRANSMISSION = 0.2, 1.0
-"""Seconds until TCP repeats a lost packet, and a lost packet that opens a connection; doubled with each further loss.
+"""TCP retransmission timeouts in seconds, for data and for SYN packets. They double with each further loss.
 
-RFC 6298, with Linux's least time-out. In real TCP, later writes reveal an earlier loss sooner; this is left out."""
+They follow RFC 6298, with Linux's minimum timeout. Fast retransmit is not modelled.
+"""
 
 
 Way = tuple[SimPeer, SimPeer]
-"""The peer that sends, and the peer that receives."""
+"""A directed path: the sender and the receiver."""
 
 
 @attrs.define(eq=False)
 class Call:
-    """A delayed call, as Twisted's IDelayedCall knows it."""
+    """A delayed call, like Twisted's `IDelayedCall`."""
 
     when: float
     function: Callable[[], object] | None
 
     def cancel(self) -> None:
-        """Do not make the call."""
+        """Cancel the call."""
         if self.function is None:
             raise AlreadyCalled()
         if self.function is _cancelled:
@@ -61,17 +62,17 @@ class Call:
         self.function = _cancelled
 
     def active(self) -> bool:
-        """Whether the call is still to come."""
+        """Return whether the call is still pending."""
         return self.function is not None and self.function is not _cancelled
 
 
 def _cancelled() -> None:
-    """Stands for a call that will not be made."""
+    """Mark a cancelled call (a sentinel that is never called)."""
 
 
 @attrs.define(eq=False)
 class Pipe:
-    """One direction of a connection. `due`: when the last bytes that were written arrive."""
+    """One direction of a connection. `due` is the arrival time of the last write."""
 
     reader: SimPeer
     number: int
@@ -80,36 +81,36 @@ class Pipe:
     congested: bool = False
     closed: bool = False
     rests_until: float = 0.0
-    """The time before which its reader reads nothing."""
+    """The time until which the reader has paused reading."""
     held: list[Callable[[], object]] = attrs.field(factory=list)
-    """What has arrived while the reader reads nothing."""
+    """The data that has arrived while reading is paused."""
 
 
 @attrs.define(eq=False)
 class Connection:
-    """A connection. `ends[0]` leads to the peer that dialled, `ends[1]` to the peer that was dialled."""
+    """A simulated TCP connection. `ends[0]` leads to the dialler, and `ends[1]` to the listener."""
 
     ends: tuple[Pipe, Pipe]
 
     def into(self, link: int) -> Pipe:
-        """The pipe from which the peer reads that knows the connection by this number."""
+        """Return the inbound pipe of the peer whose number for this connection is `link`."""
         return self.ends[0] if self.ends[0].number == link else self.ends[1]
 
     def out_of(self, link: int) -> Pipe:
-        """The pipe to which the peer writes that knows the connection by this number."""
+        """Return the outbound pipe of the peer whose number for this connection is `link`."""
         return self.ends[1] if self.ends[0].number == link else self.ends[0]
 
 
 class World:
-    """Virtual time, and the network between the peers.
+    """The virtual clock and the network between the simulated peers.
 
     Args:
-        seed: the source of all random choices.
-        latency: seconds for one way, least and most; drawn anew for each write, but writes arrive in order.
-        bandwidth: bytes a second that each direction of a connection carries; 0: no limit.
-        loss: the share of packets that are lost on the way, 0 to 1. TCP sends them again, so they are only late.
-        at_home: the share of the peers that are behind a router of their own, 0 to 1: no other peer can dial them. The
-            first peer of the world never is.
+        seed: The seed for all random choices.
+        latency: The minimum and maximum one-way delay in seconds. It is drawn per write, but writes arrive in order.
+        bandwidth: Bytes per second in each direction of a connection, or 0 for no limit.
+        loss: The fraction of packets that are lost, 0 to 1. TCP retransmits them, so they are only delayed.
+        at_home: The fraction of peers that are each behind their own NAT and cannot be dialled, 0 to 1. The first peer
+            is always public.
     """
 
     def __init__(
@@ -128,22 +129,22 @@ class World:
         self.rng = random.Random(seed)
         self.verifier: IVerifier = CheapVerifier() if verifier is None else verifier
         self.access = Access()
-        """The rules for which peers may join, as a new peer has them at first."""
+        """The initial access rules of new peers."""
         self.now = BEGINNING
         self.events = 0
         self.peers: list[SimPeer] = []
         self.listening: dict[Address, SimPeer] = {}
         self.names: dict[str, list[str]] = {}
-        """The hosts for which each name stands; they may change."""
+        """Simulated DNS: the hosts that each name resolves to. They may change at any time."""
         self.at_home, self.routers = at_home, Routers()
         self.on_write: Callable[[Write], object] | None = None
         """Called with everything that a peer writes to a link."""
         self.notes: list[str] = []
-        """What a scenario has measured, for the program that reports it."""
+        """Measurements that a scenario adds to its report."""
         self._heap: list[tuple[float, int, Call | Callable[[], object]]] = []
         self._order = count()
         self._dialling: dict[tuple[Address, Address], tuple[SimPeer, Dial, int]] = {}
-        """Peers that dial a peer which dials them, by their address as others see it, and the address they dial."""
+        """Pending hole-punching dials, by the dialler's public address and the target address."""
         self._last_port = 0
         self._cuts: dict[Way, None] = {}
         self._unplugged: dict[SimPeer, None] = {}
@@ -152,29 +153,29 @@ class World:
     # --- time
 
     def at(self, when: float, function: Callable[[], object]) -> Call:
-        """Call `function` at a time, or now if this time has passed."""
+        """Call `function` at time `when`, or at the current time if that has passed."""
         call = Call(max(when, self.now), function)
         heappush(self._heap, (call.when, next(self._order), call))
         return call
 
     def _due(self, when: float, function: Callable[[], object]) -> None:
-        """As `at`, for calls that are never cancelled."""
+        """Schedule a call like `at`, but without support for cancellation."""
         heappush(self._heap, (when, next(self._order), function))
 
     def callLater(self, delay: float, function: Callable[..., object], *args: Any, **kwargs: Any) -> Call:
-        """As IReactorTime has it."""
+        """See `IReactorTime.callLater`."""
         return self.at(self.now + delay, lambda: function(*args, **kwargs))
 
     def seconds(self) -> float:
-        """As IReactorTime has it."""
+        """See `IReactorTime.seconds`."""
         return self.now
 
     def run(self, seconds: float) -> None:
-        """Let so many virtual seconds pass."""
+        """Advance virtual time by `seconds`."""
         self.run_until(lambda: False, seconds)
 
     def run_until(self, condition: Callable[[], object], limit: float) -> bool:
-        """Let time pass until the condition holds, or `limit` seconds have passed; return whether it holds."""
+        """Run until `condition` holds or `limit` seconds have passed, and return whether it holds."""
         end, heap = self.now + limit, self._heap
         while not condition():
             if not heap or heap[0][0] > end:
@@ -200,10 +201,10 @@ class World:
         address: Address | None = None,
         home: str = "",
     ) -> SimPeer:
-        """A new peer; it does nothing before `start`.
+        """Create a peer, which is inactive until `start` is called.
 
         Args:
-            home: the public address of the router that the peer is behind, if there is one.
+            home: The public IP address of the peer's NAT, if it is behind one.
         """
         number = len(self.peers)
         name = name or f"peer{number}"
@@ -212,7 +213,7 @@ class World:
         if address is None and number and random.Random(f"home {self.seed} {number}").random() < self.at_home:
             home = home or f"20.{number >> 8 & 255}.{number & 255}.1"
         if address is None:
-            # A peer at home learns that it is behind a router when it meets a peer with a public address.
+            # A peer detects that it is behind NAT when it meets a peer with a public address.
             network = "192.168" if home else f"30.{number >> 16 & 255}" if self.at_home else f"10.{number >> 16 & 255}"
             address = (f"{network}.{number >> 8 & 255}.{number & 255}", 5050)
         peer = SimPeer(self, name, address, config or self.config, signer)
@@ -236,23 +237,23 @@ class World:
         return peer
 
     def _door(self, peer: SimPeer) -> SimPeer:
-        """The peer through which a newcomer joins that was told of `peer`: nobody gives others an address at home."""
+        """Return `peer` as a seed, or a public peer if `peer` is behind NAT: users do not share private addresses."""
         doors = [other for other in self.running if other not in self.routers.homes]
         return next(iter(doors), peer) if peer in self.routers.homes else peer
 
     @property
     def running(self) -> list[SimPeer]:
-        """The peers that are up."""
+        """The peers whose process is running."""
         return [peer for peer in self.peers if peer.running]
 
     @property
     def honest(self) -> list[SimPeer]:
-        """The peers that are up and not hostile."""
+        """The running peers that are not hostile."""
         return [peer for peer in self.all_honest if peer.running]
 
     @property
     def all_honest(self) -> list[SimPeer]:
-        """The peers that are not hostile, up or not."""
+        """The peers that are not hostile, whether running or not."""
         return [peer for peer in self.peers if peer.mask is None]
 
     @property
@@ -268,23 +269,23 @@ class World:
     # --- the network
 
     def cut(self, source: SimPeer, target: SimPeer, both: bool = True) -> None:
-        """From now on nothing gets from `source` to `target`, nor back if `both`."""
+        """Block all traffic from `source` to `target`, and in the other direction if `both` is true."""
         self._cuts[source, target] = None
         if both:
             self._cuts[target, source] = None
 
     def heal(self, left: Sequence[SimPeer] = (), right: Sequence[SimPeer] = ()) -> None:
-        """Open all ways that were cut, or only those between two groups; what stalled goes on its way."""
+        """Restore all cut paths, or only those between two groups, and release the stalled data."""
         between = {way for one in left for other in right for way in ((one, other), (other, one))}
         self._cuts = {way: None for way in self._cuts if left and way not in between}
         self._release()
 
     def unplug(self, peer: SimPeer) -> None:
-        """From now on nothing gets to this peer, nor from it, as if its cable were drawn."""
+        """Block all traffic to and from `peer`, as if its cable were unplugged."""
         self._unplugged[peer] = None
 
     def plug(self, peer: SimPeer) -> None:
-        """Connect an unplugged peer again; what stalled goes on its way."""
+        """Reconnect an unplugged peer, and release the stalled data."""
         self._unplugged.pop(peer, None)
         self._release()
 
@@ -297,13 +298,13 @@ class World:
         return way not in self._cuts and way[0] not in self._unplugged and way[1] not in self._unplugged
 
     def partition(self, left: Sequence[SimPeer], right: Sequence[SimPeer]) -> None:
-        """Cut every way between two groups."""
+        """Cut every path between two groups."""
         for one in left:
             for other in right:
                 self.cut(one, other)
 
     def _delay(self, retransmission: float = RETRANSMISSION) -> float:
-        """Seconds that a packet takes, including the time until it is sent again if it is lost."""
+        """Return a packet's transit time in seconds, including any retransmissions."""
         least, most = self.latency
         delay = least + (most - least) * self.rng.random()
         while self.loss and self.rng.random() < self.loss:
@@ -312,14 +313,14 @@ class World:
         return delay
 
     def _send(self, source: SimPeer, target: SimPeer, go: Callable[[], object]) -> None:
-        """Do `go` once the way from `source` to `target` is open."""
+        """Call `go` once the path from `source` to `target` is open."""
         if self._is_open((source, target)):
             go()
         else:
             self._stalled.setdefault((source, target), []).append(go)
 
     def dial(self, peer: SimPeer, action: Dial) -> None:
-        """Connect, or fail: at once where no peer listens, after the time-out where no answer comes back."""
+        """Open a connection. It fails at once if no peer is listening, and after the timeout if there is no reply."""
         if action.source:
             self._dial_at_once(peer, action)
             return
@@ -355,7 +356,7 @@ class World:
             self._send(peer, target, lambda: self._due(self.now + self._delay(SYN_RETRANSMISSION), answer))
 
     def _dial_at_once(self, peer: SimPeer, action: Dial) -> None:
-        """Dial a peer behind a router, which lets in only what comes from an address that the peer itself dials now."""
+        """Simulate TCP hole punching: a NAT admits only packets from an address that its peer is currently dialling."""
         life, until = peer.lives, self.now + action.timeout
         here = self.routers.homes.get(peer, peer.address[0]), self.routers.outside(peer, action.source or 0, self.now)
         there = action.host, action.port
@@ -387,7 +388,7 @@ class World:
             self._send(peer, other[0], lambda: self._due(self.now + self._delay(SYN_RETRANSMISSION), connected))
 
     def _connect(self, peer: SimPeer, target: SimPeer, dial: Dial, back: Dial | None = None) -> None:
-        """Connect two peers. `back`: the dial of `target`, if both have dialled."""
+        """Connect two peers. `back` is the dial of `target` in a simultaneous open."""
         self._last_port = 32768 + (self._last_port + 1) % 28_000
         ours, theirs = dial.source or self._last_port, target.address[1] if back is None else back.source or 0
         outside = self.routers.outside(peer, ours, self.now)
@@ -400,7 +401,7 @@ class World:
         peer.do(lambda now: peer.core.link_up(numbers[0], dial.dial, now, hosts[0], ports=(ours, dial.port)))
 
     def go_on_within(self, peer: SimPeer, action: Within) -> None:
-        """From now on a connection with a door carries a connection with a peer behind it, which has a new number."""
+        """Turn a connection to a relay into a relay circuit to the peer behind it, under a new link number."""
         connection = peer.connections.pop(action.link, None)
         if connection is None:
             self.at(self.now, lambda: peer.do(lambda now: peer.core.dial_failed(action.dial, now)))
@@ -434,7 +435,7 @@ class World:
             self._carry(pipe, size, arrive)
 
     def pause(self, peer: SimPeer, action: Pause) -> None:
-        """`peer` reads nothing from a link for a while."""
+        """Pause `peer`'s reading from a link."""
         connection = peer.connections.get(action.link)
         if connection is not None:
             pipe = connection.into(action.link)
@@ -478,7 +479,7 @@ class World:
             writer.do(lambda now: writer.core.drained(back, now))
 
     def close(self, connection: Connection, peer: SimPeer, link: int) -> None:
-        """`peer` closes a link. The other end gets what was written before, then the end. Its later writes are lost."""
+        """Close a link. The other end receives the earlier writes and then EOF, and its own later writes are lost."""
         pipe = connection.out_of(link)
         connection.into(link).closed = True
         other = pipe.reader

@@ -1,1 +1,1 @@
-"""The experiments of the papers, run on the real core, with the papers' figures beside ours."""
+"""Reproduces the experiments of the papers on the real core, and compares the results."""

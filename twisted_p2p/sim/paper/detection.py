@@ -1,7 +1,7 @@
-"""Failure detection: how soon a failed peer is found, and how often a running one is taken for failed.
+"""Failure detection experiments: detection latency and false positives.
 
-These are the experiments of SWIM (Das, Gupta, Motivala, DSN 2002) and Lifeguard (Dadgar, Phillips, Currey, arXiv
-1707.00788), with our settings for a LAN. A period of the papers is our `probe_interval`.
+They reproduce SWIM (Das, Gupta, Motivala, DSN 2002) and Lifeguard (Dadgar, Phillips, Currey, arXiv 1707.00788) with the
+LAN settings. The papers' protocol period is `probe_interval`.
 """
 
 from __future__ import annotations
@@ -24,18 +24,18 @@ from twisted_p2p.sim.world import World
 Progress = Callable[[str], None]
 
 PERIOD = LAN.probe_interval
-"""Seconds in a period."""
+"""The protocol period in seconds."""
 SETTLE = 8.0
-"""Seconds after which a network of any size has its neighbours."""
+"""Seconds within which the peers of a network of any size have found their neighbours."""
 LOOK = 0.05
-"""Seconds between two looks for suspicions."""
+"""Seconds between two checks for suspicions."""
 PATIENCE = 30.0
-"""Seconds within which every peer knows of a failure; otherwise the failure counts as not found."""
+"""Seconds within which every peer must learn of a failure, or it counts as undetected."""
 
 
 @attrs.frozen
 class News:
-    """The peer `hearer` was told that `peer` has failed."""
+    """A notification to `observer` that `peer` has failed."""
 
     at: float
     hearer: SimPeer
@@ -43,9 +43,9 @@ class News:
 
 
 class Network(World):
-    """Peers that have known each other for long. Their frames are counted, and what they are told of failures is kept.
+    """An established network that counts frames and records failure notifications.
 
-    The peers do not join: for a thousand peers at once, this takes a minute of real time.
+    The directories are filled directly, because joining a thousand peers at once takes a minute of real time.
     """
 
     def __init__(self, seed: int, peers: int, loss: float = 0.0) -> None:
@@ -73,11 +73,11 @@ class Network(World):
         self.frames += len(action.lines)
 
     def count(self, name: str) -> int:
-        """The sum of one counter over all cores."""
+        """Return the sum of a counter over all cores."""
         return sum(peer.core.turn.counts[name] for peer in self.peers)
 
 
-# --- how soon
+# --- detection latency
 
 
 def _kill(world: World, peer: SimPeer) -> None:
@@ -94,16 +94,16 @@ def _unplug(world: World, peer: SimPeer) -> None:
 
 
 ENDS = {"killed": _kill, "stopped": _stop, "unplugged": _unplug}
-"""How a peer ends: its system closes its connections; its process is stopped; or its host falls silent."""
+"""The failure modes: the OS closes the peer's connections, its process is paused, or its host goes silent."""
 
 
 @attrs.define(eq=False)
 class Failure:
-    """A peer that ended at `at`, in one of the ways of `ENDS`.
+    """A peer that failed at time `at`, in one of the `FAILURE_MODES`.
 
     Attributes:
-        suspected: seconds until any peer first suspected it.
-        declared: seconds until each surviving peer was told that it had failed.
+        suspected: Seconds until any peer first suspected it.
+        declared: Seconds until each surviving peer was notified of the failure.
     """
 
     kind: str
@@ -114,9 +114,9 @@ class Failure:
 
 
 def find(seed: int, peers: int, each: int) -> tuple[list[Failure], float]:
-    """Let `each` peers end in each way of `ENDS`, at random times.
+    """Fail `each` peers in each of the `FAILURE_MODES`, at random times.
 
-    Returns the failures, and how many frames a peer writes in a period before them.
+    Returns the failures, and the frames that a peer sent per period before them.
     """
     world = Network(seed, peers)
     world.frames = 0
@@ -138,7 +138,7 @@ def find(seed: int, peers: int, each: int) -> tuple[list[Failure], float]:
 
 
 def _watch(world: Network, failures: dict[str, Failure], survivors: dict[str, SimPeer]) -> None:
-    """Let time pass until each survivor should know of each failure; note when each failure is first suspected."""
+    """Run until all survivors should know of all failures, and record when each is first suspected."""
     limit = world.now + PATIENCE
     while world.now < limit:
         world.run(LOOK)
@@ -149,7 +149,7 @@ def _watch(world: Network, failures: dict[str, Failure], survivors: dict[str, Si
 
 
 def first_detection(seed: int, quick: bool, progress: Progress) -> Table:
-    """SWIM: time until a failure is first detected, for groups of several sizes, and the frames of an idle group."""
+    """Measure the time to first detection and the idle frame rate for several group sizes (SWIM)."""
     rows: list[Sequence[Cell]] = []
     for peers in (16, 32) if quick else (32, 128, 512, 1000):
         failures: list[Failure] = []
@@ -162,7 +162,7 @@ def first_detection(seed: int, quick: bool, progress: Progress) -> Table:
         rows.append(_row(peers, failures, fmean(idle)))
     return Table(
         "first_detection",
-        f"Time until a peer that is gone is first suspected, and until it is declared failed; a period is {PERIOD:g} s",
+        f"Time until a failed peer is first suspected, and until it is declared failed (period: {PERIOD:g} s)",
         "SWIM (DSN 2002), section 5 and figure 3",
         (
             "peers",
@@ -178,10 +178,11 @@ def first_detection(seed: int, quick: bool, progress: Progress) -> Table:
         (
             "Killed: the operating system closes the connections, so the neighbours suspect the peer at once. Stopped:"
             " connections are accepted, but nothing is answered. Unplugged: no packet arrives in either direction.",
-            "Neighbours suspect a peer whose answer to a ping is late, which they notice a period after the ping. The"
-            " rest of the time is the wait for the first ping. The paper's 1.58 = e/(e - 1) counts such a wait, too.",
-            "One of our frames is a line on a connection. Besides probing, an idle member keeps about 4 links to"
-            " neighbours, pings one of them in each period, and compares directories.",
+            "Neighbours suspect a peer whose reply to a ping is late, which they notice one period after the ping. "
+            "The remaining time is the wait for the first ping. The paper's 1.58 = e/(e - 1) also includes such a "
+            "wait.",
+            "A frame here is one line on a connection. Besides probing, an idle member maintains about 4 neighbour "
+            "links, pings one of them in each period, and runs anti-entropy on its directory.",
         ),
     )
 
@@ -201,32 +202,32 @@ def _row(peers: int, failures: Sequence[Failure], idle: float) -> Sequence[Cell]
 
 
 def _periods(failures: Sequence[Failure]) -> float:
-    """The mean time until a suspicion, in periods. A failure that was never suspected counts as `PATIENCE`."""
+    """Return the mean time to suspicion in periods. An unsuspected failure counts as `DETECTION_TIMEOUT`."""
     return round(
         fmean(PATIENCE if failure.suspected is None else failure.suspected for failure in failures) / PERIOD, 2
     )
 
 
-# --- how often in error
+# --- false positives
 
 
 class Oblivious(Health):
-    """Health that notices nothing: failure detection without Lifeguard's local health."""
+    """Disables Lifeguard's local health awareness, for comparison."""
 
     def worse(self) -> None:
-        """Ignore a sign that our own peer is slow."""
+        """Ignore evidence that the local peer is slow."""
 
     def stood_still_since(self, when: float) -> bool:
-        """Ignore that our own process was stopped."""
+        """Ignore pauses of the local process."""
         return False
 
 
 @attrs.frozen
 class Pauses:
-    """`paused` of the peers are out for `out` seconds, then back for `back`, again and again for `lasting` seconds.
+    """A schedule in which `paused` peers pause for `out` seconds and run for `back`, repeatedly for `lasting` seconds.
 
     Attributes:
-        how: "stopped", as by SIGSTOP, or "cut off": the peer runs on, and nothing gets to it or from it.
+        how: "stopped", as by SIGSTOP, or "cut off", where the peer keeps running but all its traffic is blocked.
     """
 
     how: str
@@ -239,13 +240,13 @@ class Pauses:
 
 @attrs.frozen
 class Accused:
-    """Which failures were reported while some peers paused. A healthy peer is one that never paused.
+    """The failures reported while some peers paused. A healthy peer is one that never paused.
 
     Attributes:
-        false: how often any peer was told that a healthy peer had failed.
-        at_healthy: how often a healthy peer was told that a healthy peer had failed.
-        peers: how many healthy peers were reported as failed.
-        times: seconds from the beginning of a pause until a healthy peer was first told that the paused one had failed.
+        false: How often any peer was notified that a healthy peer had failed.
+        at_healthy: How often a healthy peer was notified that a healthy peer had failed.
+        peers: How many healthy peers were reported as failed.
+        times: Seconds from the start of each pause until a healthy peer was first notified of the failure.
     """
 
     false: int
@@ -256,7 +257,7 @@ class Accused:
 
 
 def pause(seed: int, pauses: Pauses, health: bool = True) -> Accused:
-    """Let peers pause. `health`: whether each peer takes its own health into account."""
+    """Run a pause schedule. `health` enables local health awareness."""
     world = Network(seed, pauses.peers)
     world.frames = 0
     if not health:
@@ -303,7 +304,7 @@ def _latencies(begun: dict[str, list[float]], news: Sequence[News], out: float) 
 
 
 def false_positives(seed: int, quick: bool, progress: Progress) -> Table:
-    """Lifeguard: how often healthy peers are accused while a tenth of all pause, with and without local health."""
+    """Count false positives while a tenth of the peers pause, with and without local health (Lifeguard)."""
     peers, paused, lasting = (32, 3, 60.0) if quick else (128, 13, 120.0)
     plans = [
         Pauses("stopped", peers, paused, 16.384, 0.001, lasting),
@@ -339,7 +340,7 @@ def false_positives(seed: int, quick: bool, progress: Progress) -> Table:
     ]
     return Table(
         "false_positives",
-        f"Members told that a healthy peer has failed; for {lasting:g} s {paused} of {peers} pause again and again",
+        f"False positives while {paused} of {peers} members pause repeatedly for {lasting:g} s",
         "Lifeguard (arXiv 1707.00788), section V: all false positives, those at healthy members 1.89 %",
         (
             "paused members are",
@@ -356,21 +357,21 @@ def false_positives(seed: int, quick: bool, progress: Progress) -> Table:
         ),
         rows,
         (
-            "The paper varies how many members pause, for how long, and how long they are back. Here a tenth of them"
-            " pause, for a long time: after pauses of up to 8 s nobody accuses a healthy peer, with or without local"
-            " health.",
-            "Without local health, time-outs never become longer, and a peer counts attempts during which it was"
-            " stopped itself. In both cases, deadlines are extended by the time for which a peer was stopped.",
+            "The paper varies the number of paused members, the pause length and the interval between pauses. Here a "
+            "tenth of the members take long pauses, because pauses of up to 8 s cause no false positives, with or "
+            "without local health.",
+            "Without local health, timeouts never grow, and a peer counts attempts during which it was itself "
+            "stopped. In both cases, deadlines are extended by the time for which a peer was stopped.",
             "A peer that is back for only 1 ms is declared failed once, because it has no time to refute this.",
         ),
     )
 
 
-# --- when packets are lost
+# --- packet loss
 
 
 def lossy(seed: int, peers: int, loss: float, seconds: float) -> Network:
-    """A network that loses packets, after so many seconds."""
+    """Return a network that has run with packet loss for `seconds`."""
     world = Network(seed, peers, loss)
     world.news = []
     world.run(seconds)
@@ -378,7 +379,7 @@ def lossy(seed: int, peers: int, loss: float, seconds: float) -> Network:
 
 
 def losses(seed: int, quick: bool, progress: Progress) -> Table:
-    """SWIM: how many live peers are declared failed where packets are lost."""
+    """Count the live peers that are declared failed under packet loss (SWIM)."""
     rows: list[Sequence[Cell]] = []
     for peers in (17,) if quick else (17, 100):
         for loss in (0.1, 0.3):
@@ -402,7 +403,7 @@ def losses(seed: int, quick: bool, progress: Progress) -> Table:
             )
     return Table(
         "losses",
-        "Live members declared failed where packets are lost",
+        "Live members declared failed under packet loss",
         "SWIM (DSN 2002), figure 4: 17 processes keep a group of 12 with its suspicions, of 4 without",
         (
             "peers",
@@ -417,14 +418,14 @@ def losses(seed: int, quick: bool, progress: Progress) -> Table:
         ),
         rows,
         (
-            "Our peers use TCP, which repeats lost packets after 0.2 s, 0.4 s and so on, and when it opens a connection"
-            " after 1 s, 2 s and so on. Those of the paper use datagrams.",
+            "These peers use TCP, which retransmits lost packets after 0.2 s, 0.4 s and so on, or after 1 s, 2 s and "
+            "so on while connecting. The paper's peers use datagrams.",
         ),
     )
 
 
 def tables(seed: int, quick: bool, progress: Progress) -> list[Table]:
-    """All tables of this module. `quick`: with small networks, in some seconds, with the same columns."""
+    """Return all tables of this module. `quick` uses small networks, which take seconds, with the same columns."""
     return [
         first_detection(seed, quick, progress),
         false_positives(seed, quick, progress),

@@ -23,25 +23,26 @@ PAPER_RELIABILITY: dict[int, tuple[float | None, ...]] = {
     90: (99.7, 0.0, 0.0, 0.0),
     95: (90.9, 0.0, 0.0, 0.0),
 }
-"""By the percentage of failed peers: the percentage of living peers reached, for each of `RIVALS`.
+"""The percentage of surviving peers that each of `RIVALS` reaches, by percentage of failed peers.
 
-Read from the bars of figure 2, within 0.3."""
+Read from the bars of figure 2, to within 0.3.
+"""
 PAPER_HEALING = {10: 1, 30: 1, 50: 1, 70: 2, 80: 2, 90: 4, 95: None}
 """Cycles until the overlay is healed, by the percentage of failed peers; section 5.4."""
 MESSAGES = 1_000
-"""Broadcasts that follow a failure, within one cycle."""
+"""The number of broadcasts after a failure, all within one cycle."""
 SAMPLES = 300
-"""Peers from which distances are measured."""
+"""The number of peers from which distances are measured."""
 PAUSE = CYCLE / MESSAGES
 """Seconds from one broadcast to the next."""
 HOPS = 50
 """Hops within which a flood reaches every peer that it can reach."""
 HEALED = 5
-"""Cycles for which healing is watched, unless a flood reaches every living peer before."""
+"""The maximum number of cycles to observe healing. It ends early once a flood reaches every survivor."""
 
 
 def properties(network: Network) -> Table:
-    """The graph of the overlay."""
+    """Measure the graph properties of the overlay."""
     graph = network.graph()
     degrees = Counter(len(others) for others in graph.values())
     starts = network.rng.sample(list(graph), min(SAMPLES, len(graph)))
@@ -65,14 +66,14 @@ def properties(network: Network) -> Table:
         ("", "paper", "ours"),
         rows,
         (
-            "The paper says that almost all peers have 5 neighbours.",
+            "In the paper, almost all peers have 5 neighbours.",
             "In a flood, a peer sends the message on all its links, except the one on which it arrived first.",
         ),
     )
 
 
 def _clustering(others: Sequence[SimPeer], graph: Graph) -> float:
-    """The share of the pairs of a peer's neighbours that are neighbours of each other."""
+    """Return the clustering coefficient: the fraction of pairs of a peer's neighbours that are linked."""
     near = set(others)
     if len(near) < 2:
         return 0.0
@@ -81,15 +82,15 @@ def _clustering(others: Sequence[SimPeer], graph: Graph) -> float:
 
 @attrs.frozen
 class Aftermath:
-    """What became of a network in which a share of the peers died at once.
+    """The measurements after a mass failure.
 
     Attributes:
-        first: reliability of the first broadcast after the failure, by push alone.
-        mean: mean reliability of all 1,000 broadcasts before the next cycle, by push alone.
-        connected: the share of the living peers that is in the largest piece of the overlay after healing.
-        quiet: the share of the broadcasts of this piece's members that its members have once the network is at rest.
-        last: the most seconds that a broadcast took to reach a peer.
-        healing: the first cycle at whose end a flood reached as many living peers as at the end of any cycle.
+        first: The reliability of the first broadcast after the failure, by push alone.
+        mean: The mean reliability of all 1,000 broadcasts before the next cycle, by push alone.
+        connected: The fraction of survivors in the largest component of the overlay after healing.
+        quiet: The fraction of that component's broadcasts that its members have once the network has settled.
+        last: The longest delivery latency, in seconds.
+        healing: The first cycle after which a flood reached as many survivors as after any cycle.
     """
 
     first: float
@@ -101,7 +102,7 @@ class Aftermath:
 
 
 def reliability(network: Network, progress: Callable[[str], None]) -> tuple[Table, Table]:
-    """How many living peers a broadcast reaches after a share of the peers died at once, and how soon this heals."""
+    """Measure the broadcast reliability and the healing time after mass failures."""
     reconfigure(network, FLOOD)
     rows, healing = list[Sequence[Cell]](), list[Sequence[Cell]]()
     for percent, paper in PAPER_RELIABILITY.items():
@@ -128,9 +129,10 @@ def reliability(network: Network, progress: Callable[[str], None]) -> tuple[Tabl
             columns,
             rows,
             (
-                f"First message, mean: what was pushed within {HOPS} hops, without what the logs repair later.",
-                f"The 1,000 messages are sent within one cycle, {PAUSE:g} s apart. Once the overlay no longer changes,"
-                " each reaches all peers that are connected with its origin, so one is counted for all that remain.",
+                f"First message, mean: deliveries by push within {HOPS} hops, excluding later repair from the logs.",
+                f"The 1,000 messages are sent within one cycle, {PAUSE:g} s apart. Once the overlay is stable, each "
+                "message reaches its origin's whole component, so the remaining messages are computed instead of "
+                "sent.",
                 "Connected: the largest connected part of the overlay after healing.",
                 "At rest: the share of that part which has all messages that its members sent after the failure.",
                 "Last delivery: the longest time that one of these messages took.",
@@ -170,19 +172,19 @@ def _aftermath(network: Network, share: float) -> Aftermath:
 
 
 def _mean_of_all(network: Network, shares: Sequence[float], graph: Graph | None) -> float:
-    """The mean reliability of all 1,000 broadcasts.
+    """Return the mean reliability of all 1,000 broadcasts.
 
-    `graph`: the overlay, if it is at rest. Then a broadcast that was not sent counts as one that reaches the whole
-    piece in which its origin is.
+    `graph` is the overlay if it is stable. In that case, each unsent broadcast counts as reaching its origin's whole
+    component.
 
     Raises:
-        RuntimeError: a broadcast did not reach exactly the piece in which its origin is.
+        RuntimeError: A broadcast did not reach exactly its origin's component.
     """
     total, left = sum(shares), MESSAGES - len(shares)
     if graph is not None:
         origin = network.anyone()
         if network.broadcast(origin, HOPS).delivered + 1 != len(distances(graph, origin)):
-            raise RuntimeError("a flood did not reach its piece of an overlay at rest")
+            raise RuntimeError("a flood did not reach exactly its component of a stable overlay")
         sizes = {peer: len(piece) for piece in pieces(graph) for peer in piece}
         total += sum(sizes[network.anyone()] for _ in range(left)) / len(graph)
         left = 0
@@ -190,7 +192,7 @@ def _mean_of_all(network: Network, shares: Sequence[float], graph: Graph | None)
 
 
 def _share_at(piece: Sequence[SimPeer], said: Sequence[tuple[Stream, int]]) -> float:
-    """Of the bundles in `said` whose origins are in the piece, the share that the piece's members have."""
+    """Return the delivery ratio within a component, for the bundles in `sent` that originate there."""
     members = {peer.peer for peer in piece}
     due = [(stream, seq) for stream, seq in said if stream[0] in members]
     have = sum(peer.core.positions.of(stream) > seq for peer in piece for stream, seq in due)

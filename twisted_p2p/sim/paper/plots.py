@@ -1,4 +1,4 @@
-"""Draws tables as pictures. It needs matplotlib, which the extra `plots` installs."""
+"""Plots the result tables. Requires matplotlib, which the `plots` extra installs."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ from twisted_p2p.sim.paper.tables import Table
 
 
 class NoMatplotlib(Exception):
-    """There is nothing to draw with. Install it: pip install 'twisted_p2p[plots]'."""
+    """Plotting requires matplotlib. Install it with: pip install 'twisted_p2p[plots]'."""
 
 
 @attrs.frozen
 class Picture:
-    """The columns of a table that are drawn, over its first column. `x`, `y`: the labels of the axes."""
+    """The columns of a table to plot against its first column. `x` and `y` are the axis labels."""
 
     table: str
     lines: Sequence[str]
@@ -40,11 +40,11 @@ PICTURES = (
 
 
 def draw(tables: Sequence[Table], folder: Path) -> list[Path]:
-    """Draw all pictures whose tables are given, each as an SVG file; return the paths of the files.
+    """Write an SVG file for each plot whose table is in `tables`, and return the paths.
 
     Raises:
-        NoMatplotlib
-        OSError: the folder can't be written to.
+        NoMatplotlib: matplotlib is not installed.
+        OSError: The folder is not writable.
     """
     try:
         import matplotlib

@@ -1,4 +1,4 @@
-"""Runs all experiments, and says which figures are worse than they should be."""
+"""Runs the experiments, and reports the results that miss their targets."""
 
 from __future__ import annotations
 
@@ -13,23 +13,24 @@ from twisted_p2p.sim.paper.network import ACTIVE, FLOOD, apart, build
 from twisted_p2p.sim.paper.tables import Table
 
 LEAST = 200
-"""Peers that a network must have: with fewer, nothing is left to measure after 95 % of them have failed."""
+"""The minimum network size. With fewer peers, too few survive a 95 % failure to measure anything."""
 
 
 PARTS = ("overlay", "tree", "detection")
-"""The parts that may be left out: the experiments of HyParView, of Plumtree, and of SWIM and Lifeguard.
+"""The selectable parts: the experiments of HyParView, of Plumtree, and of SWIM and Lifeguard.
 
-The last part has network sizes of its own."""
+The last part uses its own network sizes.
+"""
 QUICK = 1_000
-"""Peers; with fewer, the networks of the part "detection" are small, too."""
+"""Below this number of peers, the "detection" part also uses small networks."""
 
 
 def run(
     peers: int, seed: int, cycles: int, progress: Callable[[str], None], parts: Sequence[str] = PARTS
 ) -> list[Table]:
-    """Run the experiments of these parts.
+    """Run the experiments in `parts`.
 
-    "overlay" and "tree" use one network of so many peers, which had so many cycles to settle.
+    "overlay" and "tree" share one network of `peers` peers, stabilised for `cycles` cycles.
     """
     tables = list[Table]()
     if "overlay" in parts or "tree" in parts:
@@ -44,17 +45,17 @@ def run(
 
 
 def as_json(tables: Sequence[Table]) -> str:
-    """The tables as one JSON object, by name."""
+    """Encode the tables as one JSON object, keyed by name."""
     return json.dumps({table.name: attrs.asdict(table) for table in tables}, indent=1)
 
 
 def verdicts(tables: Sequence[Table]) -> list[str]:
-    """What in these tables is not as good as it should be, a sentence each."""
+    """Return a message for each result that misses its target."""
     return [found for table in tables if table.name in _VERDICTS for found in _VERDICTS[table.name](table)]
 
 
 def _figure(table: Table, row: object, column: str) -> float:
-    """The figure in this row and column of a table; it must be there."""
+    """Return the number in the given row and column, which must exist."""
     [found] = [cells[table.columns.index(column)] for cells in table.rows if cells[0] == row]
     assert isinstance(found, (int, float)), (table.name, row, column)
     return found
@@ -65,7 +66,7 @@ def _graph(table: Table) -> list[str]:
     peers = _figure(table, "payload received a flood", "ours") / (ACTIVE - 1)
     found = list[str]()
     if not 0.93 <= path / (log(peers) / log(ACTIVE - 1)) <= 1:
-        found.append(f"average shortest path {path:.3f}: the overlay is no random graph")
+        found.append(f"average shortest path {path:.3f}: the overlay is not a random graph")
     if _figure(table, "payload received a flood", "ours") != _figure(table, "twice the links, less the others", "ours"):
         found.append("a flood did not cross each link once in each direction, less its tree")
     return found
@@ -106,16 +107,16 @@ def _detection(table: Table) -> list[str]:
 
 
 def _false_positives(table: Table) -> list[str]:
-    """With local health, no healthy peer may be told that another healthy peer has failed."""
+    """Check that, with local health, no healthy peer is notified that another healthy peer has failed."""
     column = table.columns.index("at healthy members")
     wrong = [row for row in table.rows if row[0] != "paper" and row[3] == "with" and row[column]]
-    return [f"{row[0]} for {row[1]} s: told {row[column]} times that a healthy peer has failed" for row in wrong]
+    return [f"{row[0]} for {row[1]} s: {row[column]} false positives at healthy members" for row in wrong]
 
 
 def _losses(table: Table) -> list[str]:
     column = table.columns.index("live peers declared failed")
     wrong = [row for row in table.rows if row[1] == 10 and row[column]]
-    return [f"{row[0]} peers, {row[1]} % loss: {row[column]} live ones declared failed" for row in wrong]
+    return [f"{row[0]} peers, {row[1]} % loss: {row[column]} live peers declared failed" for row in wrong]
 
 
 _VERDICTS: dict[str, Callable[[Table], list[str]]] = {

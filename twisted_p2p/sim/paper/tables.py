@@ -1,4 +1,4 @@
-"""A table of figures, as text and as JSON."""
+"""Result tables, formatted as Markdown or JSON."""
 
 from __future__ import annotations
 
@@ -7,20 +7,20 @@ from collections.abc import Sequence
 import attrs
 
 Cell = float | int | str | None
-"""A figure as it is printed; None: there is no figure."""
+"""A table cell, or None if it is empty."""
 
 
 @attrs.frozen
 class Table:
-    """Figures of one experiment.
+    """The results of one experiment.
 
     Attributes:
-        name: its key in JSON.
-        title: what was measured, and how.
-        source: the paper, and the section or figure that the columns called "paper" come from.
-        columns: their names, with the unit where there is one.
-        rows: each has as many cells as there are columns.
-        notes: what a reader has to know, above all where our experiment differs from the paper's.
+        name: The table's key in JSON.
+        title: What was measured, and how.
+        source: The paper, and the section or figure that the "paper" columns come from.
+        columns: The column names, with their units.
+        rows: The rows, each with one cell per column.
+        notes: Explanations, especially of differences from the paper's experiment.
     """
 
     name: str
@@ -31,7 +31,7 @@ class Table:
     notes: Sequence[str] = ()
 
     def text(self) -> str:
-        """The table in Markdown."""
+        """Format the table as Markdown."""
         lines = [
             f"### {self.title}",
             "",

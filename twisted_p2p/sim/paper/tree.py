@@ -12,17 +12,17 @@ SOURCE = "Leitao, Pereira, Rodrigues: Epidemic Broadcast Trees, TR-07-14, SRDS 2
 PERIOD = 1.0
 """Seconds from one broadcast to the next. For the tree, this is the paper's cycle."""
 CYCLES = 30
-"""Broadcasts; the tree of one sender does not change any more after the first few."""
+"""The number of broadcasts. With one sender, the tree is stable after the first few."""
 FAILED = (40, 60, 80)
 AFTER = 8
-"""Broadcasts that are measured after a failure."""
+"""The number of broadcasts that are measured after a failure."""
 CHURN = 0.01
-"""The share of all peers that fails in each second; as many peers join."""
+"""The fraction of peers that fail each second. The same number join."""
 CHURN_SECONDS = 60
 
 
 def counts(network: Network, progress: Callable[[str], None]) -> list[Table]:
-    """What a broadcast costs, and how many hops it takes: flooded, by a tree with one sender, and with many senders."""
+    """Measure the frames and hops per broadcast for a flood, and for a tree with one sender or many."""
     size = len(network.world.running)
     flood = apart(lambda: _flood(network))
     reconfigure(network, PAPER)
@@ -57,7 +57,7 @@ def counts(network: Network, progress: Callable[[str], None]) -> list[Table]:
             rows,
             (
                 f"Ours: after {CYCLES} broadcasts, one every {PERIOD:g} s. The tree stops changing long before.",
-                "Control: all other frames of that second, also those of shuffles and comparisons of digests.",
+                "Control: all other frames in that second, including shuffles and anti-entropy digests.",
             ),
         ),
         Table(
@@ -92,12 +92,12 @@ def _flood(network: Network) -> Measured:
 
 
 def _cycles(network: Network, cycles: int, speaker: SimPeer | None = None) -> list[Measured]:
-    """So many broadcasts, each by a random peer, or all by `speaker` if there is one."""
+    """Measure `cycles` broadcasts, all from `sender` if given, and otherwise each from a random peer."""
     return [network.broadcast(speaker or network.anyone(), round(PERIOD / HOP)) for _ in range(cycles)]
 
 
 def failures(network: Network, progress: Callable[[str], None]) -> Table:
-    """How the tree recovers after a share of the peers died at once, while many peers broadcast."""
+    """Measure how the tree recovers from a mass failure, with many senders."""
     rows = list[Sequence[Cell]]()
     for percent in FAILED:
         results = apart(lambda share=percent / 100: _after_failure(network, share))  # type: ignore[misc]
@@ -111,8 +111,8 @@ def failures(network: Network, progress: Callable[[str], None]) -> Table:
         ("failed %", "broadcast", "ours: % of the living within its second", "ours: RMR", "ours: LDH"),
         rows,
         (
-            "Broadcast 0 would be the last one before the failure. What is late is requested with GRAFT, and is never"
-            " lost.",
+            "Broadcast 0 would be the last one before the failure. Late bundles are requested with GRAFT, and are "
+            "never lost.",
         ),
     )
 
@@ -125,7 +125,7 @@ def _after_failure(network: Network, share: float) -> list[Measured]:
 
 
 def churn(network: Network, progress: Callable[[str], None]) -> Table:
-    """The tree while peers fail and others join all the time."""
+    """Measure the tree under continuous churn."""
     results = apart(lambda: _while_churning(network))
     progress(f"churn: {results[-1]}")
     settled = results[len(results) // 2 :]
@@ -139,7 +139,7 @@ def churn(network: Network, progress: Callable[[str], None]) -> Table:
     return Table(
         "plumtree_churn",
         f"The tree during churn, {len(network.world.running):,} peers",
-        f"ours; the paper's overlay did not change: {100 * CHURN:g} % of the peers a second fail, as many join",
+        f"ours (the paper's overlay is static); each second, {100 * CHURN:g} % of the peers fail and as many join",
         ("many senders", "ours"),
         rows,
         (f"Measured in the second half of {CHURN_SECONDS} s. Peers that have not joined yet count as not reached.",),
