@@ -134,7 +134,7 @@ class FaultTests(NetworkCase):
     """Broadcasts during faults."""
 
     def test_bundle_lost_with_its_link_is_recovered_promptly(self) -> None:
-        """A lazy link announces it within 0.12 s, followed by the graft timeout. A new link compares positions at once."""
+        """A lazy link announces it within 0.12 s, then the graft timeout runs. A new link syncs at once."""
         for peers, limit in ((2, 2.5), (8, 0.12 + 1.5 * LAN.graft_timeout + 0.1)):
             self.begin(peers, latency=(0.01, 0.01))
             self.say(self.members[0])

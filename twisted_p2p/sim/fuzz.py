@@ -43,7 +43,7 @@ def _new_epochs(world: World) -> int:
 
 
 OUTCOMES: dict[str, Callable[[World], int]] = {
-    "gaps told": _counted("gaps"),
+    "gaps reported": _counted("gaps"),
     "grafts": _counted("grafts"),
     "prunes": _counted("pruned"),
     "slow links made lazy": _counted("pruned_slow"),
@@ -53,8 +53,8 @@ OUTCOMES: dict[str, Callable[[World], int]] = {
     "forks seen": _counted("forks"),
     "own streams that fell behind": _counted("fell_behind_itself"),
     "bundles replayed": lambda world: sum(bundle.replayed for peer in world.peers for bundle in peer.received),
-    "forks by oneself": _counted("own_forks"),
-    "questions answered": lambda world: sum(
+    "forks of own streams": _counted("own_forks"),
+    "requests answered": lambda world: sum(
         end.fault is None for peer in world.peers for ends in peer.ends.values() for end in ends
     ),
     "peers named by receipts": lambda world: sum(
