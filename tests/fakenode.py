@@ -16,12 +16,12 @@ from twisted_p2p.errors import MessageTooBig, P2PError
 from twisted_p2p.networks.network import Network
 from twisted_p2p.networks.nodethread import NodeThread
 from twisted_p2p.networks.threadedpeer import ThreadedPeer
-from twisted_p2p.nodes.messages import Encoder, Message, Prepared
+from twisted_p2p.nodes.messages import Message, MessageEncoder, Prepared
 from twisted_p2p.nodes.reader import LogWaiters, MessageReader
 from twisted_p2p.store.log.streamlog import MemoryLog
 
 A = "a" * 64
-PATIENCE = 20.0  # seconds to wait for a thread, so that a hang fails the test
+THREAD_TIMEOUT = 20.0  # seconds to wait for a thread, so that a hang fails the test
 
 
 def threaded(peer: Any) -> ThreadedPeer:
@@ -65,10 +65,10 @@ class FakeNode:
         assert threading.current_thread() is self.thread
         return MessageReader(self.waiters, self.peer, after, own, topic)
 
-    def keep(self, *values: Any) -> None:
+    def append_bundle(self, *values: Any) -> None:
         """Append a bundle of these values to the log, as if it had been received."""
         seq = self.log.last + 1
-        encoder = Encoder(1000, 1000)
+        encoder = MessageEncoder(1000, 1000)
         groups = encoder.groups(encoder.prepare(value, 0.0) for value in values)
         line = bundle_line("b" * 64, 7, seq, "0" * 128, b"[%b]" % b",".join(groups))
         self.log.append(("b" * 64, 7), seq, line, 0.0)
@@ -78,7 +78,7 @@ class FakeNode:
         """Ignore the handler, because a fake node receives no requests."""
 
     def on_messages(self, callback: Any) -> None:
-        self.heard = callback
+        self.messages_callback = callback
 
     def on_fork(self, callback: Any) -> None:
         self.fork = callback
@@ -163,14 +163,14 @@ class NetworkCase(SynchronousTestCase):
 
     def in_reactor(self, call: Callable[[], Any]) -> Any:
         """Run `call` in the reactor thread, and return its result or raise its exception."""
-        return self.life.thread.do(call).result(PATIENCE)
+        return self.node_thread.thread.call_sync(call).result(THREAD_TIMEOUT)
 
     @property
-    def life(self) -> NodeThread:
+    def node_thread(self) -> NodeThread:
         """The running node and its threads."""
-        life = threaded(self.peer).life
-        assert life is not None
-        return life
+        node_thread = threaded(self.peer).node_thread
+        assert node_thread is not None
+        return node_thread
 
     def in_thread(self, call: Callable[[], Any]) -> "queue.Queue[Any]":
         """Run `call` in a new thread, and return a queue that receives its result or P2PError."""
@@ -185,7 +185,7 @@ class NetworkCase(SynchronousTestCase):
         threading.Thread(target=run, daemon=True).start()
         return results
 
-    def heard(self) -> "queue.Queue[Any]":
+    def received_queue(self) -> "queue.Queue[Any]":
         """Return a queue that receives the value of each message."""
         results: queue.Queue[Any] = queue.Queue()
         self.peer.on_message(lambda message: results.put(message.message))

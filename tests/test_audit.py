@@ -10,7 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 ROOT = Path(__file__).resolve().parents[1]
 
 
-def loaded() -> Any:
+def load_script() -> Any:
     """Import the script."""
     spec = importlib.util.spec_from_file_location("audit", ROOT / ".ci" / "audit.py")
     assert spec is not None and spec.loader is not None
@@ -19,9 +19,12 @@ def loaded() -> Any:
     return module
 
 
-def package(name: str, *holes: str) -> dict[str, Any]:
+def package(name: str, *vulnerabilities: str) -> dict[str, Any]:
     """Return the report entry of an audited package with these vulnerabilities."""
-    found = [{"id": hole, "fix_versions": ["2.0"], "aliases": [f"CVE-{hole}"]} for hole in holes]
+    found = [
+        {"id": vulnerability, "fix_versions": ["2.0"], "aliases": [f"CVE-{vulnerability}"]}
+        for vulnerability in vulnerabilities
+    ]
     return {"name": name, "version": "1.0", "vulns": found}
 
 
@@ -29,15 +32,15 @@ class AuditReportTests(SynchronousTestCase):
     """CI fails if and only if there is a known vulnerability."""
 
     def setUp(self) -> None:
-        self.audit = loaded()
+        self.audit = load_script()
 
     def judged(self, *packages: dict[str, Any]) -> Any:
         """Evaluate a report that lists these packages."""
         return self.audit.judge(json.dumps({"dependencies": packages}))
 
     def test_vulnerability_is_reported_with_package_and_fixed_version(self) -> None:
-        holes, audited = self.judged(package("good"), package("bad", "PYSEC-1"))
-        self.assertEqual((holes, audited), (["bad 1.0: PYSEC-1, fixed in 2.0"], 2))
+        vulnerabilities, audited = self.judged(package("good"), package("bad", "PYSEC-1"))
+        self.assertEqual((vulnerabilities, audited), (["bad 1.0: PYSEC-1, fixed in 2.0"], 2))
 
     def test_vulnerability_accepted_by_id_or_alias_is_ignored(self) -> None:
         for name in ("PYSEC-1", "CVE-PYSEC-1"):

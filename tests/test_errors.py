@@ -39,7 +39,7 @@ VALUES = (
 )
 
 
-def travelled(value: Any) -> list[Any]:
+def round_trips(value: Any) -> list[Any]:
     """Return the value after a round trip through each pickle protocol, and after shallow and deep copying."""
     pickled = [pickle.loads(pickle.dumps(value, number)) for number in range(pickle.HIGHEST_PROTOCOL + 1)]  # noqa: S301
     return [*pickled, copy.copy(value), copy.deepcopy(value)]
@@ -60,7 +60,7 @@ class PicklingTests(SynchronousTestCase):
         self.assertIn(MessageTooBig, kinds)
         errors = [kind(*words) for kind in kinds if kind is not MessageTooBig for words in ((), ("text",))]
         for error in [*errors, MessageTooBig(300_000, 262_144)]:
-            for again in travelled(error):
+            for again in round_trips(error):
                 self.assertIs(type(again), type(error))
                 self.assertEqual((str(again), again.args, vars(again)), (str(error), error.args, vars(error)))
 
@@ -80,6 +80,6 @@ class PicklingTests(SynchronousTestCase):
 
     def test_public_value_types_keep_all_fields(self) -> None:
         for value in VALUES:
-            for again in travelled(value):
+            for again in round_trips(value):
                 self.assertIs(type(again), type(value))
                 self.assertEqual(parts(again), parts(value))

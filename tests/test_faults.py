@@ -10,12 +10,12 @@ from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.core.puppet import Puppet, Stage
-from tests.net.memory import BEGINNING, Net, Transport
-from tests.test_testing import heard_by
+from tests.net.memory import START_TIME, Net, Transport
+from tests.test_testing import received_by
 from twisted_p2p import CannotListen, Kind, Node
 from twisted_p2p.core import wire
 from twisted_p2p.core.config import LAN
-from twisted_p2p.sim.stage import say
+from twisted_p2p.sim.stage import broadcast_from
 from twisted_p2p.sim.world import World
 from twisted_p2p.testing import MemoryNetwork
 
@@ -29,11 +29,11 @@ class FaultTests(SynchronousTestCase):
         network = MemoryNetwork()
         nodes = [network.node() for _ in range(4)]
         network.settle()
-        heard = heard_by(nodes[3])
+        received = received_by(nodes[3])
         for node in nodes[:2]:
             network.result(node.broadcast_all(["ping"] * 1000))
         network.settle()
-        self.assertEqual(heard, ["ping"] * 2000)
+        self.assertEqual(received, ["ping"] * 2000)
 
     def test_02_closed_connection_leaves_no_link_or_timer(self) -> None:
         """A disconnect used to cause a busy loop."""
@@ -43,11 +43,11 @@ class FaultTests(SynchronousTestCase):
         service.join([], genesis=True)
         core, before = service.core, len(service.core.turn.timers)
         [(_, factory, _, _)] = net.reactor.tcpServers
-        for said in (b"", b'{"title":"#HEL', b"\n\n"):
+        for data in (b"", b'{"title":"#HEL', b"\n\n"):
             protocol = factory.buildProtocol(None)
             protocol.makeConnection(Transport())
             self.assertEqual(len(core.turn.timers), before + 1)
-            protocol.dataReceived(said)
+            protocol.dataReceived(data)
             protocol.connectionLost(Failure(ConnectionDone()))
             self.assertEqual((len(core.turn.timers), core.links.by_id, service.connections.links), (before, {}, {}))
         self.assertEqual(len(net.reactor.getDelayedCalls()), 1)
@@ -67,9 +67,9 @@ class FaultTests(SynchronousTestCase):
             nodes.append(network.node())
             network.advance(0.02)
         network.settle()
-        everybody = {node.peer for node in nodes}
+        all_peers = {node.peer for node in nodes}
         for node in nodes:
-            self.assertEqual({entry["peer"] for entry in node.nodes_in_network}, everybody)
+            self.assertEqual({entry["peer"] for entry in node.nodes_in_network}, all_peers)
 
     def test_05_dead_peers_are_removed_and_do_not_block_joins(self) -> None:
         network = MemoryNetwork()
@@ -135,7 +135,7 @@ class FaultTests(SynchronousTestCase):
         lines: list[bytes] = []
         service.start()
         links = service.connections
-        links.lines_received = lambda link, new: lines.extend(new)  # type: ignore[method-assign]  # record only
+        links.on_lines_received = lambda link, new: lines.extend(new)  # type: ignore[method-assign]  # record only
         [(_, factory, _, _)] = net.reactor.tcpServers
         protocol = factory.buildProtocol(None)
         protocol.makeConnection(Transport())
@@ -153,8 +153,8 @@ class FaultTests(SynchronousTestCase):
         forged = wire.Record(CAROL.peer, 5, "alive", "6.6.6.6", 22, "0" * 128)
         for frame in (wire.JoinedInNetwork(forged, "6.6.6.6", 22), wire.NodesInNetwork([forged], [])):
             stage.befriend(BOB).send(frame)
-        told = stage.befriend(BOB)
-        told.send(wire.ConnectableNodes([forged]), wire.ResponseRandomNode(forged), wire.Suspect(CAROL.peer, 5))
+        neighbour = stage.befriend(BOB)
+        neighbour.send(wire.ConnectableNodes([forged]), wire.ResponseRandomNode(forged), wire.Suspect(CAROL.peer, 5))
         for _ in range(30):
             stage.pass_time(1)
         self.assertEqual([dial for dial in stage.take_dials() if dial.host == "6.6.6.6"], [])
@@ -178,17 +178,17 @@ class FaultTests(SynchronousTestCase):
         network = MemoryNetwork()
         nodes = [network.node() for _ in range(6)]
         network.settle()
-        heard = [heard_by(node) for node in nodes]
+        received = [received_by(node) for node in nodes]
         network.freeze(nodes[2])
         sent = [f"{number} {'x' * 1000}" for number in range(500)]
         network.result(nodes[0].broadcast_all(sent), 1)
         network.advance(1)
         for number in (1, 3, 4, 5):
-            self.assertEqual(heard[number], sent)
-        self.assertEqual(heard[2], [])
+            self.assertEqual(received[number], sent)
+        self.assertEqual(received[2], [])
         network.thaw(nodes[2])
         network.settle()
-        self.assertEqual(heard[2], sent)
+        self.assertEqual(received[2], sent)
 
     def test_12_message_from_all_neighbours_at_once_is_delivered_once(self) -> None:
         stage = Stage()
@@ -203,13 +203,13 @@ class FaultTests(SynchronousTestCase):
         bob = network.node(start=False)
         changes: list[Kind] = []
         bob.on_message(lambda message: 1 // 0)
-        heard = heard_by(bob)
+        received = received_by(bob)
         bob.on_change(lambda change: changes.append(change.kind))
         bob.startService()
         network.settle()
         network.result(alice.broadcast({"a": [1]}))
         network.settle()
-        self.assertEqual(heard, [{"a": [1]}])
+        self.assertEqual(received, [{"a": [1]}])
         self.assertLessEqual({Kind.JOINED, Kind.LINK_UP, Kind.READY}, set(changes))
         self.assertEqual(len(self.flushLoggedErrors(ZeroDivisionError)), 1)
 
@@ -247,7 +247,7 @@ class FaultTests(SynchronousTestCase):
             world.newcomer()
         world.run(5)
         world.partition(world.peers[:4], world.peers[4:])
-        say(world.peers, 3)
+        broadcast_from(world.peers, 3)
         world.run(40)
         self.assertEqual(len(world.peers[0].received), 9)
         world.heal()
@@ -259,13 +259,13 @@ class FaultTests(SynchronousTestCase):
     def test_17_nodes_in_one_process_share_no_state(self) -> None:
         network = MemoryNetwork()
         one, two = network.node(), network.node(genesis=True)
-        heard_one, heard_two = heard_by(one), heard_by(two)
+        received_one, received_two = received_by(one), received_by(two)
         network.advance(5)
         network.result(one.broadcast("for nobody"))
         network.advance(5)
         self.assertNotEqual(one.peer, two.peer)
         self.assertEqual([len(node.nodes_in_network) for node in (one, two)], [1, 1])
-        self.assertEqual((heard_one, heard_two, one.connections, two.connections), ([], [], [], []))
+        self.assertEqual((received_one, received_two, one.connections, two.connections), ([], [], [], []))
 
     def test_18_stopped_node_leaves_network_and_cancels_all_timers(self) -> None:
         network = MemoryNetwork()
@@ -275,7 +275,7 @@ class FaultTests(SynchronousTestCase):
         network.advance(1)
         self.assertEqual([entry["peer"] for entry in alice.nodes_in_network], [alice.peer])
         reactor = MemoryReactorClock()
-        reactor.rightNow = BEGINNING
+        reactor.rightNow = START_TIME
         node = Node(reactor, port=5050, genesis=True)
         node.startService()
         self.assertGreater(len(reactor.getDelayedCalls()), 0)

@@ -12,7 +12,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 ROOT = Path(__file__).resolve().parents[1]
 PACKAGE = ROOT / "twisted_p2p"
-PLACES = (ROOT, PACKAGE, PACKAGE / "core")
+IMPORT_ROOTS = (ROOT, PACKAGE, PACKAGE / "core")
 """The roots from which module names are resolved, as in `tests.pages`, `net.link` and `broadcast.tree`."""
 SOURCES = [
     path
@@ -33,7 +33,7 @@ MEMBER = re.compile(r"`([A-Z]\w+)\.(\w+)")
 SUFFIXES = ("md", "py", "sqlite")
 
 
-def words_of(path: Path) -> str:
+def prose_of(path: Path) -> str:
     """Return the text of a Markdown page, or the docstrings and comments of a Python file."""
     source = path.read_text(encoding="utf-8")
     if path.suffix == ".md":
@@ -49,20 +49,20 @@ def names_in(module: Path) -> set[str]:
     return {str(getattr(node, field, "")) for node in ast.walk(tree) for field in fields}
 
 
-def is_there(dotted: str) -> bool:
+def name_exists(dotted: str) -> bool:
     """Return whether a dotted name is a module or a name in one. Names outside our packages are accepted."""
     first, *rest = dotted.split(".")
-    places = [place for place in PLACES if (place / first / "__init__.py").exists()]
-    return not places or any(leads_on(place / first, rest) for place in places)
+    places = [place for place in IMPORT_ROOTS if (place / first / "__init__.py").exists()]
+    return not places or any(resolves_in(place / first, rest) for place in places)
 
 
-def leads_on(at: Path, rest: list[str]) -> bool:
+def resolves_in(at: Path, rest: list[str]) -> bool:
     """Return whether the rest of a dotted name resolves within a module or package."""
     if at.with_suffix(".py").exists():
         return {*rest} <= names_in(at.with_suffix(".py"))
     if not at.is_dir():
         return False
-    if not rest or leads_on(at / rest[0], rest[1:]):
+    if not rest or resolves_in(at / rest[0], rest[1:]):
         return True
     return (at / "__init__.py").exists() and {*rest} <= names_in(at / "__init__.py")
 
@@ -85,9 +85,9 @@ def members() -> dict[str, set[str]]:
 
 def missing_in(path: Path) -> Iterator[str]:
     """Yield the modules, members and files that a file mentions but that do not exist."""
-    words = words_of(path)
+    words = prose_of(path)
     for dotted in DOTTED.findall(words):
-        if dotted.rpartition(".")[2] not in SUFFIXES and not is_there(dotted):
+        if dotted.rpartition(".")[2] not in SUFFIXES and not name_exists(dotted):
             yield dotted
     for owner, name in MEMBER.findall(words):
         if owner in members() and name not in members()[owner]:
@@ -121,9 +121,9 @@ class MentionTests(SynchronousTestCase):
 
     def test_name_resolution_accepts_only_existing_names(self) -> None:
         for name in ("core.wire", "wire.frames", "tests.pages", "net.link.LinkProtocol", "broadcast.tree", "os.path"):
-            self.assertTrue(is_there(name), name)
+            self.assertTrue(name_exists(name), name)
         for name in ("core.flow", "core.access", "tests.none", "net.link.Nothing", "twisted_p2p.core.runs"):
-            self.assertFalse(is_there(name), name)
+            self.assertFalse(name_exists(name), name)
         self.assertIn("broadcast", members()["Node"])
         self.assertNotIn("answer_everything", members()["Node"])
 

@@ -3,7 +3,7 @@
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.pages.configuration import settings
-from tests.pages.made import PAGES, is_written, unwrapped
+from tests.pages.made import PAGES, is_up_to_date, unwrapped
 from tests.pages.wrapping import WIDTH, wrapped
 from twisted_p2p.core.config import Config
 
@@ -13,7 +13,7 @@ class PageTests(SynchronousTestCase):
 
     def test_generated_pages_are_up_to_date(self):
         """If this fails, run `python -m tests.pages`."""
-        self.assertEqual([name for name in PAGES if not is_written(name)], [])
+        self.assertEqual([name for name in PAGES if not is_up_to_date(name)], [])
 
     def test_no_page_has_an_overlong_line(self):
         """If this fails, run `python -m tests.pages`."""

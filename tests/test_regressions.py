@@ -12,14 +12,14 @@ from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Kind
 from twisted_p2p.core.config import LAN
 from twisted_p2p.core.directory.entry import claim_order
-from twisted_p2p.core.health import Health
-from twisted_p2p.core.restart import HOUSEKEEPING
-from twisted_p2p.core.timers import Timers
+from twisted_p2p.core.health import LocalHealth
+from twisted_p2p.core.restart import HOUSEKEEPING_INTERVAL
+from twisted_p2p.core.timers import TimerHeap
 from twisted_p2p.errors import BadNetworkName, P2PError
-from twisted_p2p.nodes.messages import Encoder
+from twisted_p2p.nodes.messages import MessageEncoder
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.sim.checks import settles
-from twisted_p2p.sim.stage import build, say
+from twisted_p2p.sim.stage import broadcast_from, build
 from twisted_p2p.sim.world import World
 
 
@@ -31,7 +31,7 @@ class LinkUpOnceTests(SynchronousTestCase):
         stage, puppet = Stage(), Puppet(0x10)
         stage.befriend(puppet).send(wire.Bye("replaced"))
         stage.meet(puppet).become_neighbour()
-        self.assertEqual(stage.told(Kind.LINK_UP, Kind.LINK_DOWN), [(Kind.LINK_UP, puppet.peer)])
+        self.assertEqual(stage.changes_of(Kind.LINK_UP, Kind.LINK_DOWN), [(Kind.LINK_UP, puppet.peer)])
 
 
 class RequestTests(SynchronousTestCase):
@@ -56,9 +56,9 @@ class StallTests(SynchronousTestCase):
 
     def test_ten_reads_after_stall_extend_deadline_once(self) -> None:
         """A stall of 30 s delays the deadline by about 30 s, not by 300 s."""
-        timers = Timers(health=Health(most=8))
+        timers = TimerHeap(health=LocalHealth(max_score=8))
         timers.after(1, lambda: None)
-        timers.after(10, lambda: None, judges=True)
+        timers.after(10, lambda: None, detects_failure=True)
         for _ in range(10):
             timers.advance(31, 1.0)
         timers.fire()
@@ -69,7 +69,7 @@ class StallTests(SynchronousTestCase):
         dead, busy = stage.befriend(Puppet(0x10)), stage.befriend(Puppet(0x20))
         dead.answers = False
         stage.pass_time(3)
-        stage.stand_still(60)
+        stage.stall(60)
         for seq in range(1, 101):
             busy.send_lines(busy.puppet.bundle(seq))
         stage.pass_time(60)
@@ -80,17 +80,17 @@ class ForgottenStreamTests(SynchronousTestCase):
     """Forgotten streams are not revived."""
 
     def test_streams_of_long_departed_peer_are_forgotten_without_gaps(self) -> None:
-        config = attrs.evolve(LAN, retention_age=5 * HOUSEKEEPING, departed_keep=10 * HOUSEKEEPING)
+        config = attrs.evolve(LAN, retention_age=5 * HOUSEKEEPING_INTERVAL, departed_keep=10 * HOUSEKEEPING_INTERVAL)
         world = World(1, config)
         world.genesis()
         for _ in range(4):
             world.run(13)
             world.newcomer()
         self.assertEqual(settles(world, 30), [])
-        say([world.peers[-1]], 5)
+        broadcast_from([world.peers[-1]], 5)
         world.run(1)
         world.peers[-1].leave()
-        world.run(30 * HOUSEKEEPING)
+        world.run(30 * HOUSEKEEPING_INTERVAL)
         self.assertEqual([gap for peer in world.running for gap in peer.gaps], [])
         self.assertEqual({len(peer.core.positions) for peer in world.running}, {0})
 
@@ -132,7 +132,7 @@ class SlowJoinTests(SynchronousTestCase):
     def test_join_succeeds_if_baseline_takes_longer_than_neighbour_timeout(self) -> None:
         world = World(5, config=attrs.evolve(LAN, page=2), latency=(0.2, 0.21))
         peers = build(world, 20)
-        say(peers)
+        broadcast_from(peers)
         world.run(30)
         newcomer = world.newcomer()
         world.run(30)
@@ -201,7 +201,7 @@ class UnreadResponseTests(SynchronousTestCase):
 class HugeNumberTests(SynchronousTestCase):
     def test_integer_too_large_to_encode_raises_p2p_error(self) -> None:
         with self.assertRaises(P2PError):
-            Encoder(LAN.message_max, LAN.bundle_bytes).prepare(10**5000, 1.0)
+            MessageEncoder(LAN.message_max, LAN.bundle_bytes).prepare(10**5000, 1.0)
 
 
 class NetworkNameTests(SynchronousTestCase):

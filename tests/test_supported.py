@@ -4,12 +4,12 @@ import sys
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_p2p.supported import Unsupported, check, why_not
+from twisted_p2p.supported import UnsupportedPlatform, check, unsupported_reason
 
 
 class SupportedTests(SynchronousTestCase):
     def test_current_platform_is_supported(self):
-        self.assertEqual(why_not("linux", "cpython", (3, 10)), "")
+        self.assertEqual(unsupported_reason("linux", "cpython", (3, 10)), "")
         check()
 
     def test_message_names_unsupported_system_or_python(self):
@@ -19,12 +19,12 @@ class SupportedTests(SynchronousTestCase):
             (("linux", "cpython", (3, 9)), "this is CPython 3.9"),
             (("darwin", "pypy", (3, 11)), "this is PyPy 3.11"),
         ):
-            self.assertIn(words, why_not(*found))
+            self.assertIn(words, unsupported_reason(*found))
 
     def test_error_is_both_system_exit_and_exception(self):
         """It exits without a traceback, but `except Exception` catches it."""
         self.patch(sys, "platform", "emscripten")
-        error = self.assertRaises(Unsupported, check)
+        error = self.assertRaises(UnsupportedPlatform, check)
         self.assertIsInstance(error, SystemExit)
         self.assertIsInstance(error, Exception)
         self.assertIn("emscripten", str(error.code))

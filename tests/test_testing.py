@@ -12,11 +12,11 @@ from twisted_p2p import History, Kind, Message, Node, NotRunning
 from twisted_p2p.testing import MemoryNetwork
 
 
-def heard_by(node: Node) -> list[Any]:
+def received_by(node: Node) -> list[Any]:
     """Return a list that receives the value of each message delivered to the node."""
-    heard: list[Any] = []
-    node.on_message(lambda message: heard.append(message.message))
-    return heard
+    received: list[Any] = []
+    node.on_message(lambda message: received.append(message.message))
+    return received
 
 
 class MemoryNetworkTests(SynchronousTestCase):
@@ -25,12 +25,12 @@ class MemoryNetworkTests(SynchronousTestCase):
     def test_broadcast_reaches_every_node_once_except_sender(self) -> None:
         network = MemoryNetwork()
         nodes = [network.node() for _ in range(5)]
-        heard = [heard_by(node) for node in nodes]
+        received = [received_by(node) for node in nodes]
         network.settle()
         identity = network.result(nodes[2].broadcast({"text": "hello"}))
         network.settle()
         self.assertEqual(len(identity), 64)
-        self.assertEqual(heard, [[{"text": "hello"}]] * 2 + [[]] + [[{"text": "hello"}]] * 2)
+        self.assertEqual(received, [[{"text": "hello"}]] * 2 + [[]] + [[{"text": "hello"}]] * 2)
 
     def test_message_has_id_title_value_time_and_origin(self) -> None:
         network = MemoryNetwork()
@@ -48,13 +48,13 @@ class MemoryNetworkTests(SynchronousTestCase):
     def test_same_seed_gives_same_events_at_same_times(self) -> None:
 
         def run() -> list[Any]:
-            network, told = MemoryNetwork(seed=7), []
+            network, events = MemoryNetwork(seed=7), []
             for _ in range(4):
                 node = network.node(start=False)
-                node.on_change(lambda changed: told.append((network.world.now, changed)))
+                node.on_change(lambda changed: events.append((network.world.now, changed)))
                 node.startService()
             network.settle()
-            return told
+            return events
 
         first = run()
         self.assertTrue(first)
@@ -63,46 +63,46 @@ class MemoryNetworkTests(SynchronousTestCase):
     def test_messages_from_both_sides_arrive_after_partition_heals(self) -> None:
         network = MemoryNetwork(seed=3)
         nodes = [network.node() for _ in range(6)]
-        heard = [heard_by(node) for node in nodes]
+        received = [received_by(node) for node in nodes]
         network.settle()
         network.partition(nodes[:3], nodes[3:])
         nodes[0].broadcast("left")
         nodes[5].broadcast("right")
         network.advance(30)
-        self.assertEqual(heard[4], ["right"])
+        self.assertEqual(received[4], ["right"])
         network.heal()
         network.settle()
-        self.assertEqual([sorted(texts) for texts in heard], [["right"], *[["left", "right"]] * 4, ["left"]])
+        self.assertEqual([sorted(texts) for texts in received], [["right"], *[["left", "right"]] * 4, ["left"]])
 
     def test_killed_node_is_reported_failed_and_stopped_node_left(self) -> None:
         network = MemoryNetwork(seed=1)
         nodes = [network.node() for _ in range(5)]
         network.settle()
-        told: list[tuple[Kind, str]] = []
-        nodes[0].on_change(lambda changed: told.append((changed.kind, changed.peer)))
+        events: list[tuple[Kind, str]] = []
+        nodes[0].on_change(lambda changed: events.append((changed.kind, changed.peer)))
         network.kill(nodes[1])
         network.result(nodes[2].stopService())
         network.settle()
-        self.assertIn((Kind.FAILED, nodes[1].peer), told)
-        self.assertIn((Kind.LEFT, nodes[2].peer), told)
-        self.assertNotIn((Kind.FAILED, nodes[2].peer), told)
+        self.assertIn((Kind.FAILED, nodes[1].peer), events)
+        self.assertIn((Kind.LEFT, nodes[2].peer), events)
+        self.assertNotIn((Kind.FAILED, nodes[2].peer), events)
         self.assertEqual({entry["peer"] for entry in nodes[0].nodes_in_network}, {nodes[n].peer for n in (0, 3, 4)})
 
     def test_final_broadcast_is_delivered_before_left_event(self) -> None:
         network = MemoryNetwork(seed=5)
         nodes = [network.node() for _ in range(6)]
-        told: list[list[str]] = [[] for _ in nodes]
-        for node, heard in zip(nodes, told, strict=True):
-            node.on_message(lambda message, heard=heard: heard.append(message.message))
-            node.on_change(lambda changed, heard=heard: heard.append(changed.kind.value))
+        events: list[list[str]] = [[] for _ in nodes]
+        for node, received in zip(nodes, events, strict=True):
+            node.on_message(lambda message, received=received: received.append(message.message))
+            node.on_change(lambda changed, received=received: received.append(changed.kind.value))
         network.settle()
-        for heard in told:
-            heard.clear()
+        for received in events:
+            received.clear()
         nodes[2].broadcast("goodbye")
         network.result(nodes[2].stopService())
         network.settle()
         for number in (0, 1, 3, 4, 5):
-            words = [word for word in told[number] if word in ("goodbye", "left")]
+            words = [word for word in events[number] if word in ("goodbye", "left")]
             self.assertEqual(words, ["goodbye", "left"])
 
     def test_restarted_node_keeps_id_and_log_and_receives_missed_messages(self) -> None:
@@ -118,11 +118,11 @@ class MemoryNetworkTests(SynchronousTestCase):
             nodes[0].broadcast("meanwhile")
             network.advance(5)
             nodes[3] = network.restart(old, start=False)
-            heard = heard_by(nodes[3])
+            received = received_by(nodes[3])
             nodes[3].startService()
             self.assertRaisesRegex(ValueError, "running|already been restarted", network.restart, old)
             network.settle()
-            self.assertEqual((nodes[3].peer, heard), (old.peer, ["meanwhile"]))
+            self.assertEqual((nodes[3].peer, received), (old.peer, ["meanwhile"]))
         reader = nodes[3].messages(after=0)
         read = network.result(reader.next_batch())
         self.assertEqual([message.message for message in read], ["before", *["meanwhile"] * 4])
@@ -140,36 +140,36 @@ class MemoryNetworkTests(SynchronousTestCase):
             with self.subTest(how):
                 network = MemoryNetwork(seed=6)
                 sender, old = network.node(), network.node(start=False)
-                told: list[object] = []
+                events: list[object] = []
                 for listen in (old.on_message, old.on_messages, old.on_change, old.on_gap, old.on_fork, old.on_direct):
-                    listen(told.append)
+                    listen(events.append)
                 reader = old.messages()
-                Deferred.fromCoroutine(reader.next_batch()).addBoth(told.append)
+                Deferred.fromCoroutine(reader.next_batch()).addBoth(events.append)
                 if how != "never started":
                     old.startService()
                     network.settle()
-                    old.dictionary("scores").on_change(told.append)
-                    old.ask(sender.peer, "nobody answers this", timeout=20).addBoth(told.append)
+                    old.dictionary("scores").on_change(events.append)
+                    old.ask(sender.peer, "nobody answers this", timeout=20).addBoth(events.append)
                     old.broadcast("too late")
                 end(network, old)
-                told.clear()
+                events.clear()
 
                 new = network.restart(old)
-                heard, scores = heard_by(new), new.dictionary("scores")
-                new.on_direct(lambda question: "new")
+                received, scores = received_by(new), new.dictionary("scores")
+                new.on_direct(lambda request: "new")
                 network.settle()
                 sender.broadcast("hello")
                 sender.dictionary("scores")["ann"] = 3
                 answer = network.result(sender.ask(new.peer, "who is there?"))
                 network.kill(network.node())
                 network.advance(60)
-                self.assertEqual((told, heard, answer, dict(scores)), ([], ["hello"], "new", {"ann": 3}))
+                self.assertEqual((events, received, answer, dict(scores)), ([], ["hello"], "new", {"ann": 3}))
 
     def test_calls_on_replaced_node_affect_no_running_node(self) -> None:
         network = MemoryNetwork(seed=8)
         sender, old = network.node(), network.node()
-        heard = heard_by(sender)
-        sender.on_direct(lambda question: question.value)
+        received = received_by(sender)
+        sender.on_direct(lambda request: request.value)
         network.settle()
         network.kill(old)
         new = network.restart(old)
@@ -182,7 +182,7 @@ class MemoryNetworkTests(SynchronousTestCase):
         network.advance(5)
         new.broadcast("new")
         network.settle()
-        self.assertEqual((heard, answers, len(sender.nodes_in_network)), (["new"], [NotRunning, "new"], 2))
+        self.assertEqual((received, answers, len(sender.nodes_in_network)), (["new"], [NotRunning, "new"], 2))
 
     def test_late_joiner_gets_earlier_messages_only_with_history(self) -> None:
         network = MemoryNetwork(seed=4)
@@ -190,16 +190,16 @@ class MemoryNetworkTests(SynchronousTestCase):
         first.broadcast_all(["a", "b"])
         network.settle()
         late, later = network.node(history=History(), start=False), network.node(start=False)
-        heard = heard_by(late), heard_by(later)
+        received = received_by(late), received_by(later)
         late.startService()
         later.startService()
         network.settle()
-        self.assertEqual(heard, (["a", "b"], []))
+        self.assertEqual(received, (["a", "b"], []))
 
     def test_thawed_node_catches_up_in_order(self) -> None:
         network = MemoryNetwork(seed=2)
         nodes = [network.node() for _ in range(4)]
-        heard = heard_by(nodes[3])
+        received = received_by(nodes[3])
         network.settle()
         network.freeze(nodes[3])
         for number in range(50):
@@ -207,28 +207,28 @@ class MemoryNetworkTests(SynchronousTestCase):
             network.advance(1)
         network.thaw(nodes[3])
         network.settle()
-        self.assertEqual(heard, list(range(50)))
+        self.assertEqual(received, list(range(50)))
 
     def test_failing_callback_is_logged_and_delivery_continues(self) -> None:
         network = MemoryNetwork()
         alice, bob = network.node(), network.node()
         bob.on_message(lambda message: 1 / 0)
-        heard = heard_by(bob)
+        received = received_by(bob)
         network.settle()
         alice.broadcast("one")
         network.settle()
         self.assertEqual(len(self.flushLoggedErrors(ZeroDivisionError)), 1)
-        self.assertEqual(heard, ["one"])
+        self.assertEqual(received, ["one"])
 
     def test_callback_can_broadcast(self) -> None:
         network = MemoryNetwork()
         alice, bob = network.node(), network.node()
         bob.on_message(lambda message: bob.broadcast("pong"))
-        heard = heard_by(alice)
+        received = received_by(alice)
         network.settle()
         alice.broadcast("ping")
         network.settle()
-        self.assertEqual(heard, ["pong"])
+        self.assertEqual(received, ["pong"])
 
     def test_settle_and_result_raise_assertion_error_on_timeout(self) -> None:
         network = MemoryNetwork()
@@ -245,7 +245,7 @@ class MemoryNetworkTests(SynchronousTestCase):
         network = MemoryNetwork(seed=4)
         alice, bob, carol = (network.node() for _ in range(3))
         network.settle()
-        heard = heard_by(carol)
+        received = received_by(carol)
         for one, other in ((bob, alice), (alice, bob), (bob, carol)):
             network.result(one.join_network(*other.address), 15)
             self.assertEqual(len(one.nodes_in_network), 3)
@@ -254,15 +254,15 @@ class MemoryNetworkTests(SynchronousTestCase):
         network.settle()
         bob.broadcast("bob")
         network.settle()
-        self.assertEqual(heard, ["alice", "bob"])
+        self.assertEqual(received, ["alice", "bob"])
 
     def test_genesis_joining_another_network_merges_both(self) -> None:
         network = MemoryNetwork(seed=4)
         alice, bob = network.node(genesis=True), network.node(genesis=True)
         network.advance(5)
-        heard = heard_by(bob)
+        received = received_by(bob)
         network.result(bob.join_network(*alice.address), 15)
         network.settle()
         alice.broadcast("hello")
         network.settle()
-        self.assertEqual((heard, len(alice.nodes_in_network), len(bob.nodes_in_network)), (["hello"], 2, 2))
+        self.assertEqual((received, len(alice.nodes_in_network), len(bob.nodes_in_network)), (["hello"], 2, 2))

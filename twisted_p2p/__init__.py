@@ -147,8 +147,8 @@ def __getattr__(name: str) -> object:
     if name.startswith("_"):
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     if name in __all__:
-        home = importlib.import_module(f"{__name__}.{_DEFINING_MODULES.get(name, 'errors')}")
-        found: object = getattr(home, name)
+        defining_module = importlib.import_module(f"{__name__}.{_DEFINING_MODULES.get(name, 'errors')}")
+        found: object = getattr(defining_module, name)
         globals()[name] = found
         return found
     module = f"{__name__}.{name}"

@@ -294,14 +294,837 @@ MOVED_MODULES: dict[str, str] = {
 _PACKAGES_WITH_MOVED_MODULES = {path.rpartition(".")[0] for path in MOVED_MODULES}
 
 RENAMED: dict[str, str] = {
-    "nodes.archive.asking": "BadArchive=nodes.archive.selection:BadArchive",
-    "nodes.archive.pages": "FILLING=nodes.wireerrors:ARCHIVE_FILLING WRONG=nodes.wireerrors:ARCHIVE_BAD_REQUEST",
-    "nodes.callbacks": "NOBODY=nodes.wireerrors:NO_HANDLER",
-    "nodes.dictionary.answering": "BUSY=nodes.wireerrors:DICTIONARY_BUSY FULL=nodes.wireerrors:DICTIONARY_FULL",
-    "nodes.dictionary.comparing": "check_progress=nodes.dictionary.exchange:check_progress",
-    "nodes.files.serving": "BUSY=nodes.wireerrors:FILE_SERVER_BUSY NOT_HELD=nodes.wireerrors:FILE_NOT_HELD",
+    "cli.client": (
+        "PATIENCE=RESPONSE_TIMEOUT SILENCE=STREAM_IDLE_TIMEOUT AGAIN=RECONNECT_DELAY NoPeer=PeerUnavailable "
+        "Ended=PeerStopped Refused=RequestRejected TooBig=RequestTooLarge StandsStill=PeerStalled Peer=ControlClient "
+        "ControlClient.place=last_event_id ControlClient.ask=request"
+    ),
+    "cli.command": "Task=SubcommandHandler",
+    "cli.files": "READING=HASH_TIMEOUT LOOKING=LIST_TIMEOUT DIGITS_LEAST=MIN_ID_PREFIX",
+    "cli.progressbar": "Bar=ProgressBar SETTLED=SPEED_WARMUP ProgressBar.say=show_text ProgressBar.aside=suspended",
+    "cli.screen": "WrongUse=CommandLineError Screen.complain=print_error Screen.longest=max_message_length",
+    "cli.sending": "whole=read_single_message",
+    "cli.show": "trip_text=format_rtt",
+    "cli.streams": (
+        "Unread=OutputClosed Unwritable=OutputError fill_streams=open_missing_streams abandon=redirect_to_devnull"
+    ),
+    "cli.tryjoin": "PATIENCE=JOIN_TIMEOUT findings_of=check_steps",
+    "core.actions": (
+        "cursor_behind=cursor_after Met=DialFailure Objection=RefusalReason Write=WriteLines Pause=PauseReading "
+        "Relay=JoinCircuit Within=OpenTunnel Fault=RequestFault Answered=RequestOutcome Asked=RequestReceived "
+        "Withdrawn=RequestCancelled Seen=ReceiptUpdate Polled=PollUpdate Refused=AdmissionRefused Renew=ReplaceCore "
+        "Talked=DirectEvent Last=Notification Connect=ConnectionAction around_commit=split_at_commit "
+        "WriteLines.passed_on=forwarded Dial.besides=excluded Dial.answers=as_server OpenTunnel.answers=as_server"
+    ),
+    "core.broadcast.antientropy": (
+        "Sync=InitialSync AntiEntropy=GossipAntiEntropy InitialSync.told=sent InitialSync.heard=received "
+        "Comparison.looks=rounds Comparison.told=received GossipAntiEntropy.spread=push "
+        "GossipAntiEntropy.on_split=on_partition GossipAntiEntropy.lost=on_link_lost "
+        "GossipAntiEntropy.neighbour_up=on_neighbour_up"
+    ),
+    "core.broadcast.baseline": (
+        "TOGETHER=SIMULTANEOUS_START_WINDOW facts=membership_frame Phase=BaselinePhase Baseline.spread=push "
+        "Baseline.on_there=on_ready Baseline.is_there=is_ready Baseline.be_alone=start_alone "
+        "Baseline.be_equal=start_as_founder Baseline.met=mark_shared Baseline.give_up=discard "
+        "Baseline.lost=on_link_lost Baseline.ask=request_from Baseline.take_page=apply_page"
+    ),
+    "core.broadcast.bundleevents": (
+        "BundleEvents.log_loaded=on_log_loaded BundleEvents.published=on_published BundleEvents.accepted=on_accepted "
+        "BundleEvents.arrived_early=on_out_of_order BundleEvents.came_again=on_duplicate "
+        "BundleEvents.not_pushed=on_not_pushed BundleEvents.forgotten=on_stream_forgotten "
+        "BundleEvents.nobody_has=on_unavailable"
+    ),
+    "core.broadcast.catchup": (
+        "Want=WantedStream CatchUp.spread=push CatchUp.lateness=graft_timeout CatchUp.bringers=sources "
+        "CatchUp.behind=on_remote_position CatchUp.progressed=on_progress CatchUp.lost=on_link_lost "
+        "CatchUp.arrived_early=on_out_of_order"
+    ),
+    "core.broadcast.delivered_questions": "DeliveredQuestions=DeliveredPolls",
+    "core.broadcast.early": "Held=BufferedBundle Early=ReorderBuffer",
+    "core.broadcast.flow": (
+        "Flow=LinkFlow Sender=BundleSender LinkFlow.moved=unannounced LinkFlow.grafts_heard=grafts_received "
+        "LinkFlow.level=mark_level LinkFlow.level_on_all=mark_all_level LinkFlow.brought=on_bundle_received "
+        "LinkFlow.ahead=mark_ahead LinkFlow.grafted=on_graft LinkFlow.rest=make_lazy "
+        "LinkFlow.tell_of=queue_announcement LinkFlow.take_moved=take_unannounced BundleSender.drained=on_drained "
+        "BundleSender.as_far=mark_caught_up BundleSender.level_on_all=mark_all_level "
+        "BundleSender.skipped_to=on_skipped"
+    ),
+    "core.broadcast.grafts": (
+        "Grafts=GraftBatcher GraftBatcher.spread=push GraftBatcher.lateness=graft_timeout GraftBatcher.asks=requests "
+        "GraftBatcher.ask=request GraftBatcher.tell_level=notify_level GraftBatcher.stay_eager=request_eager"
+    ),
+    "core.broadcast.grafttimeout": (
+        "Lateness=GraftTimeout GraftTimeout.measured=add_sample GraftTimeout.came=on_unrequested_bundle "
+        "GraftTimeout.made_eager=on_made_eager GraftTimeout.asked=on_request GraftTimeout.came_again=on_duplicate "
+        "GraftTimeout.lost=on_link_lost"
+    ),
+    "core.broadcast.polls": (
+        "WAVES=POLL_NUMBER_OFFSET AT_ONCE=POLL_BURST PAUSE=POLL_INTERVAL BORNE=FORWARDED_POLL_BURST "
+        "REMEMBERED=MAX_SEEN_POLLS REPEATS=MAX_WAVES_PER_POLL"
+    ),
+    "core.broadcast.positions": (
+        "Positions=StreamPositions StreamPositions.rested=idle_changed StreamPositions.take_rested=take_idle_changed "
+        "StreamPositions.rests_since=idle_since StreamPositions.displace=evict"
+    ),
+    "core.broadcast.promises": (
+        "Score=PromiseScore Promises.are_open=has_outstanding Promises.serves=on_any_bundle Promises.void=cancel "
+        "Promises.kept=mark_kept Promises.doubted=penalise Promises.doubt=penalty Promises.lost=on_link_lost "
+        "Promises.judge=close_offenders"
+    ),
+    "core.broadcast.push": (
+        "EagerPush.unheard=undistributed EagerPush.early=reorder_buffer EagerPush.met_twin=on_duplicate_identity "
+        "EagerPush.is_heard=mark_distributed EagerPush.doubt_own=on_own_stream_disputed"
+    ),
+    "core.broadcast.receipts": (
+        "AGAIN=FIRST_RETRY_DELAY LONGEST=MAX_RETRY_DELAY BELIEVED=LOSS_CONFIRMATIONS Receipts.spread=push "
+        "Receipts.published=on_published Receipts.opened=on_link_opened"
+    ),
+    "core.broadcast.refusals": (
+        "Refusals=RefusedBundles RefusedBundles.concern=has_origin RefusedBundles.stops=blocks "
+        "RefusedBundles.take_news=take_recent"
+    ),
+    "core.broadcast.sent": "KEPT=MAX_INDEXED_GROUPS Sent=SentGroup SentMessages.eldest=oldest_moment",
+    "core.broadcast.serving": "Serving=GraftServer GraftServer.spread=push",
+    "core.broadcast.sources": (
+        "Bringers=StreamSources StreamSources.spread=push StreamSources.brought=on_bundle "
+        "StreamSources.served=on_missing_bundle StreamSources.lost=on_link_lost"
+    ),
+    "core.broadcast.streamlimits": "NewStreamLimit.displaced=evicted_epoch NewStreamLimit.begins=on_stream_started",
+    "core.broadcast.tree": (
+        "Tree=BroadcastTree BroadcastTree.spread=push BroadcastTree.accepted=on_accepted "
+        "BroadcastTree.duplicate=on_duplicate BroadcastTree.give_back=undo_graft BroadcastTree.congested=on_congested "
+        "BroadcastTree.lost=on_link_lost BroadcastTree.moved=announce BroadcastTree.drained=on_drained"
+    ),
+    "core.broadcast.waves": (
+        "TICK=ECHO_INTERVAL SHARE=CHILD_TIMEOUT_FRACTION BURST=WAVE_BURST RATE=WAVE_RATE KEPT=MAX_WAVES "
+        "HELD=MAX_BUFFERED_BYTES ANSWERS=MAX_RESPONSE_BYTES SPARE=SPARE_SHORT_IDS short=short_id "
+        "Carried=CarriedRequest Waves.spread=push Waves.carry_questions=set_poll_handlers Waves.gone=on_link_lost"
+    ),
+    "core.buckets": "Bucket=OverdraftBucket OverdraftBucket.missing=seconds_overdrawn TokenBuckets.give_back=refund",
+    "core.direct.answering": (
+        "OPEN=MAX_OPEN_PER_PEER OPEN_ALL=MAX_OPEN_REQUESTS BYTES_ALL=MAX_OPEN_BYTES Held=IncomingRequest "
+        "Answering=RequestServer IncomingRequest.waits=queued RequestServer.outlets=send_queues "
+        "RequestServer.lost=on_link_lost"
+    ),
+    "core.direct.asking": (
+        "UNDER_WAY=MAX_IN_FLIGHT Question=OutgoingRequest Talk=RequestChannel Asking=RequestClient "
+        "OutgoingRequest.again_at=resend_at RequestChannel.door=relay RequestChannel.vain=failed_relays "
+        "RequestClient.outlets=send_queues RequestClient.way_to=relayed_link_to RequestClient.talks=channels "
+        "RequestClient.opened=on_link_opened RequestClient.failed=on_dial_failed "
+        "RequestClient.returned=on_relay_failed RequestClient.lost=on_link_lost"
+    ),
+    "core.direct.relayed": (
+        "Letters=RelayedMessaging RelayedMessaging.outlets=send_queues "
+        "RelayedMessaging.on_doubt=on_delivery_uncertain RelayedMessaging.on_no_way=on_no_route "
+        "RelayedMessaging.refuse_old_questions=refuse_old_requests RelayedMessaging.way_to=relayed_link_to "
+        "RelayedMessaging.lost=on_link_lost RelayedMessaging.put=seal"
+    ),
+    "core.direct.sendqueues": (
+        "KEPT=LINK_LINGER KINDLY=GRACEFUL_REASONS Outgoing=QueuedFrame Outlets=SendQueues "
+        "QueuedFrame.is_caused=is_remote_triggered QueuedFrame.take_back=cancel SendQueues.put=seal "
+        "SendQueues.say=send SendQueues.pass_on=forward SendQueues.drained=flush SendQueues.lost=on_link_lost"
+    ),
+    "core.direct.throttle": "SHORT_LETTER=SHORT_MESSAGE_BYTES LetterThrottle=RelayedMessageThrottle",
+    "core.direct.transfers": (
+        "TAKEN=MAX_INBOUND_TRANSFERS TAKEN_OF=MAX_INBOUND_PER_PEER Transfers=TransferLinks "
+        "TransferLinks.on_over=on_dedicated TransferLinks.is_able=is_supported TransferLinks.opened=on_link_opened "
+        "TransferLinks.lost=on_link_lost TransferLinks.failed=on_dial_failed"
+    ),
+    "core.directory.entry": "Fact=MembershipUpdate PeerEntry.said=departed_at",
+    "core.directory.facts": "ROOM=MAX_ABOUT_LENGTH OURS=RESERVED_PREFIX",
+    "core.directory.livepeers": (
+        "Whereabouts=LivePeerIndex LivePeerIndex.home=public_ip LivePeerIndex.guests=relay_clients "
+        "LivePeerIndex.moved=clear_dial_results LivePeerIndex.not_found=mark_unreached "
+        "LivePeerIndex.forgive=clear_unreached LivePeerIndex.found=mark_reached LivePeerIndex.mates=same_nat_peers "
+        "LivePeerIndex.doors=relays_of LivePeerIndex.anybody=draw_all LivePeerIndex.drawn=draw_reachable "
+        "LivePeerIndex.drawn_hidden=draw_hidden LivePeerIndex.drawn_by_range=draw_by_range "
+        "LivePeerIndex.mixed=draw_mixed LivePeerIndex.last=choose_eviction"
+    ),
+    "core.directory.membership": (
+        "Membership.is_kept=is_pinned Membership.on_twin=on_duplicate_identity Membership.standing=reachability "
+        "Membership.where=live_peers Membership.is_ahead=is_far_future Membership.kept=stored_entry "
+        "Membership.give_up=discard_persisted Membership.introduce=sign_own_record "
+        "Membership.say_about=publish_metadata Membership.stand=set_reachability Membership.take_news=take_updates"
+    ),
+    "core.directory.ownmetadata": "Introduction=MetadataPublisher",
+    "core.directory.presence": (
+        "Presence=PresenceHistory PresenceHistory.said=bundle_count PresenceHistory.came=record_arrival "
+        "PresenceHistory.went=record_departure PresenceHistory.is_there=is_present"
+    ),
+    "core.directory.ranges": (
+        "Ranges=RangeIndex Ladder=SizeRanking SizeRanking.move=resize RangeIndex.most=largest_size "
+        "RangeIndex.beside=count_in_wide_group RangeIndex.crowd=oversized_group"
+    ),
+    "core.directory.ratelimits": (
+        "Rations=DirectoryRateLimits DirectoryRateLimits.of=bucket_for DirectoryRateLimits.accused=charge_claim "
+        "DirectoryRateLimits.may_answer_twin=may_refute_duplicate"
+    ),
+    "core.directory.reachability": (
+        "Standing=Reachability PROTOCOL_ROOM=PROTOCOL_FIELDS_LENGTH DOORS=MAX_NAMED_RELAYS TALKS=DIRECT_LEVEL "
+        "PUNCHES=PUNCH_LEVEL OPEN=REACHABLE door_name=relay_name hidden=behind_nat standing_of=parse_reachability "
+        "more_of=encode_reachability Reachability.doors=relays Reachability.at=public_ip Reachability.names=has_relay"
+    ),
+    "core.downtime": (
+        "Absence=DowntimeEstimator DowntimeEstimator.is_believed=is_confirmed DowntimeEstimator.has_begun=has_started "
+        "DowntimeEstimator.has_met=has_linked DowntimeEstimator.begin=start "
+        "DowntimeEstimator.stands_still=seconds_since_heartbeat DowntimeEstimator.believe=confirm "
+        "DowntimeEstimator.note_up=write_heartbeat"
+    ),
+    "core.files.manifest": (
+        "PIECE=MIN_PIECE_SIZE PIECES=TARGET_PIECE_COUNT PIECE_MAX=MAX_PIECE_SIZE PIECES_MAX=MAX_PIECE_COUNT "
+        "HASH=HASH_SIZE count_of=piece_count"
+    ),
+    "core.files.swarm": (
+        "LIES=MAX_BAD_PIECES SLOW=SLOW_PIECE_TIMEOUT Swarm=PieceSelector Proposals=PieceProposer "
+        "PieceSelector.is_liar=is_rejected PieceSelector.has=set_holder PieceSelector.gone=remove_holder "
+        "PieceSelector.came=on_piece"
+    ),
+    "core.groups": (
+        "NUMBERS=NUMERIC_HOST NEAR=NARROW_PREFIXES WIDE=WIDE_PREFIXES address_in=parse_ip_address "
+        "is_nobodys=is_unusable_address in_zone=with_zone"
+    ),
+    "core.health": (
+        "Health=LocalHealth LocalHealth.most=max_score LocalHealth.woke=record_lag LocalHealth.worse=degrade "
+        "LocalHealth.better=improve LocalHealth.stood_still=record_stall "
+        "LocalHealth.stood_still_since=has_stalled_since"
+    ),
+    "core.hosts": "plain_subject=canonical_ban_subject",
+    "core.interfaces": "Saved=SavedState",
+    "core.invitation": "Invitation.check_day=check_expiry",
+    "core.joinstate": (
+        "Belonging=JoinState JoinState.be_alone=create_network JoinState.baseline_there=on_baseline_available "
+        "JoinState.met=on_merged JoinState.baseline_adopted=on_baseline_adopted JoinState.live=on_synchronised"
+    ),
+    "core.leaving": (
+        "Leaving=GracefulLeave GracefulLeave.has_begun=has_started GracefulLeave.is_over=is_finished "
+        "GracefulLeave.is_heard=is_acknowledged GracefulLeave.begin=start GracefulLeave.lost=on_link_lost"
+    ),
+    "core.linkevents": (
+        "LinkEvents.opened=on_opened LinkEvents.lost=on_lost LinkEvents.hushed=on_messaging_ended "
+        "LinkEvents.handed_over=on_handed_over LinkEvents.way_lost=on_path_lost "
+        "LinkEvents.letter_read=on_relayed_frame LinkEvents.dial_failed=on_dial_failed "
+        "LinkEvents.late=on_pong_overdue LinkEvents.split=on_partition LinkEvents.not_met=on_traversal_failed "
+        "LinkEvents.at_home=on_direct_links_needed LinkEvents.neighbour_up=on_neighbour_up "
+        "LinkEvents.neighbour_down=on_neighbour_down"
+    ),
+    "core.links.access": (
+        "Access=AccessRules admission=admission_proof PeerList.names=matches AccessRules.is_listed=has_lists "
+        "AccessRules.listed_against=list_refusal AccessRules.admits_letters=admits_relayed"
+    ),
+    "core.links.arrivals": (
+        "Arrivals=InboundLimiter of_largest=oldest_of_largest_group InboundLimiter.is_too_often=exceeds_rate "
+        "InboundLimiter.came=register InboundLimiter.make_room=choose_eviction InboundLimiter.opened=on_opened "
+        "InboundLimiter.gone=on_closed"
+    ),
+    "core.links.dials": (
+        "Ration=FailedDialLimiter Dials=DialTracker FailedDialLimiter.is_sensible=is_plausible "
+        "FailedDialLimiter.may=allows FailedDialLimiter.may_any=allows_any FailedDialLimiter.begun=charge "
+        "FailedDialLimiter.found=refund DialTracker.ration=limiter DialTracker.may=allows "
+        "DialTracker.may_any=allows_any DialTracker.was_in_vain=failed_recently "
+        "DialTracker.shorten_pause=shorten_backoff DialTracker.forgive=clear_backoffs"
+    ),
+    "core.links.link": (
+        "Purpose=LinkPurpose FOR_PIECES=PIECE_PURPOSES APART=DEDICATED_PURPOSES Attempt=DialAttempt Timing=LinkTiming "
+        "DialAttempt.began=started_at DialAttempt.vain=failed_hosts DialAttempt.leads_on=tries_next_host "
+        "DialAttempt.is_over=is_withdrawn LinkTiming.trip=rtt LinkTiming.has_read_all=reset_backlog "
+        "Link.seen=observed_host Link.pace=throttle Link.talks=pending_requests Link.rests_until=paused_until "
+        "Link.wrote=count_payload Link.begin_talk=begin_request Link.end_talk=end_request Link.keep=keep_open "
+        "Link.has_baseline=mark_baseline"
+    ),
+    "core.links.links": (
+        "Links=LinkManager IS_THERE=PEER_ALIVE_REASONS NOT_TRIED=LOCAL_FAILURE_REASONS LinkManager.arrivals=inbound "
+        "LinkManager.conduct=penalties LinkManager.hints=seeds LinkManager.dial_at_once=dial_simultaneously "
+        "LinkManager.go_on_within=open_tunnel LinkManager.give_up=mark_stuck LinkManager.relieve=close_stuck "
+        "LinkManager.heard=count_received LinkManager.is_too_much=close_if_flooding "
+        "LinkManager.needless=count_needless_frame"
+    ),
+    "core.links.penalties": (
+        "Conduct=PenaltyTracker OFFENCES=PENALTY_POINTS PenaltyTracker.held=penalised "
+        "PenaltyTracker.ended=on_link_closed"
+    ),
+    "core.links.pings": (
+        "Pings=PingMonitor PingMonitor.heard=on_data PingMonitor.congested=on_congested PingMonitor.ask=ping"
+    ),
+    "core.links.seeds": (
+        "Hints=SeedTracker SeedTracker.besides=excluded_hosts SeedTracker.ended=on_link_closed "
+        "SeedTracker.why=failure_reason"
+    ),
+    "core.links.throttle": (
+        "Pace=LinkThrottle LinkThrottle.read=count_lines LinkThrottle.control=count_control "
+        "LinkThrottle.talk=count_direct"
+    ),
+    "core.overlay.detection": (
+        "Detection=FailureDetector Suspicion.ours=failed_dials Suspicion.theirs=confirmations "
+        "FailureDetector.doubt=raise_probe_rate FailureDetector.meet_genesis=probe_vacant_genesis "
+        "FailureDetector.miss=on_bundles_unavailable FailureDetector.opened=on_link_opened "
+        "FailureDetector.failed=on_dial_failed FailureDetector.link_lost=on_link_lost "
+        "FailureDetector.late=on_ping_late FailureDetector.look_for=set_genesis_addresses"
+    ),
+    "core.overlay.directlinks": (
+        "TARGET=DIRECT_LINKS_TARGET MOST=MAX_DIRECT_LINKS BetweenHomes=DirectLinks DirectLinks.direct=link_count "
+        "DirectLinks.look_soon=search_soon DirectLinks.up=on_neighbour_up DirectLinks.failed=on_punch_failed"
+    ),
+    "core.overlay.flood": "Flood=MembershipFlood MembershipFlood.pass_on=forward",
+    "core.overlay.join": (
+        "Join=JoinProcedure JoinProcedure.done=finish JoinProcedure.is_let_in=is_being_admitted "
+        "JoinProcedure.dial_failed=on_dial_failed JoinProcedure.lost=on_link_lost JoinProcedure.opened=on_link_opened"
+    ),
+    "core.overlay.merge": (
+        "Meeting=NetworkMerge NetworkMerge.done=finish NetworkMerge.joined=on_neighbour_up "
+        "NetworkMerge.opened=on_link_opened NetworkMerge.failed=on_dial_failed"
+    ),
+    "core.overlay.overlay": (
+        "Overlay.stand_still=set_leaving Overlay.guests=nat_neighbours Overlay.is_guest=is_nat_neighbour "
+        "Overlay.look_soon=refill_soon Overlay.room=capacity Overlay.ask=request_neighbour "
+        "Overlay.opened=on_link_opened Overlay.dial_failed=on_dial_failed Overlay.lost=on_link_lost"
+    ),
+    "core.overlay.punching": (
+        "Punching=HolePuncher HolePuncher.on_vain=on_failed HolePuncher.is_able=is_supported "
+        "HolePuncher.may_meet=can_reach HolePuncher.may_dial=may_punch HolePuncher.meet=connect "
+        "HolePuncher.opened=on_relay_link_opened HolePuncher.lost=on_relay_link_lost "
+        "HolePuncher.answered=on_relay_response HolePuncher.met=on_connected HolePuncher.not_met=on_connect_failed "
+        "HolePuncher.called=on_punch_request"
+    ),
+    "core.overlay.reach": (
+        "Reach=ReachabilityMonitor ReachabilityMonitor.in_vain=failed_diallers ReachabilityMonitor.dialled=on_dialled "
+        "ReachabilityMonitor.opened=on_link_opened ReachabilityMonitor.mapped=on_port_mapping "
+        "ReachabilityMonitor.moved=on_address_changed ReachabilityMonitor.neighbour_up=on_neighbour_up "
+        "ReachabilityMonitor.neighbour_down=on_neighbour_down ReachabilityMonitor.back_failed=on_dial_back_failed"
+    ),
+    "core.overlay.relayserver": (
+        "PATIENCE=PUNCH_TIMEOUT CALLS=MAX_RENDEZVOUS ASKED_BURST=PUNCH_REQUEST_BURST "
+        "ASKED_INTERVAL=PUNCH_REQUEST_INTERVAL RELAYS=MAX_CIRCUITS RELAYS_OF=MAX_CIRCUITS_PER_PEER "
+        "Doorkeeper=RelayServer RelayServer.on_over=on_dedicated RelayServer.is_able=is_supported "
+        "RelayServer.relays=circuit_count RelayServer.asked=on_punch_request RelayServer.declined=on_declined "
+        "RelayServer.lost=on_link_lost"
+    ),
+    "core.overlay.relayslots": "Guests=RelaySlots RelaySlots.takes=accepts RelaySlots.gives_way=choose_eviction",
+    "core.overlay.scheduledpunch": (
+        "SLOT=SLOT_SECONDS FEW=MEAN_PARTNERS MOST=MAX_PARTNERS dates=choose_partners port_of=punch_port "
+        "Appointments=PunchScheduler PunchScheduler.between_homes=direct_links PunchScheduler.begin=schedule"
+    ),
+    "core.overlay.shuffle": "Shuffles=Shuffler Shuffler.enter=start_join_walks",
+    "core.peer": (
+        "PeerCore.belonging=join_state PeerCore.conduct=penalties PeerCore.doorkeeper=relay_server "
+        "PeerCore.between_homes=direct_links PeerCore.appointments=scheduled_punches PeerCore.lives=restart_state "
+        "PeerCore.meeting=network_merge PeerCore.introduction=own_metadata PeerCore.outlets=send_queues "
+        "PeerCore.letters=relayed_messages PeerCore.asking=requester PeerCore.answering=responder "
+        "PeerCore.spread=eager_push PeerCore.routes=dispatcher"
+    ),
+    "core.restart": (
+        "Lives=RestartState HOUSEKEEPING=HOUSEKEEPING_INTERVAL RestartState.begun=created_at "
+        "RestartState.absence=downtime RestartState.meet=confirm_clock RestartState.keep=persist "
+        "RestartState.keep_anchors=persist_anchors"
+    ),
+    "core.routes": "Routes=FrameDispatcher FrameDispatcher.line=dispatch_line FrameDispatcher.frame=dispatch_frame",
+    "core.shell": "Told=ApplicationEvent Tally=ShellCounters ShellCounters.committed=count_commit",
+    "core.state": (
+        "State=PeerSnapshot is_told=is_synchronised PeerSnapshot.is_told=is_synchronised "
+        "PeerSnapshot.in_vain=failed_dial_backs"
+    ),
+    "core.timers": (
+        "Timers=TimerHeap Timer.judges=detects_failure TimerHeap.go_on=continue_from TimerHeap.use_wake=fire_flexible"
+    ),
+    "core.turn": (
+        "Turn=TurnContext TurnContext.tell=notify TurnContext.pass_on=forward TurnContext.room=payload_budget "
+        "TurnContext.now_and_then=after_about"
+    ),
+    "core.wire.bundles": "BUNDLE=BUNDLE_PREFIX",
+    "core.wire.codec": "TALK=DIRECT_PREFIXES",
+    "core.wire.depth": "DEPTH=BUNDLE_DEPTH is_deep=exceeds_depth",
+    "core.wire.fields": "Admission=AdmissionProof Seen=ObservedHost Word=ReasonCode Bucket=BucketIndex",
+    "core.wire.frames": "MARK=SIGNATURE_PREFIX_LENGTH Place=BundleRef Names=ShortPeerIds QUESTION_MAX=INQUIRY_MAX",
+    "core.wire.signed": "letter_head=relayed_header read_letter=parse_relayed",
+    "errors": "FIND_OWN=FIND_RUNNING_ADVICE",
+    "net.admission": "Admission=NetworkAdmission",
+    "net.banlist": (
+        "BanList.standing=active_bans BanList.times=expiry_times BanList.use=replace_all "
+        "BanList.clock_set=on_clock_step"
+    ),
+    "net.boundedlog": (
+        "LINES=MAX_LINES REMEMBERED=MAX_RECENT_LINES Budget=LogBudget Recent=RepeatFilter "
+        "LogBudget.unlogged=suppressed LogBudget.look=advance_period RepeatFilter.has=is_recent BoundedLog.say=emit"
+    ),
+    "net.buffer": (
+        "LITTLE=MIN_BUFFER_SIZE LONG=LONG_LINE_BYTES SOON=FAST_DRAIN_SECONDS LATE=SLOW_DRAIN_SECONDS "
+        "Buffer=AdaptiveBuffer AdaptiveBuffer.of=for_transport AdaptiveBuffer.read=on_read "
+        "AdaptiveBuffer.filled=on_full AdaptiveBuffer.emptied=on_drained"
+    ),
+    "net.children": (
+        "ELSEWHERE=FORKED_CHILD_ERROR in_children=register_fork_hook is_left_behind=stays_with_parent "
+        "notice=check_for_fork keep_for_ever=leak_object"
+    ),
+    "net.clocks": (
+        "STEP=MIN_CLOCK_STEP PERIOD=CHECK_INTERVAL steady=monotonic_time boot=boot_number make_steady=make_monotonic "
+        "date_of=wall_clock_of timers_on=monotonic_timers SteadyCall=MonotonicCall SteadyReactor=MonotonicReactor "
+        "Watch=ClockStepWatcher WATCH=CLOCK_WATCHER PeerClock.ahead=wall_offset PeerClock.was_set=detect_step "
+        "PeerClock.begin=start PeerClock.end=stop MonotonicCall.set_anew=reschedule "
+        "MonotonicReactor.clock_set=on_clock_step ClockStepWatcher.begin=register ClockStepWatcher.end=unregister"
+    ),
+    "net.connections": (
+        "Connections=ConnectionManager ConnectionManager.go_on_within=open_tunnel "
+        "ConnectionManager.link_made=on_link_made ConnectionManager.link_secured=on_link_secured "
+        "ConnectionManager.lines_received=on_lines_received ConnectionManager.stranger=on_wrong_protocol "
+        "ConnectionManager.line_too_long=on_line_too_long ConnectionManager.congested=on_congested "
+        "ConnectionManager.drained=on_drained ConnectionManager.link_lost=on_link_lost "
+        "ConnectionManager.explain=add_dial_error ConnectionManager.cut=abort_all "
+        "ConnectionManager.forsake=close_after_fork"
+    ),
+    "net.dialer": (
+        "AT_ONCE=MAX_CONCURRENT_DIALS HEAD_START=ATTEMPT_DELAY Race=ConnectionRace ConnectionRace.over=result"
+    ),
+    "net.dialerrors": (
+        "Misses=DialErrorHistory DialErrorHistory.missed=record_failure DialErrorHistory.explain=add_dial_error"
+    ),
+    "net.discovery": (
+        "Surroundings=PeerDiscovery PeerDiscovery.enter=register PeerDiscovery.open=start_lan_discovery "
+        "PeerDiscovery.be_at=set_hosts PeerDiscovery.look_around=discover PeerDiscovery.leave=stop "
+        "PeerDiscovery.forsake=close_after_fork"
+    ),
+    "net.landiscovery": (
+        "PAUSE=POLL_INTERVAL TIMES=MAX_POLLS AGAIN=RESEND_AT_POLL MOST=MAX_REPLIES LONGEST=MAX_DATAGRAM_BYTES "
+        "proof=discovery_mac read=parse_datagram Nearby=LanDiscovery LanDiscovery.be_at=set_hosts"
+    ),
+    "net.link": (
+        "LONG=LONG_LINE_BYTES IGNORED_MAX=MAX_DISCARDED_BYTES Taker=RawLinkHandler LinkProtocol.taker=handler "
+        "LineSplitter.waiting=buffered LinkProtocol.begin=assign_id LinkProtocol.rest=pause_reading"
+    ),
+    "net.listenaddress": (
+        "Place=ListenAddress ListenAddress.look=refresh_if_offline ListenAddress.appear=advertise "
+        "ListenAddress.look_around=discover ListenAddress.disappear=stop_advertising "
+        "ListenAddress.forsake=close_after_fork"
+    ),
+    "net.listening": "bounded=limit_connections ClaimedPort=ExclusivePort BoundedDoor=ConnectionLimitFactory",
+    "net.ownaddress": (
+        "NOWHERE=OFFLINE_ADDRESS GROUP=DISCOVERY_GROUP EVERY=CHECK_INTERVAL OwnAddress=AddressMonitor "
+        "AddressMonitor.look=refresh"
+    ),
+    "net.pieceformat": (
+        "Read=ReadPartFunction Part=ServedPart Find=FindPartFunction Question=PieceLinkRequest "
+        "Given=PieceResponseHeader"
+    ),
+    "net.pieces": (
+        "CHUNK=CHUNK_SIZE AHEAD=READ_AHEAD_CHUNKS DISK_PATIENCE=DISK_TIMEOUT FOREIGN_MAX=MAX_IGNORED_LINES "
+        "QUESTIONS=MAX_QUEUED_REQUESTS QUESTIONS_LEAST=MIN_REQUEST_WINDOW ASKED_PATIENCE=RESPONSE_TIMEOUT "
+        "IDLE=IDLE_TIMEOUT UNUSED=UNUSED_TIMEOUT OPEN_PATIENCE=OPEN_TIMEOUT PieceLink.received=on_data "
+        "PieceLink.pause=on_congested PieceLink.go_on=on_drained PieceLink.lost=on_connection_lost "
+        "PieceLinks.give=dial_to_upload PieceLinks.handed=on_handover"
+    ),
+    "net.portmap": (
+        "NEWS_PORT=ANNOUNCEMENT_PORT SOON=MAX_RENEWAL_DELAY NONCE=NONCE_BYTES TRIES=ATTEMPT_TIMEOUTS "
+        "AGAIN=RETRY_INTERVAL SHORTEST=MIN_RENEWAL_INTERVAL NotMapped=PortMappingError Silent=RouterTimeout "
+        "Mapped=PortMapping OldRouter=PcpUnsupported Asker=PortMappingClient News=AnnouncementListener "
+        "PortMappingClient.ask=send_request PortMappingClient.tell=send_datagram"
+    ),
+    "net.recovery": (
+        "RECOVER_FIRST=INITIAL_RETRY_DELAY RECOVER_MAX=MAX_RETRY_DELAY Recovery=LogRecovery "
+        "LogRecovery.waiting=retry_timer LogRecovery.failed=on_failure LogRecovery.works=on_recovered"
+    ),
+    "net.refusals": "AGAIN=REPEAT_INTERVAL RefusalLog.refused=record",
+    "net.relay": (
+        "IDLE=CIRCUIT_IDLE_TIMEOUT Pace=CircuitRateLimiter Splice=CircuitEnd Tunnel.received=on_data "
+        "CircuitEnd.received=on_data Tunnel.pause=on_congested CircuitEnd.pause=on_congested Tunnel.go_on=on_drained "
+        "CircuitEnd.go_on=on_drained Tunnel.lost=on_connection_lost CircuitEnd.lost=on_connection_lost "
+        "CircuitRateLimiter.carried=charge CircuitEnd.watch=start_idle_timer CircuitEnd.hold=set_blocked "
+        "Tunnel.begin=connect_protocol"
+    ),
+    "net.resolver": "AT_ONCE=MAX_CONCURRENT_LOOKUPS PATIENCE=LOOKUP_TIMEOUT",
+    "net.retries": (
+        "FIRST=UNTHROTTLED_FAILURES PERIOD=REPEAT_INTERVAL Repeats=RepeatedFailures "
+        "RepeatedFailures.is_last_single=is_last_unthrottled RetryLog.failed=on_failure RetryLog.joined=on_joined"
+    ),
+    "net.routers": "router_in=parse_linux_gateway router_said=parse_bsd_gateway router_printed=parse_windows_gateway",
+    "net.service": "OTHERS_NAMED=INVITATION_PEERS OTHER_IDS=INVITATION_MEMBER_IDS",
+    "net.storage": (
+        "MEMORY_COUNT=MAX_MEMORY_BUNDLES Kept=PeerStorage PeerStorage.say_pid=write_pid "
+        "PeerStorage.forsake=close_after_fork"
+    ),
+    "net.tls": (
+        "Credentials=TLSCredentials proven_peer=authenticated_peer WholeReads=WholeReadProtocol why_lost=loss_reason "
+        "TLSFactory.on_stranger=on_wrong_protocol"
+    ),
+    "net.tlswrites": (
+        "MUCH=MAX_BUFFER_SIZE Writes=CoalescedWritesMixin make_bulky=enable_bulk_mode "
+        "CoalescedWritesMixin.is_bulky=is_bulk_mode"
+    ),
+    "net.turns": "Call=CoreCall Turns=TurnRunner TurnRunner.last_words=drain_awaited_calls TurnRunner.end=stop",
+    "net.wrongprotocol": (
+        "AGAIN=REPEAT_INTERVAL what_it_spoke=detect_protocol StrangerLog=WrongProtocolLog WrongProtocolLog.met=record"
+    ),
+    "networks.control": "take_commands=open_control_socket",
+    "networks.dictionaries": "Face=DictionaryT",
+    "networks.ending": "at_end=call_at_exit",
+    "networks.interruptible": "SLICE=SIGNAL_CHECK_INTERVAL",
+    "networks.joining": (
+        "Joining=PendingJoin Joins=JoinTracker PendingJoin.finds=uses_discovery JoinTracker.changed=on_change"
+    ),
+    "networks.loopcaller": "LOOK=LOOP_CHECK_INTERVAL PAUSE=RESUME_DELAY LoopCaller.move=adopt_current_loop",
+    "networks.nodethread": (
+        "Caller=CallbackRunner NodeThread.forget_exit=unregister_exit_hook NodeThread.deliver=start_delivery "
+        "NodeThread.take_commands=open_control_socket NodeThread.ask=call_async NodeThread.do=call_sync "
+        "NodeThread.call_back=call_after_callbacks"
+    ),
+    "networks.publishing": "Publishing=BroadcastQueue",
+    "networks.reactorthread": (
+        "Begun=PendingCall ReactorThread.over=make_stopped_error ReactorThread.is_own=is_current "
+        "ReactorThread.do=call_sync ReactorThread.ask=call_cancellable ReactorThread.forsake=close_after_fork"
+    ),
+    "networks.reading": "Reading=ThreadSafeReader ThreadSafeReader.life=node_thread",
+    "networks.standardlog": "NAME=LOGGER_NAME",
+    "networks.threadcaller": "THREADS=MAX_HANDLER_THREADS FOR_EACH=MAX_THREADS_PER_PEER AGAIN=THREAD_RETRY_DELAY",
+    "networks.threadedpeer": "ThreadedPeer.life=node_thread ThreadedPeer.face=facade",
+    "nodes.archive.asking": (
+        "BadArchive=nodes.archive.selection:BadArchive Asker=ArchiveClient Signed=SignedBundle place_of=position_of "
+        "ArchiveClient.held=inventory"
+    ),
+    "nodes.archive.backfill": "Mender=ArchiveBackfill",
+    "nodes.archive.database": (
+        "Page=StoredPage OtherCopy=CursorMismatch Database=ArchiveDatabase ArchiveDatabase.know=store_metadata "
+        "ArchiveDatabase.held=inventory"
+    ),
+    "nodes.archive.drivers": (
+        "DatabaseAway=DatabaseUnavailable Driver=DatabaseDriver DatabaseDriver.is_there=is_same_file"
+    ),
+    "nodes.archive.merging": "Merger=ArchiveMerger",
+    "nodes.archive.newcomer": "LATE=MAX_ARCHIVE_LAG",
+    "nodes.archive.pages": (
+        "FILLING=nodes.wireerrors:ARCHIVE_FILLING WRONG=nodes.wireerrors:ARCHIVE_BAD_REQUEST Answer=PageBlock "
+        "Held=InventoryReply PageQuestion=PageRequest RangesQuestion=RangesRequest HeldQuestion=InventoryRequest "
+        "AT_ONCE=MAX_CONCURRENT_PEERS read_held=read_inventory read_answer=read_block"
+    ),
+    "nodes.archive.peertable": "Census=PeerTableWriter EVERY=SCAN_INTERVAL",
+    "nodes.archive.ranges": (
+        "Place=BundlePosition Range=BundleRange HELD_RANGES=MAX_INVENTORY_RANGES HELD_BUNDLES=MAX_INVENTORY_BUNDLES"
+    ),
+    "nodes.archive.rows": "Row=MessageRow",
+    "nodes.archive.schema": (
+        "PATIENCE=DATABASE_TIMEOUT Dialect=SqlDialect SqlDialect.hopeless=fatal_errors "
+        "SqlDialect.passing=transient_errors"
+    ),
+    "nodes.archive.worker": "Worker=DatabaseWorker Call=BlockingCall",
+    "nodes.archive.writer": (
+        "Writer=ArchiveWriter SOONEST=MIN_RETRY_DELAY LATEST=MAX_RETRY_DELAY SLOW=SLOW_CALL_TIMEOUT "
+        "IDLE=IDLE_INTERVAL TOLD_AGAIN=OUTAGE_LOG_INTERVAL FILL_TOLD=PROGRESS_LOG_INTERVAL "
+        "ArchiveWriter.away=outage_reason"
+    ),
+    "nodes.arguments": "read_patience=read_poll_timeout read_wanted_topic=read_topic_filter",
+    "nodes.backlog": (
+        "Backlog=EventBacklog Place=CursorCheckpoint Mark=QueueBarrier EventBacklog.messages=put_messages "
+        "EventBacklog.direct=put_direct EventBacklog.mark=put_barrier"
+    ),
+    "nodes.bootstrap": (
+        "USUAL=DEFAULT_ADDRESS GRACE=GRACE_PERIOD SOON=REDIAL_DELAY AGAIN=DISCOVERY_INTERVAL "
+        "SELDOM=MAX_DISCOVERY_INTERVAL SELDOM_EACH=DISCOVERY_INTERVAL_PER_PEER Search=NetworkBootstrap "
+        "NetworkBootstrap.is_on=is_active NetworkBootstrap.has_begun=has_created_network "
+        "NetworkBootstrap.is_first=is_founder NetworkBootstrap.told=on_change"
+    ),
+    "nodes.callbacks": (
+        "NOBODY=nodes.wireerrors:NO_HANDLER Callbacks=CallbackRegistry CallbackRegistry.answer_by=set_handler "
+        "CallbackRegistry.answering=handler_for"
+    ),
+    "nodes.contacts": "Contacts.told=on_change",
+    "nodes.dictionary.answering": (
+        "BUSY=nodes.wireerrors:DICTIONARY_BUSY FULL=nodes.wireerrors:DICTIONARY_FULL Answering=DictionaryServer "
+        "AT_ONCE=MAX_CONCURRENT_PEERS"
+    ),
+    "nodes.dictionary.antientropy": "AntiEntropy=DictionaryAntiEntropy STALL=STALL_TIMEOUT",
+    "nodes.dictionary.changes": "Changes=ChangeQueue AT_ONCE=CHANGES_PER_TURN",
+    "nodes.dictionary.comparing": (
+        "check_progress=nodes.dictionary.exchange:check_progress Comparing=DictionaryRounds Who=HolderStatus "
+        "NO_ROOM=REPLICA_FULL DictionaryRounds.know=add_holder"
+    ),
+    "nodes.dictionary.entries": (
+        "Entries=LwwMap LAST=MAX_STAMP ROOM=MEMORY_LIMIT sum_of=entry_hash LwwMap.take=merge LwwMap.sums=part_hashes"
+    ),
+    "nodes.dictionary.exchange": "Page=PageReply Sums=HashesReply Exchange=ReplicaExchange",
+    "nodes.dictionary.following": "Batch=WriteBatch",
+    "nodes.dictionary.opened": (
+        "Opened=LoadedDictionary LoadedDictionary.answering=server LoadedDictionary.comparing=rounds "
+        "LoadedDictionary.is_kept=is_pinned LoadedDictionary.keep=pin LoadedDictionary.face=facade "
+        "LoadedDictionary.has_faces=has_facades"
+    ),
+    "nodes.dictionary.opening": (
+        "Dictionaries=DictionaryRegistry PERIOD=ANTI_ENTROPY_INTERVAL DictionaryRegistry.keep=pin"
+    ),
+    "nodes.dictionary.pages": "Packer=PageBuilder",
+    "nodes.dictionary.persistence": "Persistence=ReplicaPersistence",
+    "nodes.dictionary.replica": (
+        "Write=LocalWrite Replica.room=memory_limit Replica.learn=merge Replica.forget=remove_listener "
+        "Replica.failed=log_failure"
+    ),
+    "nodes.direct": (
+        "LOGGED=FAILURE_LOG_LIMIT Directs=DirectMessaging Respond=DirectHandler DirectMessaging.told=on_core_event "
+        "DirectMessaging.answer_by=set_handler DirectMessaging.answer_own=set_internal_handler "
+        "DirectMessaging.answer_prefix=set_prefix_handler DirectMessaging.remove_own=remove_internal_handler"
+    ),
+    "nodes.eventlines": "Paint=TerminalColours news_line=notice_line",
+    "nodes.events": "TOLD_OF_PEERS=PEER_CHANGE_KINDS TOLD_OF_US=OWN_CHANGE_KINDS",
+    "nodes.files.candidates": "HUGE=HUGE_FILE_SIZE WASTED_MAX=MAX_WASTED_TRANSFERS Candidates=HolderCandidates",
+    "nodes.files.connections": (
+        "SMALL=SMALL_FILE_SIZE FEW=MAX_LINKLESS_FETCHES SHARED_MAX=MAX_SHARED_LINK_FILE_SIZE "
+        "OWN_MAX=MAX_DEDICATED_LINKS LINGER=LINGER_TIME Connections=PieceLinkPool PieceLinkPool.begin=acquire "
+        "PieceLinkPool.end=release"
+    ),
+    "nodes.files.disks": (
+        "THREADS=MAX_THREADS IDLE=THREAD_IDLE_TIMEOUT STUCK=STUCK_TIMEOUT STUCK_MAX=STUCK_FOLDER_THRESHOLD "
+        "Disks=DiskThreadPool DiskThreadPool.do=submit DiskThreadPool.run=submit_steps "
+        "DiskThreadPool.soon=submit_and_wait"
+    ),
+    "nodes.files.fetching": (
+        "SEEK_FIRST=INITIAL_SEARCH_DELAY SEEK_MAX=MAX_SEARCH_DELAY CONFIRMATION=CONFIRMATION_LEAD_TIME "
+        "TOLD=PROGRESS_INTERVAL Fetch=FileDownload FileDownload.seeking=finder FileDownload.keep=store_piece "
+        "FileDownload.begin=open_target FileDownload.givers=used_holders"
+    ),
+    "nodes.files.files": (
+        "MEMORY_MAX=MAX_IN_MEMORY_BYTES BytesComing=MemoryTarget Files=FileManager said_of=descriptor_of "
+        "listed=listing_entry place_of=destination_path begin_part=open_part_file"
+    ),
+    "nodes.files.holders": "LINK_AGAIN=LINK_RETRY_DELAY Own=LocalPartReader Holder=RemotePartReader",
+    "nodes.files.index": "PREFIX=PREFIX_LENGTH ENTRIES=MAX_INDEX_ENTRIES BEFORE=ENTRIES_BEFORE Indexes=IndexCache",
+    "nodes.files.jobs": "HOLDERS=MAX_ACTIVE_HOLDERS",
+    "nodes.files.piecerequests": (
+        "LANES=MIN_LANES LANES_MAX=MAX_LANES AHEAD=MAX_BYTES_IN_FLIGHT QUICK=FAST_PIECE_TIME SLOW=SLOW_PIECE_TIME "
+        "NEWS=BITMAP_REFRESH_INTERVAL NEWS_PIECES=BITMAP_PIECES_PER_SECOND IDLE=IDLE_POLL_INTERVAL "
+        "Target=DownloadTarget Keep=StorePieceFunction Taking=PieceRequester PieceRequester.keep=store_piece "
+        "PieceRequester.swarm=selector"
+    ),
+    "nodes.files.progress": "Wanted=FileDescriptor read_sent=parse_receipt_id read_wanted=parse_file_descriptor",
+    "nodes.files.receipts": (
+        "AGAIN_FIRST=INITIAL_POLL_DELAY AGAIN_MAX=MAX_POLL_DELAY TOLD_MAX=MAX_NOTICES FileReceipts.seeking=finder "
+        "FileReceipts.has_all=on_completion_notice"
+    ),
+    "nodes.files.seeking": "RECENT=MAX_LIKELY_HOLDERS POLLS=POLL_RATE_LIMIT Seeking=HolderFinder",
+    "nodes.files.serving": (
+        "BUSY=nodes.wireerrors:FILE_SERVER_BUSY NOT_HELD=nodes.wireerrors:FILE_NOT_HELD BLOCK=BLOCK_SIZE "
+        "Serving=FileServer FileServer.dial_by=set_dialler FileServer.tell_of_whole=set_completion_handler "
+        "FileServer.keep_in=restore_from FileServer.copy=add_copy FileServer.is_there=is_available "
+        "FileServer.whole=complete_offers FileServer.whole_lately=cached_complete_offers"
+    ),
+    "nodes.files.waiting": "Bell=WakeupEvent in_steps=run_in_steps WakeupEvent.ring=notify",
+    "nodes.inquiries": (
+        "Inquiries=PendingQueries PendingQueries.seen=on_receipt PendingQueries.polled=on_poll_update "
+        "PendingQueries.begin=who_has"
+    ),
+    "nodes.jsonvalues": "DEPTH=MAX_NESTING_DEPTH plain=to_plain_json",
+    "nodes.listeners": (
+        "Listeners=MessageDelivery MessageDelivery.delivered=on_bundles MessageDelivery.forked=on_fork"
+    ),
+    "nodes.messages": "DICTIONARY=DICTIONARY_TOPIC_PREFIX AROUND=GROUP_OVERHEAD Encoder=MessageEncoder",
+    "nodes.names": "NobodyCalled=PeerLookupError",
+    "nodes.neighbourwait": "PERIOD=CHECK_INTERVAL ANSWERED_WITHIN=POSITIONS_TIMEOUT LINKED_WITHIN=FIRST_LINK_TIMEOUT",
+    "nodes.outbox": "WINDOW=SEND_WINDOW TURN=MAX_BYTES_PER_TURN PAUSE=BACKPRESSURE_DELAY",
+    "nodes.parts": (
+        "Parts=NodeComponents NodeComponents.told=on_shell_event NodeComponents.check_here=check_not_forked "
+        "NodeComponents.outline=topology"
+    ),
+    "nodes.pull.budget": "Budget=RequestBudget Slot=RequestSlot",
+    "nodes.pull.failures": "Unsupported=UnsupportedRequest",
+    "nodes.pull.health": "Running=RunningJob Problem=JobProblem",
+    "nodes.pull.job": "Job=PullJob",
+    "nodes.pull.race": "Race=SourceRace",
+    "nodes.pull.run": "Run=JobRunner",
+    "nodes.pull.source": "Context=PullContext",
+    "nodes.reader": "BATCH=BATCH_BYTES AGAIN=READ_RETRY_DELAY",
+    "nodes.topology": (
+        "Outline=TopologyReporter MAP=MAP_TOPIC NAME=SHORT_NAME_LENGTH TopologyReporter.warn_by=set_warning_source"
+    ),
+    "nodes.wording": (
+        "LONGEST=MAX_SHOWN_CHARACTERS why_not_joined=explain_join_failure who_can_use=invitation_notice "
+        "ONE_WAY=LOOPBACK_WARNING nobody_here=explain_alone composed=normalise_name is_same=is_same_name "
+        "readable=sanitise_text"
+    ),
+    "run.archive": "FILE=DEFAULT_DATABASE_FILE",
+    "run.console": (
+        "Name=NameLookup short=short_id News=MembershipReporter Style=ConsoleStyle MembershipReporter.change=on_change"
+    ),
+    "run.datadirchoice": "VARIABLE=DATA_DIR_VARIABLE",
+    "run.eventsfile": "BLOCK=BLOCK_SIZE BOOKMARK=BOOKMARK_FILE whole_size=complete_lines_size Bookmark.note=save",
+    "run.eventswriter": "Output=LineWriter",
+    "run.exitcodes": (
+        "DONE=EXIT_SUCCESS NO=EXIT_FAILURE WRONG_USE=EXIT_USAGE NO_PEER=EXIT_NO_PEER INTERRUPTED=EXIT_INTERRUPTED"
+    ),
+    "run.interrupts": "end_at_once=exit_on_interrupt wait_for_reactor=defer_interrupt",
+    "run.natstatus": (
+        "AtHome=NatStatusReporter interface_at_home=interface_for_port_mapping NatStatusReporter.change=on_change"
+    ),
+    "run.optionhints": "Known=KnownOptions check_words=check_arguments KnownOptions.meant_by=suggest",
+    "run.options": "ACCESS=ACCESS_OPTIONS ONCE=SINGLE_USE_OPTIONS",
+    "run.pasting": "LONGEST=MAX_PASTE_SIZE",
+    "run.process": "tell_supervisor=notify_supervisor PeerProcess.read_again=reload_files",
+    "run.signals": "Signals=SignalHandlers SignalHandlers.end_once=install_shutdown_guard",
+    "run.stdin": "CHUNK=CHUNK_SIZE Source=InputSource Stdin=StdinReader StdinReader.want=request_chunk",
+    "settings": "ALL=ALL_INTERFACES",
+    "store.bans": "ban_line=format_ban banned_as=match_banned",
+    "store.datadir": (
+        "Step=MigrationStep STEPS=MIGRATIONS ours=data_dir_errors DataDir.say_pid=write_pid "
+        "DataDir.forsake=close_after_fork DataDir.bans_in=bans_path"
+    ),
+    "store.dictionarydb": (
+        "KeptEntries=DictionaryDatabase Row=DictionaryRow BATCH=READ_BATCH_SIZE DictionaryDatabase.is_over=is_closed "
+        "DictionaryDatabase.handed_over=hand_over"
+    ),
+    "store.filenames": "unusable_part=invalid_windows_component",
+    "store.holder": "holder_of=lock_holder_pid take=acquire_lock",
+    "store.identity": "is_exact=verify_cofactorless",
+    "store.invited": "Invited=InvitationStore InvitationStore.keep=save",
+    "store.localpeers": (
+        "Here=LocalPeerRegistry MOST=MAX_ADDRESSES LocalPeerRegistry.enter=register "
+        "LocalPeerRegistry.leave=unregister LocalPeerRegistry.others=find_peers "
+        "LocalPeerRegistry.forsake=close_after_fork"
+    ),
+    "store.log.checkpoints": (
+        "Checkpoints=Checkpointer Checkpointer.sound=first_unsynced Checkpointer.committed=on_commit "
+        "Checkpointer.end=wait"
+    ),
+    "store.log.cleanshutdown": "JUMP=LOSS_JUMP begin=mark_open end=mark_closed doubt=mark_possible_loss",
+    "store.log.compaction": (
+        "SPARE=SPARE_SEGMENTS Dropped=DroppedEntry drop=drop_entries list_files=rebuild_segment_table "
+        "empty_ones=pop_empty_segments make_room=compact_sparsest"
+    ),
+    "store.log.database": (
+        "JOURNAL_LEAST=MIN_JOURNAL_BYTES JOURNAL_PART=JOURNAL_DIVISOR STEPS=MIGRATIONS is_lost=is_index_unusable "
+        "ours=log_errors wait_for_disk=set_synchronous state=read_state"
+    ),
+    "store.log.droppedranges": "pass_front=trim_front is_any=has_ranges",
+    "store.log.expiry": "Expiry=RetentionEnforcer RetentionEnforcer.has_runs=has_dropped_ranges",
+    "store.log.forgotten": "Forgotten=ForgottenStreams SLICE=MAX_DROPS_PER_TURN SLICE_BYTES=MAX_DROP_BYTES_PER_TURN",
+    "store.log.holdings": (
+        "Held=StreamSummary Holdings=LogSummary Totals=LogTotals StreamSummary.part=usage "
+        "StreamSummary.has_more=has_earlier LogSummary.take=add_bundle LogSummary.lose=subtract_bundles "
+        "LogSummary.name=stream_by_id"
+    ),
+    "store.log.index": "some_peers=read_recent_peers",
+    "store.log.newest": "Newest=RecentLineCache LONG=MIN_LINE_BYTES MOST=MAX_CACHE_BYTES",
     "store.log.opening": "catch_up=_catch_up",
-    "web.page": "CONNECTIONS_MAX=web.connections:CONNECTIONS_MAX",
+    "store.log.reading": "Open=OpenIndex Reading=LogReader",
+    "store.log.records": (
+        "Turn=TurnChanges Record=SegmentRecord Entry=EntryRow Peer=StoredPeer sum_of=line_checksum "
+        "is_whole=is_line_intact packed=encode_record records=parse_records"
+    ),
+    "store.log.repair": "note_lost=record_lost_range drop_strays=drop_orphan_entries mend_end=truncate_lost_tail",
+    "store.log.replay": "take_over=replay_segments",
+    "store.log.reserve": "Reserve=DiskReserve STEP=GROWTH_BYTES",
+    "store.log.runs": (
+        "NOBODY=NO_STREAM Run=DroppedRange Runs=DroppedRangeList DroppedRange.joined=merge "
+        "DroppedRangeList.pass_front=trim_front DroppedRangeList.cut=truncate"
+    ),
+    "store.log.salvage": "Stretch=NumberRange",
+    "store.log.segments": (
+        "Segments=SegmentFiles SEGMENT=MAX_SEGMENT_BYTES FILES=SEGMENTS_PER_LOG place_of=make_location "
+        "number_at=segment_number segments_of=list_segments SegmentFiles.name=path_of SegmentFiles.cut=truncate "
+        "SegmentFiles.go_on_at=resume_at"
+    ),
+    "store.log.shares": (
+        "Part=OriginUsage Shares=OriginShares OriginShares.enter=add_stream OriginShares.leave=remove_stream "
+        "OriginShares.grew=mark_grown OriginShares.payers=over_share OriginUsage.is_over=exceeds_share"
+    ),
+    "store.log.sqlitelog": "SPARE_AN_HOUR=EXPIRY_SLACK_PER_HOUR",
+    "store.log.streamlog": "ROOM=EVICTION_DIVISOR",
+    "store.log.turns": (
+        "Turns=TurnWriter TurnWriter.said=uncommitted TurnWriter.late=unindexed TurnWriter.is_clearing=may_compact "
+        "TurnWriter.take_over=update_index TurnWriter.let_go=close"
+    ),
+    "store.log.uncommitted": "Said=UncommittedWrites UncommittedWrites.is_any=has_changes",
+    "store.log.unindexed": (
+        "Late=UnindexedWrites Placed=LocatedEntry placed=locate_entries insert=insert_entries "
+        "UnindexedWrites.is_in=is_inserted UnindexedWrites.is_any=has_changes"
+    ),
+    "store.networkkeys": (
+        "HOW=KEYGEN_ADVICE KEY_BYTES=MIN_KEY_BYTES check_whole=check_not_concatenated may_be_two=may_be_two_keys"
+    ),
+    "store.offers": (
+        "STEP=HASH_STEP_BYTES FRESH=CTIME_GRANULARITY_NS State=FileStat hash_part=hash_range FileStat.fits=matches "
+        "FileStat.proves=proves_unchanged FileOnDisk.now=current_state FileOnDisk.is_as_it_was=is_unchanged"
+    ),
+    "store.parts": "PART=PART_SUFFIX parts_of=part_paths explained=file_errors",
+    "store.privacy": "advice=permission_advice",
+    "store.sharedfilesdb": "KeptOffers=SharedFilesDatabase",
+    "store.sidedatabase": "KeptDatabase=SideDatabase",
+    "store.textinput": (
+        "MARK=BOM as_typed=decode_argument Recoder=Utf8Transcoder Line=InputLine Lines=InputLineDecoder "
+        "FOREIGN=NOT_UTF8 ZEROS=HAS_ZERO_BYTES UNMARKED=UTF16_WITHOUT_BOM faults_text=describe_faults "
+        "whole_text=decode_text Utf8Transcoder.is_marked=has_bom"
+    ),
+    "supported": "Unsupported=UnsupportedPlatform why_not=unsupported_reason",
+    "system.polling": "Poll=DescriptorPoller",
+    "system.posix": (
+        "steady=monotonic_time hold=block_signals let_in=unblock_signals before_close=on_console_close "
+        "allow_files=raise_open_files_limit is_unread=is_broken_pipe is_taken=is_port_in_use "
+        "MAKE_KEY=MAKE_KEY_COMMAND SET_CLOCK=SYNC_CLOCK_COMMAND FULL_PATH=ABSOLUTE_PATH_HINT "
+        "FILES_LIMIT=FILES_LIMIT_HINT LOCAL_NETWORK=LAN_PERMISSION_HINT PORT_REFUSED=PORT_DENIED_HINT "
+        "CONVERT=CONVERT_HINT CONVERT_FOREIGN=CONVERT_UNKNOWN_HINT SPLIT_ZEROS=SPLIT_NUL_HINT"
+    ),
+    "system.posixdisk": "changed=change_time user=user_id",
+    "system.windisk": "changed=change_time user=user_id",
+    "system.windows": (
+        "steady=monotonic_time hold=block_signals let_in=unblock_signals before_close=on_console_close "
+        "allow_files=raise_open_files_limit is_unread=is_broken_pipe is_taken=is_port_in_use "
+        "MAKE_KEY=MAKE_KEY_COMMAND SET_CLOCK=SYNC_CLOCK_COMMAND FULL_PATH=ABSOLUTE_PATH_HINT "
+        "FILES_LIMIT=FILES_LIMIT_HINT LOCAL_NETWORK=LAN_PERMISSION_HINT PORT_REFUSED=PORT_DENIED_HINT "
+        "CONVERT=CONVERT_HINT CONVERT_FOREIGN=CONVERT_UNKNOWN_HINT SPLIT_ZEROS=SPLIT_NUL_HINT"
+    ),
+    "system.winrights": "user_alone=private_attributes Right=AclEntry strangers=untrusted_readers",
+    "web.answers": (
+        "Answer=RequestHandler TooLarge=RequestLimitExceeded WrongRequest=BadRequest Place=ApiParentResource "
+        "NOTHING=NOT_FOUND Answers=ApiEndpoint begin_events=start_event_stream argument=query_parameter "
+        "flag=query_flag"
+    ),
+    "web.connections": "Bounded=HttpConnectionLimiter",
+    "web.dictionaries": "PATIENCE=SYNC_TIMEOUT",
+    "web.files": (
+        "Shared=ShareRequestBody Fetched=FetchRequestBody heard_of=find_known_files announced=find_announced_files"
+    ),
+    "web.folder": "OWN=USER_PAGES_PATH OwnFolder=UserPagesFolder",
+    "web.guard": (
+        "HEADERS=SECURITY_HEADERS Refusal=HttpRefusal Guard=HttpGuard Guarded=GuardedResource "
+        "Preflight=PreflightResource Refused=RefusalResource HttpGuard.judge=check HttpGuard.permits=allows_origin"
+    ),
+    "web.messages": (
+        "PATIENCE=DEFAULT_RECEIPT_TIMEOUT Said=MessagesRequestBody Asked=QuestionRequestBody say=send_messages"
+    ),
+    "web.metrics": "answer=serve_metrics page=render_metrics",
+    "web.monitor.doctor": "examine=run_checks",
+    "web.monitor.figures": (
+        "EVERY=SAMPLE_INTERVAL KEPT=MAX_SAMPLES Figures=ChartSeries ChartSeries.heard=received_count "
+        "ChartSeries.facts=to_json"
+    ),
+    "web.monitor.findings": (
+        "CODES=WARNING_DELAYS REMEMBERED=EVENT_WARNING_DURATION Found=Finding Findings=HealthMonitor "
+        "HealthMonitor.others=extra_checks HealthMonitor.was_level=has_caught_up HealthMonitor.look=check"
+    ),
+    "web.monitor.inbox": "Taker=DirectConsumer Letterbox=DirectInbox",
+    "web.monitor.map": (
+        "EVERY=MIN_POLL_INTERVAL PACE=MAX_RESPONSE_RATE PATIENCE=POLL_TIMEOUT Outlined=TopologyResponse Line=MapLink "
+        "Way=PeerPath Picture=TopologySnapshot find_ways=find_paths join_links=merge_links Map=TopologyMap "
+        "PeerPath.trip=rtt TopologySnapshot.ways=paths TopologySnapshot.facts=to_json TopologyMap.look=get_snapshot "
+        "TopologyMap.show=to_json"
+    ),
+    "web.monitor.overview": (
+        "GONE_SHOWN=DEPARTED_RETENTION Facts=JsonObject Overview=NodeOverview NodeOverview.letterbox=inbox "
+        "NodeOverview.has_page=set_page_url"
+    ),
+    "web.monitor.vitals": (
+        "PERIOD=SAMPLE_PERIOD BUCKETS=LAG_BUCKETS Rate=RateMeter Lag=LoopLag Disk=DiskSpaceMonitor "
+        "agreed=median_offset Vitals=PeerVitals RateMeter.look=record RateMeter.a_second=per_second "
+        "RateMeter.known=covered_seconds DiskSpaceMonitor.look=measure DiskSpaceMonitor.note=record "
+        "PeerVitals.heard=receive_rate PeerVitals.said=send_rate PeerVitals.look=measure "
+        "PeerVitals.ahead=clock_offset PeerVitals.facts=to_json"
+    ),
+    "web.owner": (
+        "Wanted=InvitationRequestBody Owner=AdminHandlers AdminHandlers.read_again=reload_files "
+        "AdminHandlers.has_left=on_left"
+    ),
+    "web.page": (
+        "CONNECTIONS_MAX=web.connections:CONNECTIONS_MAX TOKEN_LEAST=MIN_TOKEN_LENGTH Files=StaticFolder "
+        "File=StaticFile WebPage.key=token_fragment"
+    ),
+    "web.receipts": "PATIENCE=RECEIPT_TIMEOUT DIGITS=PEER_PREFIX_LENGTH",
+    "web.reports": "PULSE=KEEPALIVE_INTERVAL Reports=TaskEventStream TaskEventStream.tell=send",
+    "web.running": (
+        "takes_socket=supports_socket said_port=publish_port_file port_in=read_port_file is_answered=is_peer_running "
+        "made_at=entry_created_at is_left_over=is_stale_entry"
+    ),
+    "web.stream": "PULSE=KEEPALIVE_INTERVAL WAITING_MAX=MAX_QUEUED_CHANGES stream=serve_events",
 }
 """Current module path -> the renamed names of that module, separated by spaces.
 

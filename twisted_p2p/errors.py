@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from types import MappingProxyType
 
-FIND_OWN = "Network.running() finds it"
+FIND_RUNNING_ADVICE = "Network.running() finds it"
 """Advice for a user who has lost the reference to a running peer, for example by rerunning a notebook cell."""
 
 

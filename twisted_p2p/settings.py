@@ -24,9 +24,9 @@ from twisted_p2p.core.wire import History
 from twisted_p2p.errors import AccessError, BadAddress, BadNetworkName, DataDirError
 from twisted_p2p.store.paths import BadPath, find_data_dir, find_path, unexpanded_path
 
-ALL = "0.0.0.0"  # noqa: S104  # used only at the user's request
+ALL_INTERFACES = "0.0.0.0"  # noqa: S104  # used only at the user's request
 """The wildcard listen address: all IPv4 interfaces of this machine."""
-_WORDS = ConfigParser.BOOLEAN_STATES
+_BOOLEAN_WORDS = ConfigParser.BOOLEAN_STATES
 
 _log = Logger(namespace="p2p")
 
@@ -43,9 +43,11 @@ def read_flag(name: str, value: object) -> bool:
     if value is None or value == "":
         return False
     if isinstance(value, str):
-        if value.strip().lower() not in _WORDS:
-            raise ValueError(f"{name} must be True, False or one of the words {', '.join(_WORDS)}, not {value!r}.")
-        return _WORDS[value.strip().lower()]
+        if value.strip().lower() not in _BOOLEAN_WORDS:
+            raise ValueError(
+                f"{name} must be True, False or one of the words {', '.join(_BOOLEAN_WORDS)}, not {value!r}."
+            )
+        return _BOOLEAN_WORDS[value.strip().lower()]
     # Accept computed values too: 0, 1 and numpy booleans.
     if isinstance(value, list | tuple | dict | set) or value not in (0, 1):
         raise TypeError(f"{name} must be True or False, not {value!r}.")
@@ -261,7 +263,7 @@ class Settings:
             object.__setattr__(self, name, read_path(name, getattr(self, name)))
         check_network(self.network)
         if self.lan and is_local(self.interface):
-            object.__setattr__(self, "interface", ALL)
+            object.__setattr__(self, "interface", ALL_INTERFACES)
         if self.finds_address:
             return
         host = self.interface if self.advertise is None else self.advertise[0]
@@ -275,7 +277,7 @@ class Settings:
     @property
     def finds_address(self) -> bool:
         """Whether the peer detects its advertised address automatically."""
-        return self.advertise is None and self.interface in ("", ALL)
+        return self.advertise is None and self.interface in ("", ALL_INTERFACES)
 
     @property
     def discovers(self) -> bool:
@@ -293,7 +295,9 @@ def takes_settings(init: F) -> F:
     types = get_type_hints(PeerSettings)
     defaults = {field.name: field.default for field in attrs.fields(Settings)}
     signature = inspect.signature(init)
-    parameters = [one for one in signature.parameters.values() if one.kind is not one.VAR_KEYWORD]
+    parameters = [
+        parameter for parameter in signature.parameters.values() if parameter.kind is not parameter.VAR_KEYWORD
+    ]
     for name, kind in types.items():
         parameters.append(
             inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=defaults[name], annotation=kind)

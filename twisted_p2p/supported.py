@@ -4,11 +4,11 @@ import sys
 from importlib.util import find_spec
 
 
-class Unsupported(SystemExit, Exception):
+class UnsupportedPlatform(SystemExit, Exception):
     """Unless it is caught, exits the program with a one-line message and no traceback."""
 
 
-def why_not(system: str, implementation: str, version: "tuple[int, int]", has_locks: bool = True) -> str:
+def unsupported_reason(system: str, implementation: str, version: "tuple[int, int]", has_locks: bool = True) -> str:
     """Return the reason why a platform is unsupported, or "" if it is supported.
 
     Args:
@@ -26,6 +26,6 @@ def why_not(system: str, implementation: str, version: "tuple[int, int]", has_lo
 def check() -> None:
     """Raise UnsupportedPlatform if the package cannot run on this platform."""
     has_locks = sys.platform == "win32" or find_spec("fcntl") is not None
-    why = why_not(sys.platform, sys.implementation.name, sys.version_info[:2], has_locks)
+    why = unsupported_reason(sys.platform, sys.implementation.name, sys.version_info[:2], has_locks)
     if why:
-        raise Unsupported(why)
+        raise UnsupportedPlatform(why)

@@ -29,7 +29,7 @@ from twisted_p2p.nodes.node import Node
 from twisted_p2p.settings import Settings
 from twisted_p2p.sim.checks import settles
 from twisted_p2p.sim.peer import SimPeer
-from twisted_p2p.sim.process import Process
+from twisted_p2p.sim.process import SimProcess
 from twisted_p2p.sim.world import World
 
 
@@ -45,7 +45,7 @@ class MemoryNetwork:
     def __init__(self, seed: int = 0, config: Config = LAN, latency: tuple[float, float] = (0.0005, 0.005)) -> None:
         self.world = World(seed, config, network="p2p", latency=latency)
         self._peers: dict[Node, SimPeer] = {}
-        self._processes: dict[Node, tuple[Process, dict[str, Any]]] = {}
+        self._processes: dict[Node, tuple[SimProcess, dict[str, Any]]] = {}
         """The process and settings of each node that has not been replaced by `restart`."""
 
     def node(
@@ -97,7 +97,7 @@ class MemoryNetwork:
         return self._make(peer, start, **settings)
 
     def _make(self, peer: SimPeer, start: bool, **settings: Any) -> Node:
-        process = Process(peer)
+        process = SimProcess(peer)
 
         def shell(clock: Any, settings: Settings) -> IPeerShell:
             return process

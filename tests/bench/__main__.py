@@ -24,7 +24,7 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
-from tests.bench.meters import be_alone, machine
+from tests.bench.meters import enter_network_namespace, machine
 from tests.bench.network import Network
 from tests.bench.report import Row, comparison, plot, tables, write
 from tests.bench.scenarios import SCENARIOS, Load
@@ -121,7 +121,7 @@ def parse(arguments: list[str] | None) -> argparse.Namespace:
 def main(arguments: list[str] | None = None) -> int:
     """Run the benchmark and print the results. Return 1 if a message was lost or out of order."""
     options = parse(arguments)
-    if not be_alone():
+    if not enter_network_namespace():
         print("Cannot create a network namespace; wire bytes include all loopback traffic.", file=sys.stderr)
     if options.compare:
         rows = compare(options)

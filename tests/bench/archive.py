@@ -24,27 +24,29 @@ from tests.bench.meters import machine
 from twisted_p2p import Network
 from twisted_p2p.core.wire import bundle_bytes, bundle_line
 from twisted_p2p.nodes.archive.database import open_database
-from twisted_p2p.nodes.messages import Encoder, Message
+from twisted_p2p.nodes.messages import Message, MessageEncoder
 from twisted_p2p.store.identity import Ed25519Signer
 
 ROOT = Path(__file__).resolve().parents[2]
 NAME = "bench"
-_TOGETHER = 500
+_BUNDLES_PER_TRANSACTION = 500
 """The number of bundles per transaction."""
 
 
 def fill(address: str, messages: int, bundle: int) -> float:
     """Write `messages` messages from one origin, and return the database's rate in messages per second."""
-    signer, encoder, took = Ed25519Signer.from_seed(os.urandom(32)), Encoder(10**6, 10**6), 0.0
+    signer, encoder, took = Ed25519Signer.from_seed(os.urandom(32)), MessageEncoder(10**6, 10**6), 0.0
     database = open_database(address, NAME)
     lines: list[Message] = []
     for seq, first in enumerate(range(0, messages, bundle), 1):
-        said = [encoder.prepare(f"{n:08} ".ljust(100, "x"), 5.0) for n in range(first, min(first + bundle, messages))]
-        groups = b"[" + b",".join(encoder.groups(said)) + b"]"
+        prepared = [
+            encoder.prepare(f"{n:08} ".ljust(100, "x"), 5.0) for n in range(first, min(first + bundle, messages))
+        ]
+        groups = b"[" + b",".join(encoder.groups(prepared)) + b"]"
         signature = signer.sign(bundle_bytes(NAME, signer.peer, 7, seq, groups))
         line = bundle_line(signer.peer, 7, seq, signature, groups)
         lines.append(Message(line, 0.0, signer.peer, 7, seq, "", cursor=1))
-        if len(lines) == _TOGETHER or first + bundle >= messages:
+        if len(lines) == _BUNDLES_PER_TRANSACTION or first + bundle >= messages:
             began = time.perf_counter()
             database.write(signer.peer, lines, 0)
             took += time.perf_counter() - began
@@ -55,9 +57,9 @@ def fill(address: str, messages: int, bundle: int) -> float:
 
 def read(address: str, messages: int) -> None:
     """Read the whole archive in this process, and print the timings."""
-    late: list[float] = []
+    latencies: list[float] = []
     with Network(network=NAME) as peer:
-        peer.on_message(lambda message: late.append(time.time() - message.message))
+        peer.on_message(lambda message: latencies.append(time.time() - message.message))
         peer.join_network(address)
         began, number = time.perf_counter(), 0
         for item in peer.all_messages():
@@ -67,9 +69,12 @@ def read(address: str, messages: int) -> None:
                 if number == messages:
                     break
         took = time.perf_counter() - began
-    late.sort()
+    latencies.sort()
     print(f"read in {took:.0f} s, {messages / took:,.0f} messages/s")
-    print(f"live latency: median {late[len(late) // 2] * 1000:.0f} ms, maximum {late[-1] * 1000:.0f} ms", flush=True)
+    print(
+        f"live latency: median {latencies[len(latencies) // 2] * 1000:.0f} ms, maximum {latencies[-1] * 1000:.0f} ms",
+        flush=True,
+    )
 
 
 def main() -> None:
@@ -84,7 +89,7 @@ def main() -> None:
         read(options.read, options.messages)
         return
     print(machine())
-    with tempfile.TemporaryDirectory() as folder, Network(network=NAME) as talker:
+    with tempfile.TemporaryDirectory() as folder, Network(network=NAME) as publisher:
         address = options.database or f"sqlite:///{folder}/archive.sqlite"
         print(f"written: {fill(address, options.messages, options.bundle):,.0f} messages/s", flush=True)
         command = [
@@ -99,7 +104,7 @@ def main() -> None:
             f"{folder}/peer",
         ]
         with subprocess.Popen(
-            [*command, "--join", f"127.0.0.1:{talker.port}"], cwd=ROOT, stderr=subprocess.PIPE
+            [*command, "--join", f"127.0.0.1:{publisher.port}"], cwd=ROOT, stderr=subprocess.PIPE
         ) as archive:
             assert archive.stderr is not None
             while b"Joined" not in archive.stderr.readline():
@@ -108,10 +113,10 @@ def main() -> None:
 
             def talk() -> None:
                 while not over.wait(0.05):
-                    talker.broadcast(time.time())
+                    publisher.broadcast(time.time())
 
             threading.Thread(target=talk, daemon=True).start()
-            newcomer = [sys.executable, __file__, "--read", f"127.0.0.1:{talker.port}"]
+            newcomer = [sys.executable, __file__, "--read", f"127.0.0.1:{publisher.port}"]
             try:
                 subprocess.run([*newcomer, "--messages", str(options.messages)], check=True)
             finally:

@@ -22,7 +22,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from tests.bench.meters import cpu_seconds, machine
 from tests.bench.report import write
-from tests.bench.workers import Worker, say
+from tests.bench.workers import Worker, respond
 
 VALUE = "x" * 23
 """25 bytes as JSON."""
@@ -34,7 +34,7 @@ ROWS = {
     "open": "open after a restart, s",
     "copy": "`dict(…)`, s",
 }
-Found = dict[str, float]
+Measurements = dict[str, float]
 
 
 def work(kind: str, folder: str, port: int) -> None:
@@ -63,51 +63,51 @@ def work(kind: str, folder: str, port: int) -> None:
             else:
                 peer.when_caught_up(None)
 
-        orders: dict[str, Callable[[int], object]] = {
+        handlers: dict[str, Callable[[int], object]] = {
             "write": fill,
             "newcomer": join,
             "open": lambda _: peer.dictionary("scores"),
             "copy": lambda _: dict(peer.dictionary("scores")),
         }
-        say(port=peer.port)
+        respond(port=peer.port)
         for line in sys.stdin:
             command = json.loads(line)
             began = time.perf_counter()
-            orders[command["do"]](command["count"])
-            say(**{command["do"]: time.perf_counter() - began})
+            handlers[command["do"]](command["count"])
+            respond(**{command["do"]: time.perf_counter() - began})
 
 
-def play(kind: str, count: int) -> Found:
+def play(kind: str, count: int) -> Measurements:
     """Run one round."""
-    found: Found = {}
+    found: Measurements = {}
 
     def ask(worker: Worker, what: str) -> None:
         found[what] = worker.ask(do=what, count=count)[what]
 
     with tempfile.TemporaryDirectory() as folder:
-        giver = Worker(__file__, "--work", kind, f"{folder}/giver", 0)
-        port = giver.hear("port")["port"]
-        before = giver.memory()["pss_mib"]
-        ask(giver, "write")
+        server = Worker(__file__, "--work", kind, f"{folder}/giver", 0)
+        port = server.receive("port")["port"]
+        before = server.memory()["pss_mib"]
+        ask(server, "write")
         time.sleep(1)  # let the pending writes finish
-        found["memory"] = giver.memory()["pss_mib"] - before
+        found["memory"] = server.memory()["pss_mib"] - before
         newcomer = Worker(__file__, "--work", kind, f"{folder}/newcomer", port)
-        newcomer.hear("port")
-        cpu = cpu_seconds(giver.process.pid)
+        newcomer.receive("port")
+        cpu = cpu_seconds(server.process.pid)
         ask(newcomer, "newcomer")
-        found["cpu"] = cpu_seconds(giver.process.pid) - cpu
+        found["cpu"] = cpu_seconds(server.process.pid) - cpu
         newcomer.end()
-        giver.end()
+        server.end()
         if kind == "dictionary":
             again = Worker(__file__, "--work", kind, f"{folder}/giver", 0)
-            again.hear("port")
+            again.receive("port")
             ask(again, "open")
             ask(again, "copy")
             again.end()
     return found
 
 
-def table(rounds: dict[str, list[Found]]) -> str:
+def table(rounds: dict[str, list[Measurements]]) -> str:
     """Return a Markdown table of the medians."""
     lines = ["| | dictionary | broadcasts |", "|---|---|---|"]
     for name, text in ROWS.items():
@@ -126,7 +126,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     parser.add_argument("--keys", type=int, default=100_000)
     parser.add_argument("--write", metavar="FILE:MARK", help="write the table between the named markers in a document")
     options: Any = parser.parse_args(arguments)
-    rounds: dict[str, list[Found]] = {"dictionary": [], "broadcasts": []}
+    rounds: dict[str, list[Measurements]] = {"dictionary": [], "broadcasts": []}
     for _ in range(options.rounds):
         for kind, found in rounds.items():
             found.append(play(kind, options.keys))

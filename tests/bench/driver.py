@@ -71,8 +71,8 @@ class Peers(Worker):  # type: ignore[misc]  # provided by the harness
     def publish(self, number: int, run: str, count: int, size: int, rate: float) -> list[float]:
         """Publish from the reactor thread, like a Twisted program and like the drivers for other event loops."""
         plan = self._publish(number, run, count, size, rate)
-        said: list[float] = blockingCallFromThread(self.reactor, Deferred.fromCoroutine, plan)
-        return said
+        times: list[float] = blockingCallFromThread(self.reactor, Deferred.fromCoroutine, plan)
+        return times
 
     async def _publish(self, number: int, run: str, count: int, size: int, rate: float) -> list[float]:
         """Publish in bursts, each of which waits until the network has accepted the previous one."""

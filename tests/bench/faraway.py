@@ -29,13 +29,13 @@ from tests.live.network import certificate
 from twisted_p2p.store.identity import Ed25519Signer
 
 CHUNK = 2**18
-UNDER_WAY = 200
+MAX_CHUNKS_IN_FLIGHT = 200
 """The maximum number of chunks in flight in the proxy."""
 
 
-def carry(source: socket.socket, target: socket.socket, delay: float) -> None:
+def forward_with_delay(source: socket.socket, target: socket.socket, delay: float) -> None:
     """Forward each chunk after `delay` seconds, until the source closes."""
-    chunks: queue.Queue[tuple[float, bytes]] = queue.Queue(UNDER_WAY)
+    chunks: queue.Queue[tuple[float, bytes]] = queue.Queue(MAX_CHUNKS_IN_FLIGHT)
 
     def write() -> None:
         with contextlib.suppress(OSError):
@@ -57,14 +57,14 @@ def carry(source: socket.socket, target: socket.socket, delay: float) -> None:
         chunks.put((time.monotonic() + delay, data))
 
 
-def serve_far(server: socket.socket, find: Callable[[], int], trip: float) -> None:
+def serve_delay_proxy(server: socket.socket, find: Callable[[], int], rtt: float) -> None:
     """Proxy all connections to another port, adding an RTT of `rtt` seconds."""
     while True:
         near, _ = server.accept()
         there = socket.create_connection(("127.0.0.1", find()))
         for one, other in ((near, there), (there, near)):
             one.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            threading.Thread(target=carry, args=(one, other, trip / 2), daemon=True).start()
+            threading.Thread(target=forward_with_delay, args=(one, other, rtt / 2), daemon=True).start()
 
 
 def serve_file(server: socket.socket, file: Path) -> None:
@@ -96,29 +96,29 @@ def fetch_bare(port: int, target: Path) -> float:
     return time.perf_counter() - began
 
 
-def compare(folder: Path, file: Path, trip: float, rounds: int) -> list[tuple[float, float]]:
+def compare(folder: Path, file: Path, rtt: float, rounds: int) -> list[tuple[float, float]]:
     """Return the seconds for plain TLS and for `fetch`, for each round."""
     servers = [socket.create_server(("127.0.0.1", 0)) for _ in range(3)]
     plain, far_plain, far_peer = (int(server.getsockname()[1]) for server in servers)
-    giver = CalledPeer(advertise=f"127.0.0.1:{far_peer}")
+    uploader = CalledPeer(advertise=f"127.0.0.1:{far_peer}")
     others = [
         multiprocessing.Process(target=serve_file, args=(servers[0], file)),
-        multiprocessing.Process(target=serve_far, args=(servers[1], lambda: plain, trip)),
-        multiprocessing.Process(target=serve_far, args=(servers[2], lambda: giver.port, trip)),
+        multiprocessing.Process(target=serve_delay_proxy, args=(servers[1], lambda: plain, rtt)),
+        multiprocessing.Process(target=serve_delay_proxy, args=(servers[2], lambda: uploader.port, rtt)),
     ]
     for each in others:
         each.start()
-    taker, found = CalledPeer(join=far_peer), list[tuple[float, float]]()
+    downloader, found = CalledPeer(join=far_peer), list[tuple[float, float]]()
     try:
-        said, _ = giver.call("share", str(file))
+        descriptor, _ = uploader.call("share", str(file))
         for number in range(rounds):
             alone = fetch_bare(far_plain, folder / "bare")
-            _, seconds = taker.call("fetch", said, str(folder / f"copy{number}"))
+            _, seconds = downloader.call("fetch", descriptor, str(folder / f"copy{number}"))
             found.append((alone, seconds))
-            taker.call("unshare", said)
+            downloader.call("unshare", descriptor)
             (folder / f"copy{number}").unlink()
     finally:
-        for peer in (giver, taker):
+        for peer in (uploader, downloader):
             peer.stop()
         for each in others:
             each.kill()
@@ -142,11 +142,11 @@ def main() -> None:
         with file.open("wb") as opened:
             for _ in range(given.size):
                 opened.write(os.urandom(10**6))
-        for trip in given.trips:
-            found = compare(Path(name), file, trip / 1000, given.rounds)
+        for rtt in given.trips:
+            found = compare(Path(name), file, rtt / 1000, given.rounds)
             alone, ours = (median(each) for each in zip(*found, strict=True))
             ratio = median(fetched / bare for bare, fetched in found)
-            print(f"| {trip} | {alone:.1f} | {ours:.1f} | {ratio:.1f} |", flush=True)
+            print(f"| {rtt} | {alone:.1f} | {ours:.1f} | {ratio:.1f} |", flush=True)
 
 
 if __name__ == "__main__":

@@ -73,7 +73,7 @@ def sshd(folder: Path) -> Iterator[list[str]]:
         server.wait()
 
 
-def copied(command: Sequence[object]) -> float:
+def time_command(command: Sequence[object]) -> float:
     """Run a command, and return its duration in seconds."""
     began = time.perf_counter()
     subprocess.run([str(each) for each in command], check=True)
@@ -85,8 +85,8 @@ def one_to_one(folder: Path, file: Path, rounds: int) -> None:
     size = file.stat().st_size
     found: dict[str, list[float]] = {}
     used: list[float] = []
-    with sshd(folder) as options, network(2) as (giver, taker):
-        said, hashed = giver.call("share", str(file))
+    with sshd(folder) as options, network(2) as (uploader, downloader):
+        descriptor, hashed = uploader.call("share", str(file))
         for _ in range(rounds):
             copy = folder / "copy"
             source = f"127.0.0.1:{file}"
@@ -94,12 +94,12 @@ def one_to_one(folder: Path, file: Path, rounds: int) -> None:
                 ("scp", ["scp", "-q", *options, source, copy]),
                 ("rsync", ["rsync", "--whole-file", "-e", " ".join(["ssh", *options]), source, copy]),
             ):
-                found.setdefault(name, []).append(copied(command))
+                found.setdefault(name, []).append(time_command(command))
                 copy.unlink()
-            before = giver.cpu + taker.cpu
-            found.setdefault("fetch", []).append(taker.call("fetch", said, str(copy))[1])
-            used.append(giver.cpu + taker.cpu - before)
-            taker.call("unshare", said)
+            before = uploader.cpu + downloader.cpu
+            found.setdefault("fetch", []).append(downloader.call("fetch", descriptor, str(copy))[1])
+            used.append(uploader.cpu + downloader.cpu - before)
+            downloader.call("unshare", descriptor)
             copy.unlink()
     print(f"{size / 1e6:.0f} MB, one to one; {machine()}\n")
     print("| | MB/s | relative to scp |\n| --- | --- | --- |")
@@ -112,7 +112,7 @@ def one_to_one(folder: Path, file: Path, rounds: int) -> None:
     )
 
 
-def trips(peer: Network, is_over: Callable[[], bool]) -> str:
+def measure_latency(peer: Network, is_over: Callable[[], bool]) -> str:
     """Broadcast a message every 20 ms, and return the median and maximum time in ms until all peers have it."""
     found = []
     while not is_over():
@@ -123,16 +123,16 @@ def trips(peer: Network, is_over: Callable[[], bool]) -> str:
     return f"{median(found):.0f} | {max(found):.0f}"
 
 
-def meanwhile(folder: Path, file: Path) -> None:
+def latency_during_transfer(folder: Path, file: Path) -> None:
     """Print the broadcast latency while the receivers transfer a file at full speed."""
-    with network(2) as (giver, taker), Network() as third:
-        third.join_network("127.0.0.1", giver.port)
-        said, _ = giver.call("share", str(file))
+    with network(2) as (uploader, downloader), Network() as third:
+        third.join_network("127.0.0.1", uploader.port)
+        descriptor, _ = uploader.call("share", str(file))
         end = time.monotonic() + 4
-        idle = trips(third, lambda: time.monotonic() > end)
-        taker.begin("fetch", said, str(folder / "copy"))
+        idle = measure_latency(third, lambda: time.monotonic() > end)
+        downloader.begin("fetch", descriptor, str(folder / "copy"))
         with concurrent.futures.ThreadPoolExecutor() as threads:
-            busy = trips(third, threads.submit(taker.end).done)
+            busy = measure_latency(third, threads.submit(downloader.end).done)
     (folder / "copy").unlink()
     print("| latency to two peers, ms | median | maximum |\n| --- | --- | --- |")
     print(f"| idle | {idle} |\n| during a file transfer between them | {busy} |\n")
@@ -142,16 +142,16 @@ def one_to_many(folder: Path, file: Path, peers: int, rate: float) -> None:
     """Print the time to distribute a file to many peers, relative to one peer."""
     seconds, used = {}, {}
     for count in (1, peers):
-        with network(count + 1, int(rate * 1e6)) as (giver, *takers):
-            said, _ = giver.call("share", str(file))
-            before = sum(peer.cpu for peer in (giver, *takers))
+        with network(count + 1, int(rate * 1e6)) as (uploader, *downloaders):
+            descriptor, _ = uploader.call("share", str(file))
+            before = sum(peer.cpu for peer in (uploader, *downloaders))
             began = time.perf_counter()
-            for number, taker in enumerate(takers):
-                taker.begin("fetch", said, str(folder / f"copy{number}"))
-            for taker in takers:
-                taker.end()
+            for number, downloader in enumerate(downloaders):
+                downloader.begin("fetch", descriptor, str(folder / f"copy{number}"))
+            for downloader in downloaders:
+                downloader.end()
             seconds[count] = time.perf_counter() - began
-            used[count] = sum(peer.cpu for peer in (giver, *takers)) - before
+            used[count] = sum(peer.cpu for peer in (uploader, *downloaders)) - before
         for number in range(count):
             (folder / f"copy{number}").unlink()
     print(f"{file.stat().st_size / 1e6:.0f} MB over uplinks of {rate:g} MB/s; {machine()}\n")
@@ -179,7 +179,7 @@ def main() -> None:
                     out.write(os.urandom(1_000_000))
             if measure == "one" and options.rounds:
                 one_to_one(folder, file, options.rounds)
-                meanwhile(folder, file)
+                latency_during_transfer(folder, file)
             elif measure == "many" and options.peers:
                 one_to_many(folder, file, options.peers, options.rate)
 

@@ -24,7 +24,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from statistics import median
 
-from tests.bench.meters import be_alone, machine, memory, thread_seconds
+from tests.bench.meters import enter_network_namespace, machine, memory, thread_seconds
 from tests.bench.report import figure, write
 from tests.bench.workers import Worker
 
@@ -73,7 +73,7 @@ def command(member: str, port: int, count: int, folder: str) -> list[str]:
 def measure(member: str, options: argparse.Namespace) -> tuple[list[float], dict[str, list[float]]]:
     """Return one program's figures in the order of `COLUMNS`, and for `p2p run` also the timings of the commands."""
     with hosts(member, options.peers) as others, tempfile.TemporaryDirectory() as folder:
-        port = others.hear("port")["port"]
+        port = others.receive("port")["port"]
         began = time.monotonic()
         words = command(member, port, options.messages, folder)
         one = subprocess.Popen(words, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
@@ -99,12 +99,12 @@ def measure(member: str, options: argparse.Namespace) -> tuple[list[float], dict
 def wait(process: subprocess.Popen[str], word: str) -> None:
     """Wait until the process prints `word`."""
     assert process.stdout is not None
-    said = []
+    output = []
     for line in process.stdout:
-        said.append(line)
+        output.append(line)
         if word in line.lower():
             return
-    raise EOFError(f"{process.args!r} exited: {''.join(said)}")
+    raise EOFError(f"{process.args!r} exited: {''.join(output)}")
 
 
 def seconds(words: list[str]) -> list[float]:
@@ -119,13 +119,13 @@ def seconds(words: list[str]) -> list[float]:
     return [median(column) for column in zip(*found, strict=True)]
 
 
-def table(head: list[str], rows: dict[str, list[float]], beside: str) -> str:
+def table(head: list[str], rows: dict[str, list[float]], baseline: str) -> str:
     """Return a Markdown table with each figure's ratio to the row `baseline`."""
     lines = ["| | " + " | ".join(head) + " |", "|---" * (len(head) + 1) + "|"]
     for name, row in rows.items():
         cells = [
-            f"{figure(value)} ({value / base:.2f})" if name != beside and base else figure(value)
-            for value, base in zip(row, rows[beside], strict=True)
+            f"{figure(value)} ({value / base:.2f})" if name != baseline and base else figure(value)
+            for value, base in zip(row, rows[baseline], strict=True)
         ]
         lines.append(f"| {name} | " + " | ".join(cells) + " |")
     return "\n".join(lines)
@@ -144,7 +144,7 @@ def main() -> None:
     parser.add_argument("--seconds", type=float, default=20.0, help="duration of the idle CPU measurement, in seconds")
     parser.add_argument("--write", metavar="FILE:MARK", help="write the tables between the named markers in a document")
     options = parser.parse_args()
-    be_alone()
+    enter_network_namespace()
     members = dict(MEMBERS)
     if shutil.which("nats-server") is None or importlib.util.find_spec("nats") is None:
         print("Skipping NATS: nats-server or nats-py is not installed.", file=sys.stderr)
@@ -161,12 +161,12 @@ def main() -> None:
                 rows[name].append(figures)
                 for called, found in commands.items():
                     calls[called].append(found)
-    middles, called = (
+    medians, called = (
         {name: [median(column) for column in zip(*found, strict=True)] for name, found in each.items()}
         for each in (rows, calls)
     )
     head = [column.format(count=options.messages) for column in COLUMNS]
-    text = f"{table(head, middles, BARE)}\n\n{table(['s', 's of CPU'], called, next(iter(COMMANDS)))}\n\n"
+    text = f"{table(head, medians, BARE)}\n\n{table(['s', 's of CPU'], called, next(iter(COMMANDS)))}\n\n"
     text += f"{options.peers} peers, {machine()}."
     print(text)
     if options.write:

@@ -24,9 +24,9 @@ from typing import Any
 import attrs
 
 from tests.bench.report import figure, write
-from twisted_p2p.core.actions import Write
+from twisted_p2p.core.actions import WriteLines
 from twisted_p2p.core.config import LAN
-from twisted_p2p.sim.stage import say
+from twisted_p2p.sim.stage import broadcast_from
 from twisted_p2p.sim.world import GARBAGE_THRESHOLD, World
 
 JOINING = 0.01
@@ -59,7 +59,7 @@ class Meter:
     frames: Counter[str] = attrs.field(factory=Counter)
     bytes: Counter[str] = attrs.field(factory=Counter)
 
-    def wrote(self, action: Write) -> None:
+    def wrote(self, action: WriteLines) -> None:
         """Count the lines of one write."""
         for line in action.lines:
             title = line[10 : line.index(b'"', 10)].decode()
@@ -94,12 +94,12 @@ def measure(peers: int, known: int, seed: int = 0, part: float = 1.0) -> Row:
 
     messages, joins = max(2, round(MESSAGES * part)), max(1, round(JOINS * part))
     for _ in range(messages // 2):
-        say([world.peers[1]], text="x" * 100)
+        broadcast_from([world.peers[1]], text="x" * 100)
         world.run(0.5)
     world.run(SPREADING)
     meter.taken()
     for _ in range(messages):
-        say([world.peers[1]], text="x" * 100)
+        broadcast_from([world.peers[1]], text="x" * 100)
         world.run(0.5)
     spread = meter.taken()
     deliveries, spreading = messages * (peers - 1), messages * 0.5

@@ -43,7 +43,7 @@ def measure(count: int, is_plain: bool) -> dict[str, float]:
 
     from twisted_p2p.core import wire
     from twisted_p2p.net.service import PeerService
-    from twisted_p2p.net.tls import Credentials, TLSFactory
+    from twisted_p2p.net.tls import TLSCredentials, TLSFactory
     from twisted_p2p.settings import Settings
     from twisted_p2p.store.identity import Ed25519Signer, Ed25519Verifier
 
@@ -80,13 +80,13 @@ def measure(count: int, is_plain: bool) -> dict[str, float]:
             assert verifier.verify(theirs.record.peer, theirs.record.signed_bytes("p2p"), theirs.record.sig)
             if is_plain:
                 proof: Any = wire.decode(lines[1])
-                said = wire.proof_bytes("p2p", theirs.record.peer, signer.peer, nonce, theirs.nonce)
-                assert verifier.verify(theirs.record.peer, said, proof.sig)
+                signed = wire.proof_bytes("p2p", theirs.record.peer, signer.peer, nonce, theirs.nonce)
+                assert verifier.verify(theirs.record.peer, signed, proof.sig)
                 own = wire.proof_bytes("p2p", signer.peer, theirs.record.peer, theirs.nonce, nonce)
                 self.transport.write(wire.encode(wire.Proof(signer.sign(own))) + b"\n")
             self.made.callback(self)
 
-    credentials = Credentials(signer)
+    credentials = TLSCredentials(signer)
 
     async def connect() -> list[Any]:
         plain: Any = Factory.forProtocol(Client)

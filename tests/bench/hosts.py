@@ -20,7 +20,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from twisted.internet.defer import Deferred
 
-from tests.bench.workers import bursts, obey, say
+from tests.bench.workers import bursts, respond, serve_commands
 
 TEXT = "x" * 100
 BURST = 100
@@ -42,14 +42,14 @@ def ours(peers: int) -> None:
         node.startService()
 
     async def talk(count: int) -> None:
-        said = [""]
+        ids = [""]
         async for numbers in bursts(clock, count, BURST, 0):
-            said = await nodes[-1].broadcast_all([TEXT for _ in numbers])
-        await nodes[-1].who_has(said[-1], timeout=None)
-        say(talk=True)
+            ids = await nodes[-1].broadcast_all([TEXT for _ in numbers])
+        await nodes[-1].who_has(ids[-1], timeout=None)
+        respond(talk=True)
 
-    obey({"talk": lambda command: Deferred.fromCoroutine(talk(command["count"]))}, clock.stop)
-    gatherResults([node.when_ready() for node in nodes]).addCallback(lambda _: say(port=genesis.port))
+    serve_commands({"talk": lambda command: Deferred.fromCoroutine(talk(command["count"]))}, clock.stop)
+    gatherResults([node.when_ready() for node in nodes]).addCallback(lambda _: respond(port=genesis.port))
     clock.run()
 
 
@@ -69,13 +69,13 @@ def tls() -> None:
     def talk(command: dict[str, Any]) -> None:
         for link in links:
             link.write(b"%b\n" % TEXT.encode() * command["count"])
-        say(talk=True)
+        respond(talk=True)
 
     key = ssl.KeyPair.generate(size=2048)
     certificate = key.selfSignedCert(1, CN="bench")
     port = clock.listenSSL(0, Factory.forProtocol(Link), certificate.options(), interface="127.0.0.1")
-    obey({"talk": talk}, clock.stop)
-    say(port=port.getHost().port)
+    serve_commands({"talk": talk}, clock.stop)
+    respond(port=port.getHost().port)
     clock.run()
 
 
@@ -84,13 +84,13 @@ async def nats(port: int) -> None:
     from nats import connect
 
     client = await connect(f"nats://127.0.0.1:{port}")
-    say(port=port)
+    respond(port=port)
     while line := await asyncio.to_thread(sys.stdin.readline):
         for _ in range(0, json.loads(line)["count"], BURST):
             for _ in range(BURST):
                 await client.publish("all", TEXT.encode())
             await client.flush()
-        say(talk=True)
+        respond(talk=True)
 
 
 if __name__ == "__main__":

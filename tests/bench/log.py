@@ -74,13 +74,13 @@ def remove(path: Path) -> None:
         each.unlink()
 
 
-def cost(log: Any, source: Source, bundles: int, a_turn: int) -> tuple[float, float]:
+def cost(log: Any, source: Source, bundles: int, per_turn: int) -> tuple[float, float]:
     """Return the CPU and wall-clock microseconds per bundle."""
-    turns = [source.next(a_turn) for _ in range(bundles // a_turn)]
+    turns = [source.next(per_turn) for _ in range(bundles // per_turn)]
     cpu, wall = time.process_time(), time.perf_counter()
     for turn in turns:
         source.turn(log, turn)
-    count = len(turns) * a_turn / 1e6
+    count = len(turns) * per_turn / 1e6
     return (time.process_time() - cpu) / count, (time.perf_counter() - wall) / count
 
 
@@ -89,18 +89,18 @@ def costs(folder: Path, bundles: int, size: int) -> list[dict[str, Any]]:
     rows = []
     for name in ("memory", "OFF", "NORMAL", "FULL"):
         for full in (False, True):
-            for a_turn in (1, 10, 100):
+            for per_turn in (1, 10, 100):
                 config = attrs.evolve(ENDLESS, retention_count=10_000) if full else ENDLESS
-                path = folder / f"{name}-{a_turn}-{full}.sqlite"
+                path = folder / f"{name}-{per_turn}-{full}.sqlite"
                 log: Any = MemoryLog(config) if name == "memory" else SqliteLog(path, config, name)
                 log.load()
                 source = Source(size)
                 for _ in range(100):
                     source.turn(log, source.next(100))
-                cpu, wall = cost(log, source, bundles if name != "FULL" else min(bundles, 2_000 * a_turn), a_turn)
+                cpu, wall = cost(log, source, bundles if name != "FULL" else min(bundles, 2_000 * per_turn), per_turn)
                 log.close()
                 remove(path)
-                rows.append({"log": name, "full": full, "a_turn": a_turn, "cpu_us": cpu, "wall_us": wall})
+                rows.append({"log": name, "full": full, "a_turn": per_turn, "cpu_us": cpu, "wall_us": wall})
     return rows
 
 
@@ -156,22 +156,22 @@ def _timed(call: Any) -> tuple[float, Any]:
     return time.perf_counter() - begin, result
 
 
-def _read(log: SqliteLog, most: int = 200_000) -> tuple[int, int]:
+def _read(log: SqliteLog, limit: int = 200_000) -> tuple[int, int]:
     """Read stream by stream, as during catch-up. Return the numbers of lines and bytes."""
     count = size = 0
     for stream in STREAMS:
         seq = log.floor(stream)
-        while count < most and (lines := log.read(stream, seq, CHUNK)):
+        while count < limit and (lines := log.read(stream, seq, CHUNK)):
             seq += len(lines)
             count += len(lines)
             size += sum(map(len, lines))
     return count, size
 
 
-def _entries(log: SqliteLog, most: int = 200_000) -> tuple[int, int]:
+def _entries(log: SqliteLog, limit: int = 200_000) -> tuple[int, int]:
     """Read all streams in arrival order. Return the numbers of entries and bytes."""
     count = size = after = 0
-    while count < most and (entries := log.entries(after, CHUNK)):
+    while count < limit and (entries := log.entries(after, CHUNK)):
         after = entries[-1].number
         count += len(entries)
         size += sum(len(entry.line or b"") for entry in entries)

@@ -10,23 +10,23 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable
 
-Heard = Callable[[], None]
+MessageCallback = Callable[[], None]
 
 
-def network(port: int, heard: Heard) -> None:
+def network(port: int, on_message: MessageCallback) -> None:
     """Run a peer as shown in the README."""
     import threading
 
     from twisted_p2p import Network
 
     with Network() as peer:
-        peer.on_message(lambda message: heard())
+        peer.on_message(lambda message: on_message())
         peer.join_network("127.0.0.1", port)
         print("joined", flush=True)
         threading.Event().wait()
 
 
-def tls(port: int, heard: Heard) -> None:
+def tls(port: int, on_message: MessageCallback) -> None:
     """Receive lines over one Twisted TLS connection, without a protocol."""
     from twisted.internet import reactor, ssl
     from twisted.internet.protocol import ClientFactory
@@ -39,20 +39,20 @@ def tls(port: int, heard: Heard) -> None:
             if line == b"welcome":  # the handshake is complete
                 print("joined", flush=True)
             else:
-                heard()
+                on_message()
 
     reactor.connectSSL("127.0.0.1", port, ClientFactory.forProtocol(Lines), ssl.CertificateOptions())
     reactor.run()
 
 
-def nats(port: int, heard: Heard) -> None:
+def nats(port: int, on_message: MessageCallback) -> None:
     """Run a NATS client."""
     import asyncio
 
     import nats
 
     async def took(message: object) -> None:
-        heard()
+        on_message()
 
     async def live() -> None:
         client = await nats.connect(f"nats://127.0.0.1:{port}")
@@ -68,13 +68,13 @@ def main(system: str, port: int, count: int) -> None:
     """Receive messages until the process is killed."""
     left = count
 
-    def heard() -> None:
+    def on_message() -> None:
         nonlocal left
         left -= 1
         if not left:
             print("heard", flush=True)
 
-    {"network": network, "tls": tls, "nats": nats}[system](port, heard)
+    {"network": network, "tls": tls, "nats": nats}[system](port, on_message)
 
 
 if __name__ == "__main__":

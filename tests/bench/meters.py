@@ -44,7 +44,7 @@ def machine() -> str:
     return f"{cores} cores, Python {sys.version.split()[0]}, Linux {os.uname().release}"
 
 
-def be_alone() -> bool:
+def enter_network_namespace() -> bool:
     """Re-execute this program in a private network namespace if possible. Return whether it runs in one."""
     if _INSIDE in os.environ:
         return True

@@ -28,7 +28,7 @@ from twisted_p2p.core.actions import Bundle
 from twisted_p2p.core.config import LAN
 from twisted_p2p.core.peer import PeerCore
 from twisted_p2p.net.link import LineSplitter
-from twisted_p2p.nodes.messages import Encoder, decode
+from twisted_p2p.nodes.messages import MessageEncoder, decode
 from twisted_p2p.store.identity import Ed25519Signer, Ed25519Verifier
 from twisted_p2p.store.log.sqlitelog import SqliteLog
 from twisted_p2p.store.log.streamlog import MemoryLog
@@ -41,7 +41,7 @@ SIGNER = Ed25519Signer.from_seed(b"micro".ljust(32))
 
 def bundles(messages: int, count: int, signed: bool = True) -> list[bytes]:
     """Return the first `count` bundles of a stream, each with `messages` messages."""
-    encoder = Encoder(LAN.message_max, LAN.bundle_bytes)
+    encoder = MessageEncoder(LAN.message_max, LAN.bundle_bytes)
     lines = []
     for seq in range(1, count + 1):
         array = b"[%b]" % b",".join(encoder.groups(encoder.prepare(TEXT, 1.7e9) for _ in range(messages)))
@@ -58,7 +58,7 @@ def timed(call: Callable[[Any], object], inputs: Sequence[Any]) -> float:
     return time.perf_counter() - begin
 
 
-class Trusting:
+class NullVerifier:
     """A verifier that accepts every signature."""
 
     def verify(self, peer: str, data: bytes, signature: str) -> bool:
@@ -72,8 +72,8 @@ def linked(verifier: Any) -> tuple[PeerCore, int, float]:
     while pair.choices:
         pair.step(pair.choices[0])
     end = pair.ends[0]
-    end.core.spread.verifier = verifier
-    [number] = [flow.link.id for flow in end.core.spread.flows.values() if flow.live]
+    end.core.eager_push.verifier = verifier
+    [number] = [flow.link.id for flow in end.core.eager_push.flows.values() if flow.live]
     return end.core, number, pair.now
 
 
@@ -82,7 +82,7 @@ def core_in(messages: int, verifier: Any) -> Callable[[int], float]:
 
     def run(loops: int) -> float:
         core, number, now = linked(verifier)
-        lines = bundles(messages, loops, signed=not isinstance(verifier, Trusting))
+        lines = bundles(messages, loops, signed=not isinstance(verifier, NullVerifier))
         taken = timed(lambda line: core.lines_received(number, [line], now), lines)
         assert core.positions.of((SIGNER.peer, EPOCH)) == loops + 1
         return taken
@@ -94,16 +94,16 @@ def core_out(messages: int) -> Callable[[int], float]:
     """Return a benchmark in which a core creates, signs and writes bundles to one link."""
 
     def run(loops: int) -> float:
-        core, _, now = linked(Trusting())
-        core.spread.signer = SIGNER
-        encoder = Encoder(LAN.message_max, LAN.bundle_bytes)
+        core, _, now = linked(NullVerifier())
+        core.eager_push.signer = SIGNER
+        encoder = MessageEncoder(LAN.message_max, LAN.bundle_bytes)
         turns = [encoder.groups(encoder.prepare(TEXT, 1.7e9) for _ in range(messages)) for _ in range(loops)]
         return timed(lambda turn: core.broadcast(turn, now), turns)
 
     return run
 
 
-def appending(make: Callable[[Path], Any], a_turn: int) -> Callable[[int], float]:
+def appending(make: Callable[[Path], Any], per_turn: int) -> Callable[[int], float]:
     """Return a benchmark of turns that each append `per_turn` single-message bundles and commit."""
 
     def run(loops: int) -> float:
@@ -111,15 +111,15 @@ def appending(make: Callable[[Path], Any], a_turn: int) -> Callable[[int], float
         [line] = bundles(1, 1)
 
         def turn(first: int) -> None:
-            for seq in range(first, first + a_turn):
+            for seq in range(first, first + per_turn):
                 log.append(stream, seq, line, 1.7e9)
-            log.move(stream, first + a_turn)
+            log.move(stream, first + per_turn)
             log.commit()
 
         with tempfile.TemporaryDirectory() as folder:
             log = make(Path(folder) / "log.sqlite")
             log.load()
-            taken = timed(turn, range(1, loops * a_turn + 1, a_turn))
+            taken = timed(turn, range(1, loops * per_turn + 1, per_turn))
             log.close()
         return taken
 
@@ -141,13 +141,15 @@ def benchmarks() -> Iterator[tuple[str, Callable[[int], float]]]:
     yield "decode a FRONTIER of 8", repeated(lambda: wire.decode(frontier))
     for size in SIZES:
         yield from _of_bundle(size, repeated)
-    for size, (name, verifier) in itertools.product(SIZES, (("", Ed25519Verifier()), (", not checked", Trusting()))):
+    for size, (name, verifier) in itertools.product(
+        SIZES, (("", Ed25519Verifier()), (", not checked", NullVerifier()))
+    ):
         yield f"core: a bundle of {size} in{name}", core_in(size, verifier)
     for size in SIZES:
         yield f"core: a bundle of {size} out", core_out(size)
-    for a_turn in SIZES:
-        yield f"memory log: a turn of {a_turn}", appending(lambda path: MemoryLog(LAN), a_turn)
-        yield f"SQLite log: a turn of {a_turn}", appending(lambda path: SqliteLog(path, LAN), a_turn)
+    for per_turn in SIZES:
+        yield f"memory log: a turn of {per_turn}", appending(lambda path: MemoryLog(LAN), per_turn)
+        yield f"SQLite log: a turn of {per_turn}", appending(lambda path: SqliteLog(path, LAN), per_turn)
 
 
 def _of_bundle(
@@ -157,7 +159,7 @@ def _of_bundle(
     frame = wire.decode(line)
     assert isinstance(frame, wire.Broadcast)
     data = wire.bundle_bytes(NETWORK, *frame.stream, frame.seq, bytes(frame.messages))
-    verifier, encoder = Ed25519Verifier(), Encoder(LAN.message_max, LAN.bundle_bytes)
+    verifier, encoder = Ed25519Verifier(), MessageEncoder(LAN.message_max, LAN.bundle_bytes)
     bundle = Bundle(*frame.stream, frame.seq, frame.messages, 1, False)
     yield (
         f"encode messages, {size}",

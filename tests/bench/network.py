@@ -10,13 +10,13 @@ from typing import Any
 import attrs
 
 from tests.bench.meters import loopback_bytes, memory
-from tests.bench.peer import LATE
+from tests.bench.peer import FIRST_LATE_PEER
 from tests.bench.systems import System
 from tests.bench.workers import Worker
 
-PATIENCE = 30.0
+STALL_TIMEOUT = 30.0
 """Seconds without a delivery after which a peer's missing messages count as lost."""
-POLL = 0.02
+POLL_INTERVAL = 0.02
 """Seconds between polls of a peer's counters."""
 
 
@@ -46,7 +46,7 @@ class Network:
         self.ports: list[int] = []
         try:
             self.workers = [self._start(number) for number in range(peers)]
-            self.ports = [worker.hear("port")["port"] for worker in self.workers]
+            self.ports = [worker.receive("port")["port"] for worker in self.workers]
         except BaseException:
             self.end()
             raise
@@ -71,23 +71,23 @@ class Network:
         """Join all peers, and return the seconds until each knows all others."""
         begin = time.monotonic()
         for worker in self.workers:
-            worker.tell(do="join", ports=self.ports)
-        return max(worker.hear("join")["join"] for worker in self.workers) - begin
+            worker.send(do="join", ports=self.ports)
+        return max(worker.receive("join")["join"] for worker in self.workers) - begin
 
     def join_late(self) -> Worker:
         """Start one more peer, which requests the full history when it joins."""
-        worker = self._start(LATE)
+        worker = self._start(FIRST_LATE_PEER)
         self.workers.append(worker)
-        self.ports.append(worker.hear("port")["port"])
+        self.ports.append(worker.receive("port")["port"])
         return worker
 
     def usage(self) -> Usage:
         """Return the totals for all peers."""
         for worker in self.workers:
-            worker.tell(do="usage")
-        said = [worker.hear("usage") for worker in self.workers]
+            worker.send(do="usage")
+        reports = [worker.receive("usage") for worker in self.workers]
         names = ("cpu", "bundles", "frames", "duplicates")
-        return Usage(at=time.monotonic(), wire=loopback_bytes(), **{n: sum(one[n] for one in said) for n in names})
+        return Usage(at=time.monotonic(), wire=loopback_bytes(), **{n: sum(one[n] for one in reports) for n in names})
 
     def memory(self) -> float:
         """Return the mean memory per peer, in MiB."""
@@ -109,7 +109,7 @@ class Network:
             worker.ask(do="reset", timed=timed)
         before, begin = self.usage(), time.monotonic()
         for number, count in plan.items():
-            self.workers[number].tell(do="publish", count=count, size=size, burst=burst, rate=rate)
+            self.workers[number].send(do="publish", count=count, size=size, burst=burst, rate=rate)
         due = [total - plan.get(number, 0) for number in range(len(self.workers))]
         reports = wait(self.workers, due)
         after = self.usage()
@@ -147,10 +147,10 @@ def wait(workers: Sequence[Worker], due: Sequence[int]) -> list[dict[str, Any]]:
         got, end = -1, 0.0
         while (report := worker.ask(do="usage"))["got"] < count:
             if report["got"] > got:
-                got, end = report["got"], time.monotonic() + PATIENCE
+                got, end = report["got"], time.monotonic() + STALL_TIMEOUT
             elif time.monotonic() > end:
                 break
-            time.sleep(POLL)
+            time.sleep(POLL_INTERVAL)
         reports.append(report)
     return reports
 

@@ -53,14 +53,14 @@ def shares(peers: Sequence[TwistdPeer], seconds: float) -> list[float]:
     return [(used(peer) - start) / seconds * 100 for peer, start in zip(peers, before, strict=True)]
 
 
-def talk(peers: Sequence[TwistdPeer], is_over: threading.Event) -> None:
+def publish(peers: Sequence[TwistdPeer], is_over: threading.Event) -> None:
     """Broadcast from a random peer every half second."""
     chance = random.Random(1)
     while not is_over.wait(0.5):
         chance.choice(peers).say(f"message {chance.randrange(1000)}")
 
 
-def look(browser: Browser, address: str, count: int, seconds: float) -> tuple[Any, float, float]:
+def measure_page(browser: Browser, address: str, count: int, seconds: float) -> tuple[Any, float, float]:
     """Open the page, and return it with its frame rate and its drawing time per frame in ms."""
     page = browser.open(address)
     page.wait(f"document.getElementById('summary').textContent.startsWith('{count:,} peers')")
@@ -86,7 +86,7 @@ def main() -> None:
                 others += [peers.peer(join=genesis, name=f"peer{number}") for number in some]
                 for peer in others:
                     peer.wait("ready")
-            threading.Thread(target=talk, args=[others, is_over], daemon=True).start()
+            threading.Thread(target=publish, args=[others, is_over], daemon=True).start()
             address = genesis.wait_output("See the network at ").partition("See the network at ")[2].split()[0]
             own, *rest = shares([genesis, *others], options.seconds)
             print(
@@ -94,7 +94,7 @@ def main() -> None:
                 flush=True,
             )
             with Browser(Path(folder)) as browser:
-                page, frames, drawn = look(browser, address, options.peers, options.seconds)
+                page, frames, drawn = measure_page(browser, address, options.peers, options.seconds)
                 print(f"{options.peers} live peers: {frames:.0f} frames/s, {drawn:.1f} ms each", flush=True)
                 print(f"with a browser: {shares([genesis], options.seconds)[0]:.1f} % of a core", flush=True)
                 page.call("Page.navigate", url="about:blank")
@@ -110,7 +110,7 @@ def main() -> None:
                     name="crowd",
                 )
                 address = crowd.wait_output("http://").partition("http://")[2].split()[0]
-                _, frames, drawn = look(browser, f"http://{address}", options.crowd, options.seconds)
+                _, frames, drawn = measure_page(browser, f"http://{address}", options.crowd, options.seconds)
                 print(f"{options.crowd:,} simulated peers: {frames:.0f} frames/s, {drawn:.1f} ms each")
         finally:
             is_over.set()

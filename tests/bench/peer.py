@@ -27,19 +27,19 @@ from twisted.internet.defer import Deferred
 from tests.bench.ledger import Ledger, text
 from tests.bench.relay import BareRelay
 from tests.bench.systems import System
-from tests.bench.workers import bursts, obey, say
+from tests.bench.workers import bursts, respond, serve_commands
 
 _origin = attrgetter("origin")
 
 
-class Ours:
+class NodeAdapter:
     """Adapts a `Node` to the interface of `BareRelay`."""
 
-    def __init__(self, reactor: Any, number: int, took: Callable[[str, list[str]], object], **options: Any) -> None:
+    def __init__(self, reactor: Any, number: int, on_texts: Callable[[str, list[str]], object], **options: Any) -> None:
         from twisted_p2p import Node
 
         self.bundles = self.frames = 0
-        self._took, self._known, self._wanted = took, 1, 0
+        self._took, self._known, self._wanted = on_texts, 1, 0
         self._complete: Deferred[None] = Deferred()
         self.node = node = Node(reactor, genesis=number == 0, **options)
         self._count(node)
@@ -58,11 +58,11 @@ class Ours:
             self.frames += len(lines)
             received(link, lines)
 
-        def told(action: Any) -> None:
+        def on_action(action: Any) -> None:
             self.bundles += len(getattr(action, "bundles", ()))
 
         links.lines_received = lines_received
-        shell.listeners.append(told)
+        shell.listeners.append(on_action)
 
     @property
     def duplicates(self) -> int:
@@ -94,23 +94,25 @@ class Ours:
         return self.node.broadcast_all(texts)
 
 
-def make(reactor: Any, system: System, number: int, folder: Path, took: Callable[..., object]) -> Ours | BareRelay:
+def make(
+    reactor: Any, system: System, number: int, folder: Path, on_texts: Callable[..., object]
+) -> NodeAdapter | BareRelay:
     """Create a peer of the given system."""
     sync = system.synchronous
     if system.kind == "bare":
         path = folder / f"{number}.sqlite"
-        return BareRelay(reactor, number, took, tls=system.tls, signed=system.signed, synchronous=sync, path=path)
+        return BareRelay(reactor, number, on_texts, tls=system.tls, signed=system.signed, synchronous=sync, path=path)
     options: dict[str, Any] = {"plaintext": not system.tls}
     if sync is not None:
         options.update(data_dir=folder / f"{number}", synchronous=sync)
-    if number >= LATE:
+    if number >= FIRST_LATE_PEER:
         from twisted_p2p import History
 
         options["history"] = History()
-    return Ours(reactor, number, took, **options)
+    return NodeAdapter(reactor, number, on_texts, **options)
 
 
-LATE = 1000
+FIRST_LATE_PEER = 1000
 """Peers with this number or higher join late, and request the full history."""
 
 
@@ -121,18 +123,18 @@ def work(system: System, number: int, folder: Path) -> None:
     clock: Any = reactor
     ledger = Ledger()
     peer = make(clock, system, number, folder, ledger.take)
-    said = 0
+    published = 0
 
     async def publish(command: dict[str, Any]) -> None:
-        nonlocal said
+        nonlocal published
         size, plan = command["size"], (command[name] for name in ("count", "burst", "rate"))
         async for numbers in bursts(clock, *plan):
-            texts = [text(said + each, size) for each in range(len(numbers))]
-            said += len(texts)
+            texts = [text(published + each, size) for each in range(len(numbers))]
+            published += len(texts)
             await peer.broadcast(texts)
 
-    def tell_usage(command: dict[str, Any]) -> None:
-        say(
+    def report_usage(command: dict[str, Any]) -> None:
+        respond(
             usage=True,
             cpu=time.process_time(),
             bundles=peer.bundles,
@@ -145,17 +147,17 @@ def work(system: System, number: int, folder: Path) -> None:
 
     def reset(command: dict[str, Any]) -> None:
         ledger.reset(command["timed"])
-        say(reset=True)
+        respond(reset=True)
 
-    orders: dict[str, Callable[[dict[str, Any]], object]] = {
-        "join": lambda command: peer.join(command["ports"]).addCallback(lambda _: say(join=time.monotonic())),
+    handlers: dict[str, Callable[[dict[str, Any]], object]] = {
+        "join": lambda command: peer.join(command["ports"]).addCallback(lambda _: respond(join=time.monotonic())),
         "reset": reset,
         "publish": lambda command: Deferred.fromCoroutine(publish(command)),
-        "usage": tell_usage,
-        "delays": lambda command: say(delays=ledger.delays),
+        "usage": report_usage,
+        "delays": lambda command: respond(delays=ledger.delays),
     }
-    obey(orders, clock.stop)
-    say(port=peer.port)
+    serve_commands(handlers, clock.stop)
+    respond(port=peer.port)
     clock.run()
 
 

@@ -33,13 +33,13 @@ from twisted.internet.protocol import Factory, Protocol
 
 from tests.bench.meters import machine
 from tests.bench.report import write
-from tests.bench.workers import Worker, obey, say
+from tests.bench.workers import Worker, respond, serve_commands
 
-WARM = 200
+WARM_UP_REQUESTS = 200
 """The number of warm-up requests."""
-PINGS = 1500
+MAX_PINGS = 1500
 """The maximum number of pings measured. A peer that sends a burst of more than 2,000 loses its link."""
-PATIENCE = 10.0
+RESPONSE_TIMEOUT = 10.0
 """The response timeout in seconds, so that a hang fails the run."""
 Ask = Callable[[str], Any]
 
@@ -47,10 +47,10 @@ Ask = Callable[[str], Any]
 async def measure(ask: Ask, count: int, size: int) -> list[float]:
     """Return the sorted durations of the requests, in seconds. Each response must echo its request."""
     text, taken = "x" * size, []
-    for number in range(WARM + count):
+    for number in range(WARM_UP_REQUESTS + count):
         began = time.perf_counter()
         answer = await ask(text)
-        if number >= WARM:
+        if number >= WARM_UP_REQUESTS:
             taken.append(time.perf_counter() - began)
         assert answer == text, answer
     return sorted(taken)
@@ -89,12 +89,12 @@ class Echo(Protocol):
 
 
 def _factory(reactor: Any, protocol: Protocol, dials: bool) -> Any:
-    from twisted_p2p.net.tls import Credentials, TLSFactory
+    from twisted_p2p.net.tls import TLSCredentials, TLSFactory
     from twisted_p2p.store.identity import Ed25519Signer
 
     factory: Any = Factory.forProtocol(lambda: protocol)  # type: ignore[arg-type]  # Twisted only calls it
     factory.noisy = False
-    return TLSFactory(reactor, Credentials(Ed25519Signer()), dials, factory, print)
+    return TLSFactory(reactor, TLSCredentials(Ed25519Signer()), dials, factory, print)
 
 
 def echo(reactor: Any, folder: Path, port: int) -> tuple[int, Callable[[], Any]]:
@@ -119,7 +119,7 @@ def ours(reactor: Any, folder: Path, port: int, is_ping: bool = False) -> tuple[
     from twisted_p2p import Node
 
     node = Node(reactor, genesis=not port, data_dir=folder / f"peer{port}")
-    node.on_direct(lambda question: question.message)
+    node.on_direct(lambda request: request.message)
     node.startService()
 
     async def connected() -> Ask:
@@ -138,12 +138,12 @@ def ping(node: Any, text: str) -> Deferred[str]:
 
     def call(core: Any, now: float) -> Any:
         [link] = core.overlay.active.values()
-        core._begin(now)
-        core.links.pings.ask(link, lambda: node.shell.clock.callLater(0, answered.callback, text))
-        return core._end(None)
+        core._begin_turn(now)
+        core.links.pings.ping(link, lambda: node.shell.clock.callLater(0, answered.callback, text))
+        return core._end_turn(None)
 
     node.shell.run(call)
-    return answered.addTimeout(PATIENCE, node.shell.clock)
+    return answered.addTimeout(RESPONSE_TIMEOUT, node.shell.clock)
 
 
 # --- NATS
@@ -175,7 +175,7 @@ async def nats_answers(url: str) -> None:
 
     await client.subscribe("questions", cb=answer)
     await client.flush()
-    say(port=0)
+    respond(port=0)
     await asyncio.to_thread(sys.stdin.read)
     await client.close()
 
@@ -196,7 +196,7 @@ def ask_nats(count: int, size: int) -> list[float]:
                         break
                 time.sleep(0.05)
             answerer = Worker(__file__, "--work", "nats", url)
-            answerer.hear("port")
+            answerer.receive("port")
             try:
                 return asyncio.run(nats(url, count, size))
             finally:
@@ -223,10 +223,10 @@ def work(system: str, folder: Path, port: int) -> None:
     own, connected = ENDS[system](clock, folder, port)
 
     async def taken(command: dict[str, Any]) -> None:
-        say(taken=await measure(await connected(), command["count"], command["size"]))
+        respond(taken=await measure(await connected(), command["count"], command["size"]))
 
-    obey({"taken": lambda command: Deferred.fromCoroutine(taken(command)).addErrback(_end)}, clock.stop)
-    say(port=own)
+    serve_commands({"taken": lambda command: Deferred.fromCoroutine(taken(command)).addErrback(_end)}, clock.stop)
+    respond(port=own)
     clock.run()
 
 
@@ -239,7 +239,7 @@ def play(system: str, count: int, size: int) -> list[float]:
     """Return the duration of each request from one process to another, in seconds."""
     with tempfile.TemporaryDirectory() as folder:
         answerer = Worker(__file__, "--work", system, folder, 0)
-        asker = Worker(__file__, "--work", system, folder, answerer.hear("port")["port"])
+        asker = Worker(__file__, "--work", system, folder, answerer.receive("port")["port"])
         try:
             taken: list[float] = asker.ask(do="taken", count=count, size=size)["taken"]
         finally:
@@ -250,11 +250,11 @@ def play(system: str, count: int, size: int) -> list[float]:
 
 def table(found: dict[str, list[list[float]]]) -> str:
     """Return a Markdown table of the medians."""
-    trip = median(taken[len(taken) // 2] for taken in found["ping"])
+    rtt = median(taken[len(taken) // 2] for taken in found["ping"])
     lines = ["| | p50 ms | p99 ms | p50 relative to ping |", "|---|---|---|---|"]
     for name, rounds in found.items():
-        half, most = (median(taken[int(len(taken) * part)] for taken in rounds) for part in (0.5, 0.99))
-        lines.append(f"| {name} | {half * 1000:.2f} | {most * 1000:.2f} | {half / trip:.1f} |")
+        p50, p99 = (median(taken[int(len(taken) * part)] for taken in rounds) for part in (0.5, 0.99))
+        lines.append(f"| {name} | {p50 * 1000:.2f} | {p99 * 1000:.2f} | {p50 / rtt:.1f} |")
     return "\n".join(lines) + "\n"
 
 
@@ -267,7 +267,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     parser.add_argument("--write", metavar="FILE:MARK", help="write the table between the named markers in a document")
     options = parser.parse_args(arguments)
     plays: dict[str, Callable[[int, int], list[float]]] = {system: partial(play, system) for system in ENDS}
-    plays["ping"] = lambda count, size: play("ping", min(count, PINGS), size)
+    plays["ping"] = lambda count, size: play("ping", min(count, MAX_PINGS), size)
     if shutil.which("nats-server") and find_spec("nats"):
         plays["NATS"] = ask_nats
     else:

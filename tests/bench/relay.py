@@ -20,7 +20,7 @@ from twisted.internet.protocol import Factory, Protocol, connectionDone
 from twisted.internet.task import deferLater
 from twisted.python.failure import Failure
 
-from twisted_p2p.net.tls import Credentials, TLSFactory
+from twisted_p2p.net.tls import TLSCredentials, TLSFactory
 from twisted_p2p.store.identity import Ed25519Signer, Ed25519Verifier
 
 CHILDREN = 3
@@ -107,19 +107,19 @@ class BareRelay:
         self,
         reactor: Any,
         number: int,
-        took: Callable[[str, list[str]], object],
+        on_texts: Callable[[str, list[str]], object],
         *,
         tls: bool,
         signed: bool,
         synchronous: str | None,
         path: Path,
     ) -> None:
-        self.reactor, self.number, self.took, self.signed = reactor, number, took, signed
+        self.reactor, self.number, self.on_texts, self.signed = reactor, number, on_texts, signed
         self.links: dict[Link, None] = {}
         self.bundles = self.frames = 0
         self.duplicates = 0
         self._signer, self._verifier = Ed25519Signer(), Ed25519Verifier()
-        self._credentials = Credentials(self._signer) if tls else None
+        self._credentials = TLSCredentials(self._signer) if tls else None
         self._log = None if synchronous is None else Log(path, synchronous)
         self._seq = 0
         self._wanted = -1
@@ -162,13 +162,13 @@ class BareRelay:
                 if not self._verifier.verify(frame.origin, data, frame.sig):
                     raise ValueError("invalid signature")
             taken.append((frame.origin, _decode_texts(frame.texts)))
-        self._pass_on(lines, source)
+        self._forward(lines, source)
         self.bundles += len(lines)
         self.frames += len(lines)
         for origin, texts in taken:
-            self.took(origin, texts)
+            self.on_texts(origin, texts)
 
-    def _pass_on(self, lines: list[bytes], source: Link | None) -> None:
+    def _forward(self, lines: list[bytes], source: Link | None) -> None:
         if self._log is not None:
             self._log.append(lines)
         data = b"\n".join([*lines, b""])
@@ -181,10 +181,10 @@ class BareRelay:
         raw, origin = _encode(texts), self._signer.peer
         self._seq += 1
         sig = self._signer.sign(b"%b %d %b" % (origin.encode(), self._seq, raw)) if self.signed else ""
-        self._pass_on([_encode(Line(origin, self._seq, sig, msgspec.Raw(raw)))], None)
-        return deferLater(self.reactor, 0, self._when_room)
+        self._forward([_encode(Line(origin, self._seq, sig, msgspec.Raw(raw)))], None)
+        return deferLater(self.reactor, 0, self._when_drained)
 
-    def _when_room(self) -> Deferred[Any] | None:
+    def _when_drained(self) -> Deferred[Any] | None:
         if any(link.paused for link in self.links):
-            return deferLater(self.reactor, PAUSE, self._when_room)
+            return deferLater(self.reactor, PAUSE, self._when_drained)
         return None

@@ -35,7 +35,7 @@ COMPARED = ("a_second", "cpu_us", "p50_ms", "p99_ms", "wire", "seconds", "core_p
 """The measurements that are also shown as a ratio to the baseline."""
 
 
-def middle(rows: Sequence[Row], scenario: str, system: str) -> dict[str, float]:
+def medians_of(rows: Sequence[Row], scenario: str, system: str) -> dict[str, float]:
     """Return the medians over all rounds."""
     found = [row for row in rows if row["scenario"] == scenario and row["system"] == system]
     names = [name for name in COLUMNS if found and name in found[0]]
@@ -58,15 +58,15 @@ def figure(value: float) -> str:
     return f"{value:,.0f}" if value >= 100 or value == int(value) else f"{value:.3g}"
 
 
-def tables(rows: Sequence[Row], beside: str) -> str:
+def tables(rows: Sequence[Row], baseline: str) -> str:
     """Return a table for each scenario, with ratios to the system `baseline` in brackets."""
     lines = []
     for scenario in in_order(rows, "scenario"):
         mine = [row for row in rows if row["scenario"] == scenario]
         systems = in_order(mine, "system")
-        middles = {system: middle(mine, scenario, system) for system in systems}
-        names = list(middles[systems[0]])
-        base = middles.get(beside, {})
+        medians = {system: medians_of(mine, scenario, system) for system in systems}
+        names = list(medians[systems[0]])
+        base = medians.get(baseline, {})
         lines += [
             "",
             f"**{scenario}**",
@@ -74,8 +74,8 @@ def tables(rows: Sequence[Row], beside: str) -> str:
             "| system | " + " | ".join(COLUMNS[name] for name in names) + " | spread |",
         ]
         lines.append("|---" * (len(names) + 2) + "|")
-        for system, found in middles.items():
-            cells = [_cell(name, value, base if system != beside else {}) for name, value in found.items()]
+        for system, found in medians.items():
+            cells = [_cell(name, value, base if system != baseline else {}) for name, value in found.items()]
             judged = next((name for name in ("p50_ms", "cpu_us", "core_percent") if name in found), names[0])
             cells.append(f"{spread(mine, scenario, system, judged) * 100:.0f} %")
             lines.append(f"| {system} | " + " | ".join(cells) + " |")

@@ -34,11 +34,11 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 import attrs
 
 from tests.bench.meters import machine
-from tests.bench.workers import Probe, Worker, obey, say
+from tests.bench.workers import TurnProbe, Worker, respond, serve_commands
 from twisted_p2p.core.config import LAN
 from twisted_p2p.core.interfaces import Stream
 from twisted_p2p.core.wire import bundle_bytes, bundle_line
-from twisted_p2p.nodes.messages import Encoder
+from twisted_p2p.nodes.messages import MessageEncoder
 from twisted_p2p.store.datadir import DataDir
 from twisted_p2p.store.identity import Ed25519Signer
 from twisted_p2p.store.log.sqlitelog import SqliteLog
@@ -64,7 +64,7 @@ class Ledger:
         self.since, self.delay = 0.0, 0.0
         self.wanted = -1
 
-    def took(self, messages: list[Any]) -> None:
+    def on_messages(self, messages: list[Any]) -> None:
         """Check and count delivered messages."""
         now = self._seconds()
         for message in messages:
@@ -79,7 +79,7 @@ class Ledger:
                     self.delay = max(self.delay, now - message.time)
         if 0 <= self.wanted <= self.old:
             self.wanted = -1
-            say(caught_up=time.monotonic(), cpu=time.process_time())
+            respond(caught_up=time.monotonic(), cpu=time.process_time())
 
 
 def timed_commits(spent: dict[str, float]) -> None:
@@ -116,38 +116,40 @@ def work(options: argparse.Namespace) -> None:
         synchronous=options.synchronous.upper(),
     )
     ledger = Ledger(reactor.seconds)
-    node.on_messages(ledger.took)
-    node.on_gap(lambda gap: say(gap=str(gap)))
+    node.on_messages(ledger.on_messages)
+    node.on_gap(lambda gap: respond(gap=str(gap)))
     talk = LoopingCall(lambda: node.broadcast("x" * 100))
 
     def expect(command: dict[str, Any]) -> None:
         ledger.wanted = command["count"]
-        ledger.took([])
-        say(expect=True)
+        ledger.on_messages([])
+        respond(expect=True)
 
     def begin(command: dict[str, Any]) -> None:
         probe.reset()
         spent["commit_ms"] = 0.0
         ledger.since = reactor.seconds()
-        say(begin=True, cpu=time.process_time())
+        respond(begin=True, cpu=time.process_time())
 
     def tell(command: dict[str, Any]) -> None:
         found = {"live": ledger.live, "old": ledger.old, "wrong": ledger.wrong, "delay_ms": ledger.delay * 1e3}
-        say(tell=True, cpu=time.process_time(), held=len(node.shell.message_log), **found, **spent, **probe.said())
+        respond(
+            tell=True, cpu=time.process_time(), held=len(node.shell.message_log), **found, **spent, **probe.results()
+        )
 
-    orders: dict[str, Callable[[dict[str, Any]], object]] = {
+    handlers: dict[str, Callable[[dict[str, Any]], object]] = {
         "expect": expect,
         "begin": begin,
         "tell": tell,
         "talk": lambda command: talk.start(1 / RATE),
-        "hush": lambda command: (talk.stop(), say(hush=True)),
+        "hush": lambda command: (talk.stop(), respond(hush=True)),
         "leave": lambda command: node.stopService().addBoth(lambda _: reactor.stop()),
     }
-    probe = Probe(reactor)
-    obey(orders, lambda: reactor.running and reactor.stop())
+    probe = TurnProbe(reactor)
+    serve_commands(handlers, lambda: reactor.running and reactor.stop())
     node.startService()
-    say(listens=time.monotonic(), port=node.port)
-    node.when_ready().addCallback(lambda _: say(ready=time.monotonic(), cpu=time.process_time()))
+    respond(listens=time.monotonic(), port=node.port)
+    node.when_ready().addCallback(lambda _: respond(ready=time.monotonic(), cpu=time.process_time()))
     reactor.run()
 
 
@@ -166,21 +168,24 @@ class Peer:
         words = ["--work", "--data-dir", self.folder, "--synchronous", self._synchronous, "--port", self._port]
         ports = [peer._port for peer in join]
         self.worker = Worker(__file__, *words, "--keep", keep, *(["--join", *ports] if ports else []))
-        listens = self.worker.hear("listens")
+        listens = self.worker.receive("listens")
         self._port = listens["port"]
-        ready = self.worker.hear("ready")
+        ready = self.worker.receive("ready")
         began = self.worker.began
         return {"listens_s": listens["listens"] - began, "ready_s": ready["ready"] - began, "cpu_s": ready["cpu"]}
 
     def leave(self) -> None:
         """Stop the peer gracefully."""
-        self.worker.tell(do="leave")
+        self.worker.send(do="leave")
         self.worker.process.wait(30)
 
 
 def bundles(count: int, size: int) -> Iterator[Bundle]:
     """Yield signed bundles of `size` messages from several origins in rotation, for `count` messages in total."""
-    signers, encoders = [Ed25519Signer() for _ in range(ORIGINS)], [Encoder(1 << 20, 1 << 20) for _ in range(ORIGINS)]
+    signers, encoders = (
+        [Ed25519Signer() for _ in range(ORIGINS)],
+        [MessageEncoder(1 << 20, 1 << 20) for _ in range(ORIGINS)],
+    )
     text, made, seq = "x" * 100, 0, 0
     while made < count:
         seq += 1
@@ -248,10 +253,10 @@ def starting(folder: Path, count: int, size: int, options: argparse.Namespace) -
     keep = count // size // 2
     begin = time.monotonic()
     peer.start(other, keep=keep)
-    while (said := peer.worker.ask(do="tell"))["held"] > keep:
+    while (report := peer.worker.ask(do="tell"))["held"] > keep:
         time.sleep(0.2)
     found["dropping_s"] = time.monotonic() - begin
-    found["dropping_turn_ms"], found["dropping_turn_cpu_ms"] = said["turn_ms"], said["turn_cpu_ms"]
+    found["dropping_turn_ms"], found["dropping_turn_cpu_ms"] = report["turn_ms"], report["turn_cpu_ms"]
     peer.leave()
     other.leave()
     return found
@@ -259,43 +264,43 @@ def starting(folder: Path, count: int, size: int, options: argparse.Namespace) -
 
 def catching_up(folder: Path, count: int, size: int, options: argparse.Namespace) -> dict[str, Any]:
     """Measure catch-up with a returning peer, a serving peer and a publisher."""
-    talker, server, late = network(folder, "abc", options.synchronous)
-    fill(server.folder, [talker.folder], count, size)
-    talker.start()
-    server.start(talker)
-    running = {"talker": talker, "server": server}
-    talker.worker.tell(do="talk")
+    publisher, server, late = network(folder, "abc", options.synchronous)
+    fill(server.folder, [publisher.folder], count, size)
+    publisher.start()
+    server.start(publisher)
+    running = {"talker": publisher, "server": server}
+    publisher.worker.send(do="talk")
     time.sleep(2)
     cpu = {name: peer.worker.ask(do="begin")["cpu"] for name, peer in running.items()}
     memory = {name: peer.worker.memory()["pss_mib"] for name, peer in running.items()}
     running["late"] = late
-    begun = late.start(talker)
+    begun = late.start(publisher)
     cpu["late"] = late.worker.ask(do="begin")["cpu"]
     memory["late"] = late.worker.memory()["pss_mib"]
     late.worker.ask(do="expect", count=count)
-    seconds = late.worker.hear("caught_up")["caught_up"] - late.worker.began - begun["listens_s"]
+    seconds = late.worker.receive("caught_up")["caught_up"] - late.worker.began - begun["listens_s"]
     used = {name: peer.worker.ask(do="tell")["cpu"] - cpu[name] for name, peer in running.items()}
     used["late"] = late.worker.ask(do="tell")["cpu"] - begun["cpu_s"]
     time.sleep(2)
-    talker.worker.ask(do="hush")
+    publisher.worker.ask(do="hush")
     time.sleep(2)
-    said = {name: peer.worker.ask(do="tell") for name, peer in running.items()}
+    report = {name: peer.worker.ask(do="tell") for name, peer in running.items()}
     found: dict[str, Any] = {"messages": count, "a_bundle": size, "seconds": seconds, "a_second": count / seconds}
     per = 500_000 / count
     found["core_s_per_500000"], found["core_s_all"] = used["late"] * per, sum(used.values()) * per
     found["core_s_server"] = used["server"] * per
-    found["lost"] = count - said["late"]["old"] + said["server"]["live"] - said["late"]["live"]
-    found["wrong"] = said["late"]["wrong"] + said["server"]["wrong"]
-    found["live_at_server"], found["live_at_late"] = said["server"]["live"], said["late"]["live"]
+    found["lost"] = count - report["late"]["old"] + report["server"]["live"] - report["late"]["live"]
+    found["wrong"] = report["late"]["wrong"] + report["server"]["wrong"]
+    found["live_at_server"], found["live_at_late"] = report["server"]["live"], report["late"]["live"]
     for name, peer in running.items():
         if name != "talker":
-            found[f"{name}_delay_ms"] = said[name]["delay_ms"]
+            found[f"{name}_delay_ms"] = report[name]["delay_ms"]
         for key in ("turn_ms", "turn_cpu_ms", "turns_over_50_ms", "commit_ms"):
-            found[f"{name}_{key}"] = said[name][key]
+            found[f"{name}_{key}"] = report[name][key]
         after = peer.worker.memory()
         found[f"{name}_pss_before"], found[f"{name}_pss_after"] = memory[name], after["pss_mib"]
         found[f"{name}_peak"] = after["peak_mib"]
-    for peer in (late, server, talker):
+    for peer in (late, server, publisher):
         peer.leave()
     return found
 

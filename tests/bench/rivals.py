@@ -82,31 +82,31 @@ def read(results: Path) -> dict[str, Metrics]:
     for file in sorted(results.glob("*/*.jsonl")):
         metrics = found.setdefault(file.name.rpartition("-n")[0], defaultdict(list))
         for line in file.read_text().splitlines():
-            said = json.loads(line)
-            metrics[said["metric"]].append(said)
+            result = json.loads(line)
+            metrics[result["metric"]].append(result)
     return found
 
 
-def middle(metrics: Metrics, kind: str, name: str) -> float | None:
+def median_of(metrics: Metrics, kind: str, name: str) -> float | None:
     """Return the median over all rounds."""
-    values = [said[name] for said in metrics.get(kind, ()) if said.get(name) is not None]
+    values = [result[name] for result in metrics.get(kind, ()) if result.get(name) is not None]
     return median(values) if values else None
 
 
 def _pair(metrics: Metrics, kind: str, *names: str) -> str:
-    values = [middle(metrics, kind, name) for name in names]
+    values = [median_of(metrics, kind, name) for name in names]
     return " · ".join(figure(value) for value in values if value is not None) or "–"
 
 
 def _load(metrics: Metrics, kind: str, ours: float | None) -> str:
     """Format the throughput at full speed, or at the highest rate without loss."""
-    costs = [said["cpu_per_m"] for said in metrics.get(kind, ())]
+    costs = [result["cpu_per_m"] for result in metrics.get(kind, ())]
     if not costs:
         return "loses"
     text = _pair(metrics, kind, "per_s", "cpu_per_m") + f" · {(max(costs) - min(costs)) / median(costs) * 100:.0f} %"
     if ours:
         text += f" · {figure(median(costs) / ours)}"
-    flood = [said for said in metrics.get(kind + "_lossy", ()) if not said["rate"]]
+    flood = [result for result in metrics.get(kind + "_lossy", ()) if not result["rate"]]
     if flood:
         text += f"; at full speed {median(f['lost'] / (f['got'] + f['lost']) for f in flood) * 100:.0f} % is lost"
     return text
@@ -115,15 +115,15 @@ def _load(metrics: Metrics, kind: str, ours: float | None) -> str:
 def row(name: str, metrics: Metrics, ours: Metrics) -> list[str]:
     """Return the table cells of one system."""
     peers = metrics["system"][0]["n"]
-    idle = middle(metrics, "idle", "cpu_pct")
-    big = middle(metrics, "big", "per_s")
-    lost = sum(said["lost"] for said in metrics.get("big", ()))
+    idle = median_of(metrics, "idle", "cpu_pct")
+    big = median_of(metrics, "big", "per_s")
+    lost = sum(result["lost"] for result in metrics.get("big", ()))
     latency = metrics.get("latency", [])
-    late = "" if all(said.get("complete") == said["messages"] for said in latency) else " of delivered messages"
+    late = "" if all(result.get("complete") == result["messages"] for result in latency) else " of delivered messages"
     return [
         f"{metrics['system'][0]['name']}, {metrics['system'][0]['version']}",
         ON.get(name, "no, no, no"),
-        *(_load(metrics, kind, middle(ours, kind, "cpu_per_m")) for kind in ("single", "many")),
+        *(_load(metrics, kind, median_of(ours, kind, "cpu_per_m")) for kind in ("single", "many")),
         _pair(metrics, "latency", "p50", "p99") + late,
         _pair(metrics, "single", "wire_per"),
         _pair(metrics, "mem", "pss"),

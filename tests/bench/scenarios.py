@@ -13,9 +13,9 @@ from tests.bench.network import Network, wait
 PUBLISHER = 1
 """The single publisher. It is neither the genesis peer, through which all join, nor the root of the bare relay's tree.
 """
-WARM = 50
+WARM_UP_MESSAGES = 50
 """The number of warm-up messages, during which the broadcast tree forms."""
-UNLOADED = 320.0
+LOW_DELIVERY_RATE = 320.0
 """A rate in deliveries per second that leaves the machine mostly idle."""
 
 
@@ -40,7 +40,7 @@ class Load:
 
 def warm(network: Network, load: Load, publishers: list[int]) -> None:
     """Publish a few messages, so that the broadcast tree forms."""
-    count = max(2, WARM // len(publishers))
+    count = max(2, WARM_UP_MESSAGES // len(publishers))
     network.publish(dict.fromkeys(publishers, count), 100, 1, 2 * count / load.steady)
 
 
@@ -60,7 +60,7 @@ def everyone(network: Network, load: Load) -> dict[str, Any]:
 def latency(network: Network, load: Load) -> dict[str, Any]:
     """Measure the latency to the last peer, for single messages in an idle network."""
     warm(network, load, [PUBLISHER])
-    rate = min(40.0, UNLOADED / len(network.workers))
+    rate = min(40.0, LOW_DELIVERY_RATE / len(network.workers))
     return network.publish({PUBLISHER: max(50, int(load.steady * rate))}, load.size, 1, rate)
 
 
@@ -88,11 +88,11 @@ def idle(network: Network, load: Load) -> dict[str, Any]:
 def late(network: Network, load: Load) -> dict[str, Any]:
     """Measure how long a new peer takes to receive the full history."""
     warm(network, load, [PUBLISHER])
-    said = network.publish({PUBLISHER: load.messages}, load.size, load.burst)
-    count = load.messages + WARM
+    published = network.publish({PUBLISHER: load.messages}, load.size, load.burst)
+    count = load.messages + WARM_UP_MESSAGES
     worker = network.join_late()
     before, begin = network.usage(), time.monotonic()
-    worker.tell(do="join", ports=network.ports)
+    worker.send(do="join", ports=network.ports)
     [report] = wait([worker], [count])
     after = network.usage()
     wall = report["last"] - begin
@@ -100,8 +100,8 @@ def late(network: Network, load: Load) -> dict[str, Any]:
         "seconds": wall,
         "a_second": report["got"] / wall,
         "cpu_us": (after.cpu - before.cpu) / max(1, report["got"]) * 1e6,
-        "lost": said["lost"] + count - report["got"],
-        "wrong": said["wrong"] + report["wrong"],
+        "lost": published["lost"] + count - report["got"],
+        "wrong": published["wrong"] + report["wrong"],
     }
 
 

@@ -40,15 +40,15 @@ from twisted.internet.task import LoopingCall
 from tests.bench.meters import memory
 from tests.live.network import LiveNetwork
 from tests.live.processes import Peers, Process, TwistdPeer, wait_until
-from tests.live.talk import Publishing
+from tests.live.talk import LinePublisher
 from twisted_p2p.core.actions import Changed, Kind
 from twisted_p2p.core.config import LAN
-from twisted_p2p.core.shell import Told
+from twisted_p2p.core.shell import ApplicationEvent
 from twisted_p2p.core.wire import Record, record_bytes
 from twisted_p2p.errors import MessageTooBig
 from twisted_p2p.net.link import LinkProtocol
 from twisted_p2p.net.service import PeerService
-from twisted_p2p.nodes.messages import AROUND, Prepared
+from twisted_p2p.nodes.messages import GROUP_OVERHEAD, Prepared
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.settings import Settings
 from twisted_p2p.store.identity import Ed25519Signer
@@ -120,14 +120,14 @@ JOIN_ALLOWANCE = 4 * MIB
 """The additional memory that it may use, for a few pages at a time."""
 
 
-class Measured(PeerService):
+class CountingPeer(PeerService):
     """A peer that counts the lines and bytes that it reads."""
 
     read = longest = lines = 0
 
     def __init__(self, reactor: Any, settings: Settings) -> None:
         super().__init__(reactor, settings)
-        received = self.connections.lines_received
+        received = self.connections.on_lines_received
 
         def count(link: LinkProtocol, lines: list[bytes]) -> None:
             self.lines += len(lines)
@@ -135,7 +135,7 @@ class Measured(PeerService):
             self.longest = max(self.longest, *map(len, lines))
             received(link, lines)
 
-        self.connections.lines_received = count  # type: ignore[method-assign]  # the wrapper calls the original
+        self.connections.on_lines_received = count  # type: ignore[method-assign]  # the wrapper calls the original
 
     def holds(self) -> dict[str, Any]:
         """Return the directory, the positions and the read counters."""
@@ -150,7 +150,7 @@ class Measured(PeerService):
         }
 
 
-class Lateness:
+class LagMonitor:
     """Measures event loop lag with a timer that fires every 20 ms."""
 
     INTERVAL = 0.02
@@ -181,7 +181,7 @@ def resident(field: str) -> int:
     raise ValueError(f"no {field} in status")
 
 
-def strangers(count: int, port: int) -> list[Record]:
+def dead_peer_records(count: int, port: int) -> list[Record]:
     """Return `count` signed records that all have the same local port."""
     now, records = int(time.time() * 1000), []
     for _ in range(count):
@@ -195,12 +195,12 @@ def hold(count: int) -> None:
     """Run the seed worker, which knows `count` peers and one stream of each."""
     from twisted.internet import reactor
 
-    service = Measured(reactor, Settings(config=LAN))
+    service = CountingPeer(reactor, Settings(config=LAN))
     service.start()
     # A bound port without a listener, so that dials are refused immediately.
     closed = socket.socket()
     closed.bind(("127.0.0.1", 0))
-    records = strangers(count, closed.getsockname()[1])
+    records = dead_peer_records(count, closed.getsockname()[1])
     assert service.core.membership.merge(records)
     for number, record in enumerate(records):
         service.core.positions.move((record.peer, record.incarnation), number + 2)
@@ -213,13 +213,13 @@ def take(port: int) -> None:
     from twisted.internet import reactor
 
     clock: Any = reactor
-    service = Measured(reactor, Settings(config=LAN))
+    service = CountingPeer(reactor, Settings(config=LAN))
     service.start()
 
     def begin() -> None:
-        before, began, lateness = resident("VmRSS"), time.monotonic(), Lateness(reactor)
+        before, began, lateness = resident("VmRSS"), time.monotonic(), LagMonitor(reactor)
 
-        def told(what: Told) -> None:
+        def told(what: ApplicationEvent) -> None:
             if isinstance(what, Changed) and what.kind is Kind.READY:
                 figures = {"took": time.monotonic() - began, "stall": lateness.longest(), "peak": resident("VmHWM")}
                 answer(before=before, **figures, **service.holds())
@@ -323,15 +323,15 @@ def message(peers: Peers, findings: Findings, count: int) -> None:
         time.sleep(2 * LAN.graft_timeout)
     except AssertionError as error:
         findings.expect(False, str(error))
-    heard = [reader.find("message") for reader in readers]
+    received = [reader.find("message") for reader in readers]
     findings.say(f"message: {said['size']:,} bytes as JSON, from one of {count} peers to the others")
-    findings.say(f"  arrived at {sum(map(bool, heard))} peers, {sum(map(len, heard))} deliveries in total")
-    latest = max((event["at"] for events in heard for event in events), default=said["sent"])
+    findings.say(f"  arrived at {sum(map(bool, received))} peers, {sum(map(len, received))} deliveries in total")
+    latest = max((event["at"] for events in received for event in events), default=said["sent"])
     findings.say(f"  reached the last peer after {(latest - said['sent']) * 1000:.0f} ms")
     findings.say(f"  one byte more: {said['refusal'] or 'not refused'}")
     findings.expect(said["size"] == size, f"the message size is not {size:,} bytes")
-    findings.expect(all(len(events) == 1 for events in heard), "not every peer received the message exactly once")
-    whole = all(event["message"] == said["text"] for events in heard for event in events)
+    findings.expect(all(len(events) == 1 for events in received), "not every peer received the message exactly once")
+    whole = all(event["message"] == said["text"] for events in received for event in events)
     findings.expect(whole, "a peer received different content")
     findings.expect(f"{size + 1} bytes" in said["refusal"], "one byte more is not refused, or the error is not clear")
 
@@ -343,15 +343,15 @@ WARM_UP = 3.0
 """Seconds of publishing before the reader is suspended, so that links and buffers reach a steady state."""
 ALLOWANCE = 8 * MIB
 """The allowed memory growth beyond the log: link buffers, the --events buffer, and noise."""
-MESSAGE = AROUND
+MESSAGE = GROUP_OVERHEAD
 """The log overhead in bytes per message, if no other message is broadcast in the same millisecond."""
 BUNDLE = 500
 """The log overhead in bytes per bundle: ids, a signature, field names, and Python objects."""
-HOLES, HOLES_PUBLISHER = 1.25, 2.0
+FRAGMENTATION, PUBLISHER_FRAGMENTATION = 1.25, 2.0
 """The allowed memory per byte of log, because temporary allocations between the bundles fragment the heap."""
-LATE = 2.5
+MAX_LATENCY = 2.5
 """The maximum latency in seconds to the running peers. Detecting a dead link takes longer than this."""
-LEVEL = 1.0
+CAUGHT_UP_AGE = 1.0
 """A peer has caught up when it receives messages younger than this, in seconds."""
 SLOWER = 5
 """On a slow machine, both limits grow by this multiple of the latency before the reader was suspended."""
@@ -362,11 +362,11 @@ EARLIEST, LATEST = LAN.handshake_timeout + LAN.suspicion_timeout, 30.0
 
 
 @attrs.define
-class Watched:
+class MonitoredPeer:
     """A peer, with the numbered messages that it has received and its memory samples."""
 
     peer: TwistdPeer
-    heard: list[tuple[int, float, float]] = attrs.field(factory=list)
+    received: list[tuple[int, float, float]] = attrs.field(factory=list)
     """The number, arrival time and age of each message."""
     memory: list[float] = attrs.field(factory=list)
     """Samples in MiB. The first is taken when the reader is suspended."""
@@ -376,25 +376,25 @@ class Watched:
     """The number of bundles that carried the messages."""
     _read: int = 0
 
-    def look(self) -> None:
+    def poll_events(self) -> None:
         """Process new events, discarding the message texts to save memory in this process."""
         events = self.peer.events
         for event in itertools.islice(events, self._read, None):
             if event["event"] == "message":
                 number = event["message"] = int(event["message"].partition(" ")[0])
-                self.heard.append((number, event["at"], event["at"] - event["time"]))
+                self.received.append((number, event["at"], event["at"] - event["time"]))
                 self.bundles = event["seq"]
         self._read = len(events)
 
-    def weigh(self, logged: float) -> None:
+    def sample_memory(self, logged: float) -> None:
         """Sample the peer's memory. Its log accounts for `logged` MiB of growth since the first sample."""
         self.memory.append(memory(self.peer.popen.pid))
         self.over = max(self.over, self.memory[-1] - self.memory[0] - logged)
 
     def has(self, number: int) -> bool:
         """Return whether `number` is the last message received."""
-        self.look()
-        return bool(self.heard) and self.heard[-1][0] == number
+        self.poll_events()
+        return bool(self.received) and self.received[-1][0] == number
 
 
 class StoppedReader:
@@ -406,31 +406,31 @@ class StoppedReader:
             network.start("--join", genesis.address, "--no-console")
         network.wait_settled()
         self.network, self.findings, self.size = network, findings, size
-        self.watched = [Watched(peer) for peer in network.alive]
+        self.watched = [MonitoredPeer(peer) for peer in network.alive]
         self.readers, self.stopped = self.watched[1:-1], self.watched[-1]
-        self.publishing = Publishing(genesis, rate, size)
+        self.publishing = LinePublisher(genesis, rate, size)
         self.logged = 0.0
         """The MiB added to each log since the reader was suspended."""
         self._said = self._bundles = 0
-        self._late, self._level = LATE, LEVEL
+        self._late, self._level = MAX_LATENCY, CAUGHT_UP_AGE
 
-    def weigh(self) -> None:
+    def sample_memory(self) -> None:
         """Sample every peer's memory, allowing for the log growth up to the retention limit."""
-        messages, bundles = self.publishing.said - self._said, self.readers[0].bundles - self._bundles
+        messages, bundles = self.publishing.sent - self._said, self.readers[0].bundles - self._bundles
         logged = min(messages * (self.size + MESSAGE) + bundles * BUNDLE, LAN.retention_bytes) / MIB
         self.logged = logged
         for each in self.watched:
-            each.weigh(logged * (HOLES_PUBLISHER if each is self.watched[0] else HOLES))
+            each.sample_memory(logged * (PUBLISHER_FRAGMENTATION if each is self.watched[0] else FRAGMENTATION))
 
-    def spend(self, done: Callable[[], bool], what: str, timeout: float) -> None:
+    def monitor_until(self, done: Callable[[], bool], what: str, timeout: float) -> None:
         """Monitor all peers until `done` returns True."""
         end = time.monotonic() + timeout
         while not done():
             assert time.monotonic() < end, f"not within {timeout:g} s: {what}"
             time.sleep(0.5)
             for each in self.watched:
-                each.look()
-            self.weigh()
+                each.poll_events()
+            self.sample_memory()
 
     def declared(self, event: str) -> bool:
         """Return whether every other peer has reported `event` for the suspended peer."""
@@ -444,49 +444,49 @@ class StoppedReader:
             time.sleep(WARM_UP)
             begin = self._stop()
             if until_failed:
-                self.spend(lambda: self.declared("failed"), "the stopped reader declared failed", 60)
+                self.monitor_until(lambda: self.declared("failed"), "the stopped reader declared failed", 60)
             else:
-                self.spend(lambda: time.time() >= begin + seconds, "the end of the pause", seconds + 60)
-            went_on, failed = time.time(), self.declared("failed")
+                self.monitor_until(lambda: time.time() >= begin + seconds, "the end of the pause", seconds + 60)
+            resumed_at, failed = time.time(), self.declared("failed")
             self.stopped.peer.send_signal(signal.SIGCONT)
-            self._expect_within(CATCH_UP, lambda: bool(self._level_after(went_on)), "the reader caught up")
+            self._expect_within(CATCH_UP, lambda: bool(self._level_after(resumed_at)), "the reader caught up")
         finally:
             self.publishing.end()
         self._expect_within(CATCH_UP, self._all_there, "the last message at every peer, and complete directories")
-        self.report(begin, went_on, failed)
+        self.report(begin, resumed_at, failed)
 
     def _stop(self) -> float:
         """Suspend the reader, and return the time."""
         for each in self.readers:
-            each.look()
-        slower = SLOWER * max(age for each in self.readers for _, _, age in each.heard)
-        self._late, self._level = LATE + slower, LEVEL + slower
-        self._said, self._bundles = self.publishing.said, self.readers[0].bundles
+            each.poll_events()
+        slower = SLOWER * max(age for each in self.readers for _, _, age in each.received)
+        self._late, self._level = MAX_LATENCY + slower, CAUGHT_UP_AGE + slower
+        self._said, self._bundles = self.publishing.sent, self.readers[0].bundles
         self.stopped.peer.send_signal(signal.SIGSTOP)
         begin = time.time()
-        self.weigh()
+        self.sample_memory()
         return begin
 
     def _expect_within(self, timeout: float, done: Callable[[], bool], what: str) -> None:
         try:
-            self.spend(done, what, timeout)
+            self.monitor_until(done, what, timeout)
         except AssertionError as error:
             self.findings.expect(False, str(error))
 
-    def _level_after(self, went_on: float) -> list[float]:
+    def _level_after(self, resumed_at: float) -> list[float]:
         """Return the seconds after its resumption at which the suspended peer received fresh messages."""
-        self.stopped.look()
-        return [at - went_on for _, at, age in self.stopped.heard if at >= went_on and age < self._level]
+        self.stopped.poll_events()
+        return [at - resumed_at for _, at, age in self.stopped.received if at >= resumed_at and age < self._level]
 
     def _all_there(self) -> bool:
-        return all(each.has(self.publishing.said - 1) for each in self.watched[1:]) and (
+        return all(each.has(self.publishing.sent - 1) for each in self.watched[1:]) and (
             self.network.directories_complete()
         )
 
-    def report(self, begin: float, went_on: float, failed: bool) -> None:
+    def report(self, begin: float, resumed_at: float, failed: bool) -> None:
         """Print the results and check the expectations."""
-        say, expect, said = self.findings.say, self.findings.expect, self.publishing.said
-        stood = went_on - begin
+        say, expect, said = self.findings.say, self.findings.expect, self.publishing.sent
+        stood = resumed_at - begin
         say(f"  stopped for {stood:.1f} s; {said} messages in all, {self.logged:.1f} MiB in a log since it was stopped")
         for each in self.watched:
             first, last = each.memory[0], each.memory[-1]
@@ -506,19 +506,19 @@ class StoppedReader:
         expect(failed or stood < LATEST, f"it was not declared failed by all within {LATEST:g} s")
         expect(min(claims, default=LATEST) > EARLIEST, f"it was declared failed within {EARLIEST:g} s")
         expect(max(claims, default=0.0) < min(stood, LATEST) + self._late, "it was declared failed too late")
-        ages = [age for each in self.readers for _, _, age in each.heard]
-        waits = [after[1] - before[1] for each in self.readers for before, after in itertools.pairwise(each.heard)]
+        ages = [age for each in self.readers for _, _, age in each.received]
+        waits = [after[1] - before[1] for each in self.readers for before, after in itertools.pairwise(each.received)]
         say(
             f"  the seed readers: maximum latency {max(ages, default=0) * 1000:.0f} ms;"
             f" longest interval between messages: {max(waits, default=0) * 1000:.0f} ms"
         )
         expect(max(ages, default=self._late) < self._late, f"a message took longer than {self._late:.1f} s")
-        level = self._level_after(went_on)
-        behind = sum(at >= went_on for _, at, age in self.stopped.heard if age >= self._level)
+        level = self._level_after(resumed_at)
+        behind = sum(at >= resumed_at for _, at, age in self.stopped.received if age >= self._level)
         when = f"caught up {level[0]:.2f} s after resuming" if level else "never caught up"
         say(f"  the stopped reader: {when}; it received {behind} messages late")
         for each in self.watched[1:]:
-            numbers = [number for number, _, _ in each.heard]
+            numbers = [number for number, _, _ in each.received]
             expect(numbers == list(range(said)), f"{each.peer.name} did not receive every message once and in order")
             expect(not each.peer.find("gap"), f"{each.peer.name} reported a gap")
 

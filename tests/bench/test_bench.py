@@ -10,7 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.bench import footprint, rivals
 from tests.bench.ledger import Ledger, text
 from tests.bench.network import percentile
-from tests.bench.report import comparison, middle, spread, tables, write
+from tests.bench.report import comparison, medians_of, spread, tables, write
 from tests.bench.systems import System
 
 
@@ -66,7 +66,7 @@ class ReportTests(SynchronousTestCase):
     """Tests for the result tables."""
 
     def test_median_spread_and_percentile_are_computed_correctly(self) -> None:
-        self.assertEqual(middle(ROWS, "one", "ours")["cpu_us"], 4.0)
+        self.assertEqual(medians_of(ROWS, "one", "ours")["cpu_us"], 4.0)
         self.assertEqual(spread(ROWS, "one", "ours", "cpu_us"), 0.5)
         self.assertEqual(percentile([1.0, 2.0, 3.0, 4.0], 50), 3.0)
         self.assertEqual(percentile([1.0], 99), 1.0)

@@ -24,13 +24,13 @@ class Worker:
         self.began = time.monotonic()
         self.process = subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
 
-    def tell(self, **command: object) -> None:
+    def send(self, **command: object) -> None:
         """Send a command, whose name is in `do`."""
         assert self.process.stdin is not None
         self.process.stdin.write(json.dumps(command) + "\n")
         self.process.stdin.flush()
 
-    def hear(self, key: str = "") -> dict[str, Any]:
+    def receive(self, key: str = "") -> dict[str, Any]:
         """Return the next response, or the next one that contains `key`."""
         assert self.process.stdout is not None
         while True:
@@ -43,8 +43,8 @@ class Worker:
 
     def ask(self, **command: object) -> dict[str, Any]:
         """Send a command, and return the response that contains its name."""
-        self.tell(**command)
-        return self.hear(str(command["do"]))
+        self.send(**command)
+        return self.receive(str(command["do"]))
 
     def memory(self) -> dict[str, float]:
         """Return the current PSS and the peak RSS, in MiB."""
@@ -67,12 +67,12 @@ class Worker:
         self.process.wait(30)
 
 
-def say(**answer: object) -> None:
+def respond(**answer: object) -> None:
     """Send a response from a worker."""
     print(json.dumps(answer), flush=True)
 
 
-def obey(orders: dict[str, Callable[[dict[str, Any]], object]], end: Callable[[], object]) -> None:
+def serve_commands(handlers: dict[str, Callable[[dict[str, Any]], object]], end: Callable[[], object]) -> None:
     """Dispatch a worker's commands to `handlers` by name, and call `end` when stdin closes."""
     from twisted.internet.protocol import connectionDone
     from twisted.internet.stdio import StandardIO
@@ -84,7 +84,7 @@ def obey(orders: dict[str, Callable[[dict[str, Any]], object]], end: Callable[[]
 
         def lineReceived(self, line: bytes) -> None:
             command = json.loads(line)
-            orders[command["do"]](command)
+            handlers[command["do"]](command)
 
         def connectionLost(self, reason: Failure = connectionDone) -> None:
             end()
@@ -108,7 +108,7 @@ async def bursts(clock: Any, count: int, burst: int, rate: float) -> AsyncIterat
         yield range(first, min(first + burst, count))
 
 
-class Probe:
+class TurnProbe:
     """Records the longest turns of an epoll reactor, excluding the waits for events.
 
     On a busy machine, other processes interrupt a turn, so `cpu` records only the reactor thread's own time.
@@ -138,6 +138,6 @@ class Probe:
     def __getattr__(self, name: str) -> Any:
         return getattr(self._poller, name)
 
-    def said(self) -> dict[str, float]:
+    def results(self) -> dict[str, float]:
         """Return the longest turn in milliseconds, and the number of turns over 50 ms."""
         return {"turn_ms": self.wall * 1e3, "turn_cpu_ms": self.cpu * 1e3, "turns_over_50_ms": self.over}

@@ -19,51 +19,51 @@ from tests.cli.test_progressbar import Terminal
 from tests.nodes.archive.test_database import bundle
 from tests.web.client import connect
 from twisted_p2p.cli import streams
-from twisted_p2p.cli.client import Ended, Peer, Refused, StandsStill, TooBig
+from twisted_p2p.cli.client import ControlClient, PeerStalled, PeerStopped, RequestRejected, RequestTooLarge
 from twisted_p2p.cli.command import COMMANDS, main, make_parser
-from twisted_p2p.cli.screen import Screen, WrongUse
-from twisted_p2p.cli.show import Paint
+from twisted_p2p.cli.screen import CommandLineError, Screen
+from twisted_p2p.cli.show import TerminalColours
 from twisted_p2p.cli.subcommands import qr_lines
-from twisted_p2p.cli.tryjoin import STEPS, findings_of
+from twisted_p2p.cli.tryjoin import STEPS, check_steps
 from twisted_p2p.core.actions import Banned, Changed, Kind, Reason
 from twisted_p2p.core.invitation import Invitation, read_invitation
-from twisted_p2p.core.links.access import Access, PeerList
+from twisted_p2p.core.links.access import AccessRules, PeerList
 from twisted_p2p.core.wire import History, bundle_bytes, decode_bundle
 from twisted_p2p.nodes.archive.pages import TOPIC, pack
-from twisted_p2p.run.exitcodes import DONE, NO, WRONG_USE
+from twisted_p2p.run.exitcodes import EXIT_FAILURE, EXIT_SUCCESS, EXIT_USAGE
 from twisted_p2p.sim.signing import cheap_signature
 from twisted_p2p.store.bans import BansFile
 from twisted_p2p.store.datadir import DataDir
 from twisted_p2p.system import machine
 from twisted_p2p.testing import MemoryNetwork
 from twisted_p2p.web.api import make_root
-from twisted_p2p.web.monitor.overview import Overview
-from twisted_p2p.web.owner import Owner
+from twisted_p2p.web.monitor.overview import NodeOverview
+from twisted_p2p.web.owner import AdminHandlers
 from twisted_p2p.web.running import BODY_MAX
 
 
-class MemoryPeer:
+class MemoryControlClient:
     """An in-memory replacement for `ControlClient`, which sends the same requests without a socket."""
 
     folder = Path("/nowhere")
-    place: str | None = None
+    last_event_id: str | None = None
     ends = 0
     """The number of event streams that end as if the peer had stopped. The next stream raises KeyboardInterrupt."""
 
-    def __init__(self, network: MemoryNetwork, overview: Overview) -> None:
+    def __init__(self, network: MemoryNetwork, overview: NodeOverview) -> None:
         self._network, self._overview = network, overview
-        self._owner = Owner(overview, overview.node.reload, self._end)
+        self._owner = AdminHandlers(overview, overview.node.reload, self._end)
 
     def _end(self) -> None:
-        self._overview.node.stopService().addCallback(lambda _: self._owner.has_left())
+        self._overview.node.stopService().addCallback(lambda _: self._owner.on_left())
 
-    def ask(self, method: str, path: str, value: Any = None, takes: float = 0.0) -> Any:
+    def request(self, method: str, path: str, value: Any = None, takes: float = 0.0) -> Any:
         connection = connect(make_root(self._overview, self._owner))
         connection.send(method, path, b"null" if value is None and method == "PUT" else value)
         self._network.advance(min(takes, 60.0) + 1.0)
         answer = connection.answer
         if answer.status >= 400:
-            raise (TooBig if answer.status == 413 else Refused)(answer.json["error"])
+            raise (RequestTooLarge if answer.status == 413 else RequestRejected)(answer.json["error"])
         return answer.json
 
     def events(self, path: str, value: Any = None) -> Iterator[str]:
@@ -72,10 +72,10 @@ class MemoryPeer:
         self._network.advance(1.0)
         answer = connection.answer
         if answer.status >= 400:
-            raise Refused(answer.json["error"])
+            raise RequestRejected(answer.json["error"])
         for line in answer.body.decode().splitlines():
             if line.startswith("id: "):
-                self.place = line[4:]
+                self.last_event_id = line[4:]
             elif line.startswith("data: "):
                 yield line[6:]
         self.ends -= 1
@@ -89,7 +89,7 @@ class CommandCase(SynchronousTestCase):
     def setUp(self) -> None:
         self.network = MemoryNetwork()
         self.ann = self.network.node(about={"nick": "ann"})
-        self.overview = Overview(self.ann, self.network.world.seconds)
+        self.overview = NodeOverview(self.ann, self.network.world.seconds)
         self.bob = self.network.node(about={"nick": "bob"})
         self.network.settle()
         self.out, self.err = io.StringIO(), io.StringIO()
@@ -97,8 +97,8 @@ class CommandCase(SynchronousTestCase):
     def run_p2p(self, *words: str, typed: bytes = b"", peer: Any = None) -> int:
         """Run a `p2p` command and return its exit code."""
         options = make_parser().parse_args(words)
-        screen = Screen(self.out, self.err, io.BufferedReader(io.BytesIO(typed)), Paint(False))  # type: ignore[arg-type]
-        return int(options.task(peer or MemoryPeer(self.network, self.overview), screen, options))
+        screen = Screen(self.out, self.err, io.BufferedReader(io.BytesIO(typed)), TerminalColours(False))  # type: ignore[arg-type]
+        return int(options.task(peer or MemoryControlClient(self.network, self.overview), screen, options))
 
     def printed(self) -> str:
         text = self.out.getvalue()
@@ -110,14 +110,14 @@ class InviteTests(CommandCase):
     """Tests for `p2p invite`."""
 
     def test_invite_prints_invitation_to_stdout_and_notes_to_stderr(self) -> None:
-        self.assertEqual(self.run_p2p("invite"), DONE)
+        self.assertEqual(self.run_p2p("invite"), EXIT_SUCCESS)
         (line,) = self.printed().splitlines()
         self.assertEqual(read_invitation(line).addresses, [self.ann.address])
         self.assertIn("Whoever sees this line can join", self.err.getvalue())
         self.assertIn("It is for your local network", self.err.getvalue())
-        self.assertEqual(self.run_p2p("invite", "--json", "--days", "0"), DONE)
+        self.assertEqual(self.run_p2p("invite", "--json", "--days", "0"), EXIT_SUCCESS)
         self.assertEqual(read_invitation(json.loads(self.printed())["line"]).last_day, 0)
-        self.assertRaises(Refused, self.run_p2p, "invite", "--days", "-1")
+        self.assertRaises(RequestRejected, self.run_p2p, "invite", "--days", "-1")
 
     def test_qr_code_is_41_columns_wide_and_half_as_tall(self) -> None:
         """The code has 37 modules plus a border."""
@@ -132,15 +132,15 @@ class ReloadTests(CommandCase):
     """Tests for `p2p reload`."""
 
     def test_reload_reports_key_count_and_whether_files_changed(self) -> None:
-        access = Access((b"k" * 32,))
+        access = AccessRules((b"k" * 32,))
         self.patch(self.ann.shell, "reload", lambda: self.network._peers[self.ann].admit(access))
-        self.assertEqual(self.run_p2p("reload"), DONE)
+        self.assertEqual(self.run_p2p("reload"), EXIT_SUCCESS)
         self.assertTrue(self.printed().startswith("Reloaded: 1 network key, 0 denied. "))
-        access = Access((b"k" * 32,), deny=PeerList())
-        self.assertEqual(self.run_p2p("reload"), DONE)
+        access = AccessRules((b"k" * 32,), deny=PeerList())
+        self.assertEqual(self.run_p2p("reload"), EXIT_SUCCESS)
         self.assertEqual(self.printed(), "Reloaded, unchanged: 1 network key, 0 denied.\n")
-        access = Access((b"k" * 32,), deny=PeerList.of([self.bob.peer]))
-        self.assertEqual(self.run_p2p("reload"), DONE)
+        access = AccessRules((b"k" * 32,), deny=PeerList.of([self.bob.peer]))
+        self.assertEqual(self.run_p2p("reload"), EXIT_SUCCESS)
         self.assertEqual(self.printed(), "Reloaded: 1 network key, 1 denied.\n")
 
 
@@ -148,7 +148,7 @@ class InspectionCommandTests(CommandCase):
     """Tests for `p2p status`, `p2p peers` and `p2p follow`."""
 
     def test_status_prints_headline_and_message_rates_or_json(self) -> None:
-        self.assertEqual(self.run_p2p("status"), DONE)
+        self.assertEqual(self.run_p2p("status"), EXIT_SUCCESS)
         self.assertTrue(self.printed().startswith("ann is in the network p2p with 1 other peer, and is up to date.\n"))
         self.network.result(self.ann.broadcast("x"))
         self.network.advance(40.0)
@@ -156,7 +156,7 @@ class InspectionCommandTests(CommandCase):
         self.assertRegex(
             self.printed(), r"\nmessages    0/s received, 0/s sent; \d+ bytes retained, the oldest from 4\d s ago\n"
         )
-        self.assertEqual(self.run_p2p("status", "--json"), DONE)
+        self.assertEqual(self.run_p2p("status", "--json"), EXIT_SUCCESS)
         self.assertEqual(json.loads(self.printed())["nick"], "ann")
 
     def test_status_reports_no_connections_after_all_peers_fail(self) -> None:
@@ -169,14 +169,14 @@ class InspectionCommandTests(CommandCase):
 
     def test_status_exits_1_before_the_peer_has_joined(self) -> None:
         newcomer = self.network.node(start=False)
-        self.overview = Overview(newcomer, self.network.world.seconds)
-        self.assertEqual(self.run_p2p("status"), NO)
+        self.overview = NodeOverview(newcomer, self.network.world.seconds)
+        self.assertEqual(self.run_p2p("status"), EXIT_FAILURE)
         self.assertIn("has not joined the network p2p yet", self.printed())
 
     def test_peers_marks_archive_peers(self) -> None:
         self.network.node(about={"nick": "carol", "roles": "archive"})
         self.network.settle()
-        self.assertEqual(self.run_p2p("peers", "carol"), DONE)
+        self.assertEqual(self.run_p2p("peers", "carol"), EXIT_SUCCESS)
         self.assertRegex(self.printed(), r"\ncarol .*archive\n")
 
     def test_peers_truncates_long_nicknames_and_aligns_wide_characters(self) -> None:
@@ -191,11 +191,17 @@ class InspectionCommandTests(CommandCase):
             name, _, rest = line.partition("  ")
             self.assertEqual(len(line) - len(rest.lstrip()) + 3 * ("林" in name), title.index("ID"))
         self.assertRaisesRegex(
-            Refused, "no handler for direct messages", self.run_p2p, "send", "--to", "the-old-machine-below-t…", "x"
+            RequestRejected,
+            "no handler for direct messages",
+            self.run_p2p,
+            "send",
+            "--to",
+            "the-old-machine-below-t…",
+            "x",
         )
 
     def test_peers_lists_live_peers_then_departures_and_filters_by_word(self) -> None:
-        self.assertEqual(self.run_p2p("peers"), DONE)
+        self.assertEqual(self.run_p2p("peers"), EXIT_SUCCESS)
         title, ann, bob, last = self.printed().splitlines()
         self.assertEqual(title.split(), ["NAME", "ID", "ADDRESS", "RTT", "STATE"])
         self.assertTrue(ann.startswith("ann") and ann.endswith("this peer"), ann)
@@ -205,7 +211,7 @@ class InspectionCommandTests(CommandCase):
         self.network.advance(300.0)
         self.run_p2p("peers")
         self.assertIn("1 peer. Departed in the last hour: bob (left ", self.printed())
-        self.assertEqual(self.run_p2p("peers", "carol"), NO)
+        self.assertEqual(self.run_p2p("peers", "carol"), EXIT_FAILURE)
 
     def test_follow_prints_each_message_on_one_line_without_control_characters(self) -> None:
         self.network.result(self.bob.broadcast("a\x1b[2J\nb"))
@@ -220,7 +226,7 @@ class InspectionCommandTests(CommandCase):
 
     def test_follow_warns_and_repeats_nothing_if_peer_restarts_without_its_log(self) -> None:
         self.network.result(self.bob.broadcast("before"))
-        peer = MemoryPeer(self.network, self.overview)
+        peer = MemoryControlClient(self.network, self.overview)
         peer.ends = 1
 
         def restart(*_: object) -> None:
@@ -228,7 +234,7 @@ class InspectionCommandTests(CommandCase):
             again = self.network.node(join=[self.bob], history=History())
             self.network.settle()
             self.network.result(self.bob.broadcast("after"))
-            peer._overview = Overview(again, self.network.world.seconds)
+            peer._overview = NodeOverview(again, self.network.world.seconds)
 
         self.patch(streams, "wait", restart)
         self.assertRaises(KeyboardInterrupt, self.run_p2p, "follow", "--after", "0", peer=peer)
@@ -237,8 +243,8 @@ class InspectionCommandTests(CommandCase):
         self.assertIn("--data-dir", told)
 
     def test_follow_history_all_replays_the_archive_and_fails_without_one(self) -> None:
-        self.assertRaises(Refused, self.run_p2p, "follow", "--history", "all")
-        self.assertRaises(WrongUse, self.run_p2p, "follow", "--history", "all", "--after", "0")
+        self.assertRaises(RequestRejected, self.run_p2p, "follow", "--history", "all")
+        self.assertRaises(CommandLineError, self.run_p2p, "follow", "--history", "all", "--after", "0")
         self.start_archive(1)
         self.network.result(self.bob.broadcast("now"))
         self.assertRaises(KeyboardInterrupt, self.run_p2p, "follow", "--history", "all")
@@ -264,7 +270,7 @@ class InspectionCommandTests(CommandCase):
         page = {"last": 1, "total": total, "size": len(packed), "data": base64.b64encode(packed).decode()}
         empty = {"last": 1, "total": total, "size": len(pack([])), "data": base64.b64encode(pack([])).decode()}
         others: Any = empty if total == 1 else Deferred()
-        self.bob.directs.answer_own(TOPIC, lambda direct: others if direct.message["after"] else page)
+        self.bob.directs.set_internal_handler(TOPIC, lambda direct: others if direct.message["after"] else page)
         self.bob.set_about({"nick": "bob", "roles": "archive"})
         self.network.advance(11)
 
@@ -274,26 +280,26 @@ class SendAndAskTests(CommandCase):
 
     def setUp(self) -> None:
         super().setUp()
-        self.heard: list[Any] = []
-        self.bob.on_message(lambda message: self.heard.append(message.message))
+        self.received: list[Any] = []
+        self.bob.on_message(lambda message: self.received.append(message.message))
 
     def test_successful_send_prints_nothing(self) -> None:
         """cron would mail any output."""
-        self.assertEqual(self.run_p2p("send", "done"), DONE)
-        self.assertEqual(self.run_p2p("send", "--value", '{"a":null}'), DONE)
-        self.assertEqual((self.heard, self.printed(), self.err.getvalue()), (["done", {"a": None}], "", ""))
+        self.assertEqual(self.run_p2p("send", "done"), EXIT_SUCCESS)
+        self.assertEqual(self.run_p2p("send", "--value", '{"a":null}'), EXIT_SUCCESS)
+        self.assertEqual((self.received, self.printed(), self.err.getvalue()), (["done", {"a": None}], "", ""))
 
     def test_send_reads_stdin_as_one_message_or_one_per_line(self) -> None:
         self.run_p2p("send", typed=b"a\nb\n")
         self.run_p2p("send", "--lines", typed=b"c\r\nd\ne")
-        self.assertEqual(self.heard, ["a\nb", "c", "d", "e"])
-        self.assertRaises(WrongUse, self.run_p2p, "send", typed=b"\xff")
+        self.assertEqual(self.received, ["a\nb", "c", "d", "e"])
+        self.assertRaises(CommandLineError, self.run_p2p, "send", typed=b"\xff")
         for value in ("{", "hello", "NaN", '"\\ud800"', "[" * 100_000):
-            self.assertRaises(WrongUse, self.run_p2p, "send", "--value", value)
+            self.assertRaises(CommandLineError, self.run_p2p, "send", "--value", value)
 
     def test_send_lines_waits_for_a_restart_and_sends_each_line_once(self) -> None:
 
-        class Restarted(MemoryPeer):
+        class Restarted(MemoryControlClient):
             """A peer that stops after each request, and is back on the third attempt."""
 
             asked = 0
@@ -301,7 +307,7 @@ class SendAndAskTests(CommandCase):
             def ask(self, method: str, path: str, value: Any = None, takes: float = 0.0) -> Any:
                 self.asked += 1
                 if self.asked % 3:
-                    raise Ended("No peer runs there.")
+                    raise PeerStopped("No peer runs there.")
                 return super().ask(method, path, value, takes)
 
             def pause(self) -> None:
@@ -310,27 +316,27 @@ class SendAndAskTests(CommandCase):
         peer = Restarted(self.network, self.overview)
         many = b"".join(b"%d\n" % number for number in range(1_200))
         for typed, words in ((b"x\n", ["--lines"]), (b"x\n", [])):
-            self.assertRaises(Ended, self.run_p2p, "send", *words, typed=typed, peer=peer)
+            self.assertRaises(PeerStopped, self.run_p2p, "send", *words, typed=typed, peer=peer)
             peer.asked = 0
         peer.asked = 2
-        self.assertEqual(self.run_p2p("send", "--lines", typed=many, peer=peer), DONE)
-        self.assertEqual(self.heard, [str(number) for number in range(1_200)])
+        self.assertEqual(self.run_p2p("send", "--lines", typed=many, peer=peer), EXIT_SUCCESS)
+        self.assertEqual(self.received, [str(number) for number in range(1_200)])
         self.assertIn("Waiting for it to restart", self.err.getvalue())
 
     def test_send_lines_reports_oversized_lines_and_sends_the_rest_in_order(self) -> None:
         lines = [b"%d" % number for number in range(40)]
         lines[7] = lines[30] = b"x" * 300_000
-        self.assertEqual(self.run_p2p("send", "--lines", typed=b"\n".join(lines)), NO)
-        self.assertEqual(self.heard, [str(number) for number in range(40) if number not in (7, 30)])
+        self.assertEqual(self.run_p2p("send", "--lines", typed=b"\n".join(lines)), EXIT_FAILURE)
+        self.assertEqual(self.received, [str(number) for number in range(40) if number not in (7, 30)])
         for number in (8, 31):
             self.assertIn(f"Not sent: line {number} is too large for a message.", self.err.getvalue())
-        self.heard.clear()
-        self.assertEqual(self.run_p2p("send", "--lines", typed=b"x" * 300_000), NO)
-        self.assertRaises(TooBig, self.run_p2p, "send", typed=b"x" * 300_000)
+        self.received.clear()
+        self.assertEqual(self.run_p2p("send", "--lines", typed=b"x" * 300_000), EXIT_FAILURE)
+        self.assertRaises(RequestTooLarge, self.run_p2p, "send", typed=b"x" * 300_000)
 
     def test_send_lines_retries_on_full_disk_and_reports_it_once(self) -> None:
 
-        class Full(MemoryPeer):
+        class Full(MemoryControlClient):
             """A peer that reports a full disk for three out of every four requests."""
 
             looks = 0
@@ -338,18 +344,18 @@ class SendAndAskTests(CommandCase):
             def ask(self, method: str, path: str, value: Any = None, takes: float = 0.0) -> Any:
                 self.looks += 1
                 if self.looks % 4:
-                    raise StandsStill("The disk is full.")
+                    raise PeerStalled("The disk is full.")
                 return super().ask(method, path, value, takes)
 
             def pause(self) -> None:
                 """Return without sleeping."""
 
         peer = Full(self.network, self.overview)
-        self.assertRaises(StandsStill, self.run_p2p, "send", "--lines", typed=b"a", peer=peer)
+        self.assertRaises(PeerStalled, self.run_p2p, "send", "--lines", typed=b"a", peer=peer)
         peer.looks = 3
         many = b"".join(b"%d\n" % number for number in range(700))
-        self.assertEqual(self.run_p2p("send", "--lines", typed=many, peer=peer), DONE)
-        self.assertEqual(self.heard, [str(number) for number in range(700)])
+        self.assertEqual(self.run_p2p("send", "--lines", typed=many, peer=peer), EXIT_SUCCESS)
+        self.assertEqual(self.received, [str(number) for number in range(700)])
         self.assertEqual(self.err.getvalue(), "p2p: The disk is full. Waiting.\n")
 
     def test_message_accepted_before_shutdown_succeeds_and_a_later_one_fails(self) -> None:
@@ -369,114 +375,123 @@ class SendAndAskTests(CommandCase):
 
     def test_send_strips_byte_order_mark_and_crlf(self) -> None:
         for encoding in ("utf-8", "utf-8-sig", "utf-16"):
-            self.heard.clear()
+            self.received.clear()
             self.run_p2p("send", typed="ä\r\n".encode(encoding))
             self.run_p2p("send", "--lines", typed="ö\r\nü\r\n".encode(encoding))
-            self.assertEqual(self.heard, ["ä", "ö", "ü"])
+            self.assertEqual(self.received, ["ä", "ö", "ü"])
 
     def test_send_lines_splits_at_bare_carriage_return_and_skips_empty_lines(self) -> None:
         self.run_p2p("send", "--lines", typed=b"a\rb\r\rc")
-        self.assertEqual(self.heard, ["a", "b", "c"])
+        self.assertEqual(self.received, ["a", "b", "c"])
 
     def test_oversized_stdin_is_rejected_and_surrounding_lines_are_sent(self) -> None:
         """The input is not read in full before it is rejected."""
         much = b"x" * (2 * BODY_MAX)
         for words in (["send"], ["send", "--value", "-"], ["ask", "--value", "-"]):
             self.assertRaisesRegex(
-                Refused, "too large for one message.* p2p share FILE", self.run_p2p, *words, typed=much
+                RequestRejected, "too large for one message.* p2p share FILE", self.run_p2p, *words, typed=much
             )
-        self.assertEqual(self.run_p2p("send", "--lines", typed=b"a\n" + much + b"\nb\n"), NO)
-        self.assertEqual(self.heard, ["a", "b"])
+        self.assertEqual(self.run_p2p("send", "--lines", typed=b"a\n" + much + b"\nb\n"), EXIT_FAILURE)
+        self.assertEqual(self.received, ["a", "b"])
         self.assertIn(f"Not sent: line 2 is longer than {BODY_MAX} bytes.", self.err.getvalue())
 
     def test_undecodable_line_is_reported_and_the_other_lines_are_sent(self) -> None:
         """The exit code is 1."""
         typed = "Hallo\nGrüße\nalle\n".encode("latin-1")
-        self.assertEqual(self.run_p2p("send", "--lines", typed=typed), NO)
-        self.assertEqual(self.heard, ["Hallo", "alle"])
+        self.assertEqual(self.run_p2p("send", "--lines", typed=typed), EXIT_FAILURE)
+        self.assertEqual(self.received, ["Hallo", "alle"])
         self.assertIn("Not sent: line 2 is not text in UTF-8. Convert", self.err.getvalue())
-        self.assertRaisesRegex(WrongUse, "line 2 is not text in UTF-8", self.run_p2p, "send", typed=typed)
-        self.assertEqual(self.run_p2p("send", "--lines", typed="a\nb\n".encode("utf-16-le")), NO)
-        self.assertRaisesRegex(WrongUse, "in UTF-16", self.run_p2p, "send", typed="a\nb\n".encode("utf-16-le"))
-        self.assertEqual(self.heard, ["Hallo", "alle"])
+        self.assertRaisesRegex(CommandLineError, "line 2 is not text in UTF-8", self.run_p2p, "send", typed=typed)
+        self.assertEqual(self.run_p2p("send", "--lines", typed="a\nb\n".encode("utf-16-le")), EXIT_FAILURE)
+        self.assertRaisesRegex(CommandLineError, "in UTF-16", self.run_p2p, "send", typed="a\nb\n".encode("utf-16-le"))
+        self.assertEqual(self.received, ["Hallo", "alle"])
 
     def test_stdin_is_read_as_one_json_value_or_one_per_line(self) -> None:
         """Invalid lines are reported by number."""
-        self.assertEqual(self.run_p2p("send", "--value", "-", typed=b'{\n"a": 1\n}\n'), DONE)
+        self.assertEqual(self.run_p2p("send", "--value", "-", typed=b'{\n"a": 1\n}\n'), EXIT_SUCCESS)
         typed = b'{"a": 2}\r\n\r\n"b"\r\n \r\n[3, null]'
-        self.assertEqual(self.run_p2p("send", "--lines", "--value", "-", typed=typed), DONE)
-        self.assertEqual(self.heard, [{"a": 1}, {"a": 2}, "b", [3, None]])
+        self.assertEqual(self.run_p2p("send", "--lines", "--value", "-", typed=typed), EXIT_SUCCESS)
+        self.assertEqual(self.received, [{"a": 1}, {"a": 2}, "b", [3, None]])
         self.assertEqual(self.err.getvalue(), "")
-        self.assertEqual(self.run_p2p("send", "--lines", "--value", "-", typed=b"4\nfive\nNaN\n6\n"), NO)
-        self.assertEqual(self.heard[4:], [4, 6])
+        self.assertEqual(self.run_p2p("send", "--lines", "--value", "-", typed=b"4\nfive\nNaN\n6\n"), EXIT_FAILURE)
+        self.assertEqual(self.received[4:], [4, 6])
         self.assertIn(
             "Not sent: line 2 and 1 more are not valid JSON: Expecting value at character 1.", self.err.getvalue()
         )
         self.bob.on_direct(lambda question: question.message["a"])
-        self.assertEqual(self.run_p2p("ask", "--value", "-", typed=b'{"a": 7}\n'), DONE)
+        self.assertEqual(self.run_p2p("ask", "--value", "-", typed=b'{"a": 7}\n'), EXIT_SUCCESS)
         self.assertEqual(self.printed(), "bob  7\n")
 
     def test_send_lines_sends_nothing_if_the_first_line_is_not_json(self) -> None:
         """Later lines of multi-line JSON or a table may be valid by accident."""
         for typed in (b"[\n1,\n2\n]\n", b"name,age\n5\n"):
             self.assertRaisesRegex(
-                WrongUse, "line 1 is not valid JSON", self.run_p2p, "send", "--lines", "--value", "-", typed=typed
+                CommandLineError,
+                "line 1 is not valid JSON",
+                self.run_p2p,
+                "send",
+                "--lines",
+                "--value",
+                "-",
+                typed=typed,
             )
         self.assertRaisesRegex(
-            WrongUse, "NaN is not allowed", self.run_p2p, "send", "--lines", "--value", "-", typed=b"[NaN]"
+            CommandLineError, "NaN is not allowed", self.run_p2p, "send", "--lines", "--value", "-", typed=b"[NaN]"
         )
-        self.assertRaisesRegex(WrongUse, "line 2, character 2", self.run_p2p, "send", "--value", "-", typed=b"[1,\n2")
-        self.assertEqual(self.heard, [])
+        self.assertRaisesRegex(
+            CommandLineError, "line 2, character 2", self.run_p2p, "send", "--value", "-", typed=b"[1,\n2"
+        )
+        self.assertEqual(self.received, [])
 
     def test_empty_stdin_sends_and_prints_nothing(self) -> None:
         for option in ([], ["--lines"], ["--wait-all"], ["--value", "-"], ["--lines", "--value", "-"]):
-            self.assertEqual(self.run_p2p("send", *option, typed=b""), DONE)
-        self.assertEqual((self.heard, self.printed(), self.err.getvalue()), ([], "", ""))
+            self.assertEqual(self.run_p2p("send", *option, typed=b""), EXIT_SUCCESS)
+        self.assertEqual((self.received, self.printed(), self.err.getvalue()), ([], "", ""))
 
     def test_conflicting_arguments_are_usage_errors(self) -> None:
         for words in (("send", "--lines", "x"), ("send", "--lines", "--value", "1"), ("send", "--value", "1", "x")):
-            self.assertRaises(WrongUse, self.run_p2p, *words, typed=b"y")
-        self.assertRaises(WrongUse, self.run_p2p, "ask", "--value", "1", "x")
-        self.assertRaisesRegex(WrongUse, "--join", self.run_p2p, "doctor", "--network", "x")
-        self.assertEqual(self.heard, [])
+            self.assertRaises(CommandLineError, self.run_p2p, *words, typed=b"y")
+        self.assertRaises(CommandLineError, self.run_p2p, "ask", "--value", "1", "x")
+        self.assertRaisesRegex(CommandLineError, "--join", self.run_p2p, "doctor", "--network", "x")
+        self.assertEqual(self.received, [])
 
     def test_wait_all_reports_full_delivery_or_the_missing_peers(self) -> None:
-        self.assertEqual(self.run_p2p("send", "--wait-all", "x"), DONE)
+        self.assertEqual(self.run_p2p("send", "--wait-all", "x"), EXIT_SUCCESS)
         self.assertTrue(self.printed().startswith("Delivered to 1 peer in "))
         self.network.freeze(self.bob)
-        self.assertEqual(self.run_p2p("send", "--wait-all", "--timeout", "2", "x"), NO)
+        self.assertEqual(self.run_p2p("send", "--wait-all", "--timeout", "2", "x"), EXIT_FAILURE)
         self.assertEqual(self.err.getvalue(), "p2p: Delivered to 0 of 1 peers after 2 s. May still receive it: bob.\n")
 
     def test_send_exits_1_if_there_are_no_other_peers(self) -> None:
-        self.overview = Overview(self.network.node(genesis=True), self.network.world.seconds)
-        self.assertEqual(self.run_p2p("send", "x"), NO)
+        self.overview = NodeOverview(self.network.node(genesis=True), self.network.world.seconds)
+        self.assertEqual(self.run_p2p("send", "x"), EXIT_FAILURE)
         self.assertIn("there are no other peers in the network", self.err.getvalue())
 
     def test_send_before_joining_exits_1_and_delivers_after_the_join(self) -> None:
         newcomer = self.network.node(start=False)
         self.network.kill(self.ann)
         newcomer.startService()
-        self.overview = Overview(newcomer, self.network.world.seconds)
-        self.assertEqual(self.run_p2p("doctor"), NO)
+        self.overview = NodeOverview(newcomer, self.network.world.seconds)
+        self.assertEqual(self.run_p2p("doctor"), EXIT_FAILURE)
         self.assertIn("BAD  joined     This peer has not joined the network p2p.", self.printed())
-        self.assertEqual(self.run_p2p("send", "early"), NO)
+        self.assertEqual(self.run_p2p("send", "early"), EXIT_FAILURE)
         self.assertIn("has not joined its network yet. The message will be sent after it joins.", self.err.getvalue())
         self.network.result(newcomer.join_network(*self.bob.address))
         self.network.advance(5.0)
-        self.assertEqual(self.heard, ["early"])
+        self.assertEqual(self.received, ["early"])
 
     def test_ask_output_has_no_terminal_control_characters(self) -> None:
         self.bob.on_direct(lambda question: "\x1b\x7f\x9b\u202ex")
         for form in ([], ["--json"]):
-            self.assertEqual(self.run_p2p("ask", "x", *form), DONE)
+            self.assertEqual(self.run_p2p("ask", "x", *form), EXIT_SUCCESS)
             text = self.printed()
             self.assertTrue(text.isascii() and text.strip("\n").isprintable(), ascii(text))
 
     def test_ask_prints_responses_by_name_and_exits_1_without_any(self) -> None:
-        self.assertEqual(self.run_p2p("ask", "--topic", "height", "now"), NO)
+        self.assertEqual(self.run_p2p("ask", "--topic", "height", "now"), EXIT_FAILURE)
         self.assertIn("0 of 1 peers responded", self.err.getvalue())
         self.bob.on_direct(lambda question: f"{question.message}: 4711", topic="height")
-        self.assertEqual(self.run_p2p("ask", "--topic", "height", "now"), DONE)
+        self.assertEqual(self.run_p2p("ask", "--topic", "height", "now"), EXIT_SUCCESS)
         self.assertEqual(self.printed(), "bob  now: 4711\n")
 
 
@@ -493,14 +508,14 @@ class JoinStepTests(SynchronousTestCase):
     """Tests for the steps of `p2p doctor --join`."""
 
     def test_each_failure_reason_fails_its_own_step_and_passes_earlier_steps(self) -> None:
-        passed = [finding["ok"] for finding in findings_of("h:1", "p2p", None, 3)]
+        passed = [finding["ok"] for finding in check_steps("h:1", "p2p", None, 3)]
         self.assertEqual(passed, [True] * len(STEPS))
         for step, (_, reasons) in STEPS.items():
             for reason in reasons:
-                *before, last = findings_of("h:1", "p2p", Changed(Kind.RETRY, reason=reason.value), 1)
+                *before, last = check_steps("h:1", "p2p", Changed(Kind.RETRY, reason=reason.value), 1)
                 self.assertEqual((last["check"], last["ok"]), (step, False))
                 self.assertTrue(all(finding["ok"] for finding in before))
-        *_, last = findings_of("h:1", "p2p", Changed(Kind.RETRY, reason=Reason.TOO_MANY.value), 1)
+        *_, last = check_steps("h:1", "p2p", Changed(Kind.RETRY, reason=Reason.TOO_MANY.value), 1)
         self.assertEqual((last["check"], last["ok"]), ("joined", False))
 
 
@@ -512,7 +527,7 @@ class UsageErrorTests(SynchronousTestCase):
             err = io.StringIO()
             self.patch(sys, "stderr", err)
             ended = self.assertRaises(SystemExit, make_parser().parse_args, words)
-            self.assertEqual(ended.code, WRONG_USE)
+            self.assertEqual(ended.code, EXIT_USAGE)
             self.assertRegex(err.getvalue(), r"\Ap2p: [^\n]+\n\Z")
 
     def test_usage_error_suggests_a_correction(self) -> None:
@@ -540,7 +555,7 @@ class UsageErrorTests(SynchronousTestCase):
         ):
             err = io.StringIO()
             self.patch(sys, "stderr", err)
-            self.assertEqual(self.assertRaises(SystemExit, make_parser().parse_args, words).code, WRONG_USE)
+            self.assertEqual(self.assertRaises(SystemExit, make_parser().parse_args, words).code, EXIT_USAGE)
             self.assertIn(helps, err.getvalue())
         self.assertEqual(make_parser().parse_args(["send", "--", "-x"]).text, "-x")
 
@@ -554,7 +569,7 @@ class UsageErrorTests(SynchronousTestCase):
         for words, begins in ((["help"], "usage: p2p [-h]"), (["help", "send"], "usage: p2p send ")):
             out = io.StringIO()
             self.patch(sys, "stdout", out)
-            self.assertEqual(self.assertRaises(SystemExit, main, words).code, DONE)
+            self.assertEqual(self.assertRaises(SystemExit, main, words).code, EXIT_SUCCESS)
             self.assertTrue(out.getvalue().startswith(begins))
 
     def test_command_list_matches_the_registered_subcommands(self) -> None:
@@ -564,7 +579,7 @@ class UsageErrorTests(SynchronousTestCase):
     def test_invalid_join_address_prints_one_line_and_exits_2(self) -> None:
         err = io.StringIO()
         self.patch(sys, "stderr", err)
-        self.assertEqual(self.assertRaises(SystemExit, main, ["doctor", "--join", "127.0.0.1:x"]).code, WRONG_USE)
+        self.assertEqual(self.assertRaises(SystemExit, main, ["doctor", "--join", "127.0.0.1:x"]).code, EXIT_USAGE)
         self.assertRegex(err.getvalue(), r"\Ap2p: '127.0.0.1:x' is no address[^\n]+\n\Z")
 
 
@@ -575,28 +590,36 @@ class StoredBansTests(CommandCase):
         super().setUp()
         self.folder = Path(self.mktemp())
         DataDir.open(self.folder).close()
-        self.file = BansFile(DataDir.bans_in(self.folder))
+        self.file = BansFile(DataDir.bans_path(self.folder))
         self.file.write([Banned("192.0.2.7", time.time() + 7_300, "flooding")])
 
     def test_bans_lists_and_lifts_bans_in_a_stopped_peers_data_directory(self) -> None:
-        peer = Peer(self.folder)
-        self.assertEqual(self.run_p2p("bans", peer=peer), DONE)
+        peer = ControlClient(self.folder)
+        self.assertEqual(self.run_p2p("bans", peer=peer), EXIT_SUCCESS)
         self.assertEqual(self.printed(), "192.0.2.7  expires in 2 h  flooding\n")
         self.run_p2p("bans", "--json", peer=peer)
         self.assertEqual(json.loads(self.printed())["whom"], "192.0.2.7")
-        self.assertEqual(self.run_p2p("bans", "--lift", "::ffff:192.0.2.7", peer=peer), DONE)
+        self.assertEqual(self.run_p2p("bans", "--lift", "::ffff:192.0.2.7", peer=peer), EXIT_SUCCESS)
         self.assertEqual((self.file.read(), self.printed(), self.err.getvalue()), ([], "", ""))
         self.assertRaisesRegex(
-            Refused, "192.0.2.7 is not banned", self.run_p2p, "bans", "--lift", "192.0.2.7", peer=peer
+            RequestRejected, "192.0.2.7 is not banned", self.run_p2p, "bans", "--lift", "192.0.2.7", peer=peer
         )
 
     def test_bans_refuses_a_missing_foreign_or_locked_directory(self) -> None:
         """A program that holds the lock would not notice the change."""
         self.assertRaisesRegex(
-            Ended, "folder .* does not exist", self.run_p2p, "bans", peer=Peer(self.folder / "nothing")
+            PeerStopped, "folder .* does not exist", self.run_p2p, "bans", peer=ControlClient(self.folder / "nothing")
         )
-        self.assertRaisesRegex(Ended, "No peer is running", self.run_p2p, "bans", peer=Peer(self.folder.parent))
+        self.assertRaisesRegex(
+            PeerStopped, "No peer is running", self.run_p2p, "bans", peer=ControlClient(self.folder.parent)
+        )
         with contextlib.closing(DataDir.open(self.folder)):
             self.assertRaisesRegex(
-                Ended, "is not accepting commands", self.run_p2p, "bans", "--lift", "x", peer=Peer(self.folder)
+                PeerStopped,
+                "is not accepting commands",
+                self.run_p2p,
+                "bans",
+                "--lift",
+                "x",
+                peer=ControlClient(self.folder),
             )

@@ -7,17 +7,17 @@ import os
 import sys
 from pathlib import Path
 
-from tests.cli.test_command import CommandCase, MemoryPeer
+from tests.cli.test_command import CommandCase, MemoryControlClient
 from tests.systems import posix_only
 from tests.web.client import connect
-from twisted_p2p.cli.client import NoPeer, Refused
-from twisted_p2p.cli.screen import WrongUse
-from twisted_p2p.run.exitcodes import DONE, NO
+from twisted_p2p.cli.client import PeerUnavailable, RequestRejected
+from twisted_p2p.cli.screen import CommandLineError
+from twisted_p2p.run.exitcodes import EXIT_FAILURE, EXIT_SUCCESS
 from twisted_p2p.system import machine
 from twisted_p2p.web.api import make_root
-from twisted_p2p.web.monitor.overview import Overview
-from twisted_p2p.web.owner import Owner
-from twisted_p2p.web.reports import PULSE
+from twisted_p2p.web.monitor.overview import NodeOverview
+from twisted_p2p.web.owner import AdminHandlers
+from twisted_p2p.web.reports import KEEPALIVE_INTERVAL
 
 
 class FileCommandTests(CommandCase):
@@ -34,16 +34,16 @@ class FileCommandTests(CommandCase):
 
     def as_bob(self) -> None:
         """Direct the following commands to bob's peer."""
-        self.overview = Overview(self.bob, self.network.world.seconds)
+        self.overview = NodeOverview(self.bob, self.network.world.seconds)
 
     def test_command_printed_by_share_downloads_the_file(self) -> None:
-        self.assertEqual(self.run_p2p("share", str(self.film)), DONE)
+        self.assertEqual(self.run_p2p("share", str(self.film)), EXIT_SUCCESS)
         offered, command = self.printed().splitlines()
         self.assertTrue(offered.startswith("Sharing a film.mkv (1 MB). "), offered)
         file, name = command.removeprefix("p2p fetch ").split(" ", 1)
         self.assertEqual(name, machine.quoted("a film.mkv"))
         self.as_bob()
-        self.assertEqual(self.run_p2p("fetch", file, str(self.copies / "copy")), DONE)
+        self.assertEqual(self.run_p2p("fetch", file, str(self.copies / "copy")), EXIT_SUCCESS)
         self.assertEqual(self.printed(), f"{self.copies / 'copy'}\n")
         self.assertEqual((self.copies / "copy").read_bytes(), self.film.read_bytes())
 
@@ -54,9 +54,9 @@ class FileCommandTests(CommandCase):
         for number, words in enumerate(
             ([file, "--timeout", "9", "{}"], ["--json", file, "{}"], [file, "{}", "--json"])
         ):
-            place = str(self.copies / f"{number}")
-            self.assertEqual(self.run_p2p("fetch", *(word.format(place) for word in words)), DONE)
-            self.assertTrue(Path(place).exists())
+            destination = str(self.copies / f"{number}")
+            self.assertEqual(self.run_p2p("fetch", *(word.format(destination) for word in words)), EXIT_SUCCESS)
+            self.assertTrue(Path(destination).exists())
         self.patch(sys, "stderr", self.err)
         self.assertRaises(SystemExit, self.run_p2p, "fetch", file, "--json", "one", "two")
 
@@ -73,65 +73,65 @@ class FileCommandTests(CommandCase):
         self.patch(sys, "stderr", self.err)
         self.assertRaises(SystemExit, self.run_p2p, "share", "-x")
         self.assertIn("-x looks like an option. To name the file, write ./-x", self.err.getvalue())
-        self.assertRaises(WrongUse, self.run_p2p, "share", "")
+        self.assertRaises(CommandLineError, self.run_p2p, "share", "")
 
     def test_deeply_nested_json_is_a_usage_error(self) -> None:
         """`p2p fetch` prints an error instead of a traceback, at any depth."""
         for depth in (1, 950, 100_000):
             nested = '{"file":' + "[" * depth + "]" * depth + "}"
-            self.assertRaisesRegex(WrongUse, "nested", self.run_p2p, "fetch", nested, str(self.copies / "copy"))
+            self.assertRaisesRegex(CommandLineError, "nested", self.run_p2p, "fetch", nested, str(self.copies / "copy"))
 
     def test_share_of_several_paths_reports_a_folder_and_shares_the_files(self) -> None:
         (self.folder / "b").write_bytes(b"b")
         words = [str(path) for path in sorted(self.folder.iterdir())]
         self.assertEqual([Path(word).name for word in words], ["a film.mkv", "b", "copies"])
-        self.assertEqual(self.run_p2p("share", *words), NO)
+        self.assertEqual(self.run_p2p("share", *words), EXIT_FAILURE)
         self.assertEqual(
             [line.split(" (")[0] for line in self.printed().splitlines()[::2]], ["Sharing a film.mkv", "Sharing b"]
         )
         self.assertIn(f"{self.copies} can't be shared: it is no file.", self.err.getvalue())
-        self.assertEqual(self.run_p2p("share", *words[:2], "--json"), DONE)
+        self.assertEqual(self.run_p2p("share", *words[:2], "--json"), EXIT_SUCCESS)
         self.assertEqual([json.loads(line)["name"] for line in self.printed().splitlines()], ["a film.mkv", "b"])
 
     def test_share_wait_all_reports_each_download_and_exits_when_all_finish(self) -> None:
         carl = self.network.node(about={"nick": "carl"})
         self.network.settle()
-        said = self.network.result(self.ann.share(self.film))
-        peer = MemoryPeer(self.network, self.overview)
-        self.bob.fetch(said, self.copies / "bob")
+        file_info = self.network.result(self.ann.share(self.film))
+        peer = MemoryControlClient(self.network, self.overview)
+        self.bob.fetch(file_info, self.copies / "bob")
         self.assertRaises(KeyboardInterrupt, self.run_p2p, "share", str(self.film), "--wait-all", peer=peer)
         self.assertEqual(self.printed().splitlines()[2:], ["bob has a film.mkv."])
         peer.ends = 1
-        with self.assertRaisesRegex(NoPeer, "stopped before all other peers had a film.mkv"):
+        with self.assertRaisesRegex(PeerUnavailable, "stopped before all other peers had a film.mkv"):
             self.run_p2p("share", str(self.film), "--wait-all", peer=peer)
         self.printed()
-        carl.fetch(said, self.copies / "carl")
+        carl.fetch(file_info, self.copies / "carl")
         peer.ends = 1
-        self.assertEqual(self.run_p2p("share", str(self.film), "--wait-all", peer=peer), DONE)
+        self.assertEqual(self.run_p2p("share", str(self.film), "--wait-all", peer=peer), EXIT_SUCCESS)
         self.assertEqual(self.printed().splitlines()[2:], ["bob and carl have a film.mkv."])
         peer.ends = 1
         self.run_p2p("share", str(self.film), "--wait-all", "--json", peer=peer)
         last = json.loads(self.printed().splitlines()[-1])
-        self.assertEqual((last["file"], last["has"], last["of"], last["waiting"]), (said["file"], 2, 2, 0))
+        self.assertEqual((last["file"], last["has"], last["of"], last["waiting"]), (file_info["file"], 2, 2, 0))
 
     def test_share_wait_all_exits_1_if_there_are_no_other_peers(self) -> None:
-        peer = MemoryPeer(self.network, self.overview)
+        peer = MemoryControlClient(self.network, self.overview)
         self.network.result(self.bob.stopService())
         self.network.advance(1)
         peer.ends = 1
-        self.assertEqual(self.run_p2p("share", str(self.film), "--wait-all", peer=peer), NO)
+        self.assertEqual(self.run_p2p("share", str(self.film), "--wait-all", peer=peer), EXIT_FAILURE)
         self.assertIn("There are no other peers in the network.", self.err.getvalue())
-        self.assertRaises(WrongUse, self.run_p2p, "share", "--wait-all")
+        self.assertRaises(CommandLineError, self.run_p2p, "share", "--wait-all")
 
     def test_share_with_topic_broadcasts_json_that_fetch_accepts(self) -> None:
-        heard: list[object] = []
-        self.bob.on_message(lambda message: heard.append(message.message), topic="films")
-        self.assertEqual(self.run_p2p("share", str(self.film), "--topic", "films", "--json"), DONE)
-        self.assertEqual([json.loads(self.printed())], heard)
+        received: list[object] = []
+        self.bob.on_message(lambda message: received.append(message.message), topic="films")
+        self.assertEqual(self.run_p2p("share", str(self.film), "--topic", "films", "--json"), EXIT_SUCCESS)
+        self.assertEqual([json.loads(self.printed())], received)
         self.as_bob()
-        self.assertEqual(self.run_p2p("fetch", json.dumps(heard[0]), f"{self.copies}/", "--json"), DONE)
-        *told, last = map(json.loads, self.printed().splitlines())
-        self.assertEqual(told[-1], {"done": 1_000_000, "size": 1_000_000, "peers": 1})
+        self.assertEqual(self.run_p2p("fetch", json.dumps(received[0]), f"{self.copies}/", "--json"), EXIT_SUCCESS)
+        *progress_events, last = map(json.loads, self.printed().splitlines())
+        self.assertEqual(progress_events[-1], {"done": 1_000_000, "size": 1_000_000, "peers": 1})
         self.assertEqual(last, {"path": str(self.copies / "a film.mkv")})
 
     def test_fetch_topic_downloads_all_files_and_later_only_new_ones(self) -> None:
@@ -143,22 +143,22 @@ class FileCommandTests(CommandCase):
         self.printed()
         self.as_bob()
         new = self.copies / "new"
-        self.assertEqual(self.run_p2p("fetch", "--topic", "films", str(new)), DONE)
+        self.assertEqual(self.run_p2p("fetch", "--topic", "films", str(new)), EXIT_SUCCESS)
         self.assertEqual(self.printed().splitlines(), [str(new / "a film.mkv"), str(new / "b")])
         self.assertEqual((new / "a film.mkv").read_bytes(), self.film.read_bytes())
         self.network.result(self.ann.share(b"c", "c").addCallback(self.ann.broadcast, topic="films"))
         self.network.advance(1.0)
-        self.assertEqual(self.run_p2p("fetch", "--topic", "films", f"{new}/"), DONE)
+        self.assertEqual(self.run_p2p("fetch", "--topic", "films", f"{new}/"), EXIT_SUCCESS)
         self.assertEqual(self.printed().splitlines(), [str(new / "c")])
         (self.copies / "b").write_text("mine")
-        self.assertEqual(self.run_p2p("fetch", "--topic", "films", str(self.copies)), NO)
+        self.assertEqual(self.run_p2p("fetch", "--topic", "films", str(self.copies)), EXIT_FAILURE)
         self.assertEqual(self.printed().splitlines(), [str(self.copies / "a film.mkv"), str(self.copies / "c")])
         self.assertIn("b is there already", self.err.getvalue())
         self.assertRaisesRegex(
-            Refused, "no file announcements on the topic photos", self.run_p2p, "fetch", "--topic", "photos"
+            RequestRejected, "no file announcements on the topic photos", self.run_p2p, "fetch", "--topic", "photos"
         )
-        self.assertRaises(WrongUse, self.run_p2p, "fetch", "--topic", "films", "film", str(new))
-        self.assertRaises(WrongUse, self.run_p2p, "fetch")
+        self.assertRaises(CommandLineError, self.run_p2p, "fetch", "--topic", "films", "film", str(new))
+        self.assertRaises(CommandLineError, self.run_p2p, "fetch")
 
     def test_announced_file_is_fetched_by_id_prefix_or_name(self) -> None:
         (self.folder / "b").write_bytes(b"b")
@@ -170,15 +170,15 @@ class FileCommandTests(CommandCase):
         self.network.advance(1.0)
         self.as_bob()
         for word in (ids[0][:8], ids[0][:8].upper(), f"{ids[0]}\r", "a film.mkv"):
-            self.assertEqual(self.run_p2p("fetch", word, str(self.copies)), DONE)
+            self.assertEqual(self.run_p2p("fetch", word, str(self.copies)), EXIT_SUCCESS)
             self.assertEqual(self.printed(), f"{self.copies / 'a film.mkv'}\n")
             (self.copies / "a film.mkv").unlink()
         self.assertRaisesRegex(
-            Refused, r"does not know the file .* full id \(64 digits\)", self.run_p2p, "fetch", "0" * 9
+            RequestRejected, r"does not know the file .* full id \(64 digits\)", self.run_p2p, "fetch", "0" * 9
         )
         self.ann.broadcast({"file": ids[0][:8] + "0" * 56})
         self.network.advance(1.0)
-        self.assertRaisesRegex(Refused, "2 files match", self.run_p2p, "fetch", ids[0][:8])
+        self.assertRaisesRegex(RequestRejected, "2 files match", self.run_p2p, "fetch", ids[0][:8])
 
     def test_file_names_match_across_unicode_normalisation_forms(self) -> None:
         """macOS writes decomposed names."""
@@ -188,13 +188,13 @@ class FileCommandTests(CommandCase):
         self.network.advance(1.0)
         ann = self.overview
         self.as_bob()
-        self.assertEqual(self.run_p2p("fetch", typed, f"{self.copies}/"), DONE)
+        self.assertEqual(self.run_p2p("fetch", typed, f"{self.copies}/"), EXIT_SUCCESS)
         self.assertEqual([path.name for path in self.copies.iterdir()], [typed])
         self.overview = ann
-        self.assertEqual(self.run_p2p("unshare", str(self.folder / typed)), DONE)
+        self.assertEqual(self.run_p2p("unshare", str(self.folder / typed)), EXIT_SUCCESS)
 
     def test_shared_file_is_listed_and_unshared_by_path_name_or_id_prefix(self) -> None:
-        self.assertEqual(self.run_p2p("share"), DONE)
+        self.assertEqual(self.run_p2p("share"), EXIT_SUCCESS)
         self.assertIn("This peer is not sharing any files.", self.err.getvalue())
         for word in (str(self.film), "a film.mkv", ""):
             self.run_p2p("share", str(self.film))
@@ -202,11 +202,11 @@ class FileCommandTests(CommandCase):
             self.run_p2p("share")
             file, size, path = self.printed().split("  ")
             self.assertEqual((len(file), size, path), (64, "1 MB", f"{self.film}\n"))
-            self.assertEqual(self.run_p2p("unshare", word or file[:8]), DONE)
+            self.assertEqual(self.run_p2p("unshare", word or file[:8]), EXIT_SUCCESS)
             self.run_p2p("share", "--json")
             self.assertEqual(self.printed(), "")
-        self.assertRaisesRegex(Refused, "is not shared", self.run_p2p, "unshare", "a film.mkv")
-        self.assertRaises(WrongUse, self.run_p2p, "share", "--topic", "films")
+        self.assertRaisesRegex(RequestRejected, "is not shared", self.run_p2p, "unshare", "a film.mkv")
+        self.assertRaises(CommandLineError, self.run_p2p, "share", "--topic", "films")
 
     def test_unavailable_file_is_listed_as_absent_and_can_be_unshared(self) -> None:
         self.run_p2p("share", str(self.film))
@@ -214,7 +214,7 @@ class FileCommandTests(CommandCase):
         self.printed()
         self.run_p2p("share")
         self.assertTrue(self.printed().endswith(f"  1 MB  {self.film}  (absent)\n"))
-        self.assertEqual(self.run_p2p("unshare", self.film.name), DONE)
+        self.assertEqual(self.run_p2p("unshare", self.film.name), EXIT_SUCCESS)
         self.run_p2p("share", "--json")
         self.assertEqual(self.printed(), "")
 
@@ -222,8 +222,8 @@ class FileCommandTests(CommandCase):
         (self.copies / self.film.name).write_bytes(b"else")
         for path in (self.film, self.copies / self.film.name):
             self.run_p2p("share", str(path))
-        self.assertRaisesRegex(Refused, "2 files match", self.run_p2p, "unshare", self.film.name)
-        self.assertEqual(self.run_p2p("unshare", str(self.film)), DONE)
+        self.assertRaisesRegex(RequestRejected, "2 files match", self.run_p2p, "unshare", self.film.name)
+        self.assertEqual(self.run_p2p("unshare", str(self.film)), EXIT_SUCCESS)
         self.printed()
         self.run_p2p("share")
         self.assertTrue(self.printed().endswith(f"  4 bytes  {self.copies / self.film.name}\n"))
@@ -233,12 +233,12 @@ class FileCommandTests(CommandCase):
         """The Python API can share such a file."""
         odd = self.folder / "caf\udce9"
         odd.write_bytes(b"odd")
-        self.assertRaisesRegex(WrongUse, "UTF-8", self.run_p2p, "share", str(odd))
-        self.assertRaisesRegex(WrongUse, "UTF-8", self.run_p2p, "fetch", "0" * 64, str(odd))
+        self.assertRaisesRegex(CommandLineError, "UTF-8", self.run_p2p, "share", str(odd))
+        self.assertRaisesRegex(CommandLineError, "UTF-8", self.run_p2p, "fetch", "0" * 64, str(odd))
         self.network.result(self.ann.share(odd))
         self.run_p2p("share")
         self.assertTrue(self.printed().endswith("/caf?\n"))
-        self.assertEqual(self.run_p2p("unshare", str(odd)), DONE)
+        self.assertEqual(self.run_p2p("unshare", str(odd)), EXIT_SUCCESS)
 
     def test_failed_share_or_fetch_explains_the_cause(self) -> None:
         for words, why in (
@@ -247,15 +247,15 @@ class FileCommandTests(CommandCase):
             (("fetch", "0" * 64, str(self.film)), "is there already, and stays as it is: choose another name, or say"),
             (("fetch", "0" * 64, str(self.film)), "--overwrite"),
         ):
-            self.assertIn(why, str(self.assertRaises(Refused, self.run_p2p, *words)))
-        self.assertRaises(WrongUse, self.run_p2p, "fetch", "{")
+            self.assertIn(why, str(self.assertRaises(RequestRejected, self.run_p2p, *words)))
+        self.assertRaises(CommandLineError, self.run_p2p, "fetch", "{")
 
     def test_fetch_sends_keepalives_and_is_cancelled_when_the_client_disconnects(self) -> None:
-        connection = connect(make_root(self.overview, Owner(self.overview, lambda: None, lambda: None)))
+        connection = connect(make_root(self.overview, AdminHandlers(self.overview, lambda: None, lambda: None)))
         connection.send("POST", "/api/fetches", {"file": "0" * 64, "path": str(self.copies), "timeout": 600})
         self.assertIn(b"text/event-stream", connection.transport.value())
         connection.transport.clear()
-        self.network.advance(PULSE + 1)
+        self.network.advance(KEEPALIVE_INTERVAL + 1)
         self.assertIn(b":\n", connection.transport.value())
         self.assertEqual(len(self.ann._Node__parts.files._running), 1)
         connection.lose()

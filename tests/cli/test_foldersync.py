@@ -6,8 +6,8 @@ from pathlib import Path
 
 from tests.cli.test_command import CommandCase
 from twisted_p2p.nodes.node import Node
-from twisted_p2p.run.exitcodes import DONE, NO
-from twisted_p2p.web.monitor.overview import Overview
+from twisted_p2p.run.exitcodes import EXIT_FAILURE, EXIT_SUCCESS
+from twisted_p2p.web.monitor.overview import NodeOverview
 
 
 class FetchTopicTests(CommandCase):
@@ -20,12 +20,12 @@ class FetchTopicTests(CommandCase):
             (self.root / folder).mkdir(parents=True)
 
     def run_as(self, node: Node, *words: str) -> int:
-        self.overview = Overview(node, self.network.world.seconds)
+        self.overview = NodeOverview(node, self.network.world.seconds)
         return self.run_p2p(*words)
 
     def share(self, node: Node, name: str, text: str) -> None:
         (self.root / name).write_text(text)
-        self.assertEqual(self.run_as(node, "share", "--topic", "docs", str(self.root / name)), DONE)
+        self.assertEqual(self.run_as(node, "share", "--topic", "docs", str(self.root / name)), EXIT_SUCCESS)
 
     def fetch(self, node: Node, folder: str, *options: str) -> int:
         return self.run_as(node, "fetch", "--topic", "docs", "--timeout", "0.9", *options, str(self.root / folder))
@@ -36,19 +36,19 @@ class FetchTopicTests(CommandCase):
     def test_overwrite_does_not_restore_superseded_version(self) -> None:
         """The author keeps her edit, and the other peer gets it."""
         self.share(self.ann, "ann/report", "draft")
-        self.assertEqual(self.fetch(self.bob, "bob"), DONE)
+        self.assertEqual(self.fetch(self.bob, "bob"), EXIT_SUCCESS)
         self.share(self.ann, "ann/report", "a day of work")
         for node, folder in ((self.ann, "ann"), (self.bob, "bob")):
-            self.assertEqual(self.fetch(node, folder, "--overwrite"), DONE)
+            self.assertEqual(self.fetch(node, folder, "--overwrite"), EXIT_SUCCESS)
             self.assertEqual(self.contents(folder), {"report": "a day of work"})
 
     def test_overwrite_takes_the_other_peers_edit(self) -> None:
         """The author's unchanged file is replaced by a later version."""
         self.share(self.ann, "ann/report", "draft")
         self.share(self.bob, "bob/report", "corrected")
-        self.assertEqual((self.fetch(self.ann, "ann"), self.contents("ann")), (NO, {"report": "draft"}))
+        self.assertEqual((self.fetch(self.ann, "ann"), self.contents("ann")), (EXIT_FAILURE, {"report": "draft"}))
         self.assertEqual(
-            (self.fetch(self.ann, "ann", "--overwrite"), self.contents("ann")), (DONE, {"report": "corrected"})
+            (self.fetch(self.ann, "ann", "--overwrite"), self.contents("ann")), (EXIT_SUCCESS, {"report": "corrected"})
         )
 
     def test_overwrite_keeps_unshared_edit_of_own_file(self) -> None:
@@ -56,7 +56,7 @@ class FetchTopicTests(CommandCase):
         self.share(self.ann, "ann/report", "draft")
         self.fetch(self.bob, "bob")
         (self.root / "ann/report").write_text("a day of work")
-        self.assertEqual(self.fetch(self.ann, "ann", "--overwrite"), NO)
+        self.assertEqual(self.fetch(self.ann, "ann", "--overwrite"), EXIT_FAILURE)
         self.assertEqual(self.contents("ann"), {"report": "a day of work"})
         self.assertIn("your edit is newer", self.err.getvalue())
 
@@ -65,32 +65,32 @@ class FetchTopicTests(CommandCase):
         self.share(self.ann, "ann/report", "draft")
         self.share(self.ann, "ann/report", "a day of work")
         self.share(self.bob, "bob/report", "draft")
-        self.assertEqual(self.fetch(self.ann, "ann", "--overwrite"), NO)
+        self.assertEqual(self.fetch(self.ann, "ann", "--overwrite"), EXIT_FAILURE)
         self.assertEqual(self.contents("ann"), {"report": "a day of work"})
 
     def test_superseded_version_is_not_requested(self) -> None:
         """A late fetch gets the last announcement, also if that reverts to earlier content."""
         for text in ("draft", "a mistake", "draft"):
             self.share(self.ann, "ann/report", text)
-        self.assertEqual((self.fetch(self.bob, "bob"), self.contents("bob")), (DONE, {"report": "draft"}))
+        self.assertEqual((self.fetch(self.bob, "bob"), self.contents("bob")), (EXIT_SUCCESS, {"report": "draft"}))
 
     def test_files_with_equal_content_all_arrive(self) -> None:
         """Each name is fetched."""
         for name in ("production", "staging"):
             self.share(self.ann, f"ann/{name}", "debug=0")
-        self.assertEqual((self.fetch(self.bob, "bob"), self.contents("bob")), (DONE, self.contents("ann")))
+        self.assertEqual((self.fetch(self.bob, "bob"), self.contents("bob")), (EXIT_SUCCESS, self.contents("ann")))
 
     def test_up_to_date_file_is_skipped(self) -> None:
         """A file with the right content is no error, also if the peer has never seen it."""
         self.share(self.ann, "ann/report", "draft")
         (self.root / "bob/report").write_text("draft")
         self.printed()
-        self.assertEqual((self.fetch(self.bob, "bob"), self.printed(), self.err.getvalue()), (DONE, "", ""))
+        self.assertEqual((self.fetch(self.bob, "bob"), self.printed(), self.err.getvalue()), (EXIT_SUCCESS, "", ""))
 
     def test_sharing_two_files_with_one_name_warns(self) -> None:
         """The user learns that the second file supersedes the first."""
         paths = [self.root / folder / "report" for folder in ("ann", "bob")]
         for path in paths:
             path.write_text(path.parent.name)
-        self.assertEqual(self.run_p2p("share", "--topic", "docs", *map(str, paths)), DONE)
+        self.assertEqual(self.run_p2p("share", "--topic", "docs", *map(str, paths)), EXIT_SUCCESS)
         self.assertIn("same name as an earlier file", self.err.getvalue())

@@ -6,7 +6,7 @@ import io
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_p2p.cli.progressbar import Bar
+from twisted_p2p.cli.progressbar import ProgressBar
 from twisted_p2p.nodes.wording import size_text
 
 
@@ -22,7 +22,7 @@ class ProgressBarTests(SynchronousTestCase):
 
     def test_bar_shows_percentage_and_later_speed_and_remaining_time(self) -> None:
         out, now = Terminal(), 0.0
-        bar = Bar(out, lambda: now)
+        bar = ProgressBar(out, lambda: now)
         bar.show(0, 100_000_000, "100 MB from 1 peer", size_text)
         now = 5.0
         bar.show(25_000_000, 100_000_000, "100 MB from 3 peers", size_text)
@@ -33,7 +33,7 @@ class ProgressBarTests(SynchronousTestCase):
         self.assertTrue(out.getvalue().endswith(" \r"))
 
     def test_bar_writes_nothing_if_the_output_is_not_a_terminal(self) -> None:
-        bar = Bar(io.StringIO())
+        bar = ProgressBar(io.StringIO())
         bar.show(1, 2, "all")
         bar.end()
         self.assertEqual(bar._out.getvalue(), "")  # type: ignore[attr-defined]  # it is a StringIO

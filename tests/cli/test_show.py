@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_p2p.cli.show import Paint, status_lines
+from twisted_p2p.cli.show import TerminalColours, status_lines
 
 STATUS = {
     "peer": "ab" * 32,
@@ -28,7 +28,7 @@ class StatusFormatTests(SynchronousTestCase):
 
     def relay(self, **more: object) -> list[str]:
         """Return the relay lines, without their label."""
-        lines = status_lines(STATUS | more, Paint(False))
+        lines = status_lines(STATUS | more, TerminalColours(False))
         return [line.partition("  ")[2].strip() for line in lines if line.startswith("relay")]
 
     def test_relay_line_shows_traffic_and_limit_only_for_a_reachable_peer(self) -> None:

@@ -11,7 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.systems import posix_only
 from twisted_p2p.cli import client
 from twisted_p2p.cli.command import main, make_parser
-from twisted_p2p.run.exitcodes import WRONG_USE
+from twisted_p2p.run.exitcodes import EXIT_USAGE
 
 
 class ArgumentTests(SynchronousTestCase):
@@ -20,7 +20,7 @@ class ArgumentTests(SynchronousTestCase):
     def error_of(self, *words: str) -> str:
         """Return the usage error of the parser for these arguments."""
         with contextlib.redirect_stderr(io.StringIO()) as err:
-            self.assertEqual(self.assertRaises(SystemExit, make_parser().parse_args, words).code, WRONG_USE)
+            self.assertEqual(self.assertRaises(SystemExit, make_parser().parse_args, words).code, EXIT_USAGE)
         return err.getvalue()
 
     def test_empty_value_is_rejected(self) -> None:
@@ -61,4 +61,6 @@ class ArgumentTests(SynchronousTestCase):
         (folder / "p2p-5050").symlink_to(folder / "data")
         self.patch(client, "_find_running", lambda *_: [folder / "p2p-5050"])
         self.assertEqual(client.find_peer(str(folder / "data"), 5050).folder, folder / "data")
-        self.assertRaisesRegex(client.NoPeer, "port 5050, not 5051", client.find_peer, str(folder / "data"), 5051)
+        self.assertRaisesRegex(
+            client.PeerUnavailable, "port 5050, not 5051", client.find_peer, str(folder / "data"), 5051
+        )

@@ -3,9 +3,9 @@
 from collections.abc import Iterator
 from typing import Any
 
-from tests.cli.test_command import CommandCase, MemoryPeer
+from tests.cli.test_command import CommandCase, MemoryControlClient
 from twisted_p2p.cli import streams
-from twisted_p2p.cli.client import Ended
+from twisted_p2p.cli.client import PeerStopped
 
 
 class RestartTests(CommandCase):
@@ -23,7 +23,7 @@ class RestartTests(CommandCase):
         self.network.advance(3)
         attempts = []
 
-        class Restarting(MemoryPeer):
+        class Restarting(MemoryControlClient):
             ends = 1
 
             def events(self, path: str, value: Any = None) -> Iterator[str]:
@@ -31,7 +31,7 @@ class RestartTests(CommandCase):
                 if len(attempts) == 2:
                     scores["changed"] = 2
                     del scores["deleted"]
-                    raise Ended("No peer runs here.")
+                    raise PeerStopped("No peer runs here.")
                 return super().events(path, value)
 
         peer = Restarting(self.network, self.overview)
@@ -42,8 +42,8 @@ class RestartTests(CommandCase):
     def test_watch_fails_if_no_peer_runs_at_the_start(self) -> None:
         """A wrong data directory is an error, not an endless wait."""
 
-        class Absent(MemoryPeer):
+        class Absent(MemoryControlClient):
             def events(self, path: str, value: Any = None) -> Iterator[str]:
-                raise Ended("No peer runs here.")
+                raise PeerStopped("No peer runs here.")
 
-        self.assertRaises(Ended, self.run_p2p, "watch", "scores", peer=Absent(self.network, self.overview))
+        self.assertRaises(PeerStopped, self.run_p2p, "watch", "scores", peer=Absent(self.network, self.overview))

@@ -146,7 +146,7 @@ FIELDS: dict[type, dict[str, st.SearchStrategy[Any]]] = {
     wire.Wave: {
         "wave": hashes,
         "wait": st.floats(0, 60),
-        "has": st.none() | st.tuples(peers, numbers, seqs, hexadecimal(wire.MARK)),
+        "has": st.none() | st.tuples(peers, numbers, seqs, hexadecimal(wire.SIGNATURE_PREFIX_LENGTH)),
         "all": st.booleans(),
         "question": st.none()
         | st.builds(wire.Inquiry, peer=peers, value=values, sig=signatures, topic=st.text(max_size=wire.TOPIC_MAX)),

@@ -8,11 +8,11 @@ import msgspec
 
 from tests.core.puppet import Line, Puppet, Stage
 from twisted_p2p.core import wire
-from twisted_p2p.core.directory.reachability import LEVEL, hidden, more_of
+from twisted_p2p.core.directory.reachability import LEVEL, behind_nat, encode_reachability
 from twisted_p2p.core.wire import Record
 
 
-class Home(Puppet):
+class NATPuppet(Puppet):
     """A scripted remote peer behind its own NAT.
 
     Attributes:
@@ -21,16 +21,16 @@ class Home(Puppet):
         level: Its protocol level.
     """
 
-    def __init__(self, number: int, *doors: str) -> None:
+    def __init__(self, number: int, *relays: str) -> None:
         super().__init__(number)
         self.address = ("192.168.7.2", 5050)
-        self.doors: Iterable[str] = doors
+        self.relays: Iterable[str] = relays
         self.router = f"20.{number}.1.1"
         self.level = LEVEL
 
     def record(self, life: int = 1, state: str = "alive", address: tuple[str, int] | None = None) -> Record:
         """Return its signed record, which names its relays."""
-        more = more_of(hidden(self.doors, self.router)).replace(f"p2p={LEVEL}", f"p2p={self.level}")
+        more = encode_reachability(behind_nat(self.relays, self.router)).replace(f"p2p={LEVEL}", f"p2p={self.level}")
         record = msgspec.structs.replace(super().record(life, state, address), more=more)
         return msgspec.structs.replace(record, sig=self.signer.sign(record.signed_bytes(self.network)))
 

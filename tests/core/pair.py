@@ -8,7 +8,7 @@ from collections.abc import Callable
 from functools import cache
 
 from tests.core.puppet import BEGINNING, NETWORK, peer_id
-from twisted_p2p.core.actions import Actions, Changed, Deliver, Dial, Hangup, Kind, Reason, Talked, Write
+from twisted_p2p.core.actions import Actions, Changed, Deliver, Dial, DirectEvent, Hangup, Kind, Reason, WriteLines
 from twisted_p2p.core.config import LAN, Config
 from twisted_p2p.core.peer import PeerCore
 from twisted_p2p.sim.signing import CheapSigner, CheapVerifier
@@ -38,7 +38,7 @@ class End:
         self.address = (f"10.0.0.{number}", 5050)
         self.changes: list[Changed] = []
         self.received: list[int] = []
-        self.talked: list[Talked] = []
+        self.direct_events: list[DirectEvent] = []
         self.dials: list[Dial] = []
         self.links: dict[int, tuple[int, int]] = {}
         """For each link, its connection and the direction in which this end writes."""
@@ -53,23 +53,23 @@ class End:
     def perform(self, actions: Actions) -> None:
         """Perform the core's actions, as a shell would."""
         for action in actions:
-            if isinstance(action, Write):
-                connection, way = self.links[action.link]
-                self.pair.queues[connection][way].append(list(action.lines))
+            if isinstance(action, WriteLines):
+                connection, direction = self.links[action.link]
+                self.pair.queues[connection][direction].append(list(action.lines))
             elif isinstance(action, Hangup):
-                connection, way = self.links.pop(action.link)
-                self.pair.queues[connection][way].append(END)
-                self.pair.queues[connection][1 - way].clear()
+                connection, direction = self.links.pop(action.link)
+                self.pair.queues[connection][direction].append(END)
+                self.pair.queues[connection][1 - direction].clear()
             elif isinstance(action, Dial):
                 self.dials.append(action)
             elif isinstance(action, Deliver):
                 self.received += [bundle.seq for bundle in action.bundles]
-            elif isinstance(action, Talked):
-                self.talked.append(action)
+            elif isinstance(action, DirectEvent):
+                self.direct_events.append(action)
             elif isinstance(action, Changed):
                 self.changes.append(action)
 
-    def told(self, *kinds: Kind) -> list[Kind]:
+    def change_kinds(self, *kinds: Kind) -> list[Kind]:
         """Return the kinds of the recorded `Changed` events that are among `kinds`."""
         return [change.kind for change in self.changes if change.kind in kinds]
 
@@ -92,9 +92,9 @@ class Pair:
             end.perform(end.core.join([], self.now, genesis=True))
         for end in self.ends:
             end.core.membership.merge([end.other.core.membership.own])
-            end.core.membership.take_news()
+            end.core.membership.take_updates()
             if met:
-                end.core.baseline.met()
+                end.core.baseline.mark_shared()
 
     def dial_each_other(self) -> None:
         """Advance time until both ends dial, and establish both connections."""
@@ -116,7 +116,7 @@ class Pair:
     @property
     def choices(self) -> list[Choice]:
         """The non-empty queues."""
-        return [(c, way) for c, ways in enumerate(self.queues) for way in (0, 1) if ways[way]]
+        return [(c, direction) for c, ways in enumerate(self.queues) for direction in (0, 1) if ways[direction]]
 
     def arrived(self, before: Arrived, choice: Choice) -> Arrived:
         """Return the arrival history `before`, extended by a delivery from the queue `choice`."""
@@ -125,13 +125,13 @@ class Pair:
 
     def _reader(self, choice: Choice) -> int:
         """Return the index of the end that reads the queue."""
-        connection, way = choice
-        return 1 - self.diallers[connection] if way == 0 else self.diallers[connection]
+        connection, direction = choice
+        return 1 - self.diallers[connection] if direction == 0 else self.diallers[connection]
 
     def step(self, choice: Choice) -> None:
         """Deliver the first item of a queue."""
-        connection, way = choice
-        item = self.queues[connection][way].popleft()
+        connection, direction = choice
+        item = self.queues[connection][direction].popleft()
         reader = self.ends[self._reader(choice)]
         if connection not in reader.links:
             return

@@ -9,24 +9,24 @@ from collections.abc import Sequence
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import (
     Actions,
+    AdmissionRefused,
     Banned,
     Bundle,
     Changed,
     Deliver,
     Dial,
+    DirectEvent,
     Finished,
     Fork,
     Gap,
     Hangup,
     Kind,
-    Pause,
+    PauseReading,
     Reason,
-    Refused,
-    Talked,
-    Write,
+    WriteLines,
 )
 from twisted_p2p.core.config import LAN, Config
-from twisted_p2p.core.links.access import Access
+from twisted_p2p.core.links.access import AccessRules
 from twisted_p2p.core.peer import PeerCore
 from twisted_p2p.core.wire import Claim, Frame, Record
 from twisted_p2p.sim.signing import CheapSigner, CheapVerifier
@@ -105,9 +105,11 @@ class Puppet:
         sig = self.signer.sign(wire.bundle_bytes(self.network, self.peer, epoch, seq, body))
         return wire.bundle_line(self.peer, epoch, seq, sig, body)
 
-    def proof(self, judge: str, judges_nonce: str, own_nonce: str) -> wire.Proof:
+    def proof(self, verifier: str, verifier_nonce: str, own_nonce: str) -> wire.Proof:
         """Return the proof that it holds its key."""
-        return wire.Proof(self.signer.sign(wire.proof_bytes(self.network, self.peer, judge, judges_nonce, own_nonce)))
+        return wire.Proof(
+            self.signer.sign(wire.proof_bytes(self.network, self.peer, verifier, verifier_nonce, own_nonce))
+        )
 
 
 class Line:
@@ -120,7 +122,7 @@ class Line:
         self.ended: Hangup | None = None
         self.answers = True
         """Whether pings are answered automatically."""
-        self.looked_at = 0
+        self.ping_scan_offset = 0
         """The length of the prefix of `written` that has been checked for pings."""
 
     # --- puppet actions
@@ -154,7 +156,7 @@ class Line:
 
     def take_all(self) -> list[Frame]:
         """Consume and return all received frames."""
-        lines, self.written, self.looked_at = self.written, [], 0
+        lines, self.written, self.ping_scan_offset = self.written, [], 0
         return [_decoded(line) for line in lines]
 
     def take_kind(self, kind: type) -> list[Frame]:
@@ -168,7 +170,7 @@ class Line:
     @property
     def is_live(self) -> bool:
         """Whether the link has completed its first anti-entropy exchange and carries bundles."""
-        flow = self.stage.core.spread.flows.get(self.number)
+        flow = self.stage.core.eager_push.flows.get(self.number)
         return flow is not None and flow.live
 
     # --- common exchanges
@@ -229,7 +231,7 @@ class Stage:
         log: MemoryLog | None = None,
         history: wire.History | None = None,
         now: float = BEGINNING,
-        access: Access | None = None,
+        access: AccessRules | None = None,
     ) -> None:
         self.now = now
         self.address = ("10.0.0.1", 5050)
@@ -251,11 +253,11 @@ class Stage:
         self.gaps: list[Gap] = []
         self.forks: list[Fork] = []
         self.changes: list[Changed] = []
-        self.talked: list[Talked] = []
+        self.direct_events: list[DirectEvent] = []
         """The recorded events for direct messages and requests."""
-        self.pauses: list[Pause] = []
+        self.pauses: list[PauseReading] = []
         self.bans: list[Banned] = []
-        self.refused: list[Refused] = []
+        self.refused: list[AdmissionRefused] = []
         self.finished = False
         self._numbers = 0
         self.perform(self.core.start(self.address, self.now))
@@ -268,7 +270,7 @@ class Stage:
         """Commit the log and record the actions, as a shell would perform them."""
         self.log.commit()
         for action in actions:
-            if isinstance(action, Write):
+            if isinstance(action, WriteLines):
                 self.lines[action.link].written += action.lines
             elif isinstance(action, Dial):
                 self.dials.append(action)
@@ -280,29 +282,29 @@ class Stage:
                 self.gaps.append(action)
             elif isinstance(action, Fork):
                 self.forks.append(action)
-            elif isinstance(action, Pause):
+            elif isinstance(action, PauseReading):
                 self.pauses.append(action)
             elif isinstance(action, Banned):
                 self.bans.append(action)
             elif isinstance(action, Finished):
                 self.finished = True
-            elif isinstance(action, Refused):
+            elif isinstance(action, AdmissionRefused):
                 self.refused.append(action)
-            elif isinstance(action, Talked):
-                self.talked.append(action)
+            elif isinstance(action, DirectEvent):
+                self.direct_events.append(action)
             else:
                 self.changes.append(action)
         for line in self.lines.values():
             self._answer_pings(line)
 
     def _answer_pings(self, line: Line) -> None:
-        if not line.answers or line.ended is not None or line.looked_at == len(line.written):
+        if not line.answers or line.ended is not None or line.ping_scan_offset == len(line.written):
             return
-        old, new = line.written[: line.looked_at], line.written[line.looked_at :]
+        old, new = line.written[: line.ping_scan_offset], line.written[line.ping_scan_offset :]
         pings = [written for written in new if written.startswith(_PING)]
         if pings:
             line.written = old + [written for written in new if not written.startswith(_PING)]
-        line.looked_at = len(line.written)
+        line.ping_scan_offset = len(line.written)
         if pings:
             line.send(*(wire.Pong(_decoded(ping).n) for ping in pings))
 
@@ -314,7 +316,7 @@ class Stage:
             self.perform(self.core.wake(self.now))
         self.now = end
 
-    def stand_still(self, seconds: float) -> None:
+    def stall(self, seconds: float) -> None:
         """Advance time without calling the core, to simulate a stall."""
         self.now += seconds
 
@@ -362,7 +364,7 @@ class Stage:
         line.send(wire.JoinedInNetwork(puppet.record()))
         return line
 
-    def told(self, *kinds: Kind) -> list[tuple[Kind, str]]:
+    def changes_of(self, *kinds: Kind) -> list[tuple[Kind, str]]:
         """Return the recorded `Changed` events of these kinds, as (kind, peer)."""
         return [(change.kind, change.peer) for change in self.changes if change.kind in kinds]
 

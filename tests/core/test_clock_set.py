@@ -33,7 +33,7 @@ class ClockSetTests(SynchronousTestCase):
     def test_own_future_dated_record_is_replaced_after_clock_correction(self) -> None:
         self.set_ahead(2 * DAY)
         members = self.stage.core.membership
-        members.introduce(*self.stage.address)
+        members.sign_own_record(*self.stage.address)
         self.assertGreater(members.own.incarnation, FIRST + DAY * 1000)
         self.stage.pass_time(1)
         self.line.take()
@@ -58,7 +58,7 @@ class ClockSetTests(SynchronousTestCase):
         self.line.send(wire.JoinedInNetwork(BOB.record()))
         self.line.send_lines(BOB.bundle(1))
         self.line.send(wire.FailedInNetwork(ALICE.claim(BOB.peer, time=BEGINNING - 60 * DAY)))
-        self.assertEqual(self.stage.told(Kind.FAILED), [(Kind.FAILED, BOB.peer)])
+        self.assertEqual(self.stage.changes_of(Kind.FAILED), [(Kind.FAILED, BOB.peer)])
         self.stage.pass_time(120)
         # A joining peer would reject the entry, so members drop it too.
         self.assertNotIn(BOB.peer, self.stage.core.membership.entries)
@@ -78,7 +78,7 @@ class ClockSetTests(SynchronousTestCase):
         [frame] = [frame for frame in other.take() if isinstance(frame, wire.FailedInNetwork)]
         self.assertEqual(frame.claim.peer, BOB.peer)
         self.assertLess(frame.claim.time, FIRST + HOUR * 1000)
-        self.assertEqual(self.stage.told(Kind.FAILED), [(Kind.FAILED, BOB.peer)])
+        self.assertEqual(self.stage.changes_of(Kind.FAILED), [(Kind.FAILED, BOB.peer)])
 
     def test_accepted_claim_is_not_signed_again_while_the_clock_is_behind(self) -> None:
         """A claim with a date in the past would make all peers forget the failed peer early."""
@@ -106,5 +106,5 @@ class ClockSetTests(SynchronousTestCase):
             self.set_ahead(ahead)
             self.assertFalse(self.stage.core.is_outdated(self.stage.now))
             self.stage.pass_time(30)
-        self.assertEqual(self.stage.told(Kind.FAILED, Kind.LINK_DOWN), [])
+        self.assertEqual(self.stage.changes_of(Kind.FAILED, Kind.LINK_DOWN), [])
         self.assertEqual(self.stage.core.turn.health.score, 0)

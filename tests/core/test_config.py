@@ -132,4 +132,4 @@ class ProfileTests(SynchronousTestCase):
             self.assertEqual(len({getattr(config, name) for config in PROFILES.values()}), 1, name)
 
     def test_neighbour_target_is_below_the_concurrent_dial_limit(self) -> None:
-        self.each(lambda c: c.active_target < dialer.AT_ONCE, "dials")
+        self.each(lambda c: c.active_target < dialer.MAX_CONCURRENT_DIALS, "dials")

@@ -8,8 +8,8 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.core.puppet import BEGINNING
 from twisted_p2p.core.config import LAN
-from twisted_p2p.core.downtime import Absence
-from twisted_p2p.core.turn import Turn
+from twisted_p2p.core.downtime import DowntimeEstimator
+from twisted_p2p.core.turn import TurnContext
 from twisted_p2p.store.log.streamlog import MemoryLog
 
 HOUR, DAY = 3600.0, 86_400.0
@@ -24,39 +24,39 @@ class DowntimeEstimatorTests(SynchronousTestCase):
         absence = self.begin(BEGINNING)[0]
         self.pass_time(absence, HOUR)
 
-    def begin(self, date: float, boot: int = 0, seconds: float = 1e6) -> tuple[Absence, float]:
+    def begin(self, date: float, boot: int = 0, seconds: float = 1e6) -> tuple[DowntimeEstimator, float]:
         """Start another run at `date`, and return the estimator and the downtime."""
-        absence = Absence(Turn(LAN, random.Random(1)), self.log)
+        absence = DowntimeEstimator(TurnContext(LAN, random.Random(1)), self.log)
         absence.turn.timers.advance(seconds, 1)
         absence.clock_set(date - seconds)
-        return absence, absence.begin(self.log.saved.values, boot)
+        return absence, absence.start(self.log.saved.values, boot)
 
-    def pass_time(self, absence: Absence, seconds: float) -> None:
+    def pass_time(self, absence: DowntimeEstimator, seconds: float) -> None:
         """Advance time, and write a heartbeat."""
         absence.turn.timers.now += seconds
-        absence.note_up()
+        absence.write_heartbeat()
 
     def test_first_run_has_no_downtime(self) -> None:
         self.log = MemoryLog(LAN)
         absence, away = self.begin(BEGINNING)
-        self.assertEqual((away, absence.is_believed, absence.turn.date), (0, True, BEGINNING))
+        self.assertEqual((away, absence.is_confirmed, absence.turn.date), (0, True, BEGINNING))
 
     def test_restart_adds_downtime_which_is_unconfirmed_until_a_link_opens(self) -> None:
         first = self.begin(BEGINNING + HOUR)[0].turn.now
         absence, away = self.begin(BEGINNING + 3 * HOUR)
-        self.assertEqual((away, absence.turn.now - first, absence.is_believed), (2 * HOUR, 2 * HOUR, False))
-        absence.believe()
-        self.assertTrue(absence.is_believed)
+        self.assertEqual((away, absence.turn.now - first, absence.is_confirmed), (2 * HOUR, 2 * HOUR, False))
+        absence.confirm()
+        self.assertTrue(absence.is_confirmed)
         self.assertEqual(self.begin(BEGINNING + 3 * HOUR)[1], 0)
 
     def test_clock_change_during_a_run_does_not_count_as_downtime(self) -> None:
         for step in (60 * DAY, -60 * DAY):
             self.setUp()
             absence = self.begin(BEGINNING + HOUR)[0]
-            absence.believe()
+            absence.confirm()
             now = absence.turn.now
             absence.clock_set(BEGINNING + HOUR + step - 1e6)
-            absence.note_up()
+            absence.write_heartbeat()
             self.assertEqual((absence.turn.now, absence.turn.date), (now, BEGINNING + HOUR + step))
             self.assertFalse(absence.is_misjudged)
             self.assertEqual(self.begin(BEGINNING + 2 * HOUR + step)[1], HOUR)
@@ -65,22 +65,22 @@ class DowntimeEstimatorTests(SynchronousTestCase):
         for step in (60 * DAY, -60 * DAY):
             self.setUp()
             absence = self.begin(BEGINNING + HOUR)[0]
-            absence.believe()
+            absence.confirm()
             absence.clock_set(BEGINNING + HOUR + step - 1e6)
-            absence.note_up()
+            absence.write_heartbeat()
             # The next run still has the wrong date, opens no link, and is outdated once the clock is corrected.
             again, away = self.begin(BEGINNING + 2 * HOUR + step)
             self.assertEqual(away, HOUR)
-            again.note_up()
+            again.write_heartbeat()
             again.clock_set(BEGINNING + 2 * HOUR - 1e6)
             self.assertTrue(again.is_misjudged)
             self.assertEqual(self.begin(BEGINNING + 2 * HOUR)[1], HOUR)
 
     def test_correcting_a_confirmed_slow_clock_does_not_count_as_downtime(self) -> None:
-        self.begin(BEGINNING + HOUR)[0].believe()
+        self.begin(BEGINNING + HOUR)[0].confirm()
         absence, away = self.begin(BEGINNING - 5 * DAY)
         self.assertEqual(away, 0)
-        absence.believe()
+        absence.confirm()
         self.assertEqual(self.begin(BEGINNING + 2 * HOUR)[1], HOUR)
 
     def test_fast_clock_corrected_before_any_link_has_no_lasting_effect(self) -> None:
@@ -104,7 +104,7 @@ class DowntimeEstimatorTests(SynchronousTestCase):
     def test_time_continues_across_runs_if_clock_always_starts_in_1970(self) -> None:
         for _ in range(3):
             absence, away = self.begin(10.0)
-            absence.believe()
+            absence.confirm()
             self.assertEqual(away, 0)
             before = absence.turn.now
             self.pass_time(absence, HOUR)
@@ -112,15 +112,15 @@ class DowntimeEstimatorTests(SynchronousTestCase):
 
     def test_downtime_within_one_boot_ignores_the_wall_clock(self) -> None:
         absence = self.begin(BEGINNING, boot=7)[0]
-        absence.believe()
+        absence.confirm()
         self.pass_time(absence, HOUR)
         for date in (BEGINNING + 60 * DAY, 10.0):
             again, away = self.begin(date, boot=7, seconds=1e6 + 2 * HOUR)
-            self.assertEqual((away, again.is_believed, again.turn.date), (HOUR, True, date))
+            self.assertEqual((away, again.is_confirmed, again.turn.date), (HOUR, True, date))
         self.assertEqual(self.begin(BEGINNING + 3 * HOUR, boot=8)[1], 2 * HOUR)
 
     def test_stall_within_a_run_is_measured_in_monotonic_time(self) -> None:
         absence = self.begin(BEGINNING + 2 * HOUR)[0]
         self.pass_time(absence, 60)
         absence.clock_set(0.0)
-        self.assertEqual(absence.stands_still(1e6 + 60 + 5 * HOUR), 5 * HOUR)
+        self.assertEqual(absence.seconds_since_heartbeat(1e6 + 60 + 5 * HOUR), 5 * HOUR)

@@ -2,7 +2,16 @@
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_p2p.core.groups import WIDE, group_of, in_zone, is_address, is_nobodys, is_public, is_this_machine, zone_of
+from twisted_p2p.core.groups import (
+    WIDE_PREFIXES,
+    group_of,
+    is_address,
+    is_public,
+    is_this_machine,
+    is_unusable_address,
+    with_zone,
+    zone_of,
+)
 
 
 class AddressGroupTests(SynchronousTestCase):
@@ -18,9 +27,9 @@ class AddressGroupTests(SynchronousTestCase):
         self.assertEqual(group_of("fe80::1%eth0"), group_of("fe80::2%eth1"))
 
     def test_wide_group_is_ipv4_slash_16_or_ipv6_slash_32(self) -> None:
-        self.assertEqual(group_of("192.0.2.1", WIDE), group_of("192.0.255.1", WIDE))
-        self.assertNotEqual(group_of("192.0.2.1", WIDE), group_of("192.1.2.1", WIDE))
-        self.assertEqual(group_of("2001:db8::1", WIDE), group_of("2001:db8:ffff::1", WIDE))
+        self.assertEqual(group_of("192.0.2.1", WIDE_PREFIXES), group_of("192.0.255.1", WIDE_PREFIXES))
+        self.assertNotEqual(group_of("192.0.2.1", WIDE_PREFIXES), group_of("192.1.2.1", WIDE_PREFIXES))
+        self.assertEqual(group_of("2001:db8::1", WIDE_PREFIXES), group_of("2001:db8:ffff::1", WIDE_PREFIXES))
 
     def test_host_name_forms_its_own_group(self) -> None:
         self.assertEqual(group_of("a.example"), "a.example")
@@ -39,10 +48,10 @@ class AddressGroupTests(SynchronousTestCase):
 
     def test_only_link_local_ipv6_addresses_get_the_local_zone(self) -> None:
         for host in ("fe80::1", "fe80::1%enp3s0", "fe80::1%wlan0"):
-            self.assertEqual(in_zone(host, "eth0"), "fe80::1%eth0")
-            self.assertEqual(in_zone(host, ""), host)
+            self.assertEqual(with_zone(host, "eth0"), "fe80::1%eth0")
+            self.assertEqual(with_zone(host, ""), host)
         for host in ("169.254.1.1", "2001:db8::1", "::1", "a.example", ""):
-            self.assertEqual((in_zone(host, "eth0"), zone_of(host)), (host, ""))
+            self.assertEqual((with_zone(host, "eth0"), zone_of(host)), (host, ""))
         self.assertEqual(zone_of("fe80::1%wlan0"), "wlan0")
 
     def test_global_and_documentation_addresses_are_public(self) -> None:
@@ -53,13 +62,13 @@ class AddressGroupTests(SynchronousTestCase):
 
     def test_unspecified_multicast_and_broadcast_addresses_are_unusable(self) -> None:
         for host in ("0.0.0.0", "::", "224.0.0.1", "ff02::1", "255.255.255.255", "::ffff:224.0.0.1"):
-            self.assertTrue(is_nobodys(host), host)
+            self.assertTrue(is_unusable_address(host), host)
         for host in ("127.0.0.1", "::1", "10.0.0.1", "8.8.8.8", "a.example"):
-            self.assertFalse(is_nobodys(host), host)
+            self.assertFalse(is_unusable_address(host), host)
 
     def test_legacy_ipv4_notations_are_unusable(self) -> None:
         """C libraries parse them as addresses, which could be local."""
         for host in ("000.000.000.000", "0x7f.1", "127.1", "2130706433", "0177.0.0.1"):
-            self.assertTrue(is_nobodys(host), host)
+            self.assertTrue(is_unusable_address(host), host)
         for host in ("web.1", "peer.example", "0xy"):
-            self.assertFalse(is_nobodys(host), host)
+            self.assertFalse(is_unusable_address(host), host)

@@ -9,7 +9,7 @@ from tests.core.puppet import OWN, Line
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Dial, Reason
 from twisted_p2p.core.config import LAN, TEST, WAN
-from twisted_p2p.core.health import Health
+from twisted_p2p.core.health import LocalHealth
 
 
 class HealthScoreTests(DetectionCase):
@@ -20,11 +20,11 @@ class HealthScoreTests(DetectionCase):
         self.begin(ALICE, BOB, known=(CAROL,))
 
     @property
-    def health(self) -> Health:
+    def health(self) -> LocalHealth:
         """The core's local health."""
         return self.stage.core.turn.health
 
-    def well(self) -> None:
+    def restore_health(self) -> None:
         """Complete enough successful probes to reset the score."""
         for _ in range(LAN.health_max):
             line = self.stage.connect(CAROL, self.probe(CAROL))
@@ -32,29 +32,29 @@ class HealthScoreTests(DetectionCase):
             line.close()
 
     def test_lag_tracks_the_peak_and_decays(self) -> None:
-        health = Health()
+        health = LocalHealth()
         self.assertEqual(health.lag(10), 0)
-        health.woke(0.2, now=10)
-        health.woke(0.1, now=11)
+        health.record_lag(0.2, now=10)
+        health.record_lag(0.1, now=11)
         self.assertAlmostEqual(health.lag(10), 0.2)
         self.assertAlmostEqual(health.lag(11), 0.1)
-        health.woke(0.3, now=14)
+        health.record_lag(0.3, now=14)
         self.assertAlmostEqual(health.lag(14), 0.3)
 
     def test_score_stays_between_zero_and_the_maximum(self) -> None:
-        health = Health(most=2)
-        health.better()
+        health = LocalHealth(max_score=2)
+        health.improve()
         self.assertEqual((health.score, health.factor), (0, 1))
         for _ in range(5):
-            health.worse()
+            health.degrade()
         self.assertEqual((health.score, health.factor), (2, 3))
-        health.better()
+        health.improve()
         self.assertEqual(health.score, 1)
 
     def test_every_profile_enables_local_health(self) -> None:
         for config in (LAN, WAN, TEST):
             self.assertGreater(config.health_max, 0)
-        self.assertEqual(self.health.most, CONFIG.health_max)
+        self.assertEqual(self.health.max_score, CONFIG.health_max)
 
     def test_suspicion_disproved_by_witnesses_raises_score_once(self) -> None:
         self.stage.fail(self.probe(CAROL))
@@ -77,7 +77,7 @@ class HealthScoreTests(DetectionCase):
         self.assertEqual(self.health.score, score + 1)
 
     def test_refuting_own_failure_raises_score(self) -> None:
-        self.well()
+        self.restore_health()
         self.lines[0].send(wire.FailedInNetwork(ALICE.claim(OWN, life=0)))
         self.assertEqual((self.stage.counts["refuted"], self.health.score), (1, 0))
         for _ in range(200):
@@ -86,10 +86,10 @@ class HealthScoreTests(DetectionCase):
 
     def test_stall_raises_score_and_successful_probes_lower_it(self) -> None:
         self.health.score = 3
-        self.stage.stand_still(10)
+        self.stage.stall(10)
         self.stage.perform(self.stage.core.link_down(99, Reason.CLOSED, self.stage.now))
         self.assertEqual(self.health.score, 4)
-        self.well()
+        self.restore_health()
         self.assertEqual(self.health.score, 0)
 
     def test_pongs_lower_score_when_all_peers_are_neighbours(self) -> None:
@@ -153,7 +153,7 @@ class UnhealthyPeerTests(DetectionCase):
     def test_dial_that_overlaps_a_stall_causes_no_suspicion_or_verdict(self) -> None:
         dial = self.probe(CAROL)
         self.lines[0].send(wire.Suspect(CAROL.peer, CAROL.record().incarnation))
-        self.stage.stand_still(30)
+        self.stage.stall(30)
         self.stage.pass_time(0)
         self.lines[0].take_all()
         self.stage.fail(dial)
@@ -166,7 +166,7 @@ class UnhealthyPeerTests(DetectionCase):
 
     def test_handshake_that_overlaps_a_stall_causes_no_suspicion(self) -> None:
         line = self.stage.connect(CAROL, self.probe(CAROL))
-        self.stage.stand_still(30)
+        self.stage.stall(30)
         line.send(wire.Bye("handshake-timeout"))
         self.assertEqual(self.suspected, [])
 

@@ -11,7 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.core.puppet import BEGINNING, EPOCH, FIRST, NETWORK, OWN, Line, Puppet, Stage, message
 from twisted_p2p.core import wire
-from twisted_p2p.core.actions import Actions, Kind, Reason, Write
+from twisted_p2p.core.actions import Actions, Kind, Reason, WriteLines
 from twisted_p2p.core.config import LAN
 from twisted_p2p.core.links.link import Link
 from twisted_p2p.core.wire import Claim, Frame, Position, Record
@@ -48,12 +48,12 @@ class WorldCase(SynchronousTestCase):
         for peer in self.honest:
             self.assertIn(self.liar.peer, peer.core.overlay.active)
 
-    def say(self, *lines: bytes, to: Sequence[SimPeer] | None = None) -> None:
+    def send_from_liar(self, *lines: bytes, to: Sequence[SimPeer] | None = None) -> None:
         """Send lines from the liar to its neighbours."""
         to = self.honest if to is None else to
         for link in list(self.liar.core.overlay.active.values()):
             if any(peer.peer == link.peer for peer in to):
-                self.world.write(self.liar, Write(link.id, list(lines)))
+                self.world.write(self.liar, WriteLines(link.id, list(lines)))
 
     def bundle(self, seq: int, epoch: int = EPOCH) -> bytes:
         """Return a bundle signed by the liar."""
@@ -75,7 +75,7 @@ class WorldCase(SynchronousTestCase):
                     continue
                 for position in asked:
                     if position[0] == origin:
-                        self.world.write(self.liar, Write(number, list(answer(position))))
+                        self.world.write(self.liar, WriteLines(number, list(answer(position))))
             return honest(number, left, now)
 
         self.patch(self.liar.core, "lines_received", lie)
@@ -88,8 +88,8 @@ class WorldCase(SynchronousTestCase):
             self.world.run(1)
         self.world.run(10)
         for peer in (self.genesis, self.bystander):
-            heard = [bytes(bundle.messages) for bundle in peer.received if bundle.origin == self.origin.peer]
-            self.assertEqual(heard, [b"[%b]" % text for text in said])
+            received = [bytes(bundle.messages) for bundle in peer.received if bundle.origin == self.origin.peer]
+            self.assertEqual(received, [b"[%b]" % text for text in said])
             self.assertEqual([gap for gap in peer.gaps if gap.origin == self.origin.peer], [])
 
     def check_joins(self) -> None:
@@ -120,7 +120,7 @@ class HighSeqTests(WorldCase):
     def test_sequence_number_above_the_maximum_closes_the_link(self) -> None:
         seq = 2**53 - 1
         self.lie_about_floor(seq, seq)
-        self.say(self.bundle(seq))
+        self.send_from_liar(self.bundle(seq))
         self.world.run(0.5)
         for peer in self.honest:
             self.assertEqual(peer.core.turn.counts["link_end_bad-frame"], 1)
@@ -132,7 +132,7 @@ class HighSeqTests(WorldCase):
 
     def test_maximum_sequence_number_affects_only_the_liars_stream(self) -> None:
         self.lie_about_floor(HIGHEST, HIGHEST + 1)
-        self.say(self.bundle(HIGHEST))
+        self.send_from_liar(self.bundle(HIGHEST))
         self.world.run(60)
         for peer in self.honest:
             self.assertIn(peer.core.positions.of((self.liar.peer, EPOCH)), (1, HIGHEST + 1))
@@ -146,7 +146,7 @@ class ManyEpochsTests(WorldCase):
     """An origin that creates a large number of streams."""
 
     def test_epochs_per_origin_are_capped_and_peers_can_still_join(self) -> None:
-        self.say(*(self.bundle(1, epoch) for epoch in range(EPOCH, EPOCH + 4001)))
+        self.send_from_liar(*(self.bundle(1, epoch) for epoch in range(EPOCH, EPOCH + 4001)))
         self.world.run(5)
         for peer in self.honest:
             self.assertLessEqual(peer.core.positions.epochs(self.liar.peer), LAN.max_epochs)
@@ -161,20 +161,20 @@ class FalsePositionTests(WorldCase):
     """A liar announces bundles of another peer's stream that do not exist."""
 
     def test_false_floor_does_not_skip_the_origins_later_messages(self) -> None:
-        stream = self.origin.core.spread.own
+        stream = self.origin.core.eager_push.own
         self.answer_grafts(self.origin.peer, lambda asked: [wire.encode(wire.Floor(*asked[:2], asked[2], 999, 1000))])
         others = (self.genesis, self.bystander)
-        self.say(wire.encode(wire.Positions([(*stream, 1000)])), to=others)
+        self.send_from_liar(wire.encode(wire.Positions([(*stream, 1000)])), to=others)
         self.world.run(2 * LAN.gap_patience)
         for peer in others:
             self.assertEqual((peer.core.positions.of(stream), peer.gaps), (1, []))
-        self.say(wire.encode(wire.Frontier([(*stream, 1000)])), to=others)
+        self.send_from_liar(wire.encode(wire.Frontier([(*stream, 1000)])), to=others)
         self.check_messages()
 
     def test_unanswered_false_position_does_not_delay_messages(self) -> None:
-        stream = self.origin.core.spread.own
+        stream = self.origin.core.eager_push.own
         self.answer_grafts(self.origin.peer, lambda asked: [])
-        self.say(wire.encode(wire.Positions([(*stream, 1000)])), to=(self.genesis, self.bystander))
+        self.send_from_liar(wire.encode(wire.Positions([(*stream, 1000)])), to=(self.genesis, self.bystander))
         self.world.run(2)
         self.check_messages()
 
@@ -195,7 +195,7 @@ class InventedStreamsTests(StageCase):
         line = self.hostile()
         for n in range(5):
             line.send(wire.Graft(invented(4000, n)))
-        self.assertEqual(self.stage.core.spread.flows[line.number].cursor, {})
+        self.assertEqual(self.stage.core.eager_push.flows[line.number].cursor, {})
         self.assertIsNone(line.ended)
 
     def test_invented_positions_are_capped_and_expire(self) -> None:
@@ -246,13 +246,13 @@ class InventedStreamsTests(StageCase):
     def test_endless_later_anti_entropy_exchange_closes_the_link(self) -> None:
         line = self.hostile(max_streams=1000)
         self.stage.pass_time(1.3 * LAN.sync_interval)
-        self.assertIn(line.number, self.stage.core.antientropy._compared)
+        self.assertIn(line.number, self.stage.core.antientropy._comparisons)
         line.send(wire.Roots("0" * 16, "0" * 16))
         for n in range(6):
             line.send(wire.Positions(invented(200, n), [1], more=True))
         assert line.ended is not None
         self.assertIs(line.ended.reason, Reason.BAD_FRAME)
-        self.assertEqual(self.stage.core.antientropy._compared, {})
+        self.assertEqual(self.stage.core.antientropy._comparisons, {})
 
     def test_oversized_last_page_closes_the_link_and_is_ignored(self) -> None:
         self.stage = Stage(attrs.evolve(LAN, max_streams=1000))
@@ -331,7 +331,7 @@ class ForgedBundleTests(WorldCase):
 
     def test_forged_bundle_closes_the_link_and_is_not_forwarded(self) -> None:
         forged = self.bundle(1).replace(self.liar.peer.encode(), self.origin.peer.encode())
-        self.say(forged, to=[self.genesis])
+        self.send_from_liar(forged, to=[self.genesis])
         self.world.run(1)
         self.assertEqual(self.genesis.core.turn.counts["link_end_bad-signature"], 1)
         self.assertNotIn(self.liar.peer, self.genesis.core.overlay.active)
@@ -342,7 +342,7 @@ class ForgedBundleTests(WorldCase):
         """The directory does not restrict who may broadcast."""
         signer, body = CheapSigner("ab" * 32), b"[%b]" % message("from afar")
         sig = signer.sign(wire.bundle_bytes(self.world.network, signer.peer, EPOCH, 1, body))
-        self.say(wire.bundle_line(signer.peer, EPOCH, 1, sig, body), to=[self.genesis])
+        self.send_from_liar(wire.bundle_line(signer.peer, EPOCH, 1, sig, body), to=[self.genesis])
         self.world.run(1)
         self.assertEqual([[b.origin for b in peer.received] for peer in self.honest], [[signer.peer]] * 3)
 
@@ -354,7 +354,7 @@ class BrokenPromisesTests(WorldCase):
         for n in range(5):
             streams = invented(5000, n)
             frames = [wire.Frontier(streams[first : first + 1000]) for first in range(0, 5000, 1000)]
-            self.say(*map(wire.encode, frames))
+            self.send_from_liar(*map(wire.encode, frames))
             self.world.run(1)
             for peer in self.honest:
                 self.assertTrue((n > 0) <= len(peer.core.catchup.wants) + n <= LAN.introductions_burst + n)
@@ -365,7 +365,7 @@ class BrokenPromisesTests(WorldCase):
             self.assertEqual((peer.core.catchup.wants, len(peer.core.positions)), ({}, 1))
 
     def test_false_announcement_for_an_active_stream_causes_no_gap(self) -> None:
-        self.say(wire.encode(wire.Frontier([(*self.origin.stream, 5000)])))
+        self.send_from_liar(wire.encode(wire.Frontier([(*self.origin.stream, 5000)])))
         self.check_messages()
         self.world.run(10)
         for peer in self.honest:
@@ -385,7 +385,7 @@ class InventedPeersTests(StageCase):
             made.append(Record(*said[:5], sig))  # type: ignore[arg-type]
         return made
 
-    def facts(self, line: Line) -> int:
+    def count_forwarded(self, line: Line) -> int:
         """Count the membership updates forwarded to a neighbour since the last call."""
         count = 0
         for frame in line.take():
@@ -403,7 +403,7 @@ class InventedPeersTests(StageCase):
         line.send(*(wire.NodesInNetwork(records[begin : begin + 500]) for begin in range(0, 4000, 500)))
         known = LAN.introductions_burst + 3
         self.assertEqual(len(self.stage.core.membership.entries), known)
-        self.assertEqual(self.facts(other), LAN.introductions_burst)
+        self.assertEqual(self.count_forwarded(other), LAN.introductions_burst)
         self.assertGreaterEqual(self.stage.counts["records_over_rate"], 3000)
         self.stage.meet(Puppet(0x20))
         other.send(wire.JoinedInNetwork(Puppet(0x21).record()))
@@ -435,10 +435,10 @@ class InventedPeersTests(StageCase):
         line.send(wire.NodesInNetwork([puppet.record() for puppet in accused]))
         other.take()
         line.send(*(wire.FailedInNetwork(line.puppet.claim(puppet.peer)) for puppet in accused))
-        self.assertEqual(self.facts(other), LAN.facts_burst)
+        self.assertEqual(self.count_forwarded(other), LAN.facts_burst)
         self.assertEqual(self.stage.counts["claims_over_rate"], 20)
         other.send(*(wire.FailedInNetwork(other.puppet.claim(puppet.peer)) for puppet in accused[100:]))
-        self.assertEqual(len(self.stage.told(Kind.FAILED)), 120)
+        self.assertEqual(len(self.stage.changes_of(Kind.FAILED)), 120)
 
     def test_repeated_accusations_against_us_are_refuted_at_a_limited_rate(self) -> None:
         line = self.hostile()
@@ -447,7 +447,7 @@ class InventedPeersTests(StageCase):
         for _ in range(300):
             line.send(wire.FailedInNetwork(line.puppet.claim(OWN, self.stage.core.membership.own.incarnation - FIRST)))
             self.stage.pass_time(0.01)
-        told = self.facts(other)
+        told = self.count_forwarded(other)
         self.assertTrue(LAN.facts_burst <= told <= LAN.facts_burst + 4, told)
 
     def test_repeated_record_updates_are_forwarded_at_a_limited_rate(self) -> None:
@@ -456,7 +456,7 @@ class InventedPeersTests(StageCase):
         other.take()
         for life in range(2, 500):
             line.send(wire.JoinedInNetwork(line.puppet.record(life)))
-        self.assertEqual(self.facts(other), LAN.facts_burst)
+        self.assertEqual(self.count_forwarded(other), LAN.facts_burst)
 
 
 class LongUpdateTests(StageCase):
@@ -496,9 +496,9 @@ class LongUpdateTests(StageCase):
         self.assertEqual(len(self.stage.core.membership.departed()), size)
         newcomer = self.stage.meet(Puppet(0x11), baseline=False)
         asked: list[Frame] = [wire.GiveNodesInNetwork(), wire.Digest("nodes", {})]
-        for question in asked:
+        for request in asked:
             newcomer.written.clear()
-            newcomer.send(question)
+            newcomer.send(request)
             page = max(newcomer.written, key=len)
             self.assertGreater(len(page), 300_000)
             self.assertLessEqual(len(page), LAN.line_max)
@@ -533,20 +533,20 @@ class UnsolicitedVerdictTests(StageCase):
         lines = {Puppet(n).peer: self.stage.befriend(Puppet(n)) for n in range(0x11, 0x16)}
         victim = Puppet(0x20)
         next(iter(lines.values())).send(wire.JoinedInNetwork(victim.record()))
-        self.stage.core.detection._suspect(victim.peer, ours=1)
+        self.stage.core.detection._suspect(victim.peer, failed_dials=1)
         suspicion = self.stage.core.detection.suspicions[victim.peer]
         unasked = [line for peer, line in lines.items() if peer not in suspicion.asked]
         self.assertTrue(unasked)
         for line in unasked:
             line.send(wire.Verdict(victim.peer, suspicion.incarnation, reached=False))
-        self.assertEqual((suspicion.theirs, self.stage.counts["verdict_unasked"]), ({}, len(unasked)))
+        self.assertEqual((suspicion.confirmations, self.stage.counts["verdict_unasked"]), ({}, len(unasked)))
 
     def test_verdict_on_an_unsuspected_peer_or_on_ourselves_is_ignored(self) -> None:
         line, victim = self.hostile(), Puppet(0x20)
         line.send(wire.JoinedInNetwork(victim.record()))
         for peer in (victim.peer, OWN):
             line.send(wire.Verdict(peer, FIRST + 1, reached=False), wire.Verdict(peer, FIRST, reached=True))
-        self.assertEqual((self.stage.counts["verdict_unasked"], self.stage.told(Kind.FAILED)), (4, []))
+        self.assertEqual((self.stage.counts["verdict_unasked"], self.stage.changes_of(Kind.FAILED)), (4, []))
         self.assertTrue(self.stage.core.membership.is_alive(victim.peer))
 
 
@@ -558,7 +558,7 @@ class StreamLimitTests(StageCase):
         for n in range(5):
             line.send_lines(*(line.puppet.bundle(2, epoch=EPOCH + 100 * n + k) for k in range(100)))
             self.stage.pass_time(10)
-        self.assertLessEqual(len(self.stage.core.spread.flows[line.number].cursor), 100)
+        self.assertLessEqual(len(self.stage.core.eager_push.flows[line.number].cursor), 100)
 
     def test_floor_at_the_maximum_position_is_valid_but_higher_positions_are_not(self) -> None:
         floor = wire.Floor(OWN, 7, 1, 2**52, 2**52)
@@ -570,7 +570,7 @@ class LyingBaselineTests(WorldCase):
     """A member sends false positions to joining peers."""
 
     def test_false_baseline_affects_only_peers_that_join_through_the_liar(self) -> None:
-        stream, liar = self.origin.core.spread.own, self.liar.core
+        stream, liar = self.origin.core.eager_push.own, self.liar.core
 
         def stay(link: Link, frame: wire.AskRandomNode) -> None:
             liar.links.send(link, wire.ResponseRandomNode(None))
@@ -579,14 +579,14 @@ class LyingBaselineTests(WorldCase):
             records = [entry.record for entry in liar.membership.entries.values()]
             liar.links.send(link, wire.NodesInNetwork(records, [], [(*stream, 1000)]))
 
-        liar.routes.by_kind |= {wire.AskRandomNode: stay, wire.GiveNodesInNetwork: lie}
+        liar.dispatcher.by_kind |= {wire.AskRandomNode: stay, wire.GiveNodesInNetwork: lie}
         newcomers = [self.world.newcomer(self.liar) for _ in range(3)]
         self.world.run(10)
         self.assertEqual([peer.core.positions.of(stream) for peer in newcomers], [1000] * 3)
         self.world.run(2 * LAN.gap_patience)
         self.check_messages()
-        heard = [len([b for b in peer.received if b.origin == self.origin.peer]) for peer in newcomers]
-        self.assertEqual((heard, [peer.gaps for peer in newcomers]), ([0, 0, 0], [[], [], []]))
+        received = [len([b for b in peer.received if b.origin == self.origin.peer]) for peer in newcomers]
+        self.assertEqual((received, [peer.gaps for peer in newcomers]), ([0, 0, 0], [[], [], []]))
 
     def test_false_baseline_does_not_move_the_joining_peers_own_position(self) -> None:
 
@@ -595,8 +595,8 @@ class LyingBaselineTests(WorldCase):
             own = (link.peer, link.record.incarnation, 1000)
             self.liar.core.links.send(link, wire.NodesInNetwork([self.liar.core.membership.own], [], [own]))
 
-        self.liar.core.routes.by_kind[wire.GiveNodesInNetwork] = lie
+        self.liar.core.dispatcher.by_kind[wire.GiveNodesInNetwork] = lie
         for _ in range(6):
             newcomer = self.world.newcomer()
             self.world.run(20)
-            self.assertEqual(newcomer.core.positions.of(newcomer.core.spread.own), 1)
+            self.assertEqual(newcomer.core.positions.of(newcomer.core.eager_push.own), 1)

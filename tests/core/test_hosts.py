@@ -11,8 +11,8 @@ from twisted_p2p.core import wire
 from twisted_p2p.core.hosts import (
     address_text,
     as_address,
+    canonical_ban_subject,
     check_reachable,
-    plain_subject,
     read_address,
     read_contact,
     read_contacts,
@@ -94,7 +94,7 @@ class HostTests(SynchronousTestCase):
             ("::ffff:192.0.2.7", "192.0.2.7"),
             ("no such", "no such"),
         ):
-            self.assertEqual(plain_subject(text), plain)
+            self.assertEqual(canonical_ban_subject(text), plain)
 
     def test_unusable_address_is_rejected_as_unreachable(self) -> None:
         for host in ("0.0.0.0", "::", "224.0.0.1", "255.255.255.255", "ff02::1"):

@@ -9,7 +9,7 @@ from tests.core.puppet import Puppet, Stage
 from twisted_p2p.core import wire
 from twisted_p2p.core.config import LAN
 from twisted_p2p.core.directory.digest import bucket_of
-from twisted_p2p.core.restart import HOUSEKEEPING
+from twisted_p2p.core.restart import HOUSEKEEPING_INTERVAL
 from twisted_p2p.store.log.streamlog import MemoryLog
 
 
@@ -31,9 +31,9 @@ class HousekeepingTests(SynchronousTestCase):
         """Later housekeeping runs do not start additional chains of batches."""
         log = FullLog(LAN)
         stage = Stage(log=log)
-        stage.pass_time(HOUSEKEEPING / 2)
+        stage.pass_time(HOUSEKEEPING_INTERVAL / 2)
         first, log.steps = log.steps, 0
-        stage.pass_time(3 * HOUSEKEEPING)
+        stage.pass_time(3 * HOUSEKEEPING_INTERVAL)
         self.assertGreater(first, 10)
         self.assertLess(abs(log.steps - 6 * first), first / 5)
 
@@ -42,7 +42,7 @@ class HousekeepingTests(SynchronousTestCase):
         stage, origin = Stage(attrs.evolve(LAN, retention_age=10.0)), Puppet(0x30)
         line, positions = stage.befriend(Puppet(0x10)), stage.core.positions
         stage.befriend(Puppet(0x11)).send_lines(origin.bundle(1))
-        stage.pass_time(2 * HOUSEKEEPING - 1)
+        stage.pass_time(2 * HOUSEKEEPING_INTERVAL - 1)
         self.assertEqual(positions.in_bucket(bucket_of(origin.peer)), [(*origin.stream, 2)])
         stage.pass_time(LAN.gap_patience + 5)
         self.assertEqual(positions.in_bucket(bucket_of(origin.peer)), [])
@@ -50,5 +50,5 @@ class HousekeepingTests(SynchronousTestCase):
         line.send(wire.Graft([(*origin.stream, 1)]))
         stage.pass_time(1)
         self.assertEqual(line.take_seqs(), [1])
-        stage.pass_time(HOUSEKEEPING)
+        stage.pass_time(HOUSEKEEPING_INTERVAL)
         self.assertFalse(positions.knows(origin.stream))

@@ -17,7 +17,7 @@ class GenesisTests(SynchronousTestCase):
 
     def test_genesis_is_ready_at_once_and_provides_a_baseline(self) -> None:
         stage = Stage()
-        self.assertEqual(stage.told(Kind.READY), [(Kind.READY, OWN)])
+        self.assertEqual(stage.changes_of(Kind.READY), [(Kind.READY, OWN)])
         self.assertIn(OWN, stage.core.membership.entries)
         newcomer = stage.meet(Puppet(0x10), baseline=False)
         newcomer.send(wire.GiveNodesInNetwork())
@@ -26,7 +26,7 @@ class GenesisTests(SynchronousTestCase):
     def test_genesis_dials_other_genesis_addresses_until_a_peer_is_known_there(self) -> None:
         stage = Stage(joined=False)
         stage.perform(stage.core.join([GENESIS.address], stage.now, genesis=True))
-        self.assertEqual(stage.told(Kind.READY), [(Kind.READY, OWN)])
+        self.assertEqual(stage.changes_of(Kind.READY), [(Kind.READY, OWN)])
         dialled = 0
         for _ in range(60):
             stage.pass_time(1)

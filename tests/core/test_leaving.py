@@ -27,7 +27,7 @@ class LeavingTests(SynchronousTestCase):
         pings = [frame.n for frame in line.peek() if isinstance(frame, wire.Ping)]
         line.send(wire.Pong(pings[-1]))
 
-    def see_off(self, line: Line) -> None:
+    def acknowledge_departure(self, line: Line) -> None:
         """Acknowledge the broadcasts and the departure, and wait until the peer has left."""
         self.pong(line)
         self.pong(line)
@@ -90,7 +90,7 @@ class LeavingTests(SynchronousTestCase):
         line.go_live()
         self.stage.pass_time(0.1)
         self.one = self.two = line
-        self.see_off(line)
+        self.acknowledge_departure(line)
         self.check_finished()
 
     def test_peer_leaves_immediately_if_all_peers_are_unreachable(self) -> None:
@@ -110,7 +110,7 @@ class LeavingTests(SynchronousTestCase):
         kinds = [type(frame) for frame in self.one.peek()]
         self.assertEqual(kinds[:3], [wire.Broadcast, wire.Broadcast, wire.Ping])
         self.assertFalse(self.stage.finished)
-        self.see_off(self.one)
+        self.acknowledge_departure(self.one)
         self.check_finished()
 
     def test_departure_waits_while_all_links_are_congested(self) -> None:
@@ -124,7 +124,7 @@ class LeavingTests(SynchronousTestCase):
         self.two.drain()
         self.stage.pass_time(0.1)
         self.assertEqual([f.seq for f in self.two.peek() if isinstance(f, wire.Broadcast)], [1])
-        self.see_off(self.two)
+        self.acknowledge_departure(self.two)
         self.check_finished()
 
     def test_peer_leaves_after_the_timeout_without_acknowledgement(self) -> None:
@@ -148,7 +148,7 @@ class LeavingTests(SynchronousTestCase):
         self.pong(self.one)
         self.pong(self.two)
         self.assertEqual(len([frame for frame in self.one.peek() if isinstance(frame, wire.Disconnect)]), 1)
-        self.see_off(self.one)
+        self.acknowledge_departure(self.one)
         self.check_finished()
         finished = []
         for _ in range(20):
@@ -177,8 +177,8 @@ class LeavingTests(SynchronousTestCase):
 
     def test_leaving_neighbour_is_reported_as_left_and_not_suspected(self) -> None:
         self.one.send(wire.Disconnect(self.one.puppet.record(2, "left")), wire.Bye("leaving"))
-        self.assertEqual(self.stage.told(Kind.LEFT, Kind.FAILED), [(Kind.LEFT, self.one.puppet.peer)])
+        self.assertEqual(self.stage.changes_of(Kind.LEFT, Kind.FAILED), [(Kind.LEFT, self.one.puppet.peer)])
         self.assertEqual(self.stage.core.detection.suspicions, {})
         self.two.answers = True
         self.stage.pass_time(60)
-        self.assertEqual(self.stage.told(Kind.FAILED), [])
+        self.assertEqual(self.stage.changes_of(Kind.FAILED), [])

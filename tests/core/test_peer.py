@@ -11,7 +11,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.core.puppet import EPOCH, OWN, Puppet, Stage, message, peer_id
 from twisted_p2p.core import wire
-from twisted_p2p.core.actions import Actions, Deliver, Gap, Reason, Write, around_commit
+from twisted_p2p.core.actions import Actions, Deliver, Gap, Reason, WriteLines, split_at_commit
 from twisted_p2p.core.config import LAN, Config
 from twisted_p2p.core.wire import Frame
 
@@ -113,7 +113,7 @@ class ArbitraryInputTests(SynchronousTestCase):
                 stage.fail(dial)
         elif what == "time":
             if other:
-                stage.stand_still(one)
+                stage.stall(one)
             stage.pass_time(one)
         elif what == "broadcast":
             stage.broadcast(*["x"] * one)
@@ -134,11 +134,13 @@ class ArbitraryInputTests(SynchronousTestCase):
         self.assertLessEqual(len(core.overlay.active), config.active_max)
         for peer, link in core.overlay.active.items():
             self.assertEqual((link.peer, link.is_neighbour, link.end, links[link.id]), (peer, True, None, link))
-        self.assertEqual(list(core.spread.flows), [link.id for link in self.by_age(stage)])
+        self.assertEqual(list(core.eager_push.flows), [link.id for link in self.by_age(stage)])
         self.assertLessEqual(len(core.membership.entries), config.max_peers)
         self.assertLessEqual(len(core.positions), config.max_streams + 1)
-        self.assertLessEqual(core.spread.early.count, config.early_max)
-        self.assertEqual(core.spread.early.count, sum(map(len, core.spread.early.streams.values())))
+        self.assertLessEqual(core.eager_push.reorder_buffer.count, config.early_max)
+        self.assertEqual(
+            core.eager_push.reorder_buffer.count, sum(map(len, core.eager_push.reorder_buffer.streams.values()))
+        )
         self.assertLessEqual(len(stage.log), config.retention_count)
         for line in stage.lines.values():
             if line.ended is None:
@@ -149,7 +151,7 @@ class ArbitraryInputTests(SynchronousTestCase):
 
     def by_age(self, stage: Stage) -> list[Any]:
         """Return the neighbour links in the order in which their flows were opened."""
-        flows = stage.core.spread.flows
+        flows = stage.core.eager_push.flows
         active = list(stage.core.overlay.active.values())
         return sorted(active, key=lambda link: list(flows).index(link.id) if link.id in flows else -1)
 
@@ -165,23 +167,23 @@ class ArbitraryInputTests(SynchronousTestCase):
         self, script: list[tuple[str, Any, Any]], small: bool, friends: int
     ) -> None:
         stage = self.begin(SMALL if small else LAN, friends)
-        told: dict[tuple[str, int], list[tuple[int, int]]] = {}
+        delivered: dict[tuple[str, int], list[tuple[int, int]]] = {}
         perform = stage.perform
 
         def watch(actions: Actions) -> None:
             for action in actions:
                 if isinstance(action, Gap):
-                    told.setdefault((action.origin, action.epoch), []).append((action.first, action.last))
+                    delivered.setdefault((action.origin, action.epoch), []).append((action.first, action.last))
                 elif isinstance(action, Deliver):
                     for bundle in action.bundles:
-                        told.setdefault((bundle.origin, bundle.epoch), []).append((bundle.seq, bundle.seq))
+                        delivered.setdefault((bundle.origin, bundle.epoch), []).append((bundle.seq, bundle.seq))
             perform(actions)
 
         stage.perform = watch  # type: ignore[method-assign]
         for step in script:
             self.play(stage, step)
             self.check(stage)
-        for stream, ranges in told.items():
+        for stream, ranges in delivered.items():
             position = ranges[0][0]
             for first, last in ranges:
                 self.assertEqual(first, position)
@@ -206,8 +208,8 @@ class ArbitraryInputTests(SynchronousTestCase):
                 stage.fail(dial)
             stage.pass_time(0.5)
         core = stage.core
-        self.assertEqual((core.links.by_id, core.overlay.active, core.spread.flows), ({}, {}, {}))
-        self.assertEqual((core.catchup.wants, core.spread.early.count), ({}, 0))
+        self.assertEqual((core.links.by_id, core.overlay.active, core.eager_push.flows), ({}, {}, {}))
+        self.assertEqual((core.catchup.wants, core.eager_push.reorder_buffer.count), ({}, 0))
         self.assertLess(len(core.turn.timers), 12)
 
 
@@ -233,8 +235,8 @@ class TurnActionTests(SynchronousTestCase):
             far.bundle(2),
         ]
         actions = stage.core.lines_received(one.number, lines, stage.now)
-        writes = [action for action in actions if isinstance(action, Write)]
-        before, after = around_commit(actions)
+        writes = [action for action in actions if isinstance(action, WriteLines)]
+        before, after = split_at_commit(actions)
         self.assertEqual([(write.link, write.lines) for write in before], [(two.number, [lines[0], lines[3]])])
         self.assertEqual(
             sorted((write.link, len(write.lines)) for write in writes if write in after),

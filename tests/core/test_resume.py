@@ -10,9 +10,9 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.core.puppet import BEGINNING, NETWORK, OWN, Line, Puppet, Stage, message
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Kind
-from twisted_p2p.core.broadcast.baseline import Phase
+from twisted_p2p.core.broadcast.baseline import BaselinePhase
 from twisted_p2p.core.config import LAN
-from twisted_p2p.core.interfaces import Saved
+from twisted_p2p.core.interfaces import SavedState
 from twisted_p2p.errors import LogError
 from twisted_p2p.sim.signing import CheapSigner
 from twisted_p2p.store.log.streamlog import MemoryLog
@@ -39,9 +39,9 @@ class ResumeCase(SynchronousTestCase):
         first.broadcast("a")
         first.broadcast("b")
         self.first, self.log = first, first.log
-        self.epoch = first.core.spread.epoch
+        self.epoch = first.core.eager_push.epoch
 
-    def come_back(self, *, genesis: bool = True) -> Stage:
+    def restart(self, *, genesis: bool = True) -> Stage:
         """Start the next run."""
         stage = Stage(joined=False, log=self.log, now=BEGINNING + 3600)
         stage.perform(stage.core.join([ALICE.address], stage.now, genesis))
@@ -98,7 +98,7 @@ class AnchorTests(SynchronousTestCase):
     def test_rejoin_after_long_downtime_tries_anchors_first(self) -> None:
         first = self.neighbours(6)
         again = Stage(joined=False, log=first.log, now=BEGINNING + 10 * 86_400)
-        hosts = [host for host, _ in again.core.lives.former]
+        hosts = [host for host, _ in again.core.restart_state.former]
         self.assertEqual(hosts[:6], [Puppet(number).address[0] for number in range(6, 0, -1)])
         self.assertEqual(len(hosts), 8)
 
@@ -107,12 +107,12 @@ class ReturningMemberTests(ResumeCase):
     """A restarted peer is still a member."""
 
     def test_directory_and_positions_are_restored_and_live_peers_reported(self) -> None:
-        stage = self.come_back()
+        stage = self.restart()
         members, positions = stage.core.membership, stage.core.positions
         self.assertTrue(members.is_alive(ALICE.peer) and members.is_alive(BOB.peer))
         self.assertEqual([record.peer for record in members.departed()], [CAROL.peer])
         self.assertEqual((positions.of(BOB.stream), positions.of((OWN, self.epoch))), (3, 3))
-        self.assertEqual({peer for _, peer in stage.told(Kind.JOINED)}, {ALICE.peer, BOB.peer})
+        self.assertEqual({peer for _, peer in stage.changes_of(Kind.JOINED)}, {ALICE.peer, BOB.peer})
 
     def test_invalid_stored_values_raise_log_error(self) -> None:
 
@@ -120,9 +120,9 @@ class ReturningMemberTests(ResumeCase):
         class Damaged:
             """A log that loads corrupt state."""
 
-            saved: Saved
+            saved: SavedState
 
-            def load(self) -> Saved:
+            def load(self) -> SavedState:
                 """Return the corrupt state."""
                 return self.saved
 
@@ -131,14 +131,14 @@ class ReturningMemberTests(ResumeCase):
 
         good = (b"{}", None, 0.0)
         for saved in (
-            Saved({("x", 1): 1}),
-            Saved({ALICE.stream: 2**60}),
-            Saved({ALICE.stream: 0}),
-            Saved(values={"epoch": -1}),
-            Saved(values={"member": 2**60}),
-            Saved(values={"member": 1, "rests x y": 1}),
-            Saved(values={"member": 1}, peers=[good]),
-            Saved(values={"member": 1}, peers=[(b"\xff", None, 0.0)]),
+            SavedState({("x", 1): 1}),
+            SavedState({ALICE.stream: 2**60}),
+            SavedState({ALICE.stream: 0}),
+            SavedState(values={"epoch": -1}),
+            SavedState(values={"member": 2**60}),
+            SavedState(values={"member": 1, "rests x y": 1}),
+            SavedState(values={"member": 1}, peers=[good]),
+            SavedState(values={"member": 1}, peers=[(b"\xff", None, 0.0)]),
         ):
             error = self.assertRaises(LogError, Stage, joined=False, log=Damaged(saved))
             self.assertIn("log is corrupt", str(error))
@@ -149,26 +149,26 @@ class ReturningMemberTests(ResumeCase):
         self.assertGreater(stage.core.membership.own.incarnation, before)
 
     def test_known_peers_and_genesis_are_dialled_immediately(self) -> None:
-        stage = self.come_back(genesis=False)
+        stage = self.restart(genesis=False)
         stage.pass_time(0.01)
         self.assertEqual({dial.host for dial in stage.take_dials()}, {ALICE.address[0], BOB.address[0]})
 
     def test_returning_member_catches_up_instead_of_adopting_a_baseline(self) -> None:
-        stage = self.come_back(genesis=False)
+        stage = self.restart(genesis=False)
         line = self.link_up(stage, (*BOB.stream, 5))
-        self.assertTrue(stage.told(Kind.READY))
+        self.assertTrue(stage.changes_of(Kind.READY))
         self.assertTrue(stage.core.catchup.has_asked(BOB.stream))
         line.send_lines(BOB.bundle(3), BOB.bundle(4))
         self.assertEqual(stage.seqs(BOB.stream), [3, 4])
 
     def test_bundles_delivered_before_the_restart_are_not_redelivered(self) -> None:
-        stage = self.come_back()
+        stage = self.restart()
         line = self.link_up(stage)
         line.send_lines(BOB.bundle(1), BOB.bundle(2), BOB.bundle(3))
         self.assertEqual(stage.seqs(BOB.stream), [3])
 
     def test_bundles_from_before_the_restart_are_served(self) -> None:
-        stage = self.come_back()
+        stage = self.restart()
         line = self.link_up(stage)
         line.take()
         line.send(wire.Graft([(*BOB.stream, 1), (OWN, self.epoch, 2)], 1))
@@ -185,14 +185,14 @@ class ReturningMemberTests(ResumeCase):
         for seconds, is_member in ((keep - 600, True), (keep + 600, False)):
             log = copy.deepcopy(self.log)
             stage = Stage(joined=False, log=log, now=self.first.now + seconds)
-            self.assertEqual(stage.core.baseline.phase is Phase.ALONE, not is_member)
-        core, own = stage.core, stage.core.spread.own
+            self.assertEqual(stage.core.baseline.phase is BaselinePhase.ALONE, not is_member)
+        core, own = stage.core, stage.core.eager_push.own
         self.assertGreater(own[1], self.epoch)
         self.assertEqual((core.positions.streams(), [*core.membership.entries]), ([], [OWN]))
-        self.assertEqual(stage.told(Kind.JOINED), [])
+        self.assertEqual(stage.changes_of(Kind.JOINED), [])
         self.assertGreater(core.membership.own.incarnation, self.first.core.membership.own.incarnation)
         again = Stage(joined=False, log=copy.deepcopy(log), now=self.first.now + 60)
-        self.assertIsNot(again.core.baseline.phase, Phase.ALONE)
+        self.assertIsNot(again.core.baseline.phase, BaselinePhase.ALONE)
         stage.meet(CAROL, baseline=False).close()
         saved = log.load()
         self.assertEqual((saved.positions, len(saved.peers), saved.values["member"]), ({}, 1, 0))
@@ -205,7 +205,7 @@ class ReturningMemberTests(ResumeCase):
 
     def test_run_with_a_clock_set_back_does_not_inflate_later_downtime(self) -> None:
         Stage(joined=False, log=self.log, now=BEGINNING - 1e9)
-        self.assertIsNot(self.come_back().core.baseline.phase, Phase.ALONE)
+        self.assertIsNot(self.restart().core.baseline.phase, BaselinePhase.ALONE)
 
     def test_reduced_sample_size_permanently_drops_peers_departed_first(self) -> None:
         config = attrs.evolve(LAN, max_known=1)
@@ -213,12 +213,12 @@ class ReturningMemberTests(ResumeCase):
             stage = Stage(config, joined=False, log=self.log, now=BEGINNING + 3600)
             [peer] = [peer for peer in stage.core.membership.entries if peer != OWN]
             self.assertIn(peer, (ALICE.peer, BOB.peer))
-            self.assertEqual(stage.told(Kind.JOINED), [(Kind.JOINED, peer)])
+            self.assertEqual(stage.changes_of(Kind.JOINED), [(Kind.JOINED, peer)])
 
     def test_expired_peer_is_not_restored(self) -> None:
         self.first.core.membership.turn.config = attrs.evolve(LAN, departed_keep=30.0)
         self.first.pass_time(100)
-        stage = self.come_back()
+        stage = self.restart()
         self.assertEqual(stage.core.membership.departed(), [])
 
     def test_idle_stream_continues_to_expire_across_restarts(self) -> None:
@@ -243,16 +243,16 @@ class ReturningMemberTests(ResumeCase):
         alone.broadcast("a")
         stage = Stage(joined=False, log=alone.log, now=BEGINNING + 5)
         stage.perform(stage.core.join([ALICE.address], stage.now))
-        self.assertFalse(stage.core.baseline.is_there)
+        self.assertFalse(stage.core.baseline.is_ready)
         stage.broadcast("b")
-        self.assertEqual(stage.core.positions.of((OWN, alone.core.spread.epoch)), 3)
+        self.assertEqual(stage.core.positions.of((OWN, alone.core.eager_push.epoch)), 3)
 
 
 class OwnStreamTests(ResumeCase):
     """A sequence number is never used twice."""
 
     def test_next_bundle_continues_the_same_stream(self) -> None:
-        stage = self.come_back()
+        stage = self.restart()
         line = self.link_up(stage)
         line.take()
         stage.broadcast("c")
@@ -261,22 +261,22 @@ class OwnStreamTests(ResumeCase):
 
     def test_possibly_truncated_log_starts_a_new_stream(self) -> None:
         self.log.saved.is_whole = False
-        stage = self.come_back()
-        self.assertGreater(stage.core.spread.epoch, self.epoch)
+        stage = self.restart()
+        self.assertGreater(stage.core.eager_push.epoch, self.epoch)
         stage.broadcast("c")
         self.assertEqual(stage.core.positions.of((OWN, self.epoch)), 3)
 
     def test_neighbour_ahead_on_our_stream_causes_a_new_stream_and_a_catch_up(self) -> None:
-        stage = self.come_back()
+        stage = self.restart()
         line = self.link_up(stage, (OWN, self.epoch, 5))
-        self.assertGreater(stage.core.spread.epoch, self.epoch)
+        self.assertGreater(stage.core.eager_push.epoch, self.epoch)
         self.assertTrue(stage.core.catchup.has_asked((OWN, self.epoch)))
         line.send_lines(own_line(3, "lost", self.epoch), own_line(4, "lost, too", self.epoch))
         self.assertEqual(stage.core.positions.of((OWN, self.epoch)), 5)
         self.assertEqual((stage.received, stage.forks), ([], []))
 
     def test_unsent_bundles_are_republished_in_the_new_stream(self) -> None:
-        stage = self.come_back()
+        stage = self.restart()
         stage.broadcast("c")
         stage.broadcast("d")
         line = self.link_up(stage, (OWN, self.epoch, 4))
@@ -290,7 +290,7 @@ class OwnStreamTests(ResumeCase):
 
     def test_graft_before_positions_are_exchanged_is_not_served(self) -> None:
         """If our log is behind, the served bundles would later be republished as duplicates."""
-        stage = self.come_back()
+        stage = self.restart()
         stage.broadcast("c")
         line = stage.meet(ALICE)
         assert line.become_neighbour()
@@ -300,36 +300,36 @@ class OwnStreamTests(ResumeCase):
         self.assertEqual(stage.counts["graft_too_early"], 1)
 
     def test_stream_stays_unproven_across_restarts_without_neighbours(self) -> None:
-        self.come_back().broadcast("c")
-        self.come_back().broadcast("d")
-        stage = self.come_back()
+        self.restart().broadcast("c")
+        self.restart().broadcast("d")
+        stage = self.restart()
         self.link_up(stage, (OWN, self.epoch, 4))
         self.assertEqual(stage.core.positions.of((OWN, self.epoch)), 3)
         self.assertEqual(stage.core.turn.counts["fell_behind_itself"], 1)
 
     def test_equal_position_does_not_prove_bundles_sent_since_the_restart(self) -> None:
         """The neighbour may hold different bundles under the same numbers."""
-        stage = self.come_back()
+        stage = self.restart()
         stage.broadcast("c")
         self.link_up(stage)
-        self.assertGreater(stage.core.spread.epoch, self.epoch)
+        self.assertGreater(stage.core.eager_push.epoch, self.epoch)
 
     def test_neighbour_at_or_below_the_stored_position_proves_the_stream(self) -> None:
         for there in (1, 3):
-            stage = self.come_back()
+            stage = self.restart()
             self.link_up(stage, (OWN, self.epoch, there))
-            self.assertEqual((stage.core.spread.epoch, stage.core.spread.unproven), (self.epoch, 0))
+            self.assertEqual((stage.core.eager_push.epoch, stage.core.eager_push.unproven), (self.epoch, 0))
 
     def test_foreign_bundle_in_our_stream_is_one_fork_and_starts_a_new_stream(self) -> None:
-        stage = self.come_back()
+        stage = self.restart()
         line = self.link_up(stage)
         line.send_lines(own_line(3, "not ours", self.epoch), own_line(4, "nor this", self.epoch))
         [fork] = stage.forks
         self.assertEqual((fork.origin, fork.epoch, fork.seq, fork.kept), (OWN, self.epoch, 3, b""))
-        self.assertGreater(stage.core.spread.epoch, self.epoch)
+        self.assertGreater(stage.core.eager_push.epoch, self.epoch)
 
     def test_conflicting_bundles_are_reported_once_and_the_first_is_kept(self) -> None:
-        stage = self.come_back()
+        stage = self.restart()
         line = self.link_up(stage)
         line.send_lines(BOB.bundle(2, "other"), BOB.bundle(1, "other"), BOB.bundle(2, "other"))
         [fork] = stage.forks
@@ -362,7 +362,7 @@ class UnfinishedJoinTests(NewcomerCase):
         stage, line = self.newcomer()
         stage.broadcast("a")
         line.send(wire.NodesInNetwork([ALICE.record()], [], [(*BOB.stream, 5)], BOB.peer))
-        own = stage.core.spread.own
+        own = stage.core.eager_push.own
         stage, line = self.newcomer(log=stage.log)
         self.assertEqual(stage.core.positions.streams(), [own])
         line.send(wire.NodesInNetwork([ALICE.record()], [], [(*BOB.stream, 50)], None))
@@ -405,7 +405,7 @@ class HistoryTests(NewcomerCase):
         line.go_live(*positions)
         line.send_lines(BOB.bundle(2), CAROL.bundle(1), CAROL.bundle(2))
         again = Stage(joined=False, log=stage.log, now=BEGINNING + 3600)
-        self.assertEqual([*again.core.spread.replay], [BOB.stream])
+        self.assertEqual([*again.core.eager_push.replay], [BOB.stream])
         line = again.meet(ALICE)
         line.become_neighbour()
         line.go_live(*positions)
@@ -427,8 +427,8 @@ class HistoryTests(NewcomerCase):
         self.assertEqual(len(noted()), 2)
         line.send_lines(BOB.bundle(2))
         self.assertEqual(noted(), [f"replay {CAROL.stream[0]} {CAROL.stream[1]}"])
-        stage.core.lives.absence.believe()
-        stage.core.lives.forget(CAROL.stream)
+        stage.core.restart_state.downtime.confirm()
+        stage.core.restart_state.forget(CAROL.stream)
         self.assertEqual(noted(), [])
 
     def test_several_neighbours_are_asked_and_the_earliest_history_wins(self) -> None:
@@ -442,8 +442,8 @@ class HistoryTests(NewcomerCase):
         other.send(wire.NodesInNetwork([], [], [(*BOB.stream, 6), (*CAROL.stream, 7)], None, history=history))
         positions = stage.core.positions
         self.assertEqual((positions.of(BOB.stream), positions.of(CAROL.stream)), (2, 6))
-        self.assertEqual(stage.core.spread.replay, {BOB.stream: 5, CAROL.stream: 7})
-        self.assertTrue(stage.core.baseline.is_there)
+        self.assertEqual(stage.core.eager_push.replay, {BOB.stream: 5, CAROL.stream: 7})
+        self.assertTrue(stage.core.baseline.is_ready)
 
     def test_silent_or_lost_second_neighbour_does_not_block_the_join(self) -> None:
         for is_lost in (True, False):
@@ -451,12 +451,12 @@ class HistoryTests(NewcomerCase):
             other = stage.meet(BOB)
             assert other.become_neighbour()
             line.send(wire.NodesInNetwork([], [], [(*CAROL.stream, 5)], None, history=[(*CAROL.stream, 4)]))
-            self.assertFalse(stage.core.baseline.is_there)
+            self.assertFalse(stage.core.baseline.is_ready)
             if is_lost:
                 other.close()
             else:
                 stage.pass_time(LAN.handshake_timeout + 0.1)
-            self.assertTrue(stage.core.baseline.is_there)
+            self.assertTrue(stage.core.baseline.is_ready)
             self.assertEqual(stage.core.positions.of(CAROL.stream), 4)
 
     def test_unrequested_history_is_ignored(self) -> None:

@@ -22,9 +22,9 @@ class PeerRequestTests(SynchronousTestCase):
         self.asker = self.stage.meet(Puppet(0x40))
         self.asker.take()
 
-    def ask(self, question: Frame) -> Frame:
+    def ask(self, request: Frame) -> Frame:
         """Send a request, and return the response."""
-        self.asker.send(question)
+        self.asker.send(request)
         [answer] = self.asker.take()
         return answer
 

@@ -19,7 +19,9 @@ class SnapshotTests(SynchronousTestCase):
         network.settle()
         network.advance(10.0)
         states = [state_of(node.shell.core) for node in (first, second)]
-        self.assertEqual([(state.is_member, state.is_told, state.unreached) for state in states], [(True, True, 0)] * 2)
+        self.assertEqual(
+            [(state.is_member, state.is_synchronised, state.unreached) for state in states], [(True, True, 0)] * 2
+        )
         self.assertEqual([[*state.neighbours] for state in states], [[second.peer], [first.peer]])
         ends = [neighbour for state in states for neighbour in state.neighbours.values()]
         self.assertEqual({end.has_dialled for end in ends}, {True, False})

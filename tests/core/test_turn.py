@@ -5,9 +5,20 @@ import random
 import attrs
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_p2p.core.actions import Bundle, Changed, Deliver, Dial, Gap, Hangup, Kind, Reason, Write, around_commit
+from twisted_p2p.core.actions import (
+    Bundle,
+    Changed,
+    Deliver,
+    Dial,
+    Gap,
+    Hangup,
+    Kind,
+    Reason,
+    WriteLines,
+    split_at_commit,
+)
 from twisted_p2p.core.config import LAN
-from twisted_p2p.core.turn import Turn
+from twisted_p2p.core.turn import TurnContext
 
 
 class TurnTests(SynchronousTestCase):
@@ -15,26 +26,26 @@ class TurnTests(SynchronousTestCase):
 
     def setUp(self) -> None:
         """Create a turn with a small payload budget."""
-        self.turn = Turn(attrs.evolve(LAN, burst=100), random.Random(0))
+        self.turn = TurnContext(attrs.evolve(LAN, burst=100), random.Random(0))
 
     def test_empty_turn_returns_no_actions(self) -> None:
         self.assertEqual(list(self.turn.take()), [])
 
     def test_writes_precede_connection_actions_which_precede_notifications(self) -> None:
-        self.turn.tell(Changed(Kind.LINK_UP, "a"))
+        self.turn.notify(Changed(Kind.LINK_UP, "a"))
         self.turn.connect(Hangup(1, Reason.DONE))
         self.turn.write(2, b"one")
-        self.turn.tell(Gap("b", 1, 1, 2))
+        self.turn.notify(Gap("b", 1, 1, 2))
         self.turn.connect(Dial(5, "h", 1, 4.0))
         self.turn.write(1, b"two")
         self.turn.write_payload(2, b"three")
         delivery = Deliver([Bundle("b", 1, 3, b"[]")])  # type: ignore[arg-type]
-        self.turn.tell(delivery)
+        self.turn.notify(delivery)
         self.assertEqual(
             list(self.turn.take()),
             [
-                Write(2, [b"one", b"three"]),
-                Write(1, [b"two"]),
+                WriteLines(2, [b"one", b"three"]),
+                WriteLines(1, [b"two"]),
                 Hangup(1, Reason.DONE),
                 Dial(5, "h", 1, 4.0),
                 Changed(Kind.LINK_UP, "a"),
@@ -44,18 +55,18 @@ class TurnTests(SynchronousTestCase):
         )
 
     def test_forwarded_bundles_precede_the_commit_without_overtaking_other_lines(self) -> None:
-        self.turn.pass_on(1, b"one")
+        self.turn.forward(1, b"one")
         self.turn.write(1, b"two")
-        self.turn.pass_on(1, b"three")
+        self.turn.forward(1, b"three")
         self.turn.write(2, b"four")
-        self.turn.pass_on(2, b"five")
-        before, after = around_commit(self.turn.take())
-        self.assertEqual(list(before), [Write(1, [b"one"], passed_on=True)])
-        self.assertEqual(list(after), [Write(1, [b"two", b"three"]), Write(2, [b"four", b"five"])])
+        self.turn.forward(2, b"five")
+        before, after = split_at_commit(self.turn.take())
+        self.assertEqual(list(before), [WriteLines(1, [b"one"], forwarded=True)])
+        self.assertEqual(list(after), [WriteLines(1, [b"two", b"three"]), WriteLines(2, [b"four", b"five"])])
 
     def test_actions_are_returned_only_once(self) -> None:
         self.turn.write(1, b"one")
-        self.turn.tell(Changed(Kind.READY))
+        self.turn.notify(Changed(Kind.READY))
         self.turn.connect(Hangup(1, Reason.DONE))
         self.turn.take()
         self.assertEqual(list(self.turn.take()), [])
@@ -63,13 +74,13 @@ class TurnTests(SynchronousTestCase):
     def test_payload_budget_is_per_link_and_turn_and_excludes_control_lines(self) -> None:
         self.turn.write(1, b"x" * 1000)
         self.turn.write_payload(2, b"x" * 1000)
-        self.assertEqual(self.turn.room(1), 100)
+        self.assertEqual(self.turn.payload_budget(1), 100)
         self.turn.write_payload(1, b"x" * 60)
-        self.assertEqual(self.turn.room(1), 40)
+        self.assertEqual(self.turn.payload_budget(1), 40)
         self.turn.write_payload(1, b"x" * 60)
-        self.assertEqual(self.turn.room(1), -20)
+        self.assertEqual(self.turn.payload_budget(1), -20)
         self.turn.take()
-        self.assertEqual((self.turn.room(1), self.turn.room(2)), (100, 100))
+        self.assertEqual((self.turn.payload_budget(1), self.turn.payload_budget(2)), (100, 100))
 
     def test_jitter_varies_delays_by_up_to_20_percent(self) -> None:
         delays = [self.turn.jitter(10.0) for _ in range(1000)]

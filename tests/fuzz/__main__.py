@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from tests.fuzz.targets import Target
-    from tests.fuzz.watch import Watch
+    from tests.fuzz.watch import FuzzRunner
 
 
 def main() -> int:
@@ -33,56 +33,56 @@ def main() -> int:
         "--choose", type=Path, metavar="DIR", help="add the inputs in DIR with the most new coverage to the corpus"
     )
     parser.add_argument("--most", type=int, default=20, help="maximum corpus size in files, for --choose [default: 20]")
-    given = parser.parse_args()
-    if given.guided:
+    options_given = parser.parse_args()
+    if options_given.guided:
         import atheris
 
         with atheris.instrument_imports(include=["twisted_p2p"]):
             importlib.import_module("tests.fuzz.targets")
     from tests.fuzz.targets import TARGETS
-    from tests.fuzz.watch import Watch
+    from tests.fuzz.watch import FuzzRunner
 
-    if given.target not in TARGETS:
+    if options_given.target not in TARGETS:
         parser.error(f"unknown target; choose from {', '.join(TARGETS)}")
-    target = TARGETS[given.target]
-    quiet()
-    if given.replay:
-        for file in given.replay:
+    target = TARGETS[options_given.target]
+    disable_logging()
+    if options_given.replay:
+        for file in options_given.replay:
             target.call(file.read_bytes())
             print(f"{file}: fine")
         return 0
-    if given.choose:
-        choose(target, given.choose, given.most)
+    if options_given.choose:
+        extend_corpus(target, options_given.choose, options_given.most)
         return 0
-    watch = Watch(target, given.runs, given.findings)
-    if given.guided:
-        run_guided(watch, given.seed, given.keep)
+    watch = FuzzRunner(target, options_given.runs, options_given.findings)
+    if options_given.guided:
+        run_guided(watch, options_given.seed, options_given.keep)
     from tests.fuzz.engine import inputs
 
-    for data in inputs(target.corpus(), target.length, given.seed):
+    for data in inputs(target.corpus(), target.length, options_given.seed):
         if not watch.run(data):
             break
     return watch.end()
 
 
-def choose(target: Target, folder: Path, most: int) -> None:
+def extend_corpus(target: Target, folder: Path, limit: int) -> None:
     """Add the inputs in `folder` that increase coverage to the corpus, up to a total of `limit` files."""
     from tests.fuzz.selection import select
 
     kept = [file for file in target.folder.iterdir() if file.is_file()]
-    for file in select(kept, [file for file in folder.iterdir() if file.is_file()], target.call, most):
+    for file in select(kept, [file for file in folder.iterdir() if file.is_file()], target.call, limit):
         data = file.read_bytes()
         (target.folder / hashlib.sha256(data).hexdigest()[:12]).write_bytes(data)
 
 
-def quiet() -> None:
+def disable_logging() -> None:
     """Discard all log events instead of buffering them."""
     from twisted.logger import globalLogBeginner
 
     globalLogBeginner.beginLoggingTo([], redirectStandardIO=False, discardBuffer=True)
 
 
-def run_guided(watch: Watch, seed: int, keep: Path | None) -> None:
+def run_guided(watch: FuzzRunner, seed: int, keep: Path | None) -> None:
     """Let libFuzzer generate the inputs. Never returns."""
     import atheris
 

@@ -16,11 +16,19 @@ from tests.fuzz.mutation import mutated
 from tests.nodes.archive.test_database import ANN, BOB, US, bundle
 from twisted_p2p.errors import AskError
 from twisted_p2p.nodes.archive.database import open_sqlite
-from twisted_p2p.nodes.archive.pages import PACKED_MAX, PAGE_BYTES, TOPIC, PageServer, read_answer, read_held, unpack
+from twisted_p2p.nodes.archive.pages import (
+    PACKED_MAX,
+    PAGE_BYTES,
+    TOPIC,
+    PageServer,
+    read_block,
+    read_inventory,
+    unpack,
+)
 from twisted_p2p.nodes.direct import Direct
 
 PEER = f'"{ANN}"'
-QUESTIONS = (
+REQUESTS = (
     '{"after":0}',
     '{"after":3,"until":9223372036854775807,"begin":7}',
     f'{{"ranges":[[{PEER},7,1,9],["{BOB}",7,2,9223372036854775807]],"begin":0}}',
@@ -50,7 +58,7 @@ def server() -> PageServer:
 def fuzz_archive(data: bytes) -> None:
     """Check that a request yields a readable page or AskError, and that a response parses or raises ValueError."""
     choices = Choices(data)
-    text = choices.pick(QUESTIONS)
+    text = choices.pick(REQUESTS)
     for _ in range(choices.below(3)):
         text = text.replace(choices.pick(("0", "7", "9", PEER)), choices.pick(NUMBERS), 1)
     line = mutated(text.encode(), choices) if choices.chance(2) else text.encode()
@@ -59,27 +67,27 @@ def fuzz_archive(data: bytes) -> None:
         answer = ask(value)
         if answer is not None and "held" in answer:
             answer = msgspec.json.decode(msgspec.json.encode(answer))
-            assert read_held(answer, tuple(value["behind"])) == [*map(tuple, answer["held"])]
+            assert read_inventory(answer, tuple(value["behind"])) == [*map(tuple, answer["held"])]
         elif answer is not None:
-            read, packed = read_answer(answer)
+            read, packed = read_block(answer)
             assert len(packed) <= read.size < PAGE_BYTES
             if not value.get("begin"):
                 assert len(unpack(packed)) <= 10
     # Also parse the same bytes as a response from an archive.
-    for strange in (choices.rest(), line):
+    for untrusted in (choices.rest(), line):
         with contextlib.suppress(ValueError):
-            assert sum(map(len, unpack(strange))) <= PACKED_MAX
+            assert sum(map(len, unpack(untrusted))) <= PACKED_MAX
         with contextlib.suppress(ValueError, *UNREADABLE):
-            read_answer(msgspec.json.decode(strange))
+            read_block(msgspec.json.decode(untrusted))
         with contextlib.suppress(ValueError, *UNREADABLE):
-            read_held(msgspec.json.decode(strange), ("", 0, 0))
+            read_inventory(msgspec.json.decode(untrusted), ("", 0, 0))
 
 
-def ask(question: Any) -> dict[str, Any] | None:
+def ask(request: Any) -> dict[str, Any] | None:
     """Return the archive's response, or None if it rejects the request."""
     answers: list[Any] = []
     try:
-        server().answer(Direct(question, US, TOPIC, 0.0, True)).addBoth(answers.append)
+        server().answer(Direct(request, US, TOPIC, 0.0, True)).addBoth(answers.append)
     except AskError:
         return None
     [answer] = answers

@@ -12,14 +12,14 @@ from tests.fuzz.sizes import memory
 from twisted_p2p.core.actions import Bundle
 from twisted_p2p.nodes.events import encode_lines, events_of
 from twisted_p2p.nodes.messages import decode
-from twisted_p2p.run.console import Style
+from twisted_p2p.run.console import ConsoleStyle
 
 FACTOR, CONSTANT = 64, 4096
 """The memory limit for decoded messages: bytes per byte of the bundle, plus a constant."""
 _ORIGIN = "ab" * 32
 _ORDER = ("LRO", "RLO", "LRE", "RLE", "PDF", "LRI", "RLI", "FSI", "PDI")
 _CONTROLS = re.compile(rb"[\x00-\x09\x0b-\x1f\x7f]")
-_STYLE = Style()
+_STYLE = ConsoleStyle()
 
 
 def fuzz_bodies(data: bytes) -> None:

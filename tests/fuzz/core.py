@@ -10,47 +10,47 @@ import attrs
 from tests.core.puppet import FIRST, NETWORK, OWN, message
 from tests.fuzz.choices import Choices
 from tests.fuzz.mutation import mutated
-from tests.fuzz.shell import BINDING, LENIENT, SAMPLE, SMALL, End, Shell
-from tests.fuzz.values import HOSTS, PEERS, TITLES, Values
+from tests.fuzz.shell import BINDING, LENIENT, SAMPLE, SMALL, CheckingShell, RemoteEnd
+from tests.fuzz.values import HOSTS, PEERS, TITLES, FrameGenerator
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Reason
-from twisted_p2p.core.direct.asking import Question
-from twisted_p2p.core.links.access import Access, PeerList, Role, admission, derive_key
+from twisted_p2p.core.direct.asking import OutgoingRequest
+from twisted_p2p.core.links.access import AccessRules, PeerList, Role, admission_proof, derive_key
 from twisted_p2p.sim.signing import cheap_signature
 
 CONFIGS = (LENIENT, SMALL, LENIENT, SAMPLE)
 TIMES = (0.0, 0.05, 0.3, 1.0, 1.0, 3.0, 7.0, 20.0, 60.0, 700.0, 2_500.0)
 """The durations of a step, in seconds. The longest exceed the retention of messages and of departed peers."""
-STORM = 150
+FLOOD_FRAMES = 150
 """The number of frames in a flood, which is more than any table may retain."""
 KEY = derive_key(b"a key of the network", NETWORK)
 RANGES = [ip_network(text) for text in ("10.0.1.0/24", "10.0.1.16/32", "127.0.0.0/8", "::1/128")]
 LINES_MAX = 1_500
 """The maximum lines per input. More would take time without finding more."""
-LOOK_EACH = 40
+CHECK_INTERVAL = 40
 """The number of steps between checks of all tables."""
 
 
 @attrs.define(eq=False)
-class Play:
+class CoreScenario:
     """The sequence of steps that one input encodes."""
 
     choices: Choices
-    shell: Shell
-    values: Values
+    shell: CheckingShell
+    values: FrameGenerator
     lines: int = 0
     """The number of lines sent so far."""
     has_key: bool = False
     """Whether connecting peers have the network key."""
 
-    def end(self) -> End | None:
+    def pick_connection(self) -> RemoteEnd | None:
         """Pick an open connection, if there is one."""
         ends = [*self.shell.ends.values()]
         if ends and self.choices.chance(2):
             return ends[-1]
         return self.choices.pick(ends) if ends else None
 
-    def send(self, end: End, lines: list[bytes]) -> None:
+    def send(self, end: RemoteEnd, lines: list[bytes]) -> None:
         """Deliver lines in one read, unless the core has closed the connection."""
         if not end.hung_up:
             self.lines += len(lines)
@@ -76,67 +76,67 @@ class Play:
             self.shell.fail(dial, self.choices.pick([Reason.UNREACHABLE, Reason.NO_RESOURCES]))
         else:
             at = self.shell.dials[dial].host, self.shell.dials[dial].port
-            known = self.shell.core.membership.where.at(*at)
+            known = self.shell.core.membership.live_peers.at(*at)
             peer = known[0] if known and way > 1 else self.choices.pick(PEERS)
             self._introduce(self.shell.connect(peer, at[0], dial), True)
 
-    def meet(self) -> None:
+    def add_neighbour(self) -> None:
         """Connect a peer, complete its handshake, and request to become a neighbour."""
         peer = self.choices.pick(PEERS[:-1])
         self._introduce(self.shell.connect(peer, self.choices.pick(HOSTS)), True)
-        self.befriend()
+        self.request_neighbour()
 
-    def _introduce(self, end: End, secured: bool) -> None:
+    def _introduce(self, end: RemoteEnd, secured: bool) -> None:
         if self.choices.chance(8):
             return
         record, nonce = self.values.record(end.peer, self.choices.below(4)), f"{end.number:032x}"
         sample = self.shell.config.max_known > 0
         is_giver = not self.choices.chance(3)
         role = Role.DIALLER if end.is_inbound else Role.DIALLED
-        proof = admission(KEY, role, end.peer, OWN, f"exporter {BINDING.hex()}") if self.has_key else ""
+        proof = admission_proof(KEY, role, end.peer, OWN, f"exporter {BINDING.hex()}") if self.has_key else ""
         hello = wire.Hello(wire.VERSION, NETWORK, record, nonce, is_giver, sample, proof)
         self.send(end, [wire.encode(hello)])
         if not secured and end.nonce:
             data = wire.proof_bytes(NETWORK, end.peer, OWN, end.nonce, nonce)
             self.send(end, [wire.encode(wire.Proof(cheap_signature(end.peer, data)))])
 
-    def befriend(self) -> None:
+    def request_neighbour(self) -> None:
         """Request to become a neighbour, usually with a matching digest so that payload flows immediately."""
-        end = self.end()
+        end = self.pick_connection()
         if end is not None:
             self.send(end, [wire.encode(wire.NodeConnAddr(urgent=not self.choices.chance(4)))])
             digests = [line for line in end.written if b'"#DIGEST","of":"streams"' in line]
             if digests and not self.choices.chance(8):
                 self.send(end, digests[-1:])
 
-    def say(self) -> None:
+    def send_frames(self) -> None:
         """Send a few frames in one read."""
-        end = self.end()
+        end = self.pick_connection()
         if end is not None:
             self.send(end, [self._line() for _ in range(self.choices.below(4) + 1)])
 
-    def say_bundles(self) -> None:
+    def send_bundles(self) -> None:
         """Send a few bundles in one read."""
-        end = self.end()
+        end = self.pick_connection()
         if end is not None:
             self.send(end, [self.values.bundle() for _ in range(self.choices.below(6) + 1)])
 
-    def say_wrong(self) -> None:
+    def send_mutated(self) -> None:
         """Send a mutated frame."""
-        end = self.end()
+        end = self.pick_connection()
         if end is not None:
             self.send(end, [mutated(self._line(), self.choices)])
 
     def echo(self) -> None:
         """Replay a line from the core, possibly mutated or on another connection."""
-        one, other = self.end(), self.end()
+        one, other = self.pick_connection(), self.pick_connection()
         if one is not None and other is not None and one.written:
             line = self.choices.pick(one.written)
             self.send(other, [mutated(line, self.choices) if self.choices.chance(4) else line])
 
     def answer(self) -> None:
         """Respond to the pings, neighbour requests and digests on one connection."""
-        end = self.end()
+        end = self.pick_connection()
         if end is None:
             return
         answers: list[wire.Frame] = []
@@ -152,14 +152,14 @@ class Play:
                 answers.append(frame)
         self.send(end, [wire.encode(frame) for frame in answers])
 
-    def storm(self) -> None:
+    def flood(self) -> None:
         """Flood the core with one frame, varying its peer, stream and numbers."""
-        end = self.end()
+        end = self.pick_connection()
         if end is None:
             return
         line, salt = self._line(), self.choices.byte()
         peer, read = self.choices.pick(PEERS).encode(), list[bytes]()
-        for number in range(STORM):
+        for number in range(FLOOD_FRAMES):
             other = line.replace(peer, f"{salt:02x}{number:062x}".encode(), 1 + number % 2)
             other = other.replace(b":7,", b":%d," % (1_000 + number)).replace(b"%d" % FIRST, b"%d" % (FIRST + number))
             read.append(self._signed_again(other))
@@ -189,7 +189,7 @@ class Play:
         title = self.choices.pick(TITLES)
         return wire.encode(self.values.frame(title)) if title != "#BROADCAST" else self.values.bundle()
 
-    def offend(self) -> None:
+    def violate_protocol(self) -> None:
         """Make several new identities violate the protocol repeatedly."""
         salt = self.choices.byte()
         for number in range(6):
@@ -200,26 +200,26 @@ class Play:
     def pass_time(self) -> None:
         self.shell.pass_time(self.choices.pick(TIMES))
 
-    def stand_still(self) -> None:
+    def suspend(self) -> None:
         """Advance the time without waking the core, as when the machine is suspended."""
         self.shell.now += self.choices.pick(TIMES)
 
     def close(self) -> None:
         """Drop a connection."""
-        end = self.end()
+        end = self.pick_connection()
         if end is not None:
             self.shell.close(end, self.choices.pick([Reason.CLOSED, Reason.NO_TLS]))
 
     def break_framing(self) -> None:
         """Report a framing error on a connection, as if the peer spoke another protocol."""
-        end = self.end()
+        end = self.pick_connection()
         if end is not None:
             reason = self.choices.pick([Reason.LINE_TOO_LONG, Reason.BAD_FRAME])
             self.shell.perform(self.shell.core.link_fault(end.number, reason, self.shell.now))
 
     def congest(self) -> None:
         """Mark a connection as congested or drained."""
-        end, core = self.end(), self.shell.core
+        end, core = self.pick_connection(), self.shell.core
         if end is not None:
             tell = core.congested if self.choices.chance(2) else core.drained
             self.shell.perform(tell(end.number, self.shell.now))
@@ -229,7 +229,7 @@ class Play:
         texts = [message(f"{n}" * self.choices.pick([1, 100])) for n in range(self.choices.below(4) + 1)]
         self.shell.perform(self.shell.core.broadcast(texts, self.shell.now))
 
-    def talk(self) -> None:
+    def use_requests(self) -> None:
         """Send, answer or cancel a request from the application."""
         shell, now = self.shell, self.shell.now
         way, key = self.choices.below(4), self.choices.byte()
@@ -242,7 +242,7 @@ class Play:
         elif key not in shell.open:
             shell.open.add(key)
             timeout = self.choices.pick([None, 1.0, 30.0])
-            shell.perform(shell.core.ask(self.choices.pick(PEERS[:-1]), Question(key, b"[1]"), timeout, now))
+            shell.perform(shell.core.ask(self.choices.pick(PEERS[:-1]), OutgoingRequest(key, b"[1]"), timeout, now))
 
     def join(self) -> None:
         """Join or create a network."""
@@ -264,10 +264,10 @@ class Play:
         peers, ranges = [self.choices.pick(PEERS)], [self.choices.pick(RANGES)]
         access = self.choices.pick(
             [
-                Access(keys),
-                Access(keys),
-                Access(keys, deny=PeerList.of(peers, ranges)),
-                Access(keys, allow=PeerList.of(peers, ranges)),
+                AccessRules(keys),
+                AccessRules(keys),
+                AccessRules(keys, deny=PeerList.of(peers, ranges)),
+                AccessRules(keys, allow=PeerList.of(peers, ranges)),
             ]
         )
         self.shell.perform(self.shell.core.admit(access, self.shell.now))
@@ -275,42 +275,42 @@ class Play:
     def restart(self) -> None:
         """Restart the core on the same log, with a low probability."""
         if self.choices.chance(8):
-            self.shell.begin()
+            self.shell.start_core()
 
 
-STEPS: tuple[Callable[[Play], None], ...] = (
-    Play.connect,
-    Play.meet,
-    Play.meet,
-    Play.answer_dial,
-    Play.answer_dial,
-    Play.befriend,
-    Play.say,
-    Play.say,
-    Play.say,
-    Play.say,
-    Play.say_bundles,
-    Play.say_bundles,
-    Play.say_wrong,
-    Play.echo,
-    Play.answer,
-    Play.answer,
-    Play.storm,
-    Play.offend,
-    Play.pass_time,
-    Play.pass_time,
-    Play.stand_still,
-    Play.close,
-    Play.break_framing,
-    Play.congest,
-    Play.broadcast,
-    Play.join,
-    Play.leave,
-    Play.restart,
-    Play.admit,
-    Play.meet,
-    Play.talk,
-    Play.answer,
+STEPS: tuple[Callable[[CoreScenario], None], ...] = (
+    CoreScenario.connect,
+    CoreScenario.add_neighbour,
+    CoreScenario.add_neighbour,
+    CoreScenario.answer_dial,
+    CoreScenario.answer_dial,
+    CoreScenario.request_neighbour,
+    CoreScenario.send_frames,
+    CoreScenario.send_frames,
+    CoreScenario.send_frames,
+    CoreScenario.send_frames,
+    CoreScenario.send_bundles,
+    CoreScenario.send_bundles,
+    CoreScenario.send_mutated,
+    CoreScenario.echo,
+    CoreScenario.answer,
+    CoreScenario.answer,
+    CoreScenario.flood,
+    CoreScenario.violate_protocol,
+    CoreScenario.pass_time,
+    CoreScenario.pass_time,
+    CoreScenario.suspend,
+    CoreScenario.close,
+    CoreScenario.break_framing,
+    CoreScenario.congest,
+    CoreScenario.broadcast,
+    CoreScenario.join,
+    CoreScenario.leave,
+    CoreScenario.restart,
+    CoreScenario.admit,
+    CoreScenario.add_neighbour,
+    CoreScenario.use_requests,
+    CoreScenario.answer,
 )
 """There must be 32 steps. A new step replaces a duplicate, so that the corpus inputs keep their meaning."""
 
@@ -318,15 +318,15 @@ STEPS: tuple[Callable[[Play], None], ...] = (
 def fuzz_core(data: bytes) -> None:
     """Pick a configuration, optionally join, and run steps until the input ends or the core has left."""
     choices = Choices(data)
-    shell = Shell(choices.pick(CONFIGS))
-    play = Play(choices, shell, Values(choices, shell.hashes))
+    shell = CheckingShell(choices.pick(CONFIGS))
+    play = CoreScenario(choices, shell, FrameGenerator(choices, shell.hashes))
     if not choices.chance(3):
         shell.perform(shell.core.join([], shell.now, genesis=True))
     steps = 0
     while choices.left and play.lines < LINES_MAX and not shell.finished:
         choices.pick(STEPS)(play)
         steps += 1
-        if steps % LOOK_EACH == 0:
+        if steps % CHECK_INTERVAL == 0:
             shell.check_tables()
     shell.check_tables()
     shell.pass_time(10.0)

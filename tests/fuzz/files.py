@@ -16,7 +16,7 @@ from tests.fuzz.choices import Choices
 from tests.fuzz.values import HOSTS
 from twisted_p2p.core.links.access import KEYS_MAX
 from twisted_p2p.errors import AccessError, DataDirError
-from twisted_p2p.run.eventsfile import last_cursor, lines_backwards, whole_size
+from twisted_p2p.run.eventsfile import complete_lines_size, last_cursor, lines_backwards
 from twisted_p2p.store.accessfiles import AccessFiles
 from twisted_p2p.store.bans import BansFile
 from twisted_p2p.store.datadir import DataDir
@@ -86,15 +86,17 @@ def fuzz_access_files(data: bytes) -> None:
         try:
             access = (AccessFiles(network_key=file) if is_key else AccessFiles(allow=file, deny=file)).read("p2p")
         except AccessError as error:
-            told = str(error)
-            assert str(file) in told and told.isprintable(), told
-            assert not is_key or not any(line.decode("latin-1") in told for line in content.split() if len(line) > 15)
+            message = str(error)
+            assert str(file) in message and message.isprintable(), message
+            assert not is_key or not any(
+                line.decode("latin-1") in message for line in content.split() if len(line) > 15
+            )
             return
     assert is_key == bool(access.keys) and len(access.keys) <= KEYS_MAX
     for peer in ("", OWN):
         for host in HOSTS:
-            assert not (access.may_connect(peer, host) and access.deny.names(peer, host))
-            access.listed_against(peer, host)
+            assert not (access.may_connect(peer, host) and access.deny.matches(peer, host))
+            access.list_refusal(peer, host)
 
 
 def fuzz_events_file(data: bytes) -> None:
@@ -104,7 +106,7 @@ def fuzz_events_file(data: bytes) -> None:
     line_max = block_size + choices.byte()
     content = choices.rest()
     with _open_with(content) as fd:
-        end = whole_size(fd, block_size)
+        end = complete_lines_size(fd, block_size)
         assert end == content.rfind(b"\n") + 1
         lines = [line for line in reversed(content[:end].split(b"\n")) if len(line) <= line_max]
         assert [*lines_backwards(fd, end, block_size, line_max)] == lines

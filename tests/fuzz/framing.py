@@ -28,5 +28,5 @@ def fuzz_framing(data: bytes) -> None:
         read = choices.take(size >> 3) * (1 if size & _REPEAT else _REPEAT)
         stream += read
         lines += splitter.feed(read)
-        assert splitter.waiting <= limit + 1, "more than one line is buffered"
+        assert splitter.buffered <= limit + 1, "more than one line is buffered"
     assert (lines, splitter.overflowed) == lines_of(bytes(stream), limit)

@@ -59,7 +59,7 @@ def whole_log() -> dict[str, bytes]:
             log.commit()
             if seq == 3:
                 log.history(BEGINNING, None, 1)
-        log._let_go()
+        log._close_files()
         return {path.name: path.read_bytes() for path in folder.iterdir()}
 
 
@@ -102,7 +102,7 @@ def _use_repaired(log: SqliteLog) -> None:
 def _read_all(log: SqliteLog) -> None:
     numbers = [entry.number for entry in log.entries(0, 1 << 30)]
     assert numbers == sorted(set(numbers)), numbers
-    for stream, held in [*log._holdings.streams.items()]:
+    for stream, held in [*log._summary.streams.items()]:
         if 0 < held.floor < held.next:
             found = log.read(stream, held.floor, 1 << 30)
             assert len(found) == held.next - held.floor, (stream, held.floor, held.next, len(found))
@@ -114,7 +114,7 @@ def _use(log: SqliteLog) -> None:
     log.commit()
     core.broadcast([message("more")], BEGINNING + 11)
     log.commit()
-    streams: list[Stream] = [Puppet(0x10).stream, core.spread.own, (OWN, FIRST)]
+    streams: list[Stream] = [Puppet(0x10).stream, core.eager_push.own, (OWN, FIRST)]
     for stream in streams:
         log.read(stream, 1, 1 << 20)
     log.entries(0, 1 << 20)

@@ -9,7 +9,13 @@ from typing import Any
 from tests.fuzz.choices import Choices
 from twisted_p2p.core.invitation import MARK, _hash, is_invitation, read_invitation
 from twisted_p2p.errors import BadAddress
-from twisted_p2p.net.landiscovery import LONGEST, MOST, _Asker, _Listener, proof
+from twisted_p2p.net.landiscovery import (
+    MAX_DATAGRAM_BYTES,
+    MAX_REPLIES,
+    _DiscoveryClient,
+    _DiscoveryResponder,
+    discovery_mac,
+)
 
 KEY, NONCE = b"k" * 32, "0" * 32
 
@@ -30,7 +36,7 @@ def fuzz_invitation(data: bytes) -> None:
         assert read_invitation(invitation.line()) == invitation
 
 
-class _Wire:
+class _FakeTransport:
     """A fake UDP transport that records the datagrams written to it."""
 
     def __init__(self) -> None:
@@ -42,23 +48,23 @@ class _Wire:
 
 def fuzz_nearby(data: bytes) -> None:
     """Check that datagrams with and without the key cause no amplification and no unbounded state."""
-    choices, wire = Choices(data), _Wire()
-    asker = _Asker(lambda: (KEY,))
-    found = asker.open[NONCE] = {}
-    ends: tuple[Any, Any] = (_Listener(lambda: (KEY,), 7, lambda: 0.0, asker.datagramReceived), asker)
+    choices, wire = Choices(data), _FakeTransport()
+    asker = _DiscoveryClient(lambda: (KEY,))
+    found = asker.pending[NONCE] = {}
+    ends: tuple[Any, Any] = (_DiscoveryResponder(lambda: (KEY,), 7, lambda: 0.0, asker.datagramReceived), asker)
     for end in ends:
         end.transport = wire
     while choices.left:
-        how, said = choices.byte(), choices.take(choices.byte())
+        how, datagram = choices.byte(), choices.take(choices.byte())
         if how & 1:
-            word = said.decode("latin-1")
-            said = json.dumps([word, proof(KEY, "who", word)]).encode()
+            word = datagram.decode("latin-1")
+            datagram = json.dumps([word, discovery_mac(KEY, "who", word)]).encode()
         elif how & 2:
-            port = int.from_bytes(said[:3], "big")
-            said = json.dumps([port, proof(KEY, "here", NONCE, str(port))]).encode()
+            port = int.from_bytes(datagram[:3], "big")
+            datagram = json.dumps([port, discovery_mac(KEY, "here", NONCE, str(port))]).encode()
         before = len(wire.written)
-        ends[how >> 2 & 1].datagramReceived(said, ("192.168.7.2", 9))
+        ends[how >> 2 & 1].datagramReceived(datagram, ("192.168.7.2", 9))
         answers = wire.written[before:]
-        assert sum(map(len, answers)) <= len(said) <= LONGEST or not answers, answers
-    assert len(found) <= MOST
+        assert sum(map(len, answers)) <= len(datagram) <= MAX_DATAGRAM_BYTES or not answers, answers
+    assert len(found) <= MAX_REPLIES
     assert all(0 < port < 65_536 for _, port in found)

@@ -8,15 +8,15 @@ from twisted.internet.defer import succeed
 from twisted.internet.task import Clock
 
 from tests.fuzz.choices import Choices
-from twisted_p2p.net.pieceformat import Part
-from twisted_p2p.net.pieces import FOREIGN_MAX, LINE_MAX, QUESTIONS, READY, PieceLink
+from twisted_p2p.net.pieceformat import ServedPart
+from twisted_p2p.net.pieces import LINE_MAX, MAX_IGNORED_LINES, MAX_QUEUED_REQUESTS, READY, PieceLink
 
 FILE = "f" * 64
 SIZES = (0, 1, 5, 300, 2_000)
 """The size in bytes of each part of the file."""
-MANY = 400
+FLOOD_REPEATS = 400
 """The number of repetitions of a flooded line."""
-FOREIGN = (
+UNEXPECTED_LINES = (
     b"",
     b'{"title":"#PING","n":1}',
     b'{"title":"#PIECE"}',
@@ -28,7 +28,7 @@ FOREIGN = (
 """Lines that neither end expects."""
 
 
-class Read(bytes):
+class CountingBytes(bytes):
     """The data of one read. Counts the bytes that are sliced out of it, to detect quadratic work."""
 
     copied = 0
@@ -37,8 +37,8 @@ class Read(bytes):
         found = super().__getitem__(key)
         if not isinstance(found, bytes) or len(found) == len(self):
             return found
-        Read.copied += len(found)
-        return Read(found)
+        CountingBytes.copied += len(found)
+        return CountingBytes(found)
 
 
 class Transport:
@@ -60,14 +60,14 @@ def part_of(number: int) -> bytes:
     return (b"%d\n{" % number * SIZES[number])[: SIZES[number]]
 
 
-def find(file: str, part: int | str) -> Part | None:
+def find(file: str, part: int | str) -> ServedPart | None:
     """Look up a part for the uploading end."""
     if file != FILE or not isinstance(part, int) or not 0 <= part < len(SIZES):
         return None
-    return Part(SIZES[part], lambda begin, most: succeed(part_of(part)[begin : begin + most]))
+    return ServedPart(SIZES[part], lambda begin, most: succeed(part_of(part)[begin : begin + most]))
 
 
-def said(choices: Choices, gives: bool) -> bytes:
+def remote_stream(choices: Choices, uploads: bool) -> bytes:
     """Generate the remote end's byte stream, which is mostly valid."""
     stream = bytearray()
     while choices.left:
@@ -75,8 +75,8 @@ def said(choices: Choices, gives: bool) -> bytes:
         if kind == 0:
             stream += choices.take(choices.byte())
         elif kind < 4:
-            stream += (choices.pick(FOREIGN) + b"\n") * (MANY if choices.chance(4) else 1)
-        elif gives:
+            stream += (choices.pick(UNEXPECTED_LINES) + b"\n") * (FLOOD_REPEATS if choices.chance(4) else 1)
+        elif uploads:
             stream += b'{"title":"#PIECE","file":"%b","part":%d}\n' % (FILE.encode(), number)
         else:
             stream += b'{"title":"#GIVEN","bytes":%d}\n' % SIZES[number] + part_of(number)
@@ -96,13 +96,13 @@ def play(stream: bytes, cut: int, wanted: list[int] | None, waits: bool) -> tupl
     link = PieceLink("a" * 64, transport, Clock(), find if wanted is None else None, waits)
     for number, size in enumerate(wanted or []):
         link.get(FILE, number, size).addCallbacks(got.extend, lambda _: None)
-    Read.copied = 0
+    CountingBytes.copied = 0
     for begin in range(0, len(stream), cut):
-        link.received(Read(stream[begin : begin + cut]))
+        link.on_data(CountingBytes(stream[begin : begin + cut]))
         assert len(link._line) <= LINE_MAX + 1, "more than one line is buffered"
-        assert len(link._questions) <= QUESTIONS, "too many requests are queued"
-        assert link._foreign <= FOREIGN_MAX or link.has_ended, "the link tolerates unlimited unknown lines"
-    assert Read.copied <= len(stream), f"{Read.copied} bytes were copied for {len(stream)} received"
+        assert len(link._incoming_requests) <= MAX_QUEUED_REQUESTS, "too many requests are queued"
+        assert link._ignored_lines <= MAX_IGNORED_LINES or link.has_ended, "the link tolerates unlimited unknown lines"
+    assert CountingBytes.copied <= len(stream), f"{CountingBytes.copied} bytes were copied for {len(stream)} received"
     assert transport.is_aborted == link.has_ended
     return link.has_ended, transport.written if wanted is None else bytes(got)
 
@@ -110,11 +110,11 @@ def play(stream: bytes, cut: int, wanted: list[int] | None, waits: bool) -> tupl
 def fuzz_pieces(data: bytes) -> None:
     """Check that the result does not depend on read boundaries, and that the work is linear."""
     choices = Choices(data)
-    gives, waits, cut = choices.chance(2), choices.chance(4), 1 + choices.below(4_000)
-    wanted = None if gives else [choices.pick(SIZES) for _ in range(choices.below(13))]
-    stream = (READY + b"\n") * (waits and not gives) + said(choices, gives)
-    has_ended, whole = play(stream, max(1, len(stream)), wanted, waits and not gives)
-    ended_too, pieced = play(stream, cut, wanted, waits and not gives)
+    uploads, waits, cut = choices.chance(2), choices.chance(4), 1 + choices.below(4_000)
+    wanted = None if uploads else [choices.pick(SIZES) for _ in range(choices.below(13))]
+    stream = (READY + b"\n") * (waits and not uploads) + remote_stream(choices, uploads)
+    has_ended, whole = play(stream, max(1, len(stream)), wanted, waits and not uploads)
+    ended_too, pieced = play(stream, cut, wanted, waits and not uploads)
     # Too many requests close a link only if they arrive together, or are not being served.
     if has_ended or ended_too:
         assert whole.startswith(pieced) or pieced.startswith(whole)

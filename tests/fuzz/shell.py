@@ -13,8 +13,7 @@ from twisted_p2p.core import wire
 from twisted_p2p.core.actions import (
     Action,
     Actions,
-    Answered,
-    Asked,
+    AdmissionRefused,
     Banned,
     Bundle,
     Changed,
@@ -24,16 +23,17 @@ from twisted_p2p.core.actions import (
     Fork,
     Gap,
     Hangup,
-    Pause,
+    PauseReading,
     Reason,
-    Refused,
-    Withdrawn,
-    Write,
+    RequestCancelled,
+    RequestOutcome,
+    RequestReceived,
+    WriteLines,
 )
-from twisted_p2p.core.broadcast.polls import WAVES
+from twisted_p2p.core.broadcast.polls import POLL_NUMBER_OFFSET
 from twisted_p2p.core.config import LAN, Config
-from twisted_p2p.core.direct.answering import OPEN
-from twisted_p2p.core.links.link import Purpose
+from twisted_p2p.core.direct.answering import MAX_OPEN_PER_PEER
+from twisted_p2p.core.links.link import LinkPurpose
 from twisted_p2p.core.peer import PeerCore
 from twisted_p2p.sim.signing import CheapSigner, CheapVerifier
 from twisted_p2p.store.log.streamlog import MemoryLog
@@ -71,19 +71,19 @@ LENIENT = attrs.evolve(SMALL, penalty_half_life=0.01)
 """The same limits, but penalties decay so fast that no peer is banned."""
 SAMPLE = attrs.evolve(LENIENT, max_known=8)
 
-ROOM = 90
+TABLE_SLACK = 90
 """The entries by which a table may exceed the configured limits. A flood of one frame type has more."""
 BINDING = b"what only one connection has"
-REPEATS = 20
+MAX_IMMEDIATE_WAKES = 20
 """The maximum consecutive wake-ups at the same instant. More indicates a busy loop that would starve the reactor."""
-RATE = 200
+MAX_WAKE_RATE = 200
 """The maximum wake-ups per second, which is also the allowed burst."""
-WAKES = 100
+MAX_WAKES_PER_STEP = 100
 """The maximum wake-ups per time step. The rest of the step is skipped, as if the machine were suspended."""
 
 
 @attrs.define(eq=False)
-class End:
+class RemoteEnd:
     """The remote end of a connection."""
 
     number: int
@@ -98,12 +98,12 @@ class End:
 
 
 @attrs.define(eq=False)
-class Shell:
+class CheckingShell:
     """Drives one core with a virtual clock and fake connections."""
 
     config: Config
     now: float = BEGINNING
-    ends: dict[int, End] = attrs.field(factory=dict)
+    ends: dict[int, RemoteEnd] = attrs.field(factory=dict)
     dials: dict[int, Dial] = attrs.field(factory=dict)
     hashes: list[str] = attrs.field(factory=lambda: ["0" * 16])
     finished: bool = False
@@ -114,7 +114,7 @@ class Shell:
     core: PeerCore = attrs.field(init=False)
     open: set[int] = attrs.field(factory=set)
     """The keys of the application's pending requests."""
-    asked: dict[tuple[str, int], Asked] = attrs.field(factory=dict)
+    asked: dict[tuple[str, int], RequestReceived] = attrs.field(factory=dict)
     """The incoming requests that the application has not answered."""
     _numbers: int = 0
     _dialled: int = 0
@@ -125,9 +125,9 @@ class Shell:
 
     def __attrs_post_init__(self) -> None:
         self.log = MemoryLog(self.config)
-        self.begin()
+        self.start_core()
 
-    def begin(self) -> None:
+    def start_core(self) -> None:
         """Start a new core on the same log, dropping the previous core's connections."""
         self.ends.clear()
         self.dials.clear()
@@ -148,12 +148,12 @@ class Shell:
 
     # --- events
 
-    def connect(self, peer: str, host: str, dial: int | None = None, secured: bool = True) -> End:
+    def connect(self, peer: str, host: str, dial: int | None = None, secured: bool = True) -> RemoteEnd:
         """Open an inbound connection, or complete a dial."""
         if dial is not None:
             del self.dials[dial]
         self._numbers += 1
-        end = self.ends[self._numbers] = End(self._numbers, peer, is_inbound=dial is None)
+        end = self.ends[self._numbers] = RemoteEnd(self._numbers, peer, is_inbound=dial is None)
         self.perform(self.core.link_up(end.number, dial, self.now, host, secured))
         if secured and not end.hung_up:
             self.perform(self.core.link_secured(end.number, peer, self.now, BINDING))
@@ -164,14 +164,14 @@ class Shell:
         del self.dials[dial]
         self.perform(self.core.dial_failed(dial, self.now, reason))
 
-    def send(self, end: End, lines: list[bytes]) -> None:
+    def send(self, end: RemoteEnd, lines: list[bytes]) -> None:
         """Deliver lines in one read."""
         before, size = self.sent, sum(map(len, lines))
         self.received += size
         self.perform(self.core.lines_received(end.number, lines, self.now))
         self._check_amplification(len(lines), size, self.sent - before)
 
-    def close(self, end: End, reason: Reason = Reason.CLOSED) -> None:
+    def close(self, end: RemoteEnd, reason: Reason = Reason.CLOSED) -> None:
         """Report a lost connection."""
         del self.ends[end.number]
         self.perform(self.core.link_down(end.number, reason, self.now))
@@ -179,15 +179,20 @@ class Shell:
     def pass_time(self, seconds: float) -> None:
         """Advance the clock, waking the core whenever it requests."""
         began, end, wakes, same = self.now, self.now + seconds, 0, 0
-        while (wake := self.core.next_wake) is not None and wake <= end and wakes < WAKES and not self.finished:
+        while (
+            (wake := self.core.next_wake) is not None
+            and wake <= end
+            and wakes < MAX_WAKES_PER_STEP
+            and not self.finished
+        ):
             same = 0 if wake > self.now else same + 1
             wakes += 1
-            assert same <= REPEATS, f"woken {same} times at {self.now - BEGINNING:g} s"
+            assert same <= MAX_IMMEDIATE_WAKES, f"woken {same} times at {self.now - BEGINNING:g} s"
             self.now = max(self.now, wake)
             self._end_dials()
             self.perform(self.core.wake(self.now))
             self._forget()
-        assert wakes <= RATE * (self.now - began) + RATE, f"{wakes} wakes in {self.now - began:g} s"
+        assert wakes <= MAX_WAKE_RATE * (self.now - began) + MAX_WAKE_RATE, f"{wakes} wakes in {self.now - began:g} s"
         self.now = end
         self._end_dials()
 
@@ -211,13 +216,13 @@ class Shell:
             self._perform(action)
 
     def _perform(self, action: Action) -> None:
-        if isinstance(action, Write):
+        if isinstance(action, WriteLines):
             self._write(action)
         elif isinstance(action, Hangup):
             end = self.ends[action.link]
             assert not end.hung_up, "a link was closed twice"
             end.hung_up = True
-        elif isinstance(action, Pause):
+        elif isinstance(action, PauseReading):
             assert 0 < action.seconds < math.inf
             assert action.link in self.ends
         elif isinstance(action, Banned):
@@ -234,19 +239,19 @@ class Shell:
         elif isinstance(action, Gap):
             assert 1 <= action.first <= action.last
             self._next[action.origin, action.epoch] = action.last + 1
-        elif isinstance(action, Answered):
+        elif isinstance(action, RequestOutcome):
             self.open.remove(action.key)
-        elif isinstance(action, Asked | Withdrawn) and action.number >= WAVES:
+        elif isinstance(action, RequestReceived | RequestCancelled) and action.number >= POLL_NUMBER_OFFSET:
             pass  # a poll, which this shell does not answer
-        elif isinstance(action, Asked):
+        elif isinstance(action, RequestReceived):
             assert (action.peer, action.number) not in self.asked, "a request was delivered twice"
             self.asked[action.peer, action.number] = action
-        elif isinstance(action, Withdrawn):
+        elif isinstance(action, RequestCancelled):
             del self.asked[action.peer, action.number]
         elif isinstance(action, Finished):
             self.finished = True
 
-    def _write(self, action: Write) -> None:
+    def _write(self, action: WriteLines) -> None:
         end = self.ends[action.link]
         assert not end.hung_up, "a write follows the hangup"
         assert action.lines, "a write is empty"
@@ -287,54 +292,54 @@ class Shell:
     def check_tables(self) -> None:
         """Assert that no table exceeds the configured limits by more than `TABLE_SLACK`."""
         config = self.config
-        most = max(config.max_streams, config.max_peers, config.max_links, config.retention_count) + ROOM
+        limit = max(config.max_streams, config.max_peers, config.max_links, config.retention_count) + TABLE_SLACK
         for name, size in tables(self.core, "twisted_p2p.core"):
-            assert size <= BOUNDS.get(name, most), f"{name} has {size} entries"
-        spread = self.core.spread
+            assert size <= BOUNDS.get(name, limit), f"{name} has {size} entries"
+        spread = self.core.eager_push
         epochs = self.core.positions._epochs
         # Only the local peer can start its own streams.
         assert len(self.core.positions) <= config.max_streams + len(epochs.get(OWN, ()))
-        conduct = self.core.conduct
+        conduct = self.core.penalties
         assert len(conduct.banned) <= config.bans_max
-        assert max(len(conduct._points), len(conduct._terms)) <= config.penalties_max
+        assert max(len(conduct._points), len(conduct._last_bans)) <= config.penalties_max
         for origin, streams in epochs.items():
             assert origin == OWN or len(streams) <= config.max_epochs
         assert len(self.core.membership.entries) <= (config.max_known + 1 if config.max_known else config.max_peers)
         assert len(self.core.catchup.wants) <= config.max_wants
-        held = [*spread.early.streams.values()]
-        assert sum(map(len, held)) == spread.early.count <= config.early_max
-        assert spread.early.size <= config.early_bytes
-        assert sum(link.purpose is Purpose.INBOUND for link in self.core.links.by_id.values()) <= config.max_links
+        held = [*spread.reorder_buffer.streams.values()]
+        assert sum(map(len, held)) == spread.reorder_buffer.count <= config.early_max
+        assert spread.reorder_buffer.size <= config.early_bytes
+        assert sum(link.purpose is LinkPurpose.INBOUND for link in self.core.links.by_id.values()) <= config.max_links
         assert len(self.log) <= config.retention_count + config.max_streams
-        self._check_talk()
+        self._check_requests()
 
-    def _check_talk(self) -> None:
+    def _check_requests(self) -> None:
         """Assert that the request counters match the stored requests, and that no request is leaked."""
-        answering, asking = self.core.answering, self.core.asking
+        answering, asking = self.core.responder, self.core.requester
         held = [each for numbers in answering.open.values() for each in numbers.values()]
         assert answering._count == len(held) >= len(self.asked)
         assert answering._bytes == sum(each.size for each in held)
-        assert all(len(numbers) <= OPEN for numbers in answering.open.values())
-        assert self.finished or {*asking._questions} == self.open
-        talks = [talk.link for talk in asking.talks.values()] + [each.link for each in held]
+        assert all(len(numbers) <= MAX_OPEN_PER_PEER for numbers in answering.open.values())
+        assert self.finished or {*asking._requests} == self.open
+        talks = [talk.link for talk in asking.channels.values()] + [each.link for each in held]
         for link in self.core.links.by_id.values():
-            assert link.talks == talks.count(link)
+            assert link.pending_requests == talks.count(link)
 
 
 _ORDER = {
-    Write: 0,
+    WriteLines: 0,
     Dial: 1,
     Hangup: 1,
-    Pause: 1,
+    PauseReading: 1,
     Deliver: 2,
     Gap: 2,
     Fork: 2,
     Changed: 2,
     Banned: 2,
-    Refused: 2,
-    Answered: 2,
-    Asked: 2,
-    Withdrawn: 2,
+    AdmissionRefused: 2,
+    RequestOutcome: 2,
+    RequestReceived: 2,
+    RequestCancelled: 2,
     Finished: 2,
 }
 BOUNDS = {

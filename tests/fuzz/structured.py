@@ -7,7 +7,7 @@ from tests.fuzz.bodies import fuzz_bodies
 from tests.fuzz.choices import Choices
 from tests.fuzz.decoding import fuzz_decoding
 from tests.fuzz.mutation import mutated
-from tests.fuzz.values import TITLES, Values
+from tests.fuzz.values import TITLES, FrameGenerator
 from twisted_p2p.core import wire
 
 _ID = b'"' + b"0" * 64 + b'"'
@@ -33,7 +33,7 @@ TEXTS = (
 def fuzz_frames(data: bytes) -> None:
     """Generate a frame, and decode it before and after mutation."""
     choices = Choices(data)
-    values = Values(choices)
+    values = FrameGenerator(choices)
     title = choices.pick(TITLES)
     line = values.bundle() if title == "#BROADCAST" else wire.encode(values.frame(title))
     fuzz_decoding(line)

@@ -9,13 +9,13 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.fuzz import bodies, targets
 from tests.fuzz.choices import Choices
-from tests.fuzz.core import STEPS, Play
+from tests.fuzz.core import STEPS, CoreScenario
 from tests.fuzz.engine import inputs
 from tests.fuzz.framing import lines_of
-from tests.fuzz.shell import SMALL, Shell
+from tests.fuzz.shell import SMALL, CheckingShell
 from tests.fuzz.targets import CORPUS, TARGETS, Target
-from tests.fuzz.values import TITLES, Values
-from tests.fuzz.watch import Watch
+from tests.fuzz.values import TITLES, FrameGenerator
+from tests.fuzz.watch import FuzzRunner
 from twisted_p2p.core import wire
 from twisted_p2p.core.wire import codec
 from twisted_p2p.nodes import messages
@@ -140,7 +140,7 @@ class TargetSensitivityTests(SynchronousTestCase):
     def test_decoding_target_detects_a_decoder_that_returns_a_wrong_frame(self) -> None:
         line = b'{"title":"#PING","n":1,"n":2,"x":{"y":1,"y":2}}'
         targets.fuzz_decoding(line)
-        self.patch(codec, "_check_names", lambda line: None)
+        self.patch(codec, "_check_duplicate_keys", lambda line: None)
         self.patch(wire, "decode", lambda line: wire.Ping(3))
         self.assertRaises(AssertionError, targets.fuzz_decoding, line)
 
@@ -149,14 +149,14 @@ class TargetSensitivityTests(SynchronousTestCase):
             self.assertRaises(AssertionError, bodies.check_shown, text.encode(), 1)
 
     def test_shell_detects_an_unbounded_table(self) -> None:
-        shell = Shell(SMALL)
+        shell = CheckingShell(SMALL)
         shell.check_tables()
         shell.core.detection.suspicions |= dict.fromkeys(map(str, range(1000)))  # type: ignore[arg-type]
         error = self.assertRaises(AssertionError, shell.check_tables)
         self.assertIn("Detection.suspicions has 1000 entries", str(error))
 
     def test_shell_detects_a_busy_loop(self) -> None:
-        shell = Shell(SMALL)
+        shell = CheckingShell(SMALL)
 
         def again() -> None:
             shell.core.turn.timers.after(0.0, again)
@@ -167,16 +167,16 @@ class TargetSensitivityTests(SynchronousTestCase):
     def test_generators_produce_every_frame_type_and_step(self) -> None:
         for title in TITLES:
             for seed in range(20):
-                values = Values(Choices(bytes((seed * 37 + n * 11) % 256 for n in range(2000))))
+                values = FrameGenerator(Choices(bytes((seed * 37 + n * 11) % 256 for n in range(2000))))
                 line = wire.encode(values.frame(title))
                 self.assertIn(title.encode(), line)
                 self.assertIsNotNone(wire.decode(line))
         self.assertEqual(len(STEPS), 32)
         for step in STEPS:
             choices = Choices(b"\x01" * 400)
-            shell = Shell(SMALL)
-            play = Play(choices, shell, Values(choices, shell.hashes))
-            play.meet()
+            shell = CheckingShell(SMALL)
+            play = CoreScenario(choices, shell, FrameGenerator(choices, shell.hashes))
+            play.add_neighbour()
             step(play)
 
 
@@ -190,14 +190,14 @@ class FuzzRunnerTests(SynchronousTestCase):
                 raise ValueError("as it should")
 
         folder = Path(self.mktemp())
-        watch = Watch(Target("failing", fail, 10), 10, folder)
+        watch = FuzzRunner(Target("failing", fail, 10), 10, folder)
         self.assertTrue(watch.run(b"good"))
         self.assertFalse(watch.run(b"bad"))
         assert watch.found is not None
         self.assertEqual((watch.found.read_bytes(), watch.end()), (b"bad", 1))
 
     def test_run_without_findings_ends_after_the_requested_count_with_exit_code_0(self) -> None:
-        watch = Watch(Target("fine", lambda data: None, 10), 3, Path(tempfile.gettempdir()))
+        watch = FuzzRunner(Target("fine", lambda data: None, 10), 3, Path(tempfile.gettempdir()))
         self.assertEqual([watch.run(b"") for _ in range(3)], [True, True, False])
         self.assertEqual(watch.end(), 0)
         self.assertIn("fine: 3 runs", watch.summary())

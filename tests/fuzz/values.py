@@ -34,7 +34,7 @@ _type_info = cache(inspect.type_info)
 
 
 @attrs.define(eq=False)
-class Values:
+class FrameGenerator:
     """Generates frames from decisions, reusing earlier values.
 
     Attributes:
@@ -43,7 +43,7 @@ class Values:
 
     choices: Choices
     hashes: list[str] = attrs.field(factory=lambda: ["0" * 16])
-    said: dict[Stream, int] = attrs.field(factory=dict)
+    last_seqs: dict[Stream, int] = attrs.field(factory=dict)
     """The newest seq of each stream."""
     invented: int = 0
 
@@ -66,11 +66,11 @@ class Values:
 
     def _seq(self, stream: Stream) -> int:
         """Return a seq, usually the next one or one close to it."""
-        following, way = self.said.get(stream, 0) + 1, self.choices.byte()
+        following, way = self.last_seqs.get(stream, 0) + 1, self.choices.byte()
         if way >= 240:
             return self.choices.pick([2**31, 2**52 - 2, 2**52 - 1])
         if way < 160:
-            self.said[stream] = following
+            self.last_seqs[stream] = following
             return following
         return max(1, following + way % 16 - 8)
 
@@ -81,11 +81,11 @@ class Values:
             return f"{self.choices.byte():02x}{self.invented:062x}"
         return self.choices.pick(PEERS)
 
-    def record(self, peer: str, life: int = 1, host: str = "10.0.1.16", port: int = 5050) -> wire.Record:
+    def record(self, peer: str, incarnation: int = 1, host: str = "10.0.1.16", port: int = 5050) -> wire.Record:
         """Return a valid record of a live peer. All peers but one support all frame types."""
         more = "" if peer == PEERS[0] else "p2p=2"
-        data = wire.record_bytes(NETWORK, peer, FIRST + life, "alive", host, port, more)
-        return wire.Record(peer, FIRST + life, "alive", host, port, cheap_signature(peer, data), more)
+        data = wire.record_bytes(NETWORK, peer, FIRST + incarnation, "alive", host, port, more)
+        return wire.Record(peer, FIRST + incarnation, "alive", host, port, cheap_signature(peer, data), more)
 
     def _perhaps_bad(self, sig: str) -> str:
         return "0" * 128 if self.choices.chance(32) else sig
@@ -142,33 +142,33 @@ class Values:
         return self.choices.pick(["", "", "p2p=2", "text", "x" * 512])
 
 
-_TEXTS: dict[str, Callable[[Values], str]] = {
-    r"^[0-9a-f]{64}\Z": Values.peer,
+_TEXTS: dict[str, Callable[[FrameGenerator], str]] = {
+    r"^[0-9a-f]{64}\Z": FrameGenerator.peer,
     r"^(?:[0-9a-f]{64})?\Z": lambda values: values.peer() if values.choices.chance(4) else "",
     r"^[0-9a-f]{128}\Z": lambda values: "0" * 128,
     r"^[0-9a-f]{32}\Z": lambda values: f"{values.choices.byte():032x}",
     r"^[0-9A-Za-z._:%-]{1,253}\Z": lambda values: values.choices.pick(HOSTS),
     r"^[a-z0-9-]{1,40}\Z": lambda values: values.choices.pick(WORDS),
-    r"^[0-9a-f]{16}\Z": Values._hash,
+    r"^[0-9a-f]{16}\Z": FrameGenerator._hash,
     r"^[0-9a-f]{8}\Z": lambda values: "0" * 8,
     r"^[!-~]{1,64}\Z": lambda values: values.choices.pick(NETWORKS),
-    r"^[ !#-\[\]-~]{0,512}\Z": Values._more,
+    r"^[ !#-\[\]-~]{0,512}\Z": FrameGenerator._more,
 }
 """The string generators, by the field's pattern."""
 
-_MAKERS: dict[type, Callable[[Values, Any], Any]] = {
-    inspect.StrType: Values._text,
-    inspect.IntType: Values._number,
-    inspect.FloatType: Values._seconds,
+_MAKERS: dict[type, Callable[[FrameGenerator, Any], Any]] = {
+    inspect.StrType: FrameGenerator._text,
+    inspect.IntType: FrameGenerator._number,
+    inspect.FloatType: FrameGenerator._seconds,
     inspect.BoolType: lambda values, info: values.choices.chance(2),
     inspect.NoneType: lambda values, info: None,
     inspect.RawType: lambda values, info: msgspec.Raw(values.choices.pick([b"null", b"[[1]]", b'"%b"' % (b"x" * 500)])),
-    inspect.ListType: Values._list,
-    inspect.VarTupleType: Values._list,
-    inspect.DictType: Values._dict,
+    inspect.ListType: FrameGenerator._list,
+    inspect.VarTupleType: FrameGenerator._list,
+    inspect.DictType: FrameGenerator._dict,
     inspect.TupleType: lambda values, info: tuple(values._value(item) for item in info.item_types),
     inspect.LiteralType: lambda values, info: values.choices.pick(info.values),
     inspect.UnionType: lambda values, info: values._value(values.choices.pick(info.types)),
-    inspect.StructType: Values._struct,
+    inspect.StructType: FrameGenerator._struct,
 }
 """The value generators, by msgspec type."""

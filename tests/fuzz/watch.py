@@ -15,9 +15,9 @@ import attrs
 
 from tests.fuzz.targets import Target
 
-SLOW = 10.0
+MAX_CPU_SECONDS = 10.0
 """The maximum CPU seconds per input."""
-GROWTH = 128.0
+MAX_GROWTH_MIB = 128.0
 """The maximum memory growth in MiB after the first tenth of the runs. More is a finding."""
 
 
@@ -32,7 +32,7 @@ def resident() -> float:
 
 
 @attrs.define(eq=False)
-class Watch:
+class FuzzRunner:
     """Runs and counts inputs. `found` is the path of the saved failing input, if there is one."""
 
     target: Target
@@ -42,31 +42,31 @@ class Watch:
     found: Path | None = None
     _began: float = attrs.field(factory=time.monotonic)
     _early: float | None = None
-    _said: float = attrs.field(factory=time.monotonic)
+    _last_report_at: float = attrs.field(factory=time.monotonic)
 
     def __attrs_post_init__(self) -> None:
-        signal.signal(signal.SIGPROF, self._is_slow)
+        signal.signal(signal.SIGPROF, self._on_timeout)
 
-    def _is_slow(self, number: int, frame: FrameType | None) -> None:
-        raise TooSlow(f"more than {SLOW:g} s of CPU")
+    def _on_timeout(self, number: int, frame: FrameType | None) -> None:
+        raise TooSlow(f"more than {MAX_CPU_SECONDS:g} s of CPU")
 
     def run(self, data: bytes) -> bool:
         """Run one input, and return whether to continue."""
-        signal.setitimer(signal.ITIMER_PROF, SLOW)
+        signal.setitimer(signal.ITIMER_PROF, MAX_CPU_SECONDS)
         try:
             self.target.call(data)
         except Exception:  # noqa: BLE001  # any exception is a finding
-            self._find(data)
+            self._save_finding(data)
         signal.setitimer(signal.ITIMER_PROF, 0)
         self.done += 1
         if self._early is None and self.done * 10 >= self.runs:
             self._early = resident()
-        if time.monotonic() - self._said > 60:
-            self._said = time.monotonic()
+        if time.monotonic() - self._last_report_at > 60:
+            self._last_report_at = time.monotonic()
             print(self.summary(), flush=True)
         return self.found is None and self.done < self.runs
 
-    def _find(self, data: bytes) -> None:
+    def _save_finding(self, data: bytes) -> None:
         self.folder.mkdir(parents=True, exist_ok=True)
         self.found = self.folder / f"{self.target.name}-{hashlib.sha256(data).hexdigest()[:12]}"
         self.found.write_bytes(data)
@@ -91,7 +91,7 @@ class Watch:
     def end(self) -> int:
         """Print the summary, and return the exit code."""
         print(self.summary(), flush=True)
-        if self.found is None and self.growth > GROWTH:
-            print(f"Memory grew by more than {GROWTH:g} MiB.", flush=True)
+        if self.found is None and self.growth > MAX_GROWTH_MIB:
+            print(f"Memory grew by more than {MAX_GROWTH_MIB:g} MiB.", flush=True)
             return 1
         return 1 if self.found else 0

@@ -26,7 +26,7 @@ LINES = 50
 """The number of connections per round that send an unterminated line."""
 
 
-def invented(count: int, salt: int) -> list[Position]:
+def fake_positions(count: int, salt: int) -> list[Position]:
     """Return positions in streams of made-up origins, each one bundle ahead."""
     return [(hashlib.sha256(b"%d %d" % (salt, n)).hexdigest(), 1, 2) for n in range(count)]
 
@@ -63,14 +63,14 @@ def asks(attacker: Attacker) -> None:
 
 def grafts(attacker: Attacker) -> None:
     """Request 4,000 nonexistent streams per frame."""
-    asked = [wire.encode(wire.Graft(invented(4_000, n), n + 1)) for n in range(5)]
+    asked = [wire.encode(wire.Graft(fake_positions(4_000, n), n + 1)) for n in range(5)]
     attacker.flood(attacker.member(), asked * attacker.size)
 
 
 def frontiers(attacker: Attacker) -> None:
     """Announce bundles that are never sent, one per frame."""
-    told = [wire.encode(wire.Frontier([position])) for position in invented(5_000 * attacker.size, 0)]
-    attacker.flood(attacker.member(), told)
+    frames = [wire.encode(wire.Frontier([position])) for position in fake_positions(5_000 * attacker.size, 0)]
+    attacker.flood(attacker.member(), frames)
 
 
 def copies(attacker: Attacker) -> None:

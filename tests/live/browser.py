@@ -127,7 +127,7 @@ class Page:
         """Wait until a JavaScript expression is truthy, and return its value."""
         end = time.monotonic() + timeout
         while not (value := self.run(script)):
-            assert time.monotonic() < end, f"timed out after {timeout:g} s: {script}\n{self.complaints}\n{self.text}"
+            assert time.monotonic() < end, f"timed out after {timeout:g} s: {script}\n{self.logged_errors}\n{self.text}"
             time.sleep(0.05)
         return value
 
@@ -137,19 +137,19 @@ class Page:
         return str(self.run("document.body.innerText"))
 
     @property
-    def complaints(self) -> list[str]:
+    def logged_errors(self) -> list[str]:
         """The errors that the browser has logged, and the uncaught script exceptions."""
-        told = []
+        errors = []
         for event in self._browser.events:
             if event.get("sessionId") != self._session:
                 continue
             params = event.get("params", {})
             if event["method"] == "Runtime.exceptionThrown":
                 details = params["exceptionDetails"]
-                told.append(details.get("exception", {}).get("description") or details["text"])
+                errors.append(details.get("exception", {}).get("description") or details["text"])
             elif event["method"] == "Log.entryAdded" and params["entry"]["level"] == "error":
-                told.append(f"{params['entry']['text']} {params['entry'].get('url', '')}")
-        return told
+                errors.append(f"{params['entry']['text']} {params['entry'].get('url', '')}")
+        return errors
 
     def type(self, text: str) -> None:
         """Type into the focused element, and press Enter."""
@@ -159,6 +159,6 @@ class Page:
                 "Input.dispatchKeyEvent", type=kind, key="Enter", code="Enter", text="\r", windowsVirtualKeyCode=13
             )
 
-    def picture(self, path: Path) -> None:
+    def save_screenshot(self, path: Path) -> None:
         """Save a screenshot as a PNG file."""
         path.write_bytes(base64.b64decode(self.call("Page.captureScreenshot", format="png")["data"]))

@@ -13,13 +13,13 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 from tests.live.processes import Event, Peers, Process, TwistdPeer, free_port, wait_until
-from tests.live.talk import Publishing
+from tests.live.talk import LinePublisher
 from twisted_p2p.core.actions import Bundle
 from twisted_p2p.core.interfaces import Stream
 from twisted_p2p.core.wire import read_bundle
 from twisted_p2p.nodes.messages import Message, decode
-from twisted_p2p.store.log.segments import Segments
-from twisted_p2p.store.log.unindexed import placed
+from twisted_p2p.store.log.segments import SegmentFiles
+from twisted_p2p.store.log.unindexed import locate_entries
 
 Log = dict[tuple[str, int, int], bytes]
 """Bundle lines by origin, epoch and sequence number."""
@@ -41,18 +41,18 @@ class Member:
         self.data_dir = peers.folder / f"{name}.data"
         self.process: Process
         self._events_path = peers.folder / f"{name}.events"
-        self._said_path = peers.folder / f"{name}.said"
+        self._journal_path = peers.folder / f"{name}.said"
         self._peers, self._network, self._join = peers, network, join
         self._rate, self._is_program = rate, is_program
-        self._publishing: Publishing | None = None
-        self._had = 0
+        self._publishing: LinePublisher | None = None
+        self._ready_count = 0
 
     # --- lifecycle
 
     def start(self) -> None:
         """Start or restart the peer. On its first run, it publishes nothing until `start_publishing` is called."""
         is_first = not self._events_path.exists()
-        self._had = len(self.find("ready"))
+        self._ready_count = len(self.find("ready"))
         join = f"127.0.0.1:{self._join}" if self._join else ""
         if self._is_program:
             settings = [self.name, str(self.port), self._network, str(self._rate), join]
@@ -63,29 +63,29 @@ class Member:
         options += ["--join", join] if join else ["--genesis"]
         self.process = self._peers.peer(*options, name=self.name)
         if not is_first:
-            self.begin_talk()
+            self.start_publishing()
 
-    def begin_talk(self) -> None:
+    def start_publishing(self) -> None:
         """Start publishing. The caller needs to do this only on the peer's first run."""
         if self._is_program:
             self.process.send_signal(signal.SIGUSR2)
         elif self._rate:
             assert isinstance(self.process, TwistdPeer)
-            self._publishing = Publishing(self.process, self._rate, 0)
+            self._publishing = LinePublisher(self.process, self._rate, 0)
             self._publishing.start()
 
     def wait_ready(self, timeout: float = 60.0) -> None:
         """Wait until the current process has joined the network."""
-        self.process.wait_for(lambda: len(self.find("ready")) > self._had, "ready", timeout)
+        self.process.wait_for(lambda: len(self.find("ready")) > self._ready_count, "ready", timeout)
 
     def kill(self) -> None:
         """Send SIGKILL."""
         self.process.send_signal(signal.SIGKILL)
 
-    def buried(self) -> Log:
+    def log_after_kill(self) -> Log:
         """Wait for the killed process to exit, and return the contents of its log."""
         self.process.wait_end()
-        self.end_talk()
+        self.stop_input()
         with tempfile.TemporaryDirectory() as folder:
             # Read a copy, because opening a log modifies it.
             if not self.data_dir.exists():
@@ -94,13 +94,13 @@ class Member:
             ignore = shutil.ignore_patterns("control")
             return log_in(Path(shutil.copytree(self.data_dir, Path(folder, "data"), ignore=ignore)))
 
-    def say_no_more(self) -> None:
+    def stop_publishing(self) -> None:
         """Stop publishing, and leave the peer running."""
-        self.end_talk()
+        self.stop_input()
         if self._is_program:
             self.process.send_signal(signal.SIGUSR1)
 
-    def end_talk(self) -> None:
+    def stop_input(self) -> None:
         """Stop writing lines to the peer's standard input."""
         if self._publishing is not None:
             self._publishing.end()
@@ -133,11 +133,11 @@ class Member:
         lines = self._events_path.read_bytes().split(b"\n")[:-1]
         return [json.loads(line) for line in lines]
 
-    def said(self, word: str) -> list[int]:
+    def recorded(self, word: str) -> list[int]:
         """Return the numbers that the publisher program has recorded with the status `word`."""
-        if not self._said_path.exists():
+        if not self._journal_path.exists():
             return []
-        lines = (line.split() for line in self._said_path.read_text(encoding="ascii").splitlines())
+        lines = (line.split() for line in self._journal_path.read_text(encoding="ascii").splitlines())
         return [int(number) for noted, number in lines if noted == word]
 
 
@@ -146,7 +146,7 @@ def log_in(data_dir: Path) -> Log:
     path = data_dir / "messages.sqlite"
     if not path.exists():
         return {}
-    files = Segments(path)
+    files = SegmentFiles(path)
     with contextlib.closing(sqlite3.connect(path, isolation_level=None)) as database, contextlib.closing(files):
         database.execute("BEGIN")
         names = {id: (origin, epoch) for id, origin, epoch in database.execute("SELECT id, origin, epoch FROM streams")}
@@ -157,7 +157,7 @@ def log_in(data_dir: Path) -> Log:
         for record, begin in files.turns(taken):
             if record is not None and record.turn.number > turn:
                 names |= {id: (origin, epoch) for origin, epoch, id, *_ in record.turn.streams}
-                for _, stream, seq, *_, place, length in placed(record.turn.entries, begin):
+                for _, stream, seq, *_, place, length in locate_entries(record.turn.entries, begin):
                     if place is not None and length is not None:
                         places[stream, seq] = place, length
         lines = files.read([*places.values()])
@@ -185,12 +185,12 @@ def wait_equal(members: Sequence[Member], timeout: float = 60.0) -> Log:
     except AssertionError as error:
         logs = {member.name: member.log for member in members}
         every = set().union(*logs.values())
-        lack = {name: sorted(every - log.keys())[:5] for name, log in logs.items()}
-        raise AssertionError(f"{error}; missing: {lack}") from None
+        missing = {name: sorted(every - log.keys())[:5] for name, log in logs.items()}
+        raise AssertionError(f"{error}; missing: {missing}") from None
     return members[0].log
 
 
-def faults_of_events(members: Iterable[Member], log: Log) -> list[str]:
+def delivery_violations(members: Iterable[Member], log: Log) -> list[str]:
     """Return the delivery violations in the members' events, given that all their logs equal `log`.
 
     Each application must have received every message of the other peers exactly once and in stream order, with no gap
@@ -198,26 +198,26 @@ def faults_of_events(members: Iterable[Member], log: Log) -> list[str]:
     """
     streams, found = messages_in(log), list[str]()
     for member in members:
-        told: dict[Stream, list[str]] = {}
+        delivered: dict[Stream, list[str]] = {}
         for event in member.find("message"):
-            told.setdefault((event["peer"], event["epoch"]), []).append(event["id"])
+            delivered.setdefault((event["peer"], event["epoch"]), []).append(event["id"])
         for stream, messages in streams.items():
             wanted = [message.id for message in messages] if stream[0] != member.peer else []
-            if told.get(stream, []) != wanted:
-                heard = told.get(stream, [])
+            if delivered.get(stream, []) != wanted:
+                received = delivered.get(stream, [])
                 found.append(
-                    f"{member.name} received {len(heard)} ({len(set(heard))} distinct) of {len(wanted)} from {stream}"
+                    f"{member.name} received {len(received)} ({len(set(received))} distinct) of {len(wanted)} from {stream}"
                 )
         found += [f"{member.name} reported {event}" for kind in ("gap", "fork") for event in member.find(kind)]
-        if told.keys() - streams.keys():
+        if delivered.keys() - streams.keys():
             found.append(f"{member.name} received messages from streams that are in no log")
     return found
 
 
-def begin(*members: Member) -> None:
+def start_members(*members: Member) -> None:
     """Start the members in order. Once all have joined, let them publish."""
     for member in members:
         member.start()
         member.wait_ready()
     for member in members:
-        member.begin_talk()
+        member.start_publishing()

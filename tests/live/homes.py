@@ -19,12 +19,12 @@ import shutil
 import subprocess
 from collections.abc import Sequence
 
-from tests.live.netlab import NoLab, ip, remove, remove_leftovers, words
+from tests.live.netlab import NoLab, error_text, ip, remove, remove_leftovers
 from tests.live.processes import Host
 
 PREFIX = "p2phome"
 PORT = 5050
-_NETWORK, _HOME = "198.51.100", "192.168.7"
+_NETWORK, _LAN = "198.51.100", "192.168.7"
 _ROUTER = """
 table ip p2p {
     chain leaving { type nat hook postrouting priority 100; oifname "eth0" masquerade; }
@@ -41,13 +41,13 @@ table ip p2p {
 def available() -> str:
     """Return the reason why a NAT lab cannot be created here, or "" if it can."""
     try:
-        with Homes(public=0, machines=[1]):
+        with NatLab(public=0, machines=[1]):
             return ""
     except NoLab as error:
         return str(error)
 
 
-class Homes:
+class NatLab:
     """A context manager that creates the hosts and routers.
 
     Args:
@@ -63,9 +63,9 @@ class Homes:
         self._made: list[str] = []
         self.public = [self._host(f"p{n}", f"{_NETWORK}.{n}") for n in range(1, public + 1)]
         """The public hosts. Peers there get the host's address as --interface."""
-        self.homes = [
-            [Host(f"{_HOME}.{n + 2}", self._command(f"h{home}-{n}")) for n in range(count)]
-            for home, count in enumerate(machines)
+        self.lans = [
+            [Host(f"{_LAN}.{n + 2}", self._command(f"h{lan}-{n}")) for n in range(count)]
+            for lan, count in enumerate(machines)
         ]
         """The machines of each private network. Peers there get no extra options."""
 
@@ -75,7 +75,7 @@ class Homes:
     def _host(self, name: str, address: str) -> Host:
         return Host(address, self._command(name), ("--interface", address))
 
-    def __enter__(self) -> Homes:
+    def __enter__(self) -> NatLab:
         if os.geteuid() != 0:
             raise NoLab("network namespaces need root")
         if shutil.which("nft") is None:
@@ -86,11 +86,11 @@ class Homes:
             self._bridge("net")
             for number, host in enumerate(self.public, 1):
                 self._plug(f"p{number}", host.address, "net")
-            for number, home in enumerate(self.homes):
-                self._build(number, [host.address for host in home])
+            for number, lan in enumerate(self.lans):
+                self._build(number, [host.address for host in lan])
         except (OSError, subprocess.CalledProcessError) as error:
             self._remove()
-            raise NoLab(f"cannot create the NAT network here: {words(error)}") from error
+            raise NoLab(f"cannot create the NAT network here: {error_text(error)}") from error
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -99,7 +99,7 @@ class Homes:
 
     # --- routers
 
-    inner = f"{_HOME}.1"
+    inner = f"{_LAN}.1"
     """The LAN address of every router."""
 
     @staticmethod
@@ -113,11 +113,11 @@ class Homes:
 
     def forward(self, home: int, machine: int = 0, port: int = PORT) -> None:
         """Forward a router's port to a machine."""
-        to = f"{self.homes[home][machine].address}:{port}"
+        to = f"{self.lans[home][machine].address}:{port}"
         rule = f'iifname "eth0" tcp dport {port} dnat to {to}'
         ip(*self.on_router(home)[1:], "nft", "add", "rule", "ip", "p2p", "coming", *rule.split())
 
-    def draw_ports(self, home: int) -> None:
+    def make_symmetric(self, home: int) -> None:
         """Make a router a symmetric NAT, which picks a random source port for each connection."""
         nft = self.on_router(home)[1:]
         ip(*nft, "nft", "add chain ip p2p first { type nat hook postrouting priority 99; }")
@@ -127,7 +127,7 @@ class Homes:
         """Disconnect a router from the Internet."""
         ip("-n", f"{self._prefix}r{home}", "link", "set", "eth0", "down")
 
-    def mend(self, home: int) -> None:
+    def reconnect(self, home: int) -> None:
         """Reconnect a router to the Internet."""
         ip("-n", f"{self._prefix}r{home}", "link", "set", "eth0", "up")
 
@@ -164,13 +164,13 @@ class Homes:
         """Create a router and the machines behind it."""
         router = self._plug(f"r{home}", self.router(home), "net")
         ip("-n", router, "link", "add", "lan", "type", "bridge", "stp_state", "0", "forward_delay", "0")
-        ip("-n", router, "address", "add", f"{_HOME}.1/24", "dev", "lan")
+        ip("-n", router, "address", "add", f"{_LAN}.1/24", "dev", "lan")
         ip("-n", router, "link", "set", "lan", "up")
         for number, address in enumerate(addresses):
             machine = self._space(f"h{home}-{number}")
             self._wire(machine, "eth0", address, router, f"lan{number}")
             ip("-n", router, "link", "set", f"lan{number}", "master", "lan")
-            ip("-n", machine, "route", "add", "default", "via", f"{_HOME}.1")
+            ip("-n", machine, "route", "add", "default", "via", f"{_LAN}.1")
         ip("netns", "exec", router, "sysctl", "-qw", "net.ipv4.ip_forward=1")
         command = ["ip", "netns", "exec", router, "nft", "-f", "-"]
         subprocess.run(command, input=_ROUTER, text=True, check=True, capture_output=True)

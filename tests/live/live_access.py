@@ -34,7 +34,7 @@ def reload(peer: TwistdPeer) -> None:
     peer.wait_for(lambda: peer.stdout.count(RELOADED) > before, "the reload")
 
 
-def check_secret(peer: TwistdPeer, *keys: str) -> None:
+def assert_keys_not_leaked(peer: TwistdPeer, *keys: str) -> None:
     """Check that no key appears in a peer's output, events or command line."""
     peer.events  # noqa: B018  # all events must be valid JSON
     command = Path(f"/proc/{peer.popen.pid}/cmdline")
@@ -57,30 +57,30 @@ def test_network_key_admits_only_peers_with_the_same_key(plain: list[str], peers
         (["--network-key-file", str(bad)], "its network key does not match any of this peer's keys."),
         ([], "it has no network key, but this peer requires one."),
     ):
-        stranger = peers.peer(*options, *plain, join=genesis)
-        stranger.wait_output(f"The peer at {genesis.address} does not admit this peer")
-        assert "check --network-key-file" in stranger.output
+        outsider = peers.peer(*options, *plain, join=genesis)
+        outsider.wait_output(f"The peer at {genesis.address} does not admit this peer")
+        assert "check --network-key-file" in outsider.output
         genesis.wait_output(why)
-        stranger.wait_for(
-            lambda s=stranger: s.stdout.count("does not admit this peer, or this peer does not admit it") > 2,
+        outsider.wait_for(
+            lambda s=outsider: s.stdout.count("does not admit this peer, or this peer does not admit it") > 2,
             "several attempts",
         )
-        assert stranger.find("ready") == stranger.find("joined") == []
-        stranger.stop()
+        assert outsider.find("ready") == outsider.find("joined") == []
+        outsider.stop()
         assert genesis.stdout.count(why) == 1
-        assert other not in stranger.output
+        assert other not in outsider.output
     assert genesis.directory() == {friend.peer}
     for peer in (genesis, friend):
-        check_secret(peer, key, other)
+        assert_keys_not_leaked(peer, key, other)
 
 
 def test_peer_with_key_is_refused_by_network_without_key(peers: Peers) -> None:
     genesis = peers.genesis()
     file = key_file(peers.folder, "key", secrets.token_hex(32))
-    stranger = peers.peer("--network-key-file", str(file), join=genesis)
-    stranger.wait_output(f"The peer at {genesis.address} does not admit this peer")
+    outsider = peers.peer("--network-key-file", str(file), join=genesis)
+    outsider.wait_output(f"The peer at {genesis.address} does not admit this peer")
     genesis.wait_output("it uses a network key, but this peer has none.")
-    assert stranger.find("joined") == genesis.find("joined") == []
+    assert outsider.find("joined") == genesis.find("joined") == []
 
 
 def test_key_rotation_in_three_steps_loses_no_messages_or_peers(network: LiveNetwork, tmp_path: Path) -> None:
@@ -106,14 +106,14 @@ def test_key_rotation_in_three_steps_loses_no_messages_or_peers(network: LiveNet
             for peer in half:
                 files[peer.name].write_text("".join(f"{key}\n" for key in step))
                 reload(peer)
-            network.talk(f"step {number}, half {halves.index(half)} has switched")
+            network.exchange_messages(f"step {number}, half {halves.index(half)} has switched")
         for half, other in (halves, halves[::-1]):
             half.append(start(*step, join=other[0]))
         network.wait_settled()
-        network.talk(f"after step {number}")
+        network.exchange_messages(f"after step {number}")
     for peer in network.started:
         assert peer.find("failed") == []
-        check_secret(peer, old, new)
+        assert_keys_not_leaked(peer, old, new)
 
 
 def test_denied_peer_is_disconnected_on_sighup_and_returns_when_removed(peers: Peers) -> None:
@@ -147,10 +147,10 @@ def test_denied_address_is_disconnected_and_logged_once(peers: Peers) -> None:
     deny.write_text("127.0.0.0/8\n")
     genesis = peers.genesis("--deny", str(deny))
     genesis.wait("ready")
-    stranger = peers.peer(join=genesis)
+    outsider = peers.peer(join=genesis)
     genesis.wait_output("No link with an unidentified peer at 127.0.0.1: it is on the deny list.")
-    stranger.wait_for(lambda: stranger.stdout.count("Trying again") > 3, "several attempts")
-    assert stranger.find("ready") == genesis.find("joined") == []
+    outsider.wait_for(lambda: outsider.stdout.count("Trying again") > 3, "several attempts")
+    assert outsider.find("ready") == genesis.find("joined") == []
     assert genesis.stdout.count("No link with an unidentified peer") == 1
 
 
@@ -158,8 +158,8 @@ def test_allow_list_admits_only_listed_peers(peers: Peers) -> None:
     allow = peers.folder / "allow"
     allow.write_text("")
     genesis = peers.genesis("--allow", str(allow))
-    friend, stranger = peers.peer(join=genesis, name="friend"), peers.peer(join=genesis, name="stranger")
-    for peer in (friend, stranger):
+    friend, outsider = peers.peer(join=genesis, name="friend"), peers.peer(join=genesis, name="stranger")
+    for peer in (friend, outsider):
         peer.wait_output("Trying again in")
     found = friend.stdout.partition("This peer is ")[2][:64]
     allow.write_text(f"{found}\n")
@@ -167,10 +167,10 @@ def test_allow_list_admits_only_listed_peers(peers: Peers) -> None:
     friend.wait("ready")
     genesis.wait("joined", peer=found)
     genesis.wait_output("it is not on the allow list.")
-    assert genesis.directory() == {found} and stranger.find("ready") == []
+    assert genesis.directory() == {found} and outsider.find("ready") == []
 
 
-WRONG = {
+INVALID_KEY_FILES = {
     "missing": (None, 0, "Cannot read the file {file}: No such file or directory."),
     "readable": (
         "x" * 64,
@@ -190,17 +190,17 @@ WRONG = {
 }
 
 
-@pytest.mark.parametrize("wrong", WRONG)
+@pytest.mark.parametrize("wrong", INVALID_KEY_FILES)
 @pytest.mark.parametrize("program", PROGRAMS)
 def test_invalid_key_file_prints_one_error_line_and_exits_1(program: str, wrong: str, peers: Peers) -> None:
-    held, mode, said = WRONG[wrong]
+    held, mode, expected = INVALID_KEY_FILES[wrong]
     file = peers.folder / "key"
     if held is not None:
         file.write_text(held)
         file.chmod(mode)
     process = peers.process(*twisted_command(*PROGRAMS[program]), "p2p", "-g", "-p", "0", "--network-key-file", "key")
     assert process.wait_end() == 1
-    assert process.stderr == f"p2p: {said.format(file=file)}\n"
+    assert process.stderr == f"p2p: {expected.format(file=file)}\n"
     assert process.stdout == ""
     assert held is None or held not in process.output
 
@@ -213,13 +213,13 @@ def test_daemon_reloads_relative_key_file_after_changing_directory(peers: Peers)
     assert process.wait_end() == 0, process.output
     number = int(pid.read_text())
     try:
-        for said, text in (
+        for expected, text in (
             (RELOADED, f"{secrets.token_hex(32)}\n"),
             (f"SIGHUP: {file}, line 1: a key must have", "short\n"),
         ):
             file.write_text(text)
             os.kill(number, signal.SIGHUP)
-            wait_until(lambda said=said: said in log.read_text(), said)
+            wait_until(lambda expected=expected: expected in log.read_text(), expected)
     finally:
         os.kill(number, signal.SIGTERM)
     wait_until(lambda: not pid.exists(), "the daemon to exit")

@@ -22,14 +22,14 @@ from twisted_p2p import (
     NotRunning,
 )
 
-PATIENCE = 60.0  # seconds; turns a hang into a failure
+TIMEOUT = 60.0  # seconds; turns a hang into a failure
 
 
 def run(main: Callable[[], Awaitable[None]]) -> None:
     """Run `main` in a new event loop, with a timeout."""
 
     async def bounded() -> None:
-        await asyncio.wait_for(main(), PATIENCE)
+        await asyncio.wait_for(main(), TIMEOUT)
 
     asyncio.run(bounded())
 
@@ -38,25 +38,25 @@ def test_sync_and_async_callbacks_receive_messages_in_order_despite_exceptions()
 
     async def main() -> None:
         async with AsyncNetwork(config=TEST) as alice, AsyncNetwork(config=TEST) as bob:
-            heard: list[object] = []
-            all_heard = asyncio.Event()
+            received: list[object] = []
+            all_received = asyncio.Event()
 
-            async def hear(message: Message) -> None:
+            async def on_message(message: Message) -> None:
                 await asyncio.sleep(0)
-                heard.append(message.message)
+                received.append(message.message)
                 if message.message == 99:
-                    all_heard.set()
+                    all_received.set()
                 raise ValueError("an exception in a callback must not stop delivery")
 
-            bob.on_message(hear)
-            alice.on_message(lambda message: heard.append(message.origin))
+            bob.on_message(on_message)
+            alice.on_message(lambda message: received.append(message.origin))
             await bob.join_network("127.0.0.1", alice.port)
             assert [node["peer"] for node in bob.connections] == [alice.peer]
             assert len(bob.nodes_in_network) == 2
             for number in range(100):
                 await alice.broadcast(number)
-            await all_heard.wait()
-            assert heard == [*range(100)]
+            await all_received.wait()
+            assert received == [*range(100)]
 
     run(main)
 
@@ -89,14 +89,14 @@ def test_messages_iterator_starts_at_the_call_even_if_reactor_thread_is_busy() -
     async def main() -> None:
         async with AsyncNetwork(config=TEST) as alice, AsyncNetwork(config=TEST) as bob:
             await bob.join_network("127.0.0.1", alice.port)
-            heard = asyncio.Queue[Message]()
-            bob.on_message(heard.put)
+            received = asyncio.Queue[Message]()
+            bob.on_message(received.put)
             await alice.broadcast("before")
-            await heard.get()
+            await received.get()
             threaded(bob).current().thread.reactor.callFromThread(time.sleep, 0.5)
             messages = bob.messages()
             await alice.broadcast("after")
-            item = await asyncio.wait_for(messages.__anext__(), PATIENCE)
+            item = await asyncio.wait_for(messages.__anext__(), TIMEOUT)
             assert isinstance(item, Message) and item.message == "after"
 
     run(main)
@@ -109,19 +109,19 @@ def test_when_caught_up_waits_until_callbacks_have_processed_history() -> None:
         async with AsyncNetwork(config=TEST) as alice, AsyncNetwork(config=TEST, history=History()) as bob:
             for number in range(2_000):
                 last = await alice.broadcast(number)
-            heard: list[object] = []
+            received: list[object] = []
             asked = asyncio.Event()
 
-            async def hear(message: Message) -> None:
+            async def on_message(message: Message) -> None:
                 if message.message == 0:
                     await bob.when_caught_up()
                     asked.set()
-                heard.append(message.message)
+                received.append(message.message)
 
-            bob.on_message(hear)
+            bob.on_message(on_message)
             await bob.join_network("127.0.0.1", alice.port)
             await bob.when_caught_up()
-            assert heard == [*range(2_000)]
+            assert received == [*range(2_000)]
             assert asked.is_set()
             assert [item async for item in bob.messages(after=0, timeout=0)][-1].id == last  # type: ignore[union-attr]
             slow = asyncio.Event()
@@ -163,7 +163,7 @@ def test_peer_stays_connected_while_event_loop_is_blocked_beyond_ping_timeout() 
             changes: list[Changed] = []
             other.on_change(changes.append)
             time.sleep(2 * TEST.ping_timeout)
-            assert (await other.who_has(await other.broadcast("still there?"), PATIENCE)).complete
+            assert (await other.who_has(await other.broadcast("still there?"), TIMEOUT)).complete
             assert [item.message async for item in busy.messages(after=0, timeout=0)] == ["still there?"]  # type: ignore[union-attr]
             assert {change.kind for change in changes} <= {Kind.JOINED, Kind.LINK_UP, Kind.READY}
 
@@ -172,10 +172,10 @@ def test_peer_stays_connected_while_event_loop_is_blocked_beyond_ping_timeout() 
 
 def test_peer_outlives_its_event_loop_and_resumes_in_the_next() -> None:
     """Messages that arrive in between are delivered in the next loop, where request handlers also work again."""
-    heard: list[object] = []
+    received: list[object] = []
     alice, bob = AsyncNetwork(config=TEST), AsyncNetwork(config=TEST)
-    bob.on_message(lambda message: heard.append(message.message))
-    bob.on_direct(lambda question: question.message + 1)
+    bob.on_message(lambda message: received.append(message.message))
+    bob.on_direct(lambda request: request.message + 1)
 
     async def begin() -> None:
         await alice.start()
@@ -186,9 +186,9 @@ def test_peer_outlives_its_event_loop_and_resumes_in_the_next() -> None:
         await alice.who_has(await alice.broadcast("between"))
         with pytest.raises(AskError, match="The peer's application has stopped"):
             await alice.ask(bob.peer, 1)
-        assert heard == []
+        assert received == []
         await bob.when_caught_up()
-        assert heard == ["between"]
+        assert received == ["between"]
         assert await alice.ask(bob.peer, 1) == 2
 
     async def end() -> None:
@@ -198,7 +198,7 @@ def test_peer_outlives_its_event_loop_and_resumes_in_the_next() -> None:
 
     for each in (begin, go_on, end):
         run(each)
-    assert heard == ["between", "at the end"]
+    assert received == ["between", "at the end"]
 
 
 def test_cancelled_start_leaves_no_running_peer() -> None:

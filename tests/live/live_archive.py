@@ -23,10 +23,10 @@ import pytest
 from tests.live.conftest import FULL, Size
 from tests.live.postgres import Postgres
 from tests.live.processes import ROOT, Peers, Process, TwistdPeer, wait_until
-from tests.live.talk import Publishing
+from tests.live.talk import LinePublisher
 from tests.nodes.archive.test_database import US, bundle
 from tests.released import RELEASES, unpack
-from twisted_p2p.nodes.archive.database import Database, DatabaseAway, WrongDatabase, open_database
+from twisted_p2p.nodes.archive.database import ArchiveDatabase, DatabaseUnavailable, WrongDatabase, open_database
 from twisted_p2p.nodes.archive.drivers import driver_of
 from twisted_p2p.nodes.archive.rows import messages_in
 
@@ -47,23 +47,23 @@ def start_archive(peers: Peers, genesis: TwistdPeer, *options: str) -> Process:
     return peers.process(sys.executable, "-m", "twisted_p2p", *words)
 
 
-def kill_again_and_again(peers: Peers, genesis: TwistdPeer, rounds: int, *options: str) -> int:
+def kill_repeatedly(peers: Peers, genesis: TwistdPeer, rounds: int, *options: str) -> int:
     """Kill and restart an archive at random times while the genesis publishes. Return the number of messages."""
     seed = secrets.randbits(32)
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     print(f"seed {seed}")
     archive = start_archive(peers, genesis, *options)
     archive.wait_output("Joined")
-    publishing = Publishing(genesis, 200, 0)
+    publishing = LinePublisher(genesis, 200, 0)
     publishing.start()
     for _ in range(rounds):
-        time.sleep(chance.uniform(0.05, 0.6))
+        time.sleep(rng.uniform(0.05, 0.6))
         archive.send_signal(signal.SIGKILL)
         archive.wait_end()
         archive = start_archive(peers, genesis, *options)
     archive.wait_output("Joined")
     publishing.end()
-    return publishing.said
+    return publishing.sent
 
 
 NEWCOMER = """
@@ -94,20 +94,22 @@ print("told", told[-1])
 def test_sqlite_archive_stores_each_message_once_despite_repeated_kills(peers: Peers, size: Size) -> None:
     """A program that joins later reads the entire history in order, and then the new messages."""
     genesis = peers.genesis()
-    said = kill_again_and_again(peers, genesis, 100 if size is FULL else 3)
+    published = kill_repeatedly(peers, genesis, 100 if size is FULL else 3)
     with contextlib.closing(sqlite3.connect(peers.folder / "archive.data" / "archive.sqlite")) as database:
 
         def numbers() -> list[int]:
             return [int(json.loads(value)) for (value,) in database.execute(IN_ORDER)]
 
-        wait_until(lambda: len(numbers()) >= said, f"{said} messages")
-        assert numbers() == [*range(said)]
-    newcomer = peers.process(sys.executable, "-c", NEWCOMER, genesis.address, str(said))
-    newcomer.wait_output(f"item {said - 1} \n")
-    genesis.say(f"{said}")
+        wait_until(lambda: len(numbers()) >= published, f"{published} messages")
+        assert numbers() == [*range(published)]
+    newcomer = peers.process(sys.executable, "-c", NEWCOMER, genesis.address, str(published))
+    newcomer.wait_output(f"item {published - 1} \n")
+    genesis.say(f"{published}")
     assert newcomer.wait_end() == 0, newcomer.output
     for way in ("item", "asyncio"):
-        assert re.findall(rf"^{way} (\d+)", newcomer.stdout, re.MULTILINE) == [str(n) for n in range(said + 1)], way
+        assert re.findall(rf"^{way} (\d+)", newcomer.stdout, re.MULTILINE) == [str(n) for n in range(published + 1)], (
+            way
+        )
     assert len(re.findall(r"\(100%\)$", newcomer.stdout, re.MULTILINE)) >= 2, newcomer.output
 
 
@@ -117,9 +119,9 @@ def test_postgresql_archive_stores_each_message_once_despite_peer_and_server_cra
     import psycopg
 
     genesis = peers.genesis()
-    said = kill_again_and_again(peers, genesis, 100 if size is FULL else 1, postgres.address)
+    published = kill_repeatedly(peers, genesis, 100 if size is FULL else 1, postgres.address)
     postgres.crash()
-    genesis.say(str(said))
+    genesis.say(str(published))
     peers.last.wait_output("is unavailable")
     postgres.start()
     with psycopg.connect(postgres.address, autocommit=True) as database:
@@ -127,8 +129,8 @@ def test_postgresql_archive_stores_each_message_once_despite_peer_and_server_cra
         def numbers() -> list[int]:
             return [int(value) for (value,) in database.execute(IN_ORDER)]
 
-        wait_until(lambda: len(numbers()) > said, f"{said + 1} messages")
-        assert numbers() == [*range(said + 1)]
+        wait_until(lambda: len(numbers()) > published, f"{published + 1} messages")
+        assert numbers() == [*range(published + 1)]
 
 
 def test_new_archive_backfills_messages_that_no_log_retains(peers: Peers, postgres: Postgres) -> None:
@@ -207,11 +209,11 @@ def test_archive_works_through_pgbouncer_in_transaction_mode_across_restarts(pos
     with psycopg.connect(postgres.address, autocommit=True) as database:
         database.execute("CREATE DATABASE pooled")
     address = postgres.pooler("pooled")
-    for life in range(3):
+    for run in range(3):
         archive = open_database(address, "p2p")
-        for number in range(10 * life, 10 * life + 10):
+        for number in range(10 * run, 10 * run + 10):
             archive.write(US, [bundle(number + 1, number)], number + 1, since=number)
-        assert len(archive.page(0, 1_000_000).lines) == 10 * life + 10
+        assert len(archive.page(0, 1_000_000).lines) == 10 * run + 10
         archive.close()
 
 
@@ -224,15 +226,15 @@ def test_postgresql_lock_held_by_another_transaction_times_out_with_an_error(pos
     short = {
         name: [each.replace("10s", "10ms") for each in getattr(driver.dialect, name)] for name in ("read", "write")
     }
-    archive = Database(attrs.evolve(driver, dialect=attrs.evolve(driver.dialect, **short)), "p2p")
+    archive = ArchiveDatabase(attrs.evolve(driver, dialect=attrs.evolve(driver.dialect, **short)), "p2p")
     archive.write(US, [bundle(1, "one")], 1)
     with psycopg.connect(postgres.address) as forgotten:
         forgotten.execute("CREATE INDEX prices ON locked.p2p_messages ((value->>'price'))")
-        with pytest.raises(DatabaseAway, match="has not committed"):
+        with pytest.raises(DatabaseUnavailable, match="has not committed"):
             archive.write(US, [bundle(2, "two")], 2)
         assert archive.page(0, 1_000_000).total == 1
         forgotten.execute("LOCK TABLE locked.p2p_bundles")
-        with pytest.raises(DatabaseAway, match="has not committed"):
+        with pytest.raises(DatabaseUnavailable, match="has not committed"):
             archive.page(0, 1_000_000)
     archive.write(US, [bundle(2, "two")], 2)
     archive.close()
@@ -289,8 +291,8 @@ def test_released_postgresql_archive_is_migrated_and_documented_queries_work(
     subprocess.run(old, input=line, env=os.environ | {"PYTHONPATH": str(code)}, cwd=code, check=True)
     archive = open_database(address, "p2p")
     assert (archive.cursor_of(US), archive.page(0, 1_000).lines) == (5, [line])
-    archive.know({"a" * 64: {"nick": "Ann"}, US: {"nick": "nul \0"}})
-    archive.know({"a" * 64: {"nick": "Ann Lee"}})
+    archive.store_metadata({"a" * 64: {"nick": "Ann"}, US: {"nick": "nul \0"}})
+    archive.store_metadata({"a" * 64: {"nick": "Ann Lee"}})
     # This timestamp is outside PostgreSQL's range.
     archive.write(US, [bundle(2, "late", topic="orders", time=1e300)], 6, since=5)
     archive.close()

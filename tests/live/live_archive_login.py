@@ -11,7 +11,7 @@ import pytest
 
 from tests.live.postgres import Postgres
 from tests.nodes.archive.test_database import US, bundle
-from twisted_p2p.nodes.archive.database import DatabaseAway, open_database
+from twisted_p2p.nodes.archive.database import DatabaseUnavailable, open_database
 from twisted_p2p.nodes.archive.drivers import driver_of
 
 pytestmark = pytest.mark.xdist_group("archive_login")
@@ -70,6 +70,6 @@ def test_closed_idle_connection_is_replaced_without_an_error(postgres: Postgres)
         archive.write(US, [bundle(2, "two")], 2, since=1)
         assert archive.page(0, 1_000_000).total == 2
         postgres.crash()
-        with pytest.raises(DatabaseAway):
+        with pytest.raises(DatabaseUnavailable):
             archive.cursor_of(US)
         postgres.start()

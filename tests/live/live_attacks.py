@@ -19,9 +19,9 @@ from tests.live import attacks
 from tests.live.network import LiveNetwork
 from tests.live.siege import MIB, Attacker, Siege
 from twisted_p2p import LAN
-from twisted_p2p.net.boundedlog import LINES
+from twisted_p2p.net.boundedlog import MAX_LINES
 from twisted_p2p.net.listening import BACKLOG
-from twisted_p2p.net.tlswrites import MUCH
+from twisted_p2p.net.tlswrites import MAX_BUFFER_SIZE
 
 pytestmark = [
     pytest.mark.skipif(sys.platform != "linux", reason="needs Linux's /proc"),
@@ -36,7 +36,7 @@ SPARE = 12 * MIB
 """The memory growth in bytes that any attack may cause: one turn's read buffers, and heap fragmentation."""
 RESIDUE = 8 * MIB
 """The bytes by which resident memory after a round may exceed that after the previous round."""
-LOGGED = LINES + 2
+LOGGED = MAX_LINES + 2
 """The log lines allowed per round: the limit for one kind of line, plus the notices about suppressed lines."""
 HANDSHAKES = LAN.max_handshakes * 2**17
 """The bytes used by pending handshakes. OpenSSL needs about 100 KiB for each."""
@@ -44,7 +44,7 @@ ARRIVED = BACKLOG * 52 * 1024
 """The bytes used by connections that are accepted in one turn and closed in the next, or that linger after being
 closed. A TLS connection needs 52 KiB.
 """
-READ = MUCH * 4 // 3
+READ = MAX_BUFFER_SIZE * 4 // 3
 """The bytes that OpenSSL retains for a connection once its largest buffer has been filled."""
 BUNDLE = 2_048
 """The bytes that a small bundle needs in an in-memory log and in the stream positions."""

@@ -22,7 +22,7 @@ def bans(folder: Path, data_dir: Path, *arguments: str) -> subprocess.CompletedP
     return subprocess.run(command, env=environment, capture_output=True, text=True, check=False, timeout=TIMEOUT)
 
 
-def come(peer: TwistdPeer, signer: Ed25519Signer) -> RawPeer:
+def connect_as(peer: TwistdPeer, signer: Ed25519Signer) -> RawPeer:
     """Connect with the key of `signer` and send a HELLO, without reading the response."""
     raw = RawPeer(peer.port)
     raw.signer, raw.peer = signer, signer.peer
@@ -30,9 +30,9 @@ def come(peer: TwistdPeer, signer: Ed25519Signer) -> RawPeer:
     return raw
 
 
-def offend(peer: TwistdPeer, signer: Ed25519Signer) -> None:
+def violate_protocol(peer: TwistdPeer, signer: Ed25519Signer) -> None:
     """Authenticate with the key of `signer`, then send an invalid frame."""
-    raw = come(peer, signer)
+    raw = connect_as(peer, signer)
     raw.send(raw.proof(raw.wait(wire.Hello)))
     raw.wait(wire.Proof)
     raw.socket.sendall(b"junk\n")
@@ -46,8 +46,8 @@ def test_third_violation_bans_peer_across_restarts_until_ban_is_lifted(peers: Pe
     genesis = peers.genesis(*options)
     genesis.wait("ready")
     for _ in range(3):
-        offend(genesis, signer)
-    assert come(genesis, signer).wait_end() == "banned"
+        violate_protocol(genesis, signer)
+    assert connect_as(genesis, signer).wait_end() == "banned"
     assert f"{signer.peer} " in genesis.stdout
     shown = bans(peers.folder, folder)
     assert (shown.returncode, shown.stderr) == (0, "")
@@ -57,9 +57,9 @@ def test_third_violation_bans_peer_across_restarts_until_ban_is_lifted(peers: Pe
     genesis.stop()
     again = peers.genesis(*options)
     again.wait("ready")
-    assert come(again, signer).wait_end() == "banned"
+    assert connect_as(again, signer).wait_end() == "banned"
     lifted = bans(peers.folder, folder, "--lift", signer.peer)
     assert lifted.stdout == f"The peer is running. To apply the change now, run: kill -HUP {again.popen.pid}\n"
     again.send_signal(signal.SIGHUP)
     again.wait_output(RELOADED)
-    assert come(again, signer).wait(wire.Hello).record.peer == again.peer
+    assert connect_as(again, signer).wait(wire.Hello).record.peer == again.peer

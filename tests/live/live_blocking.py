@@ -16,7 +16,7 @@ from tests.live.processes import Peers, wait_until
 from tests.live.together import wait_refusal
 from twisted_p2p import CannotListen, History, JoinError, Message, MessageTooBig, Network, P2PError
 
-PATIENCE = 60.0  # seconds; turns a hang into a failure
+TIMEOUT = 60.0  # seconds; turns a hang into a failure
 
 PROGRAM = """
 import sys
@@ -33,7 +33,7 @@ print("end", flush=True)
 """
 
 
-class Heard:
+class MessageCollector:
     """Collects the messages that a peer delivers to its callbacks."""
 
     def __init__(self, peer: Network) -> None:
@@ -41,7 +41,7 @@ class Heard:
         peer.on_message(self.messages.put)
 
     def next(self) -> Any:
-        return self.messages.get(timeout=PATIENCE).message
+        return self.messages.get(timeout=TIMEOUT).message
 
 
 @pytest.fixture
@@ -75,46 +75,46 @@ def pair(peers: list[Network]) -> tuple[Network, Network]:
 def test_two_peers_in_one_process_exchange_messages_and_list_each_other(pair: tuple[Network, Network]) -> None:
     """A peer does not receive its own messages."""
     first, second = pair
-    heard = [Heard(peer) for peer in pair]
+    received = [MessageCollector(peer) for peer in pair]
     identity = first.broadcast("hello")
-    message = heard[1].messages.get(timeout=PATIENCE)
+    message = received[1].messages.get(timeout=TIMEOUT)
     assert (message.id, message.title, message.message) == (identity, "#BROADCAST", "hello")
     assert message.origin == first.peer
     second.broadcast({"a": [1, None, 2.5]})
-    assert heard[0].next() == {"a": [1, None, 2.5]}
-    everybody = {first.peer: first.port, second.peer: second.port}
+    assert received[0].next() == {"a": [1, None, 2.5]}
+    ports = {first.peer: first.port, second.peer: second.port}
     for peer in pair:
-        assert {node["peer"]: node["port"] for node in peer.nodes_in_network} == everybody
+        assert {node["peer"]: node["port"] for node in peer.nodes_in_network} == ports
     assert [node["peer"] for node in first.connections] == [second.peer]
     assert first.nodes_in_network[0]["ip_addr"] == "127.0.0.1"
 
 
 def test_callback_can_broadcast(pair: tuple[Network, Network]) -> None:
     first, second = pair
-    heard = Heard(first)
+    received = MessageCollector(first)
     second.on_message(lambda message: second.broadcast(f"re: {message.message}"))
     first.broadcast("hello")
-    assert heard.next() == "re: hello"
+    assert received.next() == "re: hello"
 
 
 def test_unthrottled_broadcast_loop_delivers_every_message_in_order(pair: tuple[Network, Network]) -> None:
     first, second = pair
-    heard = Heard(second)
+    received = MessageCollector(second)
     done = threading.Event()
     second.on_message(lambda message: message.message == 19_999 and done.set())
     for number in range(20_000):
         first.broadcast(number)
-    assert done.wait(PATIENCE)
-    assert [heard.messages.get_nowait().message for _ in range(20_000)] == list(range(20_000))
+    assert done.wait(TIMEOUT)
+    assert [received.messages.get_nowait().message for _ in range(20_000)] == list(range(20_000))
 
 
 def test_messages_broadcast_just_before_stop_are_delivered(pair: tuple[Network, Network]) -> None:
     first, second = pair
-    heard = Heard(second)
+    received = MessageCollector(second)
     for number in range(500):
         first.broadcast(number)
     first.stop()
-    assert [heard.next() for _ in range(500)] == list(range(500))
+    assert [received.next() for _ in range(500)] == list(range(500))
 
 
 def test_stopped_peer_restarts_with_new_id_and_rejoins(pair: tuple[Network, Network]) -> None:
@@ -124,9 +124,9 @@ def test_stopped_peer_restarts_with_new_id_and_rejoins(pair: tuple[Network, Netw
     second.start(port)
     assert second.peer != old
     second.join_network(port=first.port)
-    heard = Heard(first)
+    received = MessageCollector(first)
     second.broadcast("back")
-    assert heard.next() == "back"
+    assert received.next() == "back"
 
 
 def test_start_raises_if_port_is_in_use(pair: tuple[Network, Network], peers: list[Network]) -> None:
@@ -159,12 +159,12 @@ def test_networks_in_one_process_are_isolated(peers: list[Network]) -> None:
         peer.start()
     peers[1].join_network(port=peers[0].port)
     peers[3].join_network(port=peers[2].port)
-    heard = [Heard(peer) for peer in peers]
+    received = [MessageCollector(peer) for peer in peers]
     peers[0].broadcast("to one")
     peers[2].broadcast("to two")
-    assert (heard[1].next(), heard[3].next()) == ("to one", "to two")
+    assert (received[1].next(), received[3].next()) == ("to one", "to two")
     assert len(peers[0].nodes_in_network) == len(peers[2].nodes_in_network) == 2
-    assert heard[0].messages.empty()
+    assert received[0].messages.empty()
 
 
 def test_member_can_join_again_from_either_side(pair: tuple[Network, Network]) -> None:
@@ -175,16 +175,16 @@ def test_member_can_join_again_from_either_side(pair: tuple[Network, Network]) -
 
 def test_oversized_message_raises_and_one_below_the_limit_is_delivered(pair: tuple[Network, Network]) -> None:
     first, second = pair
-    heard = Heard(second)
+    received = MessageCollector(second)
     with pytest.raises(MessageTooBig):
         first.broadcast("x" * 262_144)
     first.broadcast("x" * 261_000)
-    assert len(heard.next()) == 261_000
+    assert len(received.next()) == 261_000
 
 
 def test_two_processes_exchange_messages_and_exit_leaves_gracefully() -> None:
     with Network() as peer:
-        heard = Heard(peer)
+        received = MessageCollector(peer)
         program = subprocess.Popen(
             [sys.executable, "-c", PROGRAM, str(peer.port)],
             stdin=subprocess.PIPE,
@@ -193,7 +193,7 @@ def test_two_processes_exchange_messages_and_exit_leaves_gracefully() -> None:
             text=True,
         )
         with program:
-            timer = threading.Timer(PATIENCE, program.kill)
+            timer = threading.Timer(TIMEOUT, program.kill)
             timer.start()
             assert program.stdin is not None and program.stdout is not None and program.stderr is not None
             assert program.stdout.readline() == "joined 2\n"
@@ -201,7 +201,7 @@ def test_two_processes_exchange_messages_and_exit_leaves_gracefully() -> None:
             assert program.stdout.readline() == "hello\n"
             program.stdin.write("one\ntwo\n")
             program.stdin.close()
-            assert [heard.next(), heard.next()] == ["one", "two"]
+            assert [received.next(), received.next()] == ["one", "two"]
             assert program.stdout.read() == "end\n"
             assert program.wait() == 0
             assert program.stderr.read() == ""
@@ -259,7 +259,7 @@ def test_network_class_interoperates_with_twistd_peer_and_leaves_on_stop(
     genesis = processes.genesis()
     peer = Network()
     peers.append(peer)
-    heard = Heard(peer)
+    received = MessageCollector(peer)
     peer.start()
     peer.join_network("localhost", genesis.port)
     genesis.wait("joined", peer=peer.peer, port=peer.port)
@@ -267,7 +267,7 @@ def test_network_class_interoperates_with_twistd_peer_and_leaves_on_stop(
     identity = peer.broadcast(value)
     genesis.wait("message", peer=peer.peer, id=identity, message=value)
     genesis.say("hello")
-    assert heard.next() == "hello"
+    assert received.next() == "hello"
     assert [entry["peer"] for entry in peer.connections] == [genesis.peer]
     own = peer.peer
     peer.stop()
@@ -311,11 +311,11 @@ def test_peer_that_finds_no_seed_is_joinable_at_its_advertised_name(peers: list[
         changes: queue.Queue[Any] = queue.Queue()
         second.on_change(lambda change: changes.put((change.kind.value, change.ip_addr)))
         second.start()
-        second.join_network(timeout=PATIENCE)
-    heard = Heard(second)
+        second.join_network(timeout=TIMEOUT)
+    received = MessageCollector(second)
     first.broadcast("hello")
-    assert heard.next() == "hello"
-    while changes.get(timeout=PATIENCE) != ("joined", "localhost"):
+    assert received.next() == "hello"
+    while changes.get(timeout=TIMEOUT) != ("joined", "localhost"):
         pass
 
 
@@ -329,19 +329,19 @@ def test_when_caught_up_blocks_until_callbacks_have_processed_history(
     pair[0].who_has(pair[0].broadcast(1_999))
     newcomer = Network(history=History())
     peers.append(newcomer)
-    heard: list[Any] = []
+    received: list[Any] = []
 
-    def hear(message: Message) -> None:
+    def on_message(message: Message) -> None:
         if message.message == 0:
             newcomer.when_caught_up()
-        heard.append(message.message)
+        received.append(message.message)
 
-    newcomer.on_message(hear)
+    newcomer.on_message(on_message)
     newcomer.start()
     newcomer.when_caught_up()
     newcomer.join_network(port=pair[0].port)
     newcomer.when_caught_up()
-    assert heard == [*range(2_000)]
+    assert received == [*range(2_000)]
     assert len([*newcomer.messages(after=0, timeout=0)]) == 2_000
     with pytest.raises(TypeError):
         newcomer.when_caught_up("soon")  # type: ignore[arg-type]
@@ -352,7 +352,7 @@ def test_callback_can_stop_its_own_peer(pair: tuple[Network, Network]) -> None:
     stopped = threading.Event()
     second.on_message(lambda _: (second.stop(), stopped.set()))
     first.broadcast("stop")
-    assert stopped.wait(PATIENCE)
+    assert stopped.wait(TIMEOUT)
     wait_until(lambda: len(first.nodes_in_network) == 1, "the peer to leave")
 
 

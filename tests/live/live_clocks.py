@@ -113,19 +113,19 @@ def test_correcting_clocks_two_months_behind_one_by_one_loses_no_messages(
         members[-1].wait("ready")
     for member in members:
         wait_until(lambda member=member: len(member.directory()) == 2, "complete directories")
-    said = 0
+    rounds = 0
     for set_clock in clocks:
         set_clock(0)
         for _ in range(10):
             for number, member in enumerate(members):
-                member.say(f"{number}: {said}")
-            said += 1
+                member.say(f"{number}: {rounds}")
+            rounds += 1
             for member in members:
-                member.wait_for(lambda member=member, n=said: _heard(member) == 2 * n, "all messages")
+                member.wait_for(lambda member=member, n=rounds: _message_count(member) == 2 * n, "all messages")
     assert not any(member.find("gap") or member.find("failed") for member in members)
 
 
-def _heard(peer: TwistdPeer) -> int:
+def _message_count(peer: TwistdPeer) -> int:
     return len(peer.find("message"))
 
 

@@ -16,7 +16,7 @@ import attrs
 import pytest
 
 from tests.live.processes import ROOT, TIMEOUT, Peers, Process, python_environment
-from twisted_p2p.cli.client import NoPeer, Peer, find_peer
+from twisted_p2p.cli.client import ControlClient, PeerUnavailable, find_peer
 from twisted_p2p.run.greetings import greeting
 from twisted_p2p.run.options import Options
 from twisted_p2p.store.datadir import DataDir, folder_name
@@ -28,7 +28,7 @@ PAGE = (ROOT / "docs" / "reference/cli.md").read_text(encoding="utf-8")
 DATA_DIR = Path(".local/state/twisted-p2p", folder_name("p2p", 5050))
 """The data directory of the page's first peer, relative to the user's home directory."""
 P2P = (sys.executable, "-m", "twisted_p2p")
-_SAME = (
+_VARIABLE_PARTS = (
     (r"[0-9a-f]{64}", "ID"),
     (r"\b[0-9a-f]{8}\b", "ID"),
     (r"127\.0\.0\.1:\d+", "ADDRESS"),
@@ -51,9 +51,9 @@ def blocks(title: str) -> list[tuple[str, str]]:
     return found
 
 
-def plain(text: str) -> str:
+def normalise(text: str) -> str:
     """Return `text` with the parts that vary between runs normalised."""
-    for pattern, name in _SAME:
+    for pattern, name in _VARIABLE_PARTS:
         text = re.sub(pattern, name, text)
     return text.strip()
 
@@ -120,10 +120,10 @@ def test_command_lists_choices_if_two_peers_run_and_control_sockets_are_private(
 def test_other_user_is_refused_with_the_name_of_the_owner(pair: Pair) -> None:
     for above in (pair.data_dir, *pair.data_dir.parents[:-1]):
         above.chmod(above.stat().st_mode | 0o055)
-    somebody = ("setpriv", "--reuid", "65534", "--clear-groups")
-    if subprocess.run([*somebody, sys.executable, "-c", ""], capture_output=True).returncode:
+    as_other_user = ("setpriv", "--reuid", "65534", "--clear-groups")
+    if subprocess.run([*as_other_user, sys.executable, "-c", ""], capture_output=True).returncode:
         pytest.skip("other users cannot run this Python")
-    command = [*somebody, *P2P, "status", "--data-dir", str(pair.data_dir)]
+    command = [*as_other_user, *P2P, "status", "--data-dir", str(pair.data_dir)]
     ended = subprocess.run(command, env=python_environment(pair.folder), capture_output=True, text=True)
     assert ended.returncode == 3
     assert "belongs to the user root. Run the command as that user: sudo -u root p2p status" in ended.stderr
@@ -135,20 +135,20 @@ def test_unresponsive_peer_is_reported_with_its_pid_even_in_a_long_path(tmp_path
     with socket.socket(socket.AF_UNIX) as listener, socket_address(folder) as address:
         listener.bind(address)
         listener.listen()
-        with pytest.raises(NoPeer, match=rf"\(process {os.getpid()}\) did not respond within 0.1 s"):
-            Peer(folder, patience=0.1).ask("GET", "/api/status")
+        with pytest.raises(PeerUnavailable, match=rf"\(process {os.getpid()}\) did not respond within 0.1 s"):
+            ControlClient(folder, timeout=0.1).request("GET", "/api/status")
 
 
 def test_locked_data_directory_without_control_socket_is_reported_as_in_use(tmp_path: Path) -> None:
     """The error suggests starting a peer only once the directory is free."""
     data = DataDir.open(tmp_path)
     try:
-        with pytest.raises(NoPeer, match=rf"Process {os.getpid()} is using .* but is not accepting commands"):
-            Peer(tmp_path).ask("GET", "/api/status")
+        with pytest.raises(PeerUnavailable, match=rf"Process {os.getpid()} is using .* but is not accepting commands"):
+            ControlClient(tmp_path).request("GET", "/api/status")
     finally:
         data.close()
-    with pytest.raises(NoPeer, match="No peer is running in "):
-        Peer(tmp_path).ask("GET", "/api/status")
+    with pytest.raises(PeerUnavailable, match="No peer is running in "):
+        ControlClient(tmp_path).request("GET", "/api/status")
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "::1"])
@@ -163,9 +163,9 @@ def test_error_suggests_starting_a_peer_only_if_the_port_is_free(
             pytest.skip(f"this machine has no {host}")
         listener.listen()
         port = listener.getsockname()[1]
-        with pytest.raises(NoPeer, match=f"The program on port {port} is not accepting your commands"):
+        with pytest.raises(PeerUnavailable, match=f"The program on port {port} is not accepting your commands"):
             find_peer(None, port)
-    with pytest.raises(NoPeer, match=f"Start one: p2p run --port {port}"):
+    with pytest.raises(PeerUnavailable, match=f"Start one: p2p run --port {port}"):
         find_peer(None, port)
 
 
@@ -180,14 +180,14 @@ def test_command_imports_neither_twisted_nor_the_core(tmp_path: Path) -> None:
 
 def test_documented_session_prints_the_documented_output(pair: Pair) -> None:
     """The peer that leaves exits 0, and the registry entry of a killed peer is removed."""
-    (first, greeted), *session, (last, nobody) = blocks("A session")
+    (first, greeted), *session, (last, no_peer_output) = blocks("A session")
     options = Options()
     options.parseOptions(first.split()[2:])
     assert greeted.splitlines() == greeting("a" * 64, ("127.0.0.1", 5050), options)
 
     # The page shows the output after the peers have measured their clock offset.
-    ann = Peer(pair.data_dir)
-    pair.ann.wait_for(lambda: "no neighbour" not in str(ann.ask("GET", "/api/doctor")), "bob's clock")
+    ann = ControlClient(pair.data_dir)
+    pair.ann.wait_for(lambda: "no neighbour" not in str(ann.request("GET", "/api/doctor")), "bob's clock")
 
     ((doctor, found),) = blocks("Why can't I join?")
     before = ""
@@ -195,7 +195,7 @@ def test_documented_session_prints_the_documented_output(pair: Pair) -> None:
         ended = shell(pair.folder, before + command, HOME=str(pair.folder))
         if command.startswith(("export ", "unset ")):
             before += f"{command}\n"
-        assert plain(ended.stdout + ended.stderr) == plain(shown), command
+        assert normalise(ended.stdout + ended.stderr) == normalise(shown), command
         assert ended.returncode == (1 if "p2p: " in shown or "BAD" in shown else 0), command
     assert pair.ann.wait_end() == 0
     pair.bob.wait_output("ann backup done")
@@ -204,5 +204,5 @@ def test_documented_session_prints_the_documented_output(pair: Pair) -> None:
     (entry,) = pair.entries
     os.utime(entry, (0, 0))
     ended = shell(pair.folder, before + last, HOME=str(pair.folder))
-    assert (ended.returncode, plain(ended.stderr)) == (3, plain(nobody))
+    assert (ended.returncode, normalise(ended.stderr)) == (3, normalise(no_peer_output))
     assert pair.entries == []

@@ -19,7 +19,7 @@ from tests.forked import in_child
 from tests.live.processes import TIMEOUT, wait_until
 from tests.systems import posix_only
 from twisted_p2p import TEST, AsyncNetwork, Change, Dictionary, Network, NotRunning
-from twisted_p2p.store.dictionarydb import KeptEntries
+from twisted_p2p.store.dictionarydb import DictionaryDatabase
 
 WRITER = """
 import itertools, sys
@@ -39,14 +39,14 @@ with Network(config=TEST, data_dir=sys.argv[1]) as peer:
 """
 
 
-def write(*arguments: object) -> tuple[subprocess.Popen[str], int]:
+def start_writer(*arguments: object) -> tuple[subprocess.Popen[str], int]:
     """Start a process that writes keys in a loop. Return it and the number of keys that it found at start-up."""
     command = [sys.executable, "-c", WRITER, *map(str, arguments)]
     writer = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
-    return writer, last(writer)
+    return writer, read_number(writer)
 
 
-def last(writer: subprocess.Popen[str]) -> int:
+def read_number(writer: subprocess.Popen[str]) -> int:
     """Read the writer's next line: the number of a key that all peers have confirmed."""
     assert writer.stdout is not None
     return int(writer.stdout.readline())
@@ -64,19 +64,19 @@ def test_killed_writer_loses_no_confirmed_key_and_leaves_no_holes(tmp_path: Path
         scores = peer.dictionary("scores")
         scores.when_complete()
         least = 0
-        for life in range(6):
-            writer, found = write(tmp_path / "writer", peer.port)
+        for run in range(6):
+            writer, found = start_writer(tmp_path / "writer", peer.port)
             assert found >= least
-            for _ in range(3 + life):
-                least = last(writer) + 1
+            for _ in range(3 + run):
+                least = read_number(writer) + 1
             kill(writer)
             wait_until(lambda least=least: len(scores) >= least, "all confirmed keys")
             assert [scores[f"key {number}"] for number in range(len(scores))] == [*range(len(scores))]
 
 
 def test_keys_written_alone_survive_a_kill_and_reach_a_later_peer(tmp_path: Path) -> None:
-    writer, _ = write(tmp_path / "writer")
-    confirmed = [last(writer) for _ in range(4)][-1]
+    writer, _ = start_writer(tmp_path / "writer")
+    confirmed = [read_number(writer) for _ in range(4)][-1]
     kill(writer)
     with Network(config=TEST, data_dir=tmp_path / "writer") as again, Network(config=TEST) as other:
         scores = again.dictionary("scores")
@@ -135,10 +135,10 @@ def test_forked_child_can_read_but_not_write() -> None:
 def test_asyncio_peer_shares_dictionary_and_runs_callbacks_in_its_loop() -> None:
 
     async def main(port: int) -> None:
-        told: asyncio.Queue[tuple[Change, int]] = asyncio.Queue()
+        changes: asyncio.Queue[tuple[Change, int]] = asyncio.Queue()
 
-        async def tell(change: Change) -> None:
-            await told.put((change, threading.get_ident()))
+        async def on_change(change: Change) -> None:
+            await changes.put((change, threading.get_ident()))
 
         async with AsyncNetwork(config=TEST) as peer:
             await peer.join_network("127.0.0.1", port)
@@ -146,12 +146,12 @@ def test_asyncio_peer_shares_dictionary_and_runs_callbacks_in_its_loop() -> None
             assert there is await peer.dictionary("d")
             await there.when_complete()
             assert dict(there) == {"ann": 1}
-            there.on_change(tell)
+            there.on_change(on_change)
             there["bob"] = 2
             await there.set("cid", 3)
             assert (await there.who_has("cid")).complete
             here["ann"] = 4
-            change, thread = await asyncio.wait_for(told.get(), TIMEOUT)
+            change, thread = await asyncio.wait_for(changes.get(), TIMEOUT)
             assert (change.key, change.value, thread) == ("ann", 4, threading.get_ident())
 
     with Network(config=TEST) as peer:
@@ -181,5 +181,5 @@ def test_closed_dictionary_is_stored_and_removed_one_is_not(tmp_path: Path) -> N
         with pytest.raises(NotRunning, match="was closed"):
             here["bob"] = 2
     asyncio.run(main())
-    with contextlib.closing(KeptEntries(tmp_path / "peer" / "dictionaries.sqlite")) as kept:
+    with contextlib.closing(DictionaryDatabase(tmp_path / "peer" / "dictionaries.sqlite")) as kept:
         assert kept.names() == []

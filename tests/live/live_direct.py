@@ -60,10 +60,10 @@ def test_request_to_suspended_peer_times_out_and_succeeds_after_it_resumes(peers
     with pytest.raises(NoAnswer):
         peer.ask(other, 0, timeout=0.3)
     process.send_signal(signal.SIGCONT)
-    assert wait_until(lambda: answer_of(peer, other), "a response") == "awake"
+    assert wait_until(lambda: try_request(peer, other), "a response") == "awake"
 
 
-def answer_of(peer: Network, other: str) -> Any:
+def try_request(peer: Network, other: str) -> Any:
     try:
         return peer.ask(other, 0, timeout=TIMEOUT)
     except (PeerAway, PeerLost, NoAnswer):
@@ -72,18 +72,18 @@ def answer_of(peer: Network, other: str) -> Any:
 
 def test_nested_requests_and_broadcasts_proceed_while_another_handler_blocks(peer: Network) -> None:
     with Network(config=TEST) as other, Network(config=TEST) as slow:
-        heard, is_over = [], threading.Event()
+        received, is_over = [], threading.Event()
         for each in (other, slow):
             each.join_network("127.0.0.1", peer.port)
-        peer.on_message(lambda message: heard.append(message.message))
-        peer.on_direct(lambda question: is_over.wait(60), topic="slow")
-        peer.on_direct(lambda question: [peer.ask(question.origin, question.message, "plain")], topic="back")
-        other.on_direct(lambda question: question.message + 1, topic="plain")
+        peer.on_message(lambda message: received.append(message.message))
+        peer.on_direct(lambda request: is_over.wait(60), topic="slow")
+        peer.on_direct(lambda request: [peer.ask(request.origin, request.message, "plain")], topic="back")
+        other.on_direct(lambda request: request.message + 1, topic="plain")
         waiting = threading.Thread(target=lambda: slow.ask(peer.peer, None, "slow", timeout=None))
         waiting.start()
         assert other.ask(peer.peer, 1, "back") == [2]
         other.broadcast("hello")
-        wait_until(lambda: heard == ["hello"], "the message")
+        wait_until(lambda: received == ["hello"], "the message")
         is_over.set()
         waiting.join(60)
         assert not waiting.is_alive()
@@ -95,19 +95,19 @@ def test_send_and_ask_raise_if_recipient_has_no_handler(peer: Network) -> None:
     async def main() -> None:
         async with AsyncNetwork(config=TEST) as other:
             await other.join_network("127.0.0.1", peer.port)
-            [face] = [each for each in Network.running() if each.peer == other.peer]
-            for sender, to in ((peer, other.peer), (face, peer.peer)):
+            [facade] = [each for each in Network.running() if each.peer == other.peer]
+            for sender, to in ((peer, other.peer), (facade, peer.peer)):
                 for say in (sender.send, sender.ask):
                     with pytest.raises(AskError, match="has no handler"):
                         await asyncio.to_thread(say, to, "hello", "orders")
-            heard: list[Any] = []
-            other.on_direct(heard.append, topic="orders")
+            received: list[Any] = []
+            other.on_direct(received.append, topic="orders")
             await asyncio.to_thread(peer.send, other.peer, "hello", "orders")
             with pytest.raises(AskError, match="has no handler"):
                 await asyncio.to_thread(peer.send, other.peer, "hello", "prices")
-            while not heard:
+            while not received:
                 await asyncio.sleep(0)
-            assert heard[0].message == "hello"
+            assert received[0].message == "hello"
 
     asyncio.run(asyncio.wait_for(main(), 60))
 
@@ -116,7 +116,7 @@ def test_large_responses_do_not_reach_the_log_of_a_third_peer(peer: Network) -> 
     with Network(config=TEST) as other, Network(config=TEST) as third:
         for each in (other, third):
             each.join_network("127.0.0.1", peer.port)
-        other.on_direct(lambda question: str(question.message) * 200_000)
+        other.on_direct(lambda request: str(request.message) * 200_000)
         log = threaded(third).current().node.shell.core.log
         before = len(log)
         assert [peer.ask(other.peer, n % 10)[-1] for n in range(100)] == [str(n % 10) for n in range(100)]

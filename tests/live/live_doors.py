@@ -14,30 +14,32 @@ from pathlib import Path
 
 import pytest
 
-from tests.live.homes import Homes
+from tests.live.homes import NatLab
 from tests.live.live_homes import Internet
 from tests.live.live_homes import internet as internet  # a fixture
 from tests.live.network import LiveNetwork
 from tests.live.processes import Host, TwistdPeer, wait_until
-from tests.live.talk import QUIET
+from tests.live.talk import CONVERGENCE_TIMEOUT
 from tests.released import BEFORE_1, unpack
 from twisted_p2p.system import machine
 
 
-def start(network: LiveNetwork, lab: Homes, *old: Host) -> tuple[TwistdPeer, list[TwistdPeer]]:
+def start(network: LiveNetwork, lab: NatLab, *old: Host) -> tuple[TwistdPeer, list[TwistdPeer]]:
     """Start a public genesis and a peer on each NATed host. `old` is a host that runs another genesis version."""
     genesis = network.start("--genesis", host=(*old, lab.public[0])[0])
     genesis.wait("ready")
-    homes = [network.start("--join", genesis.address, host=host) for home in lab.homes for host in home]
-    for peer in homes:
-        peer.wait("ready", QUIET)
-    return genesis, homes
+    nat_peers = [network.start("--join", genesis.address, host=host) for lan in lab.lans for host in lan]
+    for peer in nat_peers:
+        peer.wait("ready", CONVERGENCE_TIMEOUT)
+    return genesis, nat_peers
 
 
 def wait_direct(homes: list[TwistdPeer], least: int = 1) -> None:
     """Wait until each NATed peer has at least `least` links to the other NATed peers."""
     ids = {peer.peer for peer in homes}
-    wait_until(lambda: all(len(peer.neighbours() & ids) >= least for peer in homes), "direct links", QUIET)
+    wait_until(
+        lambda: all(len(peer.neighbours() & ids) >= least for peer in homes), "direct links", CONVERGENCE_TIMEOUT
+    )
 
 
 def test_two_outgoing_connections_can_share_a_local_port() -> None:
@@ -58,15 +60,15 @@ def test_nat_peers_keep_communicating_after_the_only_public_peer_is_killed(
     internet: Internet, network: LiveNetwork
 ) -> None:
     """No NATed peer is wrongly declared failed."""
-    genesis, homes = start(network, internet(1, [1] * 5))
+    genesis, nat_peers = start(network, internet(1, [1] * 5))
     began = time.monotonic()
-    wait_direct(homes, 3)
+    wait_direct(nat_peers, 3)
     print(f"\nall direct links were up {time.monotonic() - began:.1f} s after the peers had joined")
-    network.talk("with the server")
+    network.exchange_messages("with the server")
     network.kill(genesis)
-    network.talk("without the server")
-    living = {peer.peer for peer in homes}
-    accused = [event["peer"] for peer in homes for event in peer.find("failed") if event["peer"] in living]
+    network.exchange_messages("without the server")
+    living = {peer.peer for peer in nat_peers}
+    accused = [event["peer"] for peer in nat_peers for event in peer.find("failed") if event["peer"] in living]
     assert not accused
 
 
@@ -77,23 +79,23 @@ def test_restarted_nat_peer_reconnects_and_catches_up_without_the_public_peer(
     genesis = network.start("--genesis", host=lab.public[0])
     genesis.wait("ready")
     options = "--join", genesis.address, "--data-dir", f"{tmp_path / 'away'}"
-    away = network.start(*options, host=lab.homes[0][0])
-    homes = [network.start("--join", genesis.address, host=home[0]) for home in lab.homes[1:]]
-    for peer in (away, *homes):
-        peer.wait("ready", QUIET)
-    wait_direct(homes, 2)
-    wait_until(network.directories_complete, "complete directories", QUIET)
+    away = network.start(*options, host=lab.lans[0][0])
+    nat_peers = [network.start("--join", genesis.address, host=lan[0]) for lan in lab.lans[1:]]
+    for peer in (away, *nat_peers):
+        peer.wait("ready", CONVERGENCE_TIMEOUT)
+    wait_direct(nat_peers, 2)
+    wait_until(network.directories_complete, "complete directories", CONVERGENCE_TIMEOUT)
     network.kill(away)
     network.kill(genesis)
-    homes[0].say("where are you?")
-    for peer in homes[1:]:
+    nat_peers[0].say("where are you?")
+    for peer in nat_peers[1:]:
         peer.wait_messages("where are you?")
     began = time.monotonic()
-    back = network.start(*options, host=lab.homes[0][0])
+    back = network.start(*options, host=lab.lans[0][0])
     back.wait("link-up", timeout=60)
     print(f"\nthe restarted peer had a link after {time.monotonic() - began:.1f} s")
     back.wait_messages("where are you?")
-    network.talk("all together")
+    network.exchange_messages("all together")
 
 
 @pytest.mark.parametrize("release", BEFORE_1, ids=lambda release: release.name)
@@ -105,9 +107,9 @@ def test_nat_peers_work_without_direct_links_through_a_released_public_peer(
     lab = internet(1, [1, 1])
     host = lab.public[0]
     old = Host(host.address, (*host.command, "env", f"PYTHONPATH={code}"), host.options)
-    _, homes = start(network, lab, old)
-    network.talk("hello")
+    _, nat_peers = start(network, lab, old)
+    network.exchange_messages("hello")
     time.sleep(5)  # allow time for a direct link, which must not appear
-    network.talk("still there")
+    network.exchange_messages("still there")
     assert not [event for peer in network.alive for event in (*peer.find("failed"), *peer.find("link-down"))]
-    assert not {peer.peer for peer in homes} & homes[0].neighbours()
+    assert not {peer.peer for peer in nat_peers} & nat_peers[0].neighbours()

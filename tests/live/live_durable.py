@@ -22,11 +22,11 @@ import pytest
 
 from tests.bench.meters import cpu_seconds
 from tests.live.conftest import FULL, Size
-from tests.live.durable import Log, Member, begin, faults_of_events, messages_in, wait_equal
+from tests.live.durable import Log, Member, delivery_violations, messages_in, start_members, wait_equal
 from tests.live.processes import ROOT, Peers, TwistdPeer, free_port, twisted_command, wait_until
 from tests.live.siege import effort
 from twisted_p2p import LAN
-from twisted_p2p.store.log.segments import segments_of
+from twisted_p2p.store.log.segments import list_segments
 
 EXAMPLE = ROOT / "docs" / "examples" / "exactly_once.py"
 
@@ -57,14 +57,14 @@ def test_killed_peer_restarts_with_same_id_catches_up_and_continues_its_stream(
     first, seen = peer.peer, 0
     soon = 5 + 3 * (time.monotonic() - start)
     rounds = 50 if size is FULL else 5
-    for life in range(rounds):
+    for run in range(rounds):
         peer.wait("ready", after=seen)
-        peer.say(f"life {life}")
-        genesis.wait_messages(f"life {life}", timeout=soon)
+        peer.say(f"life {run}")
+        genesis.wait_messages(f"life {run}", timeout=soon)
         peer.send_signal(signal.SIGKILL)
         peer.wait_end()
         seen = len(peer.events)
-        genesis.say(*(f"missed {life} {number}" for number in range(10)))
+        genesis.say(*(f"missed {run} {number}" for number in range(10)))
         start = time.monotonic()
         peer = peers.peer(*options, join=genesis, name="again")
         peer.wait("ready", after=seen, timeout=soon)
@@ -72,25 +72,25 @@ def test_killed_peer_restarts_with_same_id_catches_up_and_continues_its_stream(
         assert peer.peer == first
     peer.say("end")
     genesis.wait_messages("end", timeout=soon)
-    wanted = [f"missed {life} {number}" for life in range(rounds) for number in range(10)]
+    wanted = [f"missed {run} {number}" for run in range(rounds) for number in range(10)]
     peer.wait_for(lambda: len(told(peer)) >= len(wanted), "the missed messages")
     assert told(peer) == wanted
-    heard = genesis.find("message", peer=first)
-    assert [event["message"] for event in heard] == [*(f"life {life}" for life in range(rounds)), "end"]
-    assert [event["seq"] for event in heard] == [*range(1, rounds + 2)]
-    assert len({event["epoch"] for event in heard}) == 1
+    received = genesis.find("message", peer=first)
+    assert [event["message"] for event in received] == [*(f"life {run}" for run in range(rounds)), "end"]
+    assert [event["seq"] for event in received] == [*range(1, rounds + 2)]
+    assert len({event["epoch"] for event in received}) == 1
     print(f"\nkilled {rounds} times: rejoined within {max(took):.2f} s, including Python's start-up")
 
 
 # --- kills at random times
 
 
-def circle(peers: Peers, name: str) -> list[Member]:
+def start_four_members(peers: Peers, name: str) -> list[Member]:
     """Start four publishing members. The first is the genesis, and the last two record their accepted broadcasts."""
     genesis = Member(peers, name, "genesis", rate=30)
     others = [Member(peers, name, "typed", genesis.port, rate=30)]
     others += [Member(peers, name, f"program{number}", genesis.port, rate=50, is_program=True) for number in range(2)]
-    begin(genesis, *others)
+    start_members(genesis, *others)
     return [genesis, *others]
 
 
@@ -121,17 +121,17 @@ def test_logs_converge_after_peers_are_killed_under_load(peers: Peers, name: str
     application has received the other peers' messages once and in order, and no peer has started a new stream.
     """
     seed = secrets.randbits(32)
-    chance = random.Random(seed)
-    members = circle(peers, name)
+    rng = random.Random(seed)
+    members = start_four_members(peers, name)
     had: Log = {}
     rounds = 100 if size is FULL else 8
     for _ in range(rounds):
-        time.sleep(chance.uniform(0.1, 1.2))
-        victims = members if who == "all" else [chance.choice(members)]
+        time.sleep(rng.uniform(0.1, 1.2))
+        victims = members if who == "all" else [rng.choice(members)]
         for victim in victims:
             victim.kill()
         for victim in victims:
-            log = victim.buried()
+            log = victim.log_after_kill()
             assert all(had.get(key, line) == line for key, line in log.items())
             had |= log
             victim.start()
@@ -140,20 +140,20 @@ def test_logs_converge_after_peers_are_killed_under_load(peers: Peers, name: str
     started = time.monotonic()
     time.sleep(0.5)
     for member in members:
-        member.say_no_more()
+        member.stop_publishing()
     log = wait_equal(members)
     took = time.monotonic() - started
     for member in members:
         member.stop()
     assert wait_equal(members, 1) == log
     assert {key: log.get(key) for key in had} == had
-    assert faults_of_events(members, log) == []
+    assert delivery_violations(members, log) == []
     streams = messages_in(log)
     assert len(streams) == len(members)
     for member in members[2:]:
         (numbers,) = ([each.message for each in said] for (peer, _), said in streams.items() if peer == member.peer)
         assert numbers == sorted(set(numbers))
-        assert set(member.said("accepted")) <= set(numbers) <= set(member.said("begun"))
+        assert set(member.recorded("accepted")) <= set(numbers) <= set(member.recorded("begun"))
     print(
         f"\n{who} of {len(members)} killed {rounds} times (seed {seed}): {sum(map(len, streams.values()))} messages, "
         f"converged {took:.1f} s after the last start"
@@ -165,51 +165,51 @@ def test_halves_that_broadcast_at_different_times_converge_when_all_run(peers: P
     """Every message is kept, and is delivered once and in order."""
     genesis = Member(peers, name, "genesis", rate=100)
     members = [genesis, *(Member(peers, name, f"peer{number}", genesis.port, rate=100) for number in range(3))]
-    begin(*members)
+    start_members(*members)
     halves = members[:2], members[2:]
     for member in halves[1]:
         member.kill()
-        member.buried()
+        member.log_after_kill()
     time.sleep(1)
     for member in halves[0]:
         member.kill()
-        member.buried()
+        member.log_after_kill()
     for member in halves[1]:
         member.start()
     time.sleep(3)
     for member in halves[1]:
-        member.say_no_more()
+        member.stop_publishing()
     alone = wait_equal(halves[1])
     for member in halves[0]:
         member.start()
     healed = time.monotonic()
     for member in members:
         member.wait_ready()
-        member.say_no_more()
+        member.stop_publishing()
     log = wait_equal(members)
     print(f"\ntwo halves merged: {len(log)} bundles, converged after {time.monotonic() - healed:.1f} s")
     assert alone.items() <= log.items()
     assert len(messages_in(log)) == len(members)
     for member in members:
         member.stop()
-    assert faults_of_events(members, log) == []
+    assert delivery_violations(members, log) == []
 
 
 def test_ledger_example_processes_each_message_exactly_once_despite_kills(peers: Peers, size: Size) -> None:
     """The application stores its total together with the cursor of the last message."""
-    chance = random.Random(secrets.randbits(32))
+    rng = random.Random(secrets.randbits(32))
     genesis = peers.genesis("--network", "ledger")
     amounts: list[int] = []
-    for life in range(31 if size is FULL else 6):
-        ledger = peers.process(sys.executable, EXAMPLE, "ledger.db", genesis.address, name=f"ledger{life}")
-        end = time.monotonic() + chance.uniform(0.3, 1.2)
-        if not life:
+    for run in range(31 if size is FULL else 6):
+        ledger = peers.process(sys.executable, EXAMPLE, "ledger.db", genesis.address, name=f"ledger{run}")
+        end = time.monotonic() + rng.uniform(0.3, 1.2)
+        if not run:
             ledger.wait_output("Joined.")
         while time.monotonic() < end:
-            amounts.append(chance.randrange(1, 1_000_000_000))
+            amounts.append(rng.randrange(1, 1_000_000_000))
             genesis.say(str(amounts[-1]))
             time.sleep(0.005)
-        if life < (30 if size is FULL else 5):
+        if run < (30 if size is FULL else 5):
             ledger.send_signal(signal.SIGKILL)
             ledger.wait_end()
     ledger.wait_output(f"The total is {sum(amounts)}.\n")
@@ -244,8 +244,8 @@ def test_history_option_selects_which_messages_are_replayed_to_a_newcomer(peers:
     genesis.say("now")
     for history, newcomer in newcomers.items():
         newcomer.wait_messages("now")
-        heard = [(event["message"], event.get("replayed")) for event in newcomer.find("message")]
-        assert heard == [*((text, True) for text in wanted[history]), ("now", None)], history
+        received = [(event["message"], event.get("replayed")) for event in newcomer.find("message")]
+        assert received == [*((text, True) for text in wanted[history]), ("now", None)], history
         assert newcomer.find("gap") == []
 
 
@@ -336,8 +336,8 @@ def test_peer_is_suspended_while_disk_is_full_and_resumes_without_loss(
     poor = Member(peers, name, "poor", genesis.port, rate=200, is_program=True)
     poor.data_dir.symlink_to(small_disk / "data")
     (small_disk / "data").mkdir()
-    begin(genesis, poor)
-    poor.process.wait_for(lambda: len(poor.said("accepted")) > 50, "accepted messages")
+    start_members(genesis, poor)
+    poor.process.wait_for(lambda: len(poor.recorded("accepted")) > 50, "accepted messages")
 
     def has_tried(times: int) -> bool:
         fill(small_disk)
@@ -345,29 +345,29 @@ def test_peer_is_suspended_while_disk_is_full_and_resumes_without_loss(
 
     poor.process.wait_for(lambda: has_tried(2), "two attempts")
     assert "The disk is full. Free some space for the log " in poor.process.stdout
-    assert len(poor.said("refused")) > 5
-    accepted = poor.said("accepted")
+    assert len(poor.recorded("refused")) > 5
+    accepted = poor.recorded("accepted")
     time.sleep(0.5)
-    assert poor.said("accepted") == accepted
+    assert poor.recorded("accepted") == accepted
     (small_disk / "filler").unlink()
     made_room = time.monotonic()
-    poor.process.wait_for(lambda: len(poor.said("accepted")) > len(accepted) + 50, "accepted messages again")
+    poor.process.wait_for(lambda: len(poor.recorded("accepted")) > len(accepted) + 50, "accepted messages again")
     print(f"\nthe disk was full: resumed {time.monotonic() - made_room:.1f} s after space was freed")
     assert "The message log has recovered." in poor.process.stdout
     for member in (genesis, poor):
-        member.say_no_more()
+        member.stop_publishing()
     log = wait_equal([genesis, poor])
     for member in (genesis, poor):
         member.stop()
-    assert faults_of_events([genesis, poor], log) == []
+    assert delivery_violations([genesis, poor], log) == []
     streams = messages_in(log)
     numbers = [each.message for (peer, _), said in streams.items() if peer == poor.peer for each in said]
     assert numbers == sorted(set(numbers))
-    assert set(poor.said("accepted")) <= set(numbers)
+    assert set(poor.recorded("accepted")) <= set(numbers)
     assert "raceback" not in poor.process.output
 
 
-def used(peers: Peers) -> Path:
+def used_data_dir(peers: Peers) -> Path:
     """Return a data directory that a peer has used."""
     peer = peers.genesis("--port", str(free_port()), "--data-dir", "data", name="former")
     peer.wait("ready")
@@ -394,7 +394,7 @@ def readable_key(data: Path) -> str:
 
 def without_segments(data: Path) -> None:
     """Delete the segment files, from which the peer would otherwise rebuild the index."""
-    for path in segments_of(data / "messages.sqlite").values():
+    for path in list_segments(data / "messages.sqlite").values():
         path.unlink()
 
 
@@ -421,7 +421,7 @@ def no_directory(data: Path) -> str:
 def test_unusable_data_directory_prints_one_error_line_and_exits_1(peers: Peers, spoil: object) -> None:
     """A daemon that has already opened its log file also logs the error there."""
     assert callable(spoil)
-    data = used(peers)
+    data = used_data_dir(peers)
     said = spoil(data)
     command = ["p2p", "-g", "-p", "0", "--data-dir", data]
     process = peers.process(*twisted_command("twistd", "-n"), *command)
@@ -471,7 +471,7 @@ def say(members: Sequence[Member], word: str) -> None:
         wait_until(lambda log=member, text=text: any(text in line for line in log.log.values()), word)  # type: ignore[misc]
 
 
-def words(member: Member, origin: str) -> list[str]:
+def messages_from(member: Member, origin: str) -> list[str]:
     """Return the messages from `origin` that `member` has received."""
     return [event["message"] for event in member.find("message") if event["peer"] == origin]
 
@@ -483,43 +483,44 @@ def test_duplicate_identity_is_reported_and_both_copies_are_delivered_once(peers
     """
     genesis = Member(peers, name, "genesis", rate=20)
     witness = Member(peers, name, "witness", genesis.port, rate=20)
-    twin = Member(peers, name, "twin", genesis.port)
-    begin(genesis, witness, twin)
-    say([twin], "one of us")
-    wait_until(lambda: any(key[0] == twin.peer for key in genesis.log), "its first message")
-    twin.stop()
+    original = Member(peers, name, "twin", genesis.port)
+    start_members(genesis, witness, original)
+    say([original], "one of us")
+    wait_until(lambda: any(key[0] == original.peer for key in genesis.log), "its first message")
+    original.stop()
     other = Member(peers, name, "other", witness.port)
-    shutil.copytree(twin.data_dir, other.data_dir)
-    both, others = (twin, other), (genesis, witness)
+    shutil.copytree(original.data_dir, other.data_dir)
+    both, others = (original, other), (genesis, witness)
     for member in both:
         member.start()
         member.wait_ready()
-    everybody = [*others, *both]
+    all_members = [*others, *both]
     wait_until(lambda: all(member.find("fork") for member in both), "both copies to report the fork")
-    assert {event["peer"] for member in everybody for event in member.find("fork")} == {twin.peer}
+    assert {event["peer"] for member in all_members for event in member.find("fork")} == {original.peer}
     for word in ("first", "second"):
         say(both, word)
     texts = sorted(f"{word}, {member.name}" for word in ("first", "second") for member in both)
     wait_until(
-        lambda: all(len(words(member, twin.peer)) > len(texts) for member in others), "the messages of both copies"
+        lambda: all(len(messages_from(member, original.peer)) > len(texts) for member in others),
+        "the messages of both copies",
     )
-    assert all(sorted(words(member, twin.peer)) == sorted(["one of us, twin", *texts]) for member in others)
-    for member in everybody:
-        member.say_no_more()
+    assert all(sorted(messages_from(member, original.peer)) == sorted(["one of us, twin", *texts]) for member in others)
+    for member in all_members:
+        member.stop_publishing()
     time.sleep(2)
-    before = [len(member.events()) for member in everybody]
-    cpu = sum(cpu_seconds(member.process.popen.pid) for member in everybody)
+    before = [len(member.events()) for member in all_members]
+    cpu = sum(cpu_seconds(member.process.popen.pid) for member in all_members)
     time.sleep(3)
-    cpu = (sum(cpu_seconds(member.process.popen.pid) for member in everybody) - cpu) / 3
+    cpu = (sum(cpu_seconds(member.process.popen.pid) for member in all_members) - cpu) / 3
     told = [
         sum(e["event"] in ("joined", "link-up", "fork") for e in m.events()[b:])
-        for m, b in zip(everybody, before, strict=True)
+        for m, b in zip(all_members, before, strict=True)
     ]
-    forks = {member.name: len(member.find("fork")) for member in everybody}
+    forks = {member.name: len(member.find("fork")) for member in all_members}
     print(f"\nduplicate key: fork events {forks}; then {cpu:.0%} of a core in total, membership events {told}")
     assert cpu < 5_000 * effort() and max(told) < 10
     for member in (genesis, witness):
         wanted = {key: line for key, line in member.log.items() if key[0] == member.peer}
-        for reader in everybody:
+        for reader in all_members:
             theirs = {key: line for key, line in reader.log.items() if key[0] == member.peer}
             assert theirs == wanted, f"{member.name}'s stream at {reader.name}"

@@ -13,7 +13,7 @@ import pytest
 
 from twisted_p2p import Network
 
-PATIENCE = 60.0  # seconds; turns a hang into a failure
+TIMEOUT = 60.0  # seconds; turns a hang into a failure
 
 JOBS = """
 import multiprocessing, sys, threading
@@ -81,9 +81,9 @@ def test_broadcasts_from_multiprocessing_jobs_and_their_threads_are_delivered(
 ) -> None:
     peer, messages = heard
     program = run(tmp_path, JOBS, str(peer.port), method)
-    assert program.communicate(timeout=PATIENCE)[1] == ""
-    said = {messages.get(timeout=PATIENCE) for _ in range(4)}
-    assert said == {"process", "pool", "thread of process", "thread of pool"}
+    assert program.communicate(timeout=TIMEOUT)[1] == ""
+    received = {messages.get(timeout=TIMEOUT) for _ in range(4)}
+    assert received == {"process", "pool", "thread of process", "thread of pool"}
 
 
 def test_ctrl_c_prints_one_traceback_and_delivers_broadcasts_from_exit_handlers(
@@ -91,14 +91,14 @@ def test_ctrl_c_prints_one_traceback_and_delivers_broadcasts_from_exit_handlers(
 ) -> None:
     peer, messages = heard
     program = run(tmp_path, HANDLERS, str(peer.port))
-    while messages.get(timeout=PATIENCE) != "ready":
+    while messages.get(timeout=TIMEOUT) != "ready":
         pass
     peer.broadcast("a question")
     program.send_signal(signal.SIGINT)
-    errors = program.communicate(timeout=PATIENCE)[1]
+    errors = program.communicate(timeout=TIMEOUT)[1]
     assert errors.count("Traceback") == 1
     assert errors.endswith("KeyboardInterrupt\n")
-    last = list(iter(lambda: messages.get(timeout=PATIENCE), "registered before the start"))
+    last = list(iter(lambda: messages.get(timeout=TIMEOUT), "registered before the start"))
     assert "registered after the start" in last
 
 
@@ -111,10 +111,10 @@ def test_documented_sigterm_handler_makes_program_exit_cleanly(
     line = re.search(r"`(signal\.signal\(.*?)`", page.read_text(encoding="utf-8"))
     assert line
     program = run(tmp_path, f"import signal, sys\n{line[1]}\n{HANDLERS}", str(peer.port))
-    while messages.get(timeout=PATIENCE) != "ready":
+    while messages.get(timeout=TIMEOUT) != "ready":
         pass
     program.send_signal(signal.SIGTERM)
-    assert program.communicate(timeout=PATIENCE)[1] == ""
+    assert program.communicate(timeout=TIMEOUT)[1] == ""
     assert program.returncode == 0
-    last = list(iter(lambda: messages.get(timeout=PATIENCE), "registered before the start"))
+    last = list(iter(lambda: messages.get(timeout=TIMEOUT), "registered before the start"))
     assert "registered after the start" in last

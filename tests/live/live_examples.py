@@ -23,7 +23,7 @@ def example(peers: Peers, program: str, *arguments: str, name: str = "") -> Proc
     return peers.process(sys.executable, EXAMPLES / f"{program}.py", *arguments, name=name or program)
 
 
-def begin_chat(peers: Peers) -> tuple[Process, str, str]:
+def start_first_chat(peers: Peers) -> tuple[Process, str, str]:
     """Start a chat that creates a network. Return the process, its short id and its address."""
     return joined_chat(example(peers, "chat", "0", name="first"))
 
@@ -64,7 +64,7 @@ def test_simulator_scenario_prints_the_documented_lines(peers: Peers) -> None:
 
 
 def test_chat_example_delivers_sanitised_lines_and_leaves_at_end_of_input(peers: Peers) -> None:
-    first, first_id, address = begin_chat(peers)
+    first, first_id, address = start_first_chat(peers)
     second, second_id, _ = joined_chat(example(peers, "chat", "0", address, name="second"))
     first.say("grüße 🎉", "", "red \x1b[31m alert")
     second.wait_output(f"<{first_id}> grüße 🎉\n")
@@ -83,7 +83,7 @@ def test_chat_example_delivers_sanitised_lines_and_leaves_at_end_of_input(peers:
 
 
 def test_chat_example_shows_nicknames(peers: Peers) -> None:
-    first, _, address = begin_chat(peers)
+    first, _, address = start_first_chat(peers)
     command = ("env", "NICK=zoë\x07", sys.executable, EXAMPLES / "chat.py", "0", address)
     second, _, _ = joined_chat(peers.process(*command, name="second"))
     second.say("hello")
@@ -97,18 +97,18 @@ def test_web_example_streams_messages_and_broadcasts_with_a_receipt(peers: Peers
     web.wait_output("Uvicorn running")
     site = f"http://127.0.0.1:{port}"
     assert "textContent" in urllib.request.urlopen(site).read().decode()  # the page must not render messages as HTML
-    heard = urllib.request.urlopen(f"{site}/messages", timeout=60)  # noqa: S310
+    stream = urllib.request.urlopen(f"{site}/messages", timeout=60)  # noqa: S310
     genesis.say("<b>hello</b>")
-    assert heard.headers["X-Accel-Buffering"] == "no"  # otherwise nginx would buffer the stream
-    assert heard.readline() == b'data: "<b>hello</b>"\n'
+    assert stream.headers["X-Accel-Buffering"] == "no"  # otherwise nginx would buffer the stream
+    assert stream.readline() == b'data: "<b>hello</b>"\n'
     with Network(network="web") as sensor:
         sensor.join_network(genesis.address)
         sensor.broadcast({"celsius": 18.15, "ok": True})
-        assert [json.loads(line[6:]) for line in (heard.readline(), heard.readline()) if line != b"\n"] == [
+        assert [json.loads(line[6:]) for line in (stream.readline(), stream.readline()) if line != b"\n"] == [
             {"celsius": 18.15, "ok": True}
         ]
-    said = urllib.request.Request(f"{site}/say", b'{"text": "and back"}', {"Content-Type": "application/json"})  # noqa: S310
-    assert json.load(urllib.request.urlopen(said)) == {"receipt": "1 of 1 has it"}  # noqa: S310
+    sent = urllib.request.Request(f"{site}/say", b'{"text": "and back"}', {"Content-Type": "application/json"})  # noqa: S310
+    assert json.load(urllib.request.urlopen(sent)) == {"receipt": "1 of 1 has it"}  # noqa: S310
     genesis.wait_messages("and back")
     # The event stream is still open, and never ends by itself.
     web.stop(signal.SIGINT)
@@ -156,13 +156,13 @@ def test_files_example_syncs_folders_recursively_and_rejects_unsafe_paths(peers:
         assert (folder / f"{other.name}.txt").read_text() == other.name
         assert (folder / "same.txt").read_text() == f"of {folder.name}"
         process.wait_output(f"Fetched {folder / 'summer' / other.name}.jpg\n")
-    with Network(network="files") as stranger:
-        stranger.join_network(address)
+    with Network(network="files") as attacker:
+        attacker.join_network(address)
         for folder in ("..", ".git", str(tmp_path), "summer/../../x"):
-            stranger.broadcast({**stranger.share(b"bad", "bad"), "folder": folder}, topic="files")
+            attacker.broadcast({**attacker.share(b"bad", "bad"), "folder": folder}, topic="files")
         for value in (5, "x", None, {"folder": 5}):
-            stranger.broadcast(value, topic="files")
-        stranger.broadcast({**stranger.share(b"good", "good"), "folder": "a/b"}, topic="files")
+            attacker.broadcast(value, topic="files")
+        attacker.broadcast({**attacker.share(b"good", "good"), "folder": "a/b"}, topic="files")
         for process, folder in zip((first, second), folders, strict=True):
             process.wait_output(f"Fetched {folder / 'a' / 'b' / 'good'}\n")
             process.wait_for(lambda p=process: p.stdout.count("Not fetched:") == 8, "all other offers to be refused")
@@ -256,7 +256,7 @@ def transactions(program: Process) -> list[str]:
     return sorted(", ".join(block_lines(program)).split(", "))
 
 
-def begin_chain(peers: Peers, name: str, *arguments: str, blocks: str = r"\d+") -> tuple[Process, str]:
+def start_chain_peer(peers: Peers, name: str, *arguments: str, blocks: str = r"\d+") -> tuple[Process, str]:
     """Start a blockchain peer, and wait until its block count matches `blocks`. Return the process and its address."""
     started = example(peers, "blockchain", *arguments, name=name)
     line = rf"^You are [0-9a-f]{{8}} at (127\.0\.0\.1:\d+), and have {blocks} blocks\.$"
@@ -273,51 +273,51 @@ def wait_chain(*programs: Process, said: list[str]) -> None:
 def test_blockchain_example_converges_across_joins_kills_and_archive_recovery(peers: Peers) -> None:
     """A newcomer fetches the chain, and a killed peer resumes. After all have left, an archive serves the chain."""
     assert len((EXAMPLES / "blockchain.py").read_text(encoding="utf-8").splitlines()) <= 150
-    first, address = begin_chain(peers, "first", "one", "0", blocks="0")
+    first, address = start_chain_peer(peers, "first", "one", "0", blocks="0")
     port = str(free_port())
     archive = ["archive", "--network", "blockchain", "--data-dir", "archive.data", "--port", port, "--join", address]
     peers.process(sys.executable, "-m", "twisted_p2p", *archive).wait_output("Joined")
     first.say("ann pays bob 5")
     first.wait_output("ann pays bob 5\n")
-    second, _ = begin_chain(peers, "second", "two", "0", address, blocks="1")
+    second, _ = start_chain_peer(peers, "second", "two", "0", address, blocks="1")
     assert block_lines(second) == ["ann pays bob 5"]
-    said = ["ann pays bob 5"]
+    sent = ["ann pays bob 5"]
     for number in range(5):
         for each, who in ((first, "ann pays bob"), (second, "bob pays ann")):
             each.say(f"{who} {number}")
-            said.append(f"{who} {number}")
-    wait_chain(first, second, said=said)
+            sent.append(f"{who} {number}")
+    wait_chain(first, second, said=sent)
 
     second.stop(signal.SIGKILL)
     first.say("ann pays carol 7")
     first.wait_output("ann pays carol 7\n")
-    again, _ = begin_chain(peers, "again", "two", "0", address)
+    again, _ = start_chain_peer(peers, "again", "two", "0", address)
     again.say("carol pays ann 7")
-    said += ["ann pays carol 7", "carol pays ann 7"]
-    wait_chain(first, again, said=said)
+    sent += ["ann pays carol 7", "carol pays ann 7"]
+    wait_chain(first, again, said=sent)
     for each in (again, first):
         each.end_input()
         assert each.wait_end() == 0, each.output
         assert each.stderr == "", each.output
-    heir, _ = begin_chain(peers, "heir", "three", "0", f"127.0.0.1:{port}", blocks=r"[1-9]\d*")
-    wait_chain(heir, said=said)
+    heir, _ = start_chain_peer(peers, "heir", "three", "0", f"127.0.0.1:{port}", blocks=r"[1-9]\d*")
+    wait_chain(heir, said=sent)
 
 
 def test_blockchain_example_adopts_longer_chain_and_keeps_orphaned_transactions(peers: Peers) -> None:
-    short, address = begin_chain(peers, "short", "one", "0")
+    short, address = start_chain_peer(peers, "short", "one", "0")
     short.say("ann pays bob 1")
     short.wait_output("ann pays bob 1\n")
-    alone, _ = begin_chain(peers, "alone", "two", "0")
-    said = [f"carol pays dave {number}" for number in range(4)]
-    for text in said:
+    alone, _ = start_chain_peer(peers, "alone", "two", "0")
+    sent = [f"carol pays dave {number}" for number in range(4)]
+    for text in sent:
         alone.say(text)
         alone.wait_output(f"{text}\n")
     alone.end_input()
     assert alone.wait_end() == 0, alone.output
 
-    long, _ = begin_chain(peers, "long", "two", "0", address)
+    long, _ = start_chain_peer(peers, "long", "two", "0", address)
     long.say("dave pays ann 4")
-    wait_chain(long, short, said=[*said, "ann pays bob 1", "dave pays ann 4"])
+    wait_chain(long, short, said=[*sent, "ann pays bob 1", "dave pays ann 4"])
 
 
 def test_readme_program_exchanges_messages_and_leaves_on_empty_line(peers: Peers) -> None:

@@ -19,7 +19,7 @@ from tests.live.processes import wait_until
 from tests.live.together import together
 from twisted_p2p import TEST, AskError, AsyncNetwork, Changed, Gap, Kind, Message, Network, NotRunning, P2PError
 
-PATIENCE = 60.0  # seconds; turns a hang into a failure
+WAIT_TIMEOUT = 60.0  # seconds; turns a hang into a failure
 
 
 class Panic(BaseException):
@@ -39,7 +39,7 @@ def run(main: Callable[[AsyncNetwork, AsyncNetwork], Awaitable[None]]) -> None:
     async def bounded() -> None:
         async with AsyncNetwork(config=TEST) as alice, AsyncNetwork(config=TEST) as bob:
             await bob.join_network("127.0.0.1", alice.port)
-            await asyncio.wait_for(main(alice, bob), PATIENCE)
+            await asyncio.wait_for(main(alice, bob), WAIT_TIMEOUT)
 
     asyncio.run(bounded())
 
@@ -50,15 +50,15 @@ def run(main: Callable[[AsyncNetwork, AsyncNetwork], Awaitable[None]]) -> None:
 def test_concurrent_calls_complete_in_order_without_a_thread_each() -> None:
 
     async def main(alice: AsyncNetwork, bob: AsyncNetwork) -> None:
-        heard = asyncio.Queue[Message]()
-        bob.on_message(heard.put)
-        bob.on_direct(lambda question: -question.message)
+        received = asyncio.Queue[Message]()
+        bob.on_message(received.put)
+        bob.on_direct(lambda request_message: -request_message.message)
         picture, threads = "x" * 20_000, threading.active_count()
         sending = asyncio.gather(*(alice.broadcast([number, picture]) for number in range(1_000)))
         asking = asyncio.gather(*(alice.ask(bob.peer, number) for number in range(500)))
         await asyncio.sleep(0)
         assert threading.active_count() <= threads + 2
-        assert [(await heard.get()).message[0] for _ in range(1_000)] == [*range(1_000)]
+        assert [(await received.get()).message[0] for _ in range(1_000)] == [*range(1_000)]
         assert await asking == [-number for number in range(500)]
         assert len({*await sending}) == 1_000
 
@@ -69,8 +69,8 @@ def test_cancelled_broadcasts_neither_block_nor_reorder_the_rest() -> None:
     """The broadcasts are cancelled while backpressure delays them."""
 
     async def main(alice: AsyncNetwork, bob: AsyncNetwork) -> None:
-        heard = asyncio.Queue[Message]()
-        bob.on_message(heard.put)
+        received = asyncio.Queue[Message]()
+        bob.on_message(received.put)
         picture = "x" * 20_000
         sending = [asyncio.create_task(alice.broadcast([number, picture])) for number in range(1_000)]
         await asyncio.sleep(0)
@@ -83,7 +83,7 @@ def test_cancelled_broadcasts_neither_block_nor_reorder_the_rest() -> None:
         assert len(sent) < 1_000
         found: list[int] = []
         while not found or found[-1] != 1_000:
-            found.append((await heard.get()).message[0])
+            found.append((await received.get()).message[0])
         # A broadcast that was accepted just before its cancellation is still sent.
         assert found == sorted(found)
         assert {*sent} < {*found} <= {*range(1_001)}
@@ -132,10 +132,10 @@ def test_threads_sharing_an_iterator_handle_each_message_once_and_exit_on_stop(p
         worker.start()
     with ThreadPoolExecutor(8) as pool:
         assert len({*pool.map(alice.broadcast, range(300))}) == 300
-    assert sorted(handled.get(timeout=PATIENCE) for _ in range(300)) == [*range(300)]
+    assert sorted(handled.get(timeout=WAIT_TIMEOUT) for _ in range(300)) == [*range(300)]
     bob.stop()
     for worker in workers:
-        worker.join(PATIENCE)
+        worker.join(WAIT_TIMEOUT)
         assert not worker.is_alive()
     assert handled.empty()
 
@@ -149,7 +149,7 @@ def test_peer_is_usable_from_several_event_loops_at_once() -> None:
         await bob.start()
         await bob.join_network("127.0.0.1", alice.port)
         bob.on_message(lambda message: handled.put(message.message))
-        bob.on_direct(lambda question: -question.message)
+        bob.on_direct(lambda request_message: -request_message.message)
 
     async def request(number: int) -> Any:
         await alice.broadcast(number)
@@ -162,11 +162,11 @@ def test_peer_is_usable_from_several_event_loops_at_once() -> None:
         await begin()
         answers = await asyncio.gather(*(asyncio.to_thread(asyncio.run, serve(range(n, n + 50))) for n in (0, 50, 100)))
         assert [answer for each in answers for answer in each] == [-number for number in range(150)]
-        assert sorted([await asyncio.to_thread(handled.get, timeout=PATIENCE) for _ in range(150)]) == [*range(150)]
+        assert sorted([await asyncio.to_thread(handled.get, timeout=WAIT_TIMEOUT) for _ in range(150)]) == [*range(150)]
         await bob.stop()
         await alice.stop()
 
-    asyncio.run(asyncio.wait_for(main(), PATIENCE))
+    asyncio.run(asyncio.wait_for(main(), WAIT_TIMEOUT))
 
 
 # --- event loops that close or pause
@@ -188,7 +188,7 @@ def test_callbacks_complete_when_each_request_has_its_own_event_loop() -> None:
 
     async def end() -> None:
         await site.broadcast("the last request takes its time")
-        assert await asyncio.to_thread(all_handled.wait, PATIENCE)
+        assert await asyncio.to_thread(all_handled.wait, WAIT_TIMEOUT)
         await site.stop()
 
     site.on_message(handle)
@@ -213,13 +213,13 @@ def test_callbacks_run_in_the_current_loop_while_the_starting_loop_is_paused() -
         await bob.join_network("127.0.0.1", alice.port)
 
     async def use() -> None:
-        heard = asyncio.Queue[Message]()
-        bob.on_message(heard.put)
-        bob.on_direct(lambda question: asyncio.sleep(0, "answer"))
+        received = asyncio.Queue[Message]()
+        bob.on_message(received.put)
+        bob.on_direct(lambda request_message: asyncio.sleep(0, "answer"))
         await alice.broadcast("hello")
-        assert (await asyncio.wait_for(heard.get(), PATIENCE)).message == "hello"
+        assert (await asyncio.wait_for(received.get(), WAIT_TIMEOUT)).message == "hello"
         assert await alice.ask(bob.peer, "question") == "answer"
-        assert bob.remove_callback(heard.put)
+        assert bob.remove_callback(received.put)
 
     async def end() -> None:
         await bob.stop()
@@ -237,10 +237,10 @@ def test_callbacks_run_in_the_current_loop_while_the_starting_loop_is_paused() -
 
 def test_peer_survives_base_exception_from_any_callback(pair: list[Network]) -> None:
     alice, bob = pair
-    heard = queue.Queue[Any]()
+    received = queue.Queue[Any]()
 
     def fail(item: Any) -> None:
-        heard.put(item)
+        received.put(item)
         raise Panic
 
     bob.on_message(fail)
@@ -255,7 +255,7 @@ def test_peer_survives_base_exception_from_any_callback(pair: list[Network]) -> 
         carol.join_network("127.0.0.1", alice.port)
         found = Counter[type]()
         while found[Message] < 3 or not found[Changed]:
-            found[type(heard.get(timeout=PATIENCE))] += 1
+            found[type(received.get(timeout=WAIT_TIMEOUT))] += 1
     with pytest.raises(Panic):
         alice.who_has(alice.broadcast("last"), progress=fail)
     assert alice.who_has(alice.broadcast("very last")).complete
@@ -264,8 +264,8 @@ def test_peer_survives_base_exception_from_any_callback(pair: list[Network]) -> 
 def test_peers_keep_working_after_repeated_cancellation_of_every_call() -> None:
 
     async def main(alice: AsyncNetwork, bob: AsyncNetwork) -> None:
-        bob.on_direct(lambda question: asyncio.sleep(PATIENCE), topic="slow")
-        bob.on_direct(lambda question: "pong", topic="ping")
+        bob.on_direct(lambda request_message: asyncio.sleep(WAIT_TIMEOUT), topic="slow")
+        bob.on_direct(lambda request_message: "pong", topic="ping")
         shared = await alice.share(b"x" * 3_000_000)
         begins: list[Callable[[], Awaitable[Any]]] = [
             lambda: alice.ask(bob.peer, 1, topic="slow", timeout=None),
@@ -292,19 +292,19 @@ def test_peers_keep_working_after_repeated_cancellation_of_every_call() -> None:
 def test_request_interrupted_by_a_signal_handler_frees_its_slot(pair: list[Network]) -> None:
     worker, shop = pair
     free = threading.Event()
-    shop.on_direct(lambda question: free.wait(PATIENCE), topic="report")
-    shop.on_direct(lambda question: "pong", topic="ping")
+    shop.on_direct(lambda request_message: free.wait(WAIT_TIMEOUT), topic="report")
+    shop.on_direct(lambda request_message: "pong", topic="ping")
 
-    class TooLong(Exception):
+    class JobTimeout(Exception):
         """The job timed out."""
 
-    def ring(*_: object) -> None:
-        raise TooLong
+    def on_alarm(*_: object) -> None:
+        raise JobTimeout
 
-    before = signal.signal(signal.SIGALRM, ring)
+    before = signal.signal(signal.SIGALRM, on_alarm)
     try:
         for number in range(70):
-            with pytest.raises(TooLong):
+            with pytest.raises(JobTimeout):
                 signal.setitimer(signal.ITIMER_REAL, 0.01)
                 worker.ask(shop.peer, number, topic="report", timeout=None)
         assert worker.ask(shop.peer, None, topic="ping") == "pong"
@@ -319,15 +319,15 @@ def test_slow_request_handler_does_not_block_other_topics(pair: list[Network]) -
 
     def drive(_: object) -> str:
         drives.set()
-        return "stopped" if stopped.wait(PATIENCE) else "arrived"
+        return "stopped" if stopped.wait(WAIT_TIMEOUT) else "arrived"
 
     robot.on_direct(drive, topic="drive")
     robot.on_direct(lambda _: stopped.set(), topic="stop")
     with ThreadPoolExecutor() as pool:
-        driving = pool.submit(controller.ask, robot.peer, "kitchen", "drive", PATIENCE)
-        assert drives.wait(PATIENCE)
-        controller.ask(robot.peer, None, topic="stop", timeout=PATIENCE)
-        assert driving.result(PATIENCE) == "stopped"
+        driving = pool.submit(controller.ask, robot.peer, "kitchen", "drive", WAIT_TIMEOUT)
+        assert drives.wait(WAIT_TIMEOUT)
+        controller.ask(robot.peer, None, topic="stop", timeout=WAIT_TIMEOUT)
+        assert driving.result(WAIT_TIMEOUT) == "stopped"
 
 
 # --- shutdown
@@ -359,13 +359,13 @@ asyncio.run(main()) if sys.argv[2] == "task" else plain()
 
 @pytest.mark.parametrize("where", ["task", "thread"])
 def test_process_exit_during_stop_still_flushes_messages_and_leaves(where: str) -> None:
-    heard, ends = list[int](), list[Kind]()
+    received, ends = list[int](), list[Kind]()
     with Network(config=TEST) as other:
-        other.on_message(lambda message: heard.append(message.message[0]))
+        other.on_message(lambda message: received.append(message.message[0]))
         other.on_change(lambda change: ends.append(change.kind) if change.kind in (Kind.LEFT, Kind.FAILED) else None)
-        subprocess.run([sys.executable, "-c", STOPS, str(other.port), where], check=True, timeout=PATIENCE)
+        subprocess.run([sys.executable, "-c", STOPS, str(other.port), where], check=True, timeout=WAIT_TIMEOUT)
         wait_until(lambda: bool(ends), "the other peer to leave")
-    assert (heard, ends) == ([*range(200)], [Kind.LEFT])
+    assert (received, ends) == ([*range(200)], [Kind.LEFT])
 
 
 def test_concurrent_stops_all_return_and_only_one_concurrent_start_succeeds(pair: list[Network]) -> None:
@@ -373,12 +373,12 @@ def test_concurrent_stops_all_return_and_only_one_concurrent_start_succeeds(pair
     for _ in range(3):
         with ThreadPoolExecutor(4) as pool:
             for stopping in [pool.submit(bob.stop) for _ in range(4)]:
-                stopping.result(PATIENCE)
+                stopping.result(WAIT_TIMEOUT)
         with pytest.raises(NotRunning):
             bob.broadcast("x")
         with ThreadPoolExecutor(4) as pool:
             starting = [pool.submit(bob.start) for _ in range(4)]
-            errors = [error for each in starting if (error := each.exception(PATIENCE)) is not None]
+            errors = [error for each in starting if (error := each.exception(WAIT_TIMEOUT)) is not None]
         assert len(errors) == 3
         assert {type(error) for error in errors} == {P2PError}
         bob.join_network("127.0.0.1", alice.port)
@@ -397,7 +397,7 @@ def test_signal_handler_can_stop_the_peer_during_start_or_stop() -> None:
             signal.setitimer(signal.ITIMER_REAL, 0.0005 * (number + 1))
             peer.start()
             peer.stop()
-            stops.get(timeout=PATIENCE)
+            stops.get(timeout=WAIT_TIMEOUT)
             peer.stop()
             assert peer not in Network.running()
     finally:
@@ -406,13 +406,13 @@ def test_signal_handler_can_stop_the_peer_during_start_or_stop() -> None:
 
 def test_second_stop_completes_an_interrupted_stop(pair: list[Network]) -> None:
 
-    class TooLong(Exception):
+    class JobTimeout(Exception):
         """The job timed out."""
 
-    def ring(*_: object) -> None:
-        raise TooLong
+    def on_alarm(*_: object) -> None:
+        raise JobTimeout
 
-    before, peer = signal.signal(signal.SIGALRM, ring), pair[1]
+    before, peer = signal.signal(signal.SIGALRM, on_alarm), pair[1]
     interrupted = 0
     try:
         for number in range(30):
@@ -420,7 +420,7 @@ def test_second_stop_completes_an_interrupted_stop(pair: list[Network]) -> None:
                 signal.setitimer(signal.ITIMER_REAL, 0.001 * (number + 1))
                 peer.stop()
                 signal.setitimer(signal.ITIMER_REAL, 0)
-            except TooLong:
+            except JobTimeout:
                 interrupted += 1
             peer.stop()
             peer.start()
@@ -439,9 +439,9 @@ def test_subclass_attributes_do_not_collide_with_internals(pair: list[Network]) 
             super().__init__(config=TEST)
             self._running = self._life = self._lock = self._peer = self._settings = self.__peer = self.log = None
 
-    heard = queue.Queue[Message | Gap]()
+    received = queue.Queue[Message | Gap]()
     with Game() as game:
-        game.on_message(heard.put)
+        game.on_message(received.put)
         game.join_network("127.0.0.1", pair[0].port)
         pair[0].broadcast("tick")
-        assert heard.get(timeout=PATIENCE).message == "tick"  # type: ignore[union-attr]
+        assert received.get(timeout=WAIT_TIMEOUT).message == "tick"  # type: ignore[union-attr]

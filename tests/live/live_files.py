@@ -13,13 +13,13 @@ from pathlib import Path
 import pytest
 
 from tests.fakenode import threaded
-from tests.live.homes import Homes, available
+from tests.live.homes import NatLab, available
 from tests.live.processes import Host, Peers, Process, wait_until
 from tests.live.together import together
 from twisted_p2p import TEST, AsyncNetwork, FileError, Network, Progress, Receipt
 from twisted_p2p.store.offers import FileOnDisk
 
-PATIENCE = 60.0  # seconds; turns a hang into a failure
+WAIT_TIMEOUT = 60.0  # seconds; turns a hang into a failure
 SIZE = 30_000_001
 
 
@@ -41,23 +41,23 @@ def film(tmp_path: Path) -> Path:
 def test_file_arrives_intact_from_any_holder_over_piece_links(trio: list[Network], film: Path, tmp_path: Path) -> None:
     """`progress` is called in the waiting thread."""
     alice, bob, carol = trio
-    said = alice.share(film)
-    told: list[Progress] = []
+    announcement = alice.share(film)
+    updates: list[Progress] = []
     folder = tmp_path / "bob"
     folder.mkdir()
-    place = bob.fetch(said, folder, PATIENCE, told.append)
+    place = bob.fetch(announcement, folder, WAIT_TIMEOUT, updates.append)
     assert Path(place) == folder / "film.mkv"
     assert Path(place).read_bytes() == film.read_bytes()
-    assert told[-1].done == SIZE
+    assert updates[-1].done == SIZE
     with pytest.raises(FileError, match="already exists"):
-        bob.fetch(said, folder)
+        bob.fetch(announcement, folder)
     alice.stop()
-    assert carol.fetch(said, timeout=PATIENCE) == film.read_bytes()
+    assert carol.fetch(announcement, timeout=WAIT_TIMEOUT) == film.read_bytes()
 
     def links() -> list[bool]:
         """Return, for each link, whether it is a piece link."""
         shells = [threaded(peer).current().node.shell for peer in (bob, carol)]
-        return [bool(link.taker) for shell in shells for link in [*shell.connections.links.values()]]
+        return [bool(link.handler) for shell in shells for link in [*shell.connections.links.values()]]
 
     wait_until(lambda: not any(links()), "the idle piece links to close")
 
@@ -66,45 +66,45 @@ def test_who_has_lists_a_downloader_that_stopped_right_after_fetching(
     trio: list[Network], film: Path, tmp_path: Path
 ) -> None:
     alice, bob, carol = trio
-    said, id_of_bob = alice.share(film), bob.peer
-    bob.fetch(said, tmp_path / "bob", PATIENCE)
+    announcement, id_of_bob = alice.share(film), bob.peer
+    bob.fetch(announcement, tmp_path / "bob", WAIT_TIMEOUT)
     bob.stop()
-    receipt = alice.who_has(said, timeout=0)
+    receipt = alice.who_has(announcement, timeout=0)
     assert (receipt.has, receipt.waiting) == ((id_of_bob,), (carol.peer,))
-    told = list[Receipt]()
+    updates = list[Receipt]()
     with ThreadPoolExecutor() as pool:
-        asked = pool.submit(alice.who_has, said, None, told.append)
-        wait_until(lambda: told, "the initial receipt")
+        asked = pool.submit(alice.who_has, announcement, None, updates.append)
+        wait_until(lambda: updates, "the initial receipt")
         assert not asked.done()
-        carol.fetch(said, tmp_path / "carol", PATIENCE)
-        assert asked.result(PATIENCE).has == (id_of_bob, carol.peer)
+        carol.fetch(announcement, tmp_path / "carol", WAIT_TIMEOUT)
+        assert asked.result(WAIT_TIMEOUT).has == (id_of_bob, carol.peer)
 
 
 def test_asyncio_fetch_resumes_after_an_interruption(trio: list[Network], film: Path) -> None:
-    said = trio[0].share(film)
+    announcement = trio[0].share(film)
 
     async def fetch() -> None:
         async with AsyncNetwork(config=TEST) as peer:
             await peer.join_network("127.0.0.1", trio[0].port)
-            path, told = film.with_name("copy"), list[Progress]()
+            path, updates = film.with_name("copy"), list[Progress]()
 
             async def note(progress: Progress) -> None:
-                told.append(progress)
-                if len(told) == 1:
+                updates.append(progress)
+                if len(updates) == 1:
                     raise KeyError
 
             with pytest.raises(KeyError):
-                await peer.fetch(said, path, progress=note)
+                await peer.fetch(announcement, path, progress=note)
             assert not path.exists()
-            wait = asyncio.get_running_loop().time() + PATIENCE
+            wait = asyncio.get_running_loop().time() + WAIT_TIMEOUT
             while True:
                 try:
-                    assert await peer.fetch(said, path, PATIENCE, note) == str(path)
+                    assert await peer.fetch(announcement, path, WAIT_TIMEOUT, note) == str(path)
                     break
                 except FileError:  # the first fetch is still releasing the file
                     assert asyncio.get_running_loop().time() < wait
             assert path.read_bytes() == film.read_bytes()
-            assert await peer.unshare(said)
+            assert await peer.unshare(announcement)
             assert await peer.share(b"x") == {"file": (await peer.share(b"x"))["file"], "size": 1}
 
     asyncio.run(fetch())
@@ -112,12 +112,12 @@ def test_asyncio_fetch_resumes_after_an_interruption(trio: list[Network], film: 
 
 def test_shared_files_survive_a_restart_with_a_data_directory(trio: list[Network], film: Path, tmp_path: Path) -> None:
     with Network(config=TEST, data_dir=tmp_path / "data") as peer:
-        said = peer.share(film)
+        announcement = peer.share(film)
     with Network(config=TEST, data_dir=tmp_path / "data") as peer:
-        assert peer.shared == [said | {"path": str(film)}]
+        assert peer.shared == [announcement | {"path": str(film)}]
         peer.join_network("127.0.0.1", trio[0].port)
-        assert trio[1].fetch(said, timeout=PATIENCE) == film.read_bytes()
-        assert peer.unshare(said)
+        assert trio[1].fetch(announcement, timeout=WAIT_TIMEOUT) == film.read_bytes()
+        assert peer.unshare(announcement)
     with Network(config=TEST, data_dir=tmp_path / "data") as peer:
         assert peer.shared == []
 
@@ -130,26 +130,26 @@ def test_stalled_disk_read_blocks_neither_other_files_nor_requests(
     asleep = alice.share(film)
     awake = film.with_name("awake")
     awake.write_bytes(b"awake" * 500_000)
-    said, read, woken, reading = alice.share(awake), FileOnDisk.read, threading.Event(), threading.Event()
+    announcement, read, woken, reading = alice.share(awake), FileOnDisk.read, threading.Event(), threading.Event()
 
     def wait_and_read(offer: FileOnDisk, begin: int, length: int) -> bytes | None:
         if offer.path == str(film):
             reading.set()
-            woken.wait(PATIENCE)
+            woken.wait(WAIT_TIMEOUT)
         return read(offer, begin, length)
 
     monkeypatch.setattr(FileOnDisk, "read", wait_and_read)
     with ThreadPoolExecutor() as threads:
         try:
-            fetching = threads.submit(bob.fetch, asleep, timeout=PATIENCE)
-            assert reading.wait(PATIENCE)
-            assert carol.fetch(said, timeout=PATIENCE) == awake.read_bytes()
+            fetching = threads.submit(bob.fetch, asleep, timeout=WAIT_TIMEOUT)
+            assert reading.wait(WAIT_TIMEOUT)
+            assert carol.fetch(announcement, timeout=WAIT_TIMEOUT) == awake.read_bytes()
             alice.on_direct(lambda direct: "I am.")
-            assert carol.ask(alice.peer, "Are you there?", timeout=PATIENCE) == "I am."
+            assert carol.ask(alice.peer, "Are you there?", timeout=WAIT_TIMEOUT) == "I am."
             assert not fetching.done()
         finally:
             woken.set()
-        assert fetching.result(PATIENCE) == film.read_bytes()
+        assert fetching.result(WAIT_TIMEOUT) == film.read_bytes()
 
 
 FETCH = """
@@ -164,19 +164,19 @@ with Network(config=TEST) as peer:
 
 
 def test_killed_download_resumes_from_the_partial_file(trio: list[Network], film: Path, tmp_path: Path) -> None:
-    said, copy = trio[0].share(film), tmp_path / "copy"
-    command = [sys.executable, "-c", FETCH, str(trio[0].port), said["file"], str(copy)]
+    announcement, copy = trio[0].share(film), tmp_path / "copy"
+    command = [sys.executable, "-c", FETCH, str(trio[0].port), announcement["file"], str(copy)]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as first:
         part = copy.with_name("copy.part")
         wait_until(lambda: part.exists() and part.stat().st_blocks * 512 > 2**20, "some pieces")
         first.send_signal(signal.SIGKILL)
     assert not copy.exists()
-    ended = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True, timeout=PATIENCE)
+    ended = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True, timeout=WAIT_TIMEOUT)
     assert int(ended.stdout.split()[1]) > 0
     assert copy.read_bytes() == film.read_bytes()
 
 
-AT_HOME = """
+NAT_PEER_PROGRAM = """
 import sys, time
 from tests.fakenode import threaded
 from twisted_p2p import Network
@@ -213,12 +213,12 @@ def test_peers_behind_nat_serve_files_directly_or_through_a_relay(
     sizes = {"public": 5_000_000, "ann": 5_000_001, "bob": 1_000_002}
     for name, size in sizes.items():
         (tmp_path / name).write_bytes(os.urandom(size))
-    with Homes(public=1, machines=[1, 1]) as lab:
+    with NatLab(public=1, machines=[1, 1]) as lab:
         for home in range(2) if symmetric_nat else ():
-            lab.draw_ports(home)
+            lab.make_symmetric(home)
 
         def start(host: Host, name: str, *join: str) -> Process:
-            command = (*host.command, sys.executable, "-c", AT_HOME, host.address, tmp_path / name, *join)
+            command = (*host.command, sys.executable, "-c", NAT_PEER_PROGRAM, host.address, tmp_path / name, *join)
             return peers.process(*command, name=name)
 
         def file_of(process: Process) -> str:
@@ -227,15 +227,15 @@ def test_peers_behind_nat_serve_files_directly_or_through_a_relay(
 
         public = start(lab.public[0], "public")
         shared = {"public": file_of(public)}
-        homes = [start(lab.homes[n][0], name, lab.public[0].address) for n, name in enumerate(("ann", "bob"))]
+        homes = [start(lab.lans[n][0], name, lab.public[0].address) for n, name in enumerate(("ann", "bob"))]
         if not symmetric_nat:
             homes[0].say("wait")
             homes[0].wait_output("direct")
         shared |= {home.name: file_of(home) for home in homes}
-        for taker, giver in ((homes[0], "public"), (homes[0], "bob"), (public, "ann")):
-            taker.say(shared[giver])
-            taker.wait_output(f"fetched {sizes[giver]}\n")
-            print(taker.name, "from", giver, *taker.stderr.splitlines()[-1:])
+        for downloader, holder in ((homes[0], "public"), (homes[0], "bob"), (public, "ann")):
+            downloader.say(shared[holder])
+            downloader.wait_output(f"fetched {sizes[holder]}\n")
+            print(downloader.name, "from", holder, *downloader.stderr.splitlines()[-1:])
         public.say("relayed")
         public.wait_output("relayed ")
         relayed = int(public.stdout.rsplit("relayed ", 1)[1])

@@ -15,7 +15,7 @@ import pytest
 from tests.live.processes import wait_until
 from twisted_p2p import Kind, Network
 
-PATIENCE = 60.0  # seconds; turns a hang into a failure
+WAIT_TIMEOUT = 60.0  # seconds; turns a hang into a failure
 
 SERVER = """
 import json, os, signal, sys
@@ -87,7 +87,7 @@ def test_forked_worker_does_not_hold_the_killed_parents_sockets_or_lock(other: N
             server.kill()
             server.wait()
             # If the worker had inherited the connection, it would go silent instead of closing.
-            assert ends.get(timeout=PATIENCE) == "closed"
+            assert ends.get(timeout=WAIT_TIMEOUT) == "closed"
             again.start(port)
             assert again.peer == identity
         finally:
@@ -97,9 +97,9 @@ def test_forked_worker_does_not_hold_the_killed_parents_sockets_or_lock(other: N
 
 
 def test_twisted_node_survives_child_processes_and_is_unusable_in_them(other: Network, tmp_path: Path) -> None:
-    heard: queue.Queue[Any] = queue.Queue()
-    other.on_message(lambda message: heard.put(message.message))
+    received: queue.Queue[Any] = queue.Queue()
+    other.on_message(lambda message: received.put(message.message))
     arguments = [sys.executable, "-c", TWISTED, str(other.port), str(tmp_path / "peer")]
-    done = subprocess.run(arguments, capture_output=True, text=True, timeout=PATIENCE, check=True)
+    done = subprocess.run(arguments, capture_output=True, text=True, timeout=WAIT_TIMEOUT, check=True)
     assert (done.stdout, done.stderr) == ("", "")
-    assert heard.get(timeout=PATIENCE) == [7, "from a program\n"]
+    assert received.get(timeout=WAIT_TIMEOUT) == [7, "from a program\n"]

@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from tests.live.homes import Homes, available
+from tests.live.homes import NatLab, available
 from tests.live.processes import Host, Peers, Process
 
 PROGRAM = """
@@ -37,7 +37,7 @@ def test_nat_peers_exchange_near_maximum_size_requests_without_an_open_port(peer
     why_not = available()
     if why_not:
         pytest.skip(why_not)
-    with Homes(public=1, machines=[1, 1]) as lab:
+    with NatLab(public=1, machines=[1, 1]) as lab:
 
         def start(host: Host, nick: str, *join: str) -> Process:
             command = (*host.command, sys.executable, "-c", PROGRAM, host.address, nick, *join)
@@ -46,7 +46,7 @@ def test_nat_peers_exchange_near_maximum_size_requests_without_an_open_port(peer
             return started
 
         public = start(lab.public[0], "public")
-        ann, bob = (start(lab.homes[n][0], nick, lab.public[0].address) for n, nick in enumerate(("ann", "bob")))
+        ann, bob = (start(lab.lans[n][0], nick, lab.public[0].address) for n, nick in enumerate(("ann", "bob")))
         for one, nick in ((ann, "bob"), (bob, "ann"), (ann, "public"), (public, "bob")):
             one.say(nick)
             one.wait_output(f"{nick} has heard 250000 letters\n")

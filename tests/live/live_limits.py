@@ -18,7 +18,7 @@ from tests.live.conftest import Size
 from tests.live.network import LiveNetwork, Proxy
 from tests.live.processes import Peers, Process, TwistdPeer, wait_until
 from tests.live.siege import effort
-from tests.live.talk import Talk, numbers, spread
+from tests.live.talk import BackgroundTraffic, numbers, spread
 from twisted_p2p import LAN
 
 needs_linux = pytest.mark.skipif(sys.platform != "linux", reason="needs Linux's /proc and prlimit")
@@ -29,7 +29,7 @@ MIB = 2**20
 # --- file descriptors
 
 
-class Crowd:
+class SilentClients:
     """Silent clients that reconnect whenever they are disconnected, and so use up every free descriptor."""
 
     COUNT = 20
@@ -39,11 +39,11 @@ class Crowd:
         self.hung_up = 0
         self._address = ("127.0.0.1", peer.port)
         self._ended = threading.Event()
-        self._threads = [threading.Thread(target=self._come, daemon=True) for _ in range(self.COUNT)]
+        self._threads = [threading.Thread(target=self._reconnect_loop, daemon=True) for _ in range(self.COUNT)]
         for thread in self._threads:
             thread.start()
 
-    def _come(self) -> None:
+    def _reconnect_loop(self) -> None:
         while not self._ended.is_set():
             with socket.create_connection(self._address) as client:
                 client.settimeout(self.PAUSE)
@@ -58,7 +58,7 @@ class Crowd:
             self.hung_up += 1
             self._ended.wait(self.PAUSE)
 
-    def go(self) -> None:
+    def disconnect(self) -> None:
         """Disconnect all clients."""
         self._ended.set()
         for thread in self._threads:
@@ -80,30 +80,32 @@ def test_peer_without_free_descriptors_keeps_its_links_and_recovers(network: Liv
     genesis = network.start("--genesis", "--port", "0")
     network.start_many(size.peers - 1, genesis)
     network.wait_settled()
-    poor = network.alive[-1]
-    descriptors = len(os.listdir(f"/proc/{poor.popen.pid}/fd"))
-    before = allow_descriptors(poor, 1 + max(map(int, os.listdir(f"/proc/{poor.popen.pid}/fd"))))
-    crowd = Crowd(poor)
+    starved = network.alive[-1]
+    descriptors = len(os.listdir(f"/proc/{starved.popen.pid}/fd"))
+    before = allow_descriptors(starved, 1 + max(map(int, os.listdir(f"/proc/{starved.popen.pid}/fd"))))
+    crowd = SilentClients(starved)
     try:
-        with Talk(network, spread(network.alive)) as talk:
+        with BackgroundTraffic(network, spread(network.alive)) as talk:
             talk.go_on()
-            begin, used = time.monotonic(), cpu_seconds(poor.popen.pid)
+            begin, used = time.monotonic(), cpu_seconds(starved.popen.pid)
             while time.monotonic() < begin + size.pause:
                 talk.go_on()
-            busy = (cpu_seconds(poor.popen.pid) - used) / (time.monotonic() - begin)
-            crowd.go()
-            allow_descriptors(poor, before)
+            busy = (cpu_seconds(starved.popen.pid) - used) / (time.monotonic() - begin)
+            crowd.disconnect()
+            allow_descriptors(starved, before)
             restored = time.monotonic()
-            talk.joined(network.start("--join", poor.address))
+            talk.joined(network.start("--join", starved.address))
     finally:
-        crowd.go()
-    talk.wait_quiet(f"no descriptor left for {restored - begin:.0f} s, {crowd.hung_up} clients disconnected", restored)
-    assert crowd.hung_up > Crowd.COUNT * size.pause, "there were descriptors left"
+        crowd.disconnect()
+    talk.wait_converged(
+        f"no descriptor left for {restored - begin:.0f} s, {crowd.hung_up} clients disconnected", restored
+    )
+    assert crowd.hung_up > SilentClients.COUNT * size.pause, "there were descriptors left"
     assert busy < 5_000 * effort()
     few = "its descriptors are free again"
-    wait_until(lambda: len(os.listdir(f"/proc/{poor.popen.pid}/fd")) < descriptors + LAN.active_max, few)
+    wait_until(lambda: len(os.listdir(f"/proc/{starved.popen.pid}/fd")) < descriptors + LAN.active_max, few)
     # Probes cannot connect, so the peer may be declared failed. It refutes that over its existing links.
-    assert {event["peer"] for peer in network.alive for event in peer.find("failed")} <= {poor.peer}
+    assert {event["peer"] for peer in network.alive for event in peer.find("failed")} <= {starved.peer}
 
 
 # --- message size
@@ -169,12 +171,12 @@ def test_backpressure_slows_a_publisher_at_ten_times_the_link_capacity(peers: Pe
     """Deferreds fire late, memory grows only with the published data, and everything arrives once and in order."""
     size, seconds, rate = 8192, 6, 10 * MIB
     publisher = peers.process(sys.executable, "-c", PUBLISHER, *map(str, (narrow.port, rate, size, seconds)))
-    narrow.target = answer(publisher, 0)["port"]
+    narrow.target = read_json_line(publisher, 0)["port"]
     before = memory(publisher.popen.pid)
     reader = peers.peer("--join", f"127.0.0.1:{narrow.port}", "--no-console")
     reader.wait("ready")
     publisher.say("go")
-    done = answer(publisher, 1)
+    done = read_json_line(publisher, 1)
     grown = memory(publisher.popen.pid) - before
     said = done["said"]
     reader.wait_for(lambda: len(reader.find("message")) >= said, f"all {said} messages")
@@ -191,7 +193,7 @@ def test_backpressure_slows_a_publisher_at_ten_times_the_link_capacity(peers: Pe
     assert grown < 2 * published + 8
 
 
-def answer(process: Process, number: int) -> dict[str, Any]:
+def read_json_line(process: Process, number: int) -> dict[str, Any]:
     """Wait for line `number` of the process's output, and parse it as a JSON object."""
 
     def line() -> str:

@@ -29,13 +29,13 @@ from twisted_p2p.core.hosts import read_contact
 from twisted_p2p.net.resolver import addresses_of
 from twisted_p2p.sim.checks import violations
 from twisted_p2p.sim.peer import SimPeer
-from twisted_p2p.sim.stage import say
+from twisted_p2p.sim.stage import broadcast_from
 from twisted_p2p.sim.world import World
 
 HAS_IPV6 = socket.has_ipv6 and Path("/proc/net/if_inet6").exists()
 
 
-class Watched:
+class RecordingNode:
     """An in-process node on real sockets, with short timeouts, that records its changes and messages."""
 
     def __init__(self, config: Config = TEST, **options: Any) -> None:
@@ -43,9 +43,9 @@ class Watched:
 
         self.node = Node(reactor, config=config, **options)
         self.changes: list[Changed] = []
-        self.heard: list[Any] = []
+        self.received: list[Any] = []
         self.node.on_change(self.changes.append)
-        self.node.on_message(lambda message: self.heard.append(message.message))
+        self.node.on_message(lambda message: self.received.append(message.message))
         self.node.startService()
 
     @property
@@ -63,7 +63,7 @@ class Watched:
         return len(self.node.shell.core.turn.timers)
 
     @property
-    def others(self) -> set[str]:
+    def known_peers(self) -> set[str]:
         """The ids of the other peers in the directory."""
         return {str(entry["peer"]) for entry in self.node.nodes_in_network} - {self.node.peer}
 
@@ -77,7 +77,7 @@ class Watched:
         return self.node.shell.connections.links
 
     @property
-    def dials_nobody(self) -> bool:
+    def is_idle(self) -> bool:
         """Whether the node has no connection and no dial in progress."""
         return not (self.connections or self.node.shell.core.links._attempts)
 
@@ -86,7 +86,7 @@ class Watched:
         """The total number of connections since the node started."""
         return self.node.shell.connections._numbers
 
-    def told(self, *kinds: Kind) -> list[tuple[Kind, str]]:
+    def changes_of(self, *kinds: Kind) -> list[tuple[Kind, str]]:
         """Return the recorded changes of these kinds, with their reasons."""
         return [(change.kind, change.reason) for change in self.changes if change.kind in kinds]
 
@@ -114,19 +114,19 @@ async def until(happened: Callable[[], Any], what: str, timeout: float = TIMEOUT
         await deferLater(reactor, POLL)
 
 
-class Nodes:
+class NodeFactory:
     """Starts nodes and stops them after the test."""
 
     def __init__(self) -> None:
-        self.all: list[Watched] = []
+        self.all: list[RecordingNode] = []
 
-    def start(self, *join: Watched | tuple[str, int], **options: Any) -> Watched:
+    def start(self, *join: RecordingNode | tuple[str, int], **options: Any) -> RecordingNode:
         """Start a node that joins through the given nodes or addresses."""
-        addresses = [each.address if isinstance(each, Watched) else each for each in join]
-        self.all.append(Watched(join=addresses, **options))
+        addresses = [each.address if isinstance(each, RecordingNode) else each for each in join]
+        self.all.append(RecordingNode(join=addresses, **options))
         return self.all[-1]
 
-    def genesis(self, *join: Watched, **options: Any) -> Watched:
+    def genesis(self, *join: RecordingNode, **options: Any) -> RecordingNode:
         return self.start(*join, genesis=True, **options)
 
     async def stop(self) -> None:
@@ -135,8 +135,8 @@ class Nodes:
 
 
 @pytest_twisted.async_yield_fixture
-async def nodes() -> AsyncIterator[Nodes]:
-    made = Nodes()
+async def nodes() -> AsyncIterator[NodeFactory]:
+    made = NodeFactory()
     yield made
     await made.stop()
 
@@ -160,7 +160,7 @@ def proxies() -> Iterator[Callable[[int], Proxy]]:
 
 @pytest_twisted.ensureDeferred
 async def test_peer_detects_its_own_address_with_one_dial_and_joins_through_another(
-    nodes: Nodes, proxies: Callable[[int], Proxy]
+    nodes: NodeFactory, proxies: Callable[[int], Proxy]
 ) -> None:
     """It dials each address of the host name once, reports the problem, and does not dial itself again."""
     # However slow the peer is, it must not start a second attempt before it has detected the self-dial.
@@ -188,17 +188,17 @@ async def test_peer_detects_its_own_address_with_one_dial_and_joins_through_anot
 
 @pytest_twisted.ensureDeferred
 async def test_genesis_does_not_redial_its_own_address_while_probing_a_lost_peer(
-    nodes: Nodes, proxies: Callable[[int], Proxy]
+    nodes: NodeFactory, proxies: Callable[[int], Proxy]
 ) -> None:
     proxy = proxies(0)
     genesis = nodes.genesis(("127.0.0.1", proxy.port))
     proxy.target = genesis.node.port
-    await until(lambda: genesis.counts["link_end_own-address"] and genesis.dials_nobody, "it has found itself")
+    await until(lambda: genesis.counts["link_end_own-address"] and genesis.is_idle, "it has found itself")
     dialled, ends = len(proxy.accepted), genesis.counts["link_end_own-address"]
     other = nodes.start(genesis)
     await until(lambda: genesis.neighbours == [other.node.peer], "a link")
     await other.crash()
-    await until(lambda: not genesis.others, "the other peer has failed")
+    await until(lambda: not genesis.known_peers, "the other peer has failed")
     assert len(proxy.accepted) == dialled
     assert genesis.counts["link_end_own-address"] == ends
 
@@ -235,7 +235,7 @@ def test_simulated_simultaneous_dials_leave_one_link_and_lose_no_message() -> No
         for one, other in pairs:
             break_all(one)
             for peer in (one, other) * 3:
-                world.at(world.now + rng.uniform(0, 1), lambda peer=peer: say([peer]))
+                world.at(world.now + rng.uniform(0, 1), lambda peer=peer: broadcast_from([peer]))
         world.run(1)
         end = world.now + 10
         while not all(share_one_link(*pair) for pair in pairs):
@@ -251,7 +251,7 @@ def test_simulated_simultaneous_dials_leave_one_link_and_lose_no_message() -> No
 
 
 @pytest_twisted.ensureDeferred
-async def test_simultaneous_dials_on_sockets_leave_one_link_and_lose_no_message(nodes: Nodes) -> None:
+async def test_simultaneous_dials_on_sockets_leave_one_link_and_lose_no_message(nodes: NodeFactory) -> None:
     from twisted.internet import reactor
 
     config = attrs.evolve(TEST, refill_interval=0.01)  # both redial after 2 ms, too soon for a handshake
@@ -277,10 +277,10 @@ async def test_simultaneous_dials_on_sockets_leave_one_link_and_lose_no_message(
         for peer in pair:
             await until(lambda peer=peer: len(peer.heard) >= len(wanted), "all messages")
         await until(lambda pair=pair: are_linked(pair) and all(len(peer.connections) == 1 for peer in pair), "one link")
-        assert [peer.heard for peer in pair] == [wanted, wanted]
+        assert [peer.received for peer in pair] == [wanted, wanted]
 
 
-def are_linked(pair: Sequence[Watched]) -> bool:
+def are_linked(pair: Sequence[RecordingNode]) -> bool:
     """Return whether the two nodes are neighbours over exactly one connection."""
     one, other = pair
     if (one.neighbours, other.neighbours) != ([other.node.peer], [one.node.peer]):
@@ -302,7 +302,7 @@ def are_linked(pair: Sequence[Watched]) -> bool:
 
 @pytest_twisted.ensureDeferred
 async def test_half_open_link_times_out_at_both_ends_and_recovers(
-    nodes: Nodes, proxies: Callable[[int], Proxy]
+    nodes: NodeFactory, proxies: Callable[[int], Proxy]
 ) -> None:
     """Messages sent during the outage arrive once the path works again."""
     one, two = proxies(0), proxies(0)
@@ -311,18 +311,18 @@ async def test_half_open_link_times_out_at_both_ends_and_recovers(
     other = nodes.start(genesis, advertise=("127.0.0.1", two.port))
     two.target = other.node.port
     pair = (genesis, other)
-    await until(lambda: genesis.neighbours and other.told(Kind.READY), "a link")
+    await until(lambda: genesis.neighbours and other.changes_of(Kind.READY), "a link")
     for proxy in (one, two):
         proxy.freeze()
     await genesis.node.broadcast("into the void")
     for peer in pair:
         await until(lambda peer=peer: peer.told(Kind.LINK_DOWN), "down")
-        assert peer.told(Kind.LINK_DOWN) == [(Kind.LINK_DOWN, "ping-timeout")]
+        assert peer.changes_of(Kind.LINK_DOWN) == [(Kind.LINK_DOWN, "ping-timeout")]
     for proxy in (one, two):
         proxy.thaw()
     await until(lambda: genesis.neighbours and other.neighbours, "a new link")
-    await until(lambda: other.heard, "the message")
-    assert other.heard == ["into the void"]
+    await until(lambda: other.received, "the message")
+    assert other.received == ["into the void"]
 
 
 def end_cleanly(raw: RawPeer) -> None:
@@ -364,7 +364,7 @@ ENDS = {
 
 @pytest.mark.parametrize("is_plain", [True, False])
 @pytest_twisted.ensureDeferred
-async def test_any_disconnection_reports_link_down_once_and_leaks_no_timer(nodes: Nodes, is_plain: bool) -> None:
+async def test_any_disconnection_reports_link_down_once_and_leaks_no_timer(nodes: NodeFactory, is_plain: bool) -> None:
     from twisted.internet import reactor
 
     genesis = nodes.genesis(plaintext=is_plain)
@@ -373,7 +373,7 @@ async def test_any_disconnection_reports_link_down_once_and_leaks_no_timer(nodes
         genesis.changes.clear()
         await deferToThread(lambda end=end: end(RawPeer(genesis.node.port, is_plain=is_plain)))
         await until(lambda n=number: genesis.connections_so_far == n and not genesis.connections, f"the end: {name}")
-        assert genesis.told(*Kind) == [(Kind.LINK_UP, ""), (Kind.LINK_DOWN, "closed")] * links, name
+        assert genesis.changes_of(*Kind) == [(Kind.LINK_UP, ""), (Kind.LINK_DOWN, "closed")] * links, name
         assert genesis.timers <= timers and len(reactor.getDelayedCalls()) <= calls, name
 
 
@@ -403,16 +403,21 @@ def processor_time(pid: int) -> float:
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
 
-def suspects(members: list[Watched]) -> set[str]:
+def suspects(members: list[RecordingNode]) -> set[str]:
     """Return the ids of the peers that any member suspects."""
     return {peer for each in members for peer in each.node.shell.core.detection.suspicions}
 
 
 @pytest_twisted.ensureDeferred
-async def test_peer_that_leaves_is_never_suspected_or_declared_failed(nodes: Nodes) -> None:
+async def test_peer_that_leaves_is_never_suspected_or_declared_failed(nodes: NodeFactory) -> None:
     # Ten busy peers in one process are slow, so only a refused connection should cause a suspicion.
-    patient = {"probe_timeout": TIMEOUT, "dial_timeout": TIMEOUT, "handshake_timeout": TIMEOUT, "ping_timeout": TIMEOUT}
-    config = attrs.evolve(TEST, **patient)
+    long_timeouts = {
+        "probe_timeout": TIMEOUT,
+        "dial_timeout": TIMEOUT,
+        "handshake_timeout": TIMEOUT,
+        "ping_timeout": TIMEOUT,
+    }
+    config = attrs.evolve(TEST, **long_timeouts)
     genesis = nodes.genesis(config=config)
     members = [genesis, *[nodes.start(genesis, config=config) for _ in range(9)]]
     ids = {each.node.peer for each in members}
@@ -433,19 +438,19 @@ async def test_peer_that_leaves_is_never_suspected_or_declared_failed(nodes: Nod
     await until(is_probed, "probes")
     assert stopped.called
     assert leaver.node.peer not in suspected
-    assert not [change for each in members for change in each.told(Kind.FAILED)]
+    assert not [change for each in members for change in each.changes_of(Kind.FAILED)]
 
 
 # --- crashes
 
 
 @pytest_twisted.ensureDeferred
-async def test_node_rejoins_and_broadcasts_after_each_of_fifty_crashes(nodes: Nodes) -> None:
+async def test_node_rejoins_and_broadcasts_after_each_of_fifty_crashes(nodes: NodeFactory) -> None:
     genesis = nodes.genesis()
     steady = [genesis, nodes.start(genesis), nodes.start(genesis)]
     port = free_port()
     victim = nodes.start(genesis, port=port)
-    await until(lambda: victim.told(Kind.READY), "joined")
+    await until(lambda: victim.changes_of(Kind.READY), "joined")
     for number in range(50):
         await victim.crash()
         nodes.all.remove(victim)
@@ -455,7 +460,7 @@ async def test_node_rejoins_and_broadcasts_after_each_of_fifty_crashes(nodes: No
         for peer in steady:
             await until(lambda peer=peer, number=number: number in peer.heard, f"{number} is received")
             await until(lambda peer=peer, victim=victim: victim.node.peer in peer.others, "it is listed")
-    assert [peer.heard for peer in steady] == [list(range(50))] * 3
+    assert [peer.received for peer in steady] == [list(range(50))] * 3
     last = {peer.node.peer for peer in (*steady, victim)}
     for peer in steady:
         await until(lambda peer=peer: {peer.node.peer, *peer.others} == last, "the crashed nodes are declared failed")
@@ -479,20 +484,20 @@ def test_process_rejoins_and_broadcasts_after_each_of_five_kills(peers: Peers) -
 
 
 @pytest_twisted.ensureDeferred
-async def test_newcomers_join_when_most_suggested_peers_have_just_crashed(nodes: Nodes) -> None:
+async def test_newcomers_join_when_most_suggested_peers_have_just_crashed(nodes: NodeFactory) -> None:
     # Crashed peers refuse connections. The live peers share one slow process, so they need long timeouts.
     config = attrs.evolve(TEST, handshake_timeout=TIMEOUT, dial_timeout=TIMEOUT)
     genesis = nodes.genesis(config=config)
     members = [nodes.start(genesis, config=config) for _ in range(8)]
-    everybody = {each.node.peer for each in nodes.all}
+    all_ids = {each.node.peer for each in nodes.all}
     for each in nodes.all:
-        await until(lambda each=each: each.others | {each.node.peer} == everybody, "all know each other")
+        await until(lambda each=each: each.others | {each.node.peer} == all_ids, "all know each other")
     await gatherResults([dead.crash() for dead in members[1:]])
     nodes.all[2:] = []
     newcomers = [nodes.start(through, config=config) for through in (genesis, members[0]) * 3]
     for each in newcomers:
         await until(lambda each=each: each.told(Kind.READY), "joined")
-        assert each.told(Kind.RETRY) == []
+        assert each.changes_of(Kind.RETRY) == []
     alive = {each.node.peer for each in nodes.all}
     for each in nodes.all:
         await until(lambda each=each: each.others | {each.node.peer} == alive, "only the live peers are listed")
@@ -500,24 +505,24 @@ async def test_newcomers_join_when_most_suggested_peers_have_just_crashed(nodes:
 
 @pytest_twisted.ensureDeferred
 async def test_peers_back_off_with_jitter_and_join_once_the_genesis_appears(
-    nodes: Nodes, proxies: Callable[[int], Proxy]
+    nodes: NodeFactory, proxies: Callable[[int], Proxy]
 ) -> None:
     """Each of the twenty peers joins with its next dial."""
     proxy = proxies(0)
     config = attrs.evolve(LAN, handshake_timeout=TIMEOUT, dial_timeout=TIMEOUT)
     waiting = [nodes.start(("127.0.0.1", proxy.port), config=config) for _ in range(20)]
-    await until(lambda: all(len(each.told(Kind.RETRY)) >= 2 for each in waiting), "two attempts each")
+    await until(lambda: all(len(each.changes_of(Kind.RETRY)) >= 2 for each in waiting), "two attempts each")
     first = [at - proxy.accepted[0] for at in proxy.accepted]
     assert len(first) <= 3 * len(waiting)
     second = first[len(waiting) : 2 * len(waiting)]
     assert second[-1] - second[0] > LAN.retry_first / 5
     genesis = nodes.genesis(config=config, advertise=("127.0.0.1", proxy.port))
     proxy.target = genesis.node.port
-    start, tries = time.monotonic(), [len(each.told(Kind.RETRY)) for each in waiting]
+    start, tries = time.monotonic(), [len(each.changes_of(Kind.RETRY)) for each in waiting]
     for each in waiting:
         await until(lambda each=each: each.told(Kind.READY), "joined")
     # One more failing attempt may have been in progress.
-    assert all(len(each.told(Kind.RETRY)) <= tried + 1 for each, tried in zip(waiting, tries, strict=True))
+    assert all(len(each.changes_of(Kind.RETRY)) <= tried + 1 for each, tried in zip(waiting, tries, strict=True))
     # Peers that the full genesis refuses retry after a pause.
     rounds = 1 + (time.monotonic() - start) / LAN.refused_pause
     assert len(proxy.accepted) - len(first) <= 3 * len(waiting) * rounds

@@ -49,10 +49,10 @@ def test_errors_and_warnings_reach_the_configured_logger_once_with_their_level(
     setup: str, prefixes: tuple[str, str]
 ) -> None:
     program = [sys.executable, "-c", PROGRAM.format(setup=setup)]
-    said = subprocess.run(program, capture_output=True, text=True, timeout=60, check=True).stderr.splitlines()
-    for text, begin in zip((FAILURE, WARNING), prefixes, strict=True):
-        lines = [line for line in said if text in line and line.startswith(begin)]
-        assert len(lines) == 1, said
+    log_lines = subprocess.run(program, capture_output=True, text=True, timeout=60, check=True).stderr.splitlines()
+    for text, prefix in zip((FAILURE, WARNING), prefixes, strict=True):
+        lines = [line for line in log_lines if text in line and line.startswith(prefix)]
+        assert len(lines) == 1, log_lines
     for text in (WARNING, "as refusals are"):
-        [line] = [line for line in said if text in line]
+        [line] = [line for line in log_lines if text in line]
         assert line.startswith(prefixes[1].partition(" reader.py")[0].removesuffix("The cursor"))

@@ -41,9 +41,11 @@ def test_example_runs_on_the_kqueue_reactor(tmp_path: Path) -> None:
         "print({type(each).__name__ for each in gc.get_objects() if type(each).__name__.endswith('Reactor')})\n"
     )
     environ = python_environment(tmp_path) | {"PYTHONPATH": PATH}
-    told = subprocess.run([sys.executable, "-c", program], env=environ, capture_output=True, text=True, timeout=TIMEOUT)
-    assert told.returncode == 0, told.stderr
-    assert "{'KQueueReactor'}" in told.stdout
+    result = subprocess.run(
+        [sys.executable, "-c", program], env=environ, capture_output=True, text=True, timeout=TIMEOUT
+    )
+    assert result.returncode == 0, result.stderr
+    assert "{'KQueueReactor'}" in result.stdout
 
 
 def test_killed_peer_continues_its_stream_without_duplicates(peers: Peers, tmp_path: Path) -> None:
@@ -84,10 +86,10 @@ def test_listening_port_counts_as_taken_but_time_wait_does_not() -> None:
             accepted, _ = server.accept()
             accepted.close()  # the side that closes first enters TIME_WAIT
             assert client.recv(1) == b""
-        assert posix._answers(socket.AF_INET, "127.0.0.1", port)
-        assert posix._answers(socket.AF_INET, "", port)
-    assert not posix._answers(socket.AF_INET, "127.0.0.1", port)
-    assert not posix.is_taken(socket.AF_INET, "127.0.0.1", port)
+        assert posix._accepts_connections(socket.AF_INET, "127.0.0.1", port)
+        assert posix._accepts_connections(socket.AF_INET, "", port)
+    assert not posix._accepts_connections(socket.AF_INET, "127.0.0.1", port)
+    assert not posix.is_port_in_use(socket.AF_INET, "127.0.0.1", port)
     with socket.socket() as probe, pytest.raises(OSError):
         probe.bind(("127.0.0.1", port))  # a probe without SO_REUSEADDR would report the port as taken
 

@@ -14,19 +14,19 @@ from pathlib import Path
 
 import pytest
 
-from tests.live.homes import PORT, Homes, available
+from tests.live.homes import PORT, NatLab, available
 from tests.live.netlab import ip
 from tests.live.processes import ROOT, Host, Peers, Process
-from twisted_p2p.nodes.catchingup import LINKED_WITHIN
+from twisted_p2p.nodes.catchingup import FIRST_LINK_TIMEOUT
 
 
 @pytest.fixture
-def lab(peers: Peers) -> Iterator[Homes]:
+def lab(peers: Peers) -> Iterator[NatLab]:
     """Yield two private networks, with two machines and one machine."""
     why_not = available()
     if why_not:
         pytest.skip(why_not)
-    with Homes(public=0, machines=[2, 1]) as lab:
+    with NatLab(public=0, machines=[2, 1]) as lab:
         yield lab
         peers.destroy()
 
@@ -36,36 +36,36 @@ def p2p(peers: Peers, host: Host, *words: str) -> Process:
     return peers.process(*host.command, sys.executable, "-m", "twisted_p2p", *words)
 
 
-def told(peers: Peers, host: Host, address: str) -> str:
+def diagnose(peers: Peers, host: Host, address: str) -> str:
     """Return the output of `p2p doctor` on `host` for an address that cannot be joined."""
     doctor = p2p(peers, host, "doctor", "--join", f"{address}:{PORT}")
     assert doctor.wait_end() == 1, doctor.output
     return doctor.stdout
 
 
-def drop(host: Host) -> None:
+def drop_connections(host: Host) -> None:
     """Make the host's firewall silently drop connections to the peer's port."""
     rules = f"table ip fire {{ chain in {{ type filter hook input priority 0; tcp dport {PORT} drop; }}; }}"
     subprocess.run([*host.command, "nft", "-f", "-"], input=rules, text=True, check=True)
 
 
-def test_doctor_gives_a_specific_diagnosis_for_each_connection_failure(lab: Homes, peers: Peers) -> None:
-    (ann, bob), (carl,) = lab.homes
+def test_doctor_gives_a_specific_diagnosis_for_each_connection_failure(lab: NatLab, peers: Peers) -> None:
+    (ann, bob), (carl,) = lab.lans
     alone = p2p(peers, ann, "run", "--genesis")
     alone.wait_output("is up")
-    assert "start it with --lan" in told(peers, bob, ann.address)
-    assert not re.search("a different (one|network)|address of another peer", told(peers, bob, ann.address))
-    assert "the peer behind it needs --map-port" in told(peers, carl, lab.router(0))
-    assert f"No route to {ann.address}" not in told(peers, carl, carl.address)
-    assert f"No route to {bob.address}" in told(peers, carl, bob.address)
-    drop(ann)
-    assert "a firewall there or a router drops connections" in told(peers, bob, ann.address)
+    assert "start it with --lan" in diagnose(peers, bob, ann.address)
+    assert not re.search("a different (one|network)|address of another peer", diagnose(peers, bob, ann.address))
+    assert "the peer behind it needs --map-port" in diagnose(peers, carl, lab.router(0))
+    assert f"No route to {ann.address}" not in diagnose(peers, carl, carl.address)
+    assert f"No route to {bob.address}" in diagnose(peers, carl, bob.address)
+    drop_connections(ann)
+    assert "a firewall there or a router drops connections" in diagnose(peers, bob, ann.address)
     ip("-n", bob.command[-1], "link", "set", "eth0", "down")
-    assert "no network through which" in told(peers, bob, ann.address)
+    assert "no network through which" in diagnose(peers, bob, ann.address)
 
 
-def test_lan_peer_detects_its_address_and_follows_a_change(lab: Homes, peers: Peers) -> None:
-    ann, bob = lab.homes[0]
+def test_lan_peer_detects_its_address_and_follows_a_change(lab: NatLab, peers: Peers) -> None:
+    ann, bob = lab.lans[0]
     one = p2p(peers, ann, "run", "--genesis", "--lan")
     one.wait_output("is up")
     two = p2p(peers, bob, "run", "--lan", "--join", f"{ann.address}:{PORT}")
@@ -79,8 +79,8 @@ def test_lan_peer_detects_its_address_and_follows_a_change(lab: Homes, peers: Pe
     assert (one.stop(), two.stop()) == (0, 0)
 
 
-def test_peer_started_offline_is_reachable_once_the_interface_is_up(lab: Homes, peers: Peers) -> None:
-    ann, bob = lab.homes[0]
+def test_peer_started_offline_is_reachable_once_the_interface_is_up(lab: NatLab, peers: Peers) -> None:
+    ann, bob = lab.lans[0]
     ip("-n", ann.command[-1], "link", "set", "eth0", "down")
     one = p2p(peers, ann, "run", "--genesis", "--lan")
     one.wait_output("is up")
@@ -95,7 +95,7 @@ def run(peers: Peers, host: Host, *options: str) -> Process:
     return p2p(peers, host, "run", *options)
 
 
-def check_all_hear_all(processes: list[Process]) -> None:
+def check_all_receive_all(processes: list[Process]) -> None:
     """Send a message from each process, and wait until all the other processes print it."""
     for number, process in enumerate(processes):
         process.say(f"word of {number}")
@@ -105,28 +105,28 @@ def check_all_hear_all(processes: list[Process]) -> None:
                 process.wait_output(f"word of {number}")
 
 
-def test_three_peers_on_one_machine_form_a_network_without_options(lab: Homes, peers: Peers) -> None:
-    machine = lab.homes[0][0]
+def test_three_peers_on_one_machine_form_a_network_without_options(lab: NatLab, peers: Peers) -> None:
+    machine = lab.lans[0][0]
     first = run(peers, machine)
     first.wait_output("No other peer was found, so this peer creates the network p2p at 127.0.0.1:")
     others = [run(peers, machine) for _ in range(2)]
     for other in others:
         other.wait_output("Joined the network p2p")
-    check_all_hear_all([first, *others])
+    check_all_receive_all([first, *others])
     assert "No peer is reachable" not in first.stderr
 
 
-def test_lan_peers_find_each_other_but_not_peers_with_another_key_or_lan(lab: Homes, peers: Peers) -> None:
-    ann, bob = lab.homes[0]
+def test_lan_peers_find_each_other_but_not_peers_with_another_key_or_lan(lab: NatLab, peers: Peers) -> None:
+    ann, bob = lab.lans[0]
     key = peers.folder / "network.key"
     key.write_text("0123456789abcdef" * 4)
     key.chmod(0o600)
-    strangers = [run(peers, ann, "--lan", "--network-key-file", str(key)), run(peers, lab.homes[1][0], "--lan")]
+    outsiders = [run(peers, ann, "--lan", "--network-key-file", str(key)), run(peers, lab.lans[1][0], "--lan")]
     both = [run(peers, host, "--lan") for host in (ann, bob)]
-    check_all_hear_all(both)
-    for stranger in strangers:
-        stranger.wait_output("No other peer was found")
-        assert "word of" not in stranger.stdout
+    check_all_receive_all(both)
+    for outsider in outsiders:
+        outsider.wait_output("No other peer was found")
+        assert "word of" not in outsider.stdout
 
 
 PROGRAM = """
@@ -142,13 +142,13 @@ with Network(**eval(sys.argv[1])) as peer:
 """
 
 
-def test_programs_discover_programs_and_command_line_peers_on_the_lan(lab: Homes, peers: Peers) -> None:
-    ann, bob = lab.homes[0]
+def test_programs_discover_programs_and_command_line_peers_on_the_lan(lab: NatLab, peers: Peers) -> None:
+    ann, bob = lab.lans[0]
     places = (ann, "{}"), (ann, "{'lan': True}"), (bob, "{'lan': True}")
     programs = [peers.process(*host.command, sys.executable, "-c", PROGRAM, given) for host, given in places]
     for program in programs:
         program.wait_output("joined")
-    check_all_hear_all([*programs, run(peers, bob)])
+    check_all_receive_all([*programs, run(peers, bob)])
 
 
 FRIEND = """
@@ -164,24 +164,24 @@ with Network(lan=True, data_dir=sys.argv[1]) as peer:
 
 
 def test_catch_up_ends_as_soon_as_the_only_known_peer_refuses_the_connection(
-    lab: Homes, peers: Peers, tmp_path: Path
+    lab: NatLab, peers: Peers, tmp_path: Path
 ) -> None:
 
     def start(host: Host) -> Process:
-        words = sys.executable, "-c", FRIEND, tmp_path / host.address, str(LINKED_WITHIN - 1)
+        words = sys.executable, "-c", FRIEND, tmp_path / host.address, str(FIRST_LINK_TIMEOUT - 1)
         program = peers.process(*host.command, *words)
         program.wait_output("READY")
         return program
 
-    programs = [start(host) for host in lab.homes[0]]
+    programs = [start(host) for host in lab.lans[0]]
     for program in programs:
         program.send_signal(signal.SIGKILL)
         program.wait_end()
-    start(lab.homes[0][1])
+    start(lab.lans[0][1])
 
 
-def test_invitation_alone_joins_a_network_with_a_custom_name_and_key(lab: Homes, peers: Peers) -> None:
-    ann, bob = lab.homes[0]
+def test_invitation_alone_joins_a_network_with_a_custom_name_and_key(lab: NatLab, peers: Peers) -> None:
+    ann, bob = lab.lans[0]
     key = peers.folder / "network.key"
     key.write_text("0123456789abcdef" * 4)
     key.chmod(0o600)
@@ -198,17 +198,17 @@ def test_invitation_alone_joins_a_network_with_a_custom_name_and_key(lab: Homes,
         *bob.command, sys.executable, "-c", PROGRAM.replace("join_network()", f"join_network({line!r})"), "{}"
     )
     program.wait_output("joined")
-    check_all_hear_all([first, second, program])
+    check_all_receive_all([first, second, program])
 
 
 def test_chat_blockchain_and_files_examples_connect_with_the_lan_option(
-    lab: Homes, peers: Peers, tmp_path: Path
+    lab: NatLab, peers: Peers, tmp_path: Path
 ) -> None:
 
     def pair(program: str, ready: str, *arguments: str) -> list[Process]:
         """Start the example on both machines. In an argument, `{}` is replaced by the machine's index."""
         started = []
-        for place, host in enumerate(lab.homes[0]):
+        for place, host in enumerate(lab.lans[0]):
             words = [word.format(place) for word in arguments]
             command = [*host.command, sys.executable, ROOT / "docs" / "examples" / f"{program}.py", *words, "--lan"]
             started.append(peers.process(*command, name=f"{program}{place}"))

@@ -11,7 +11,7 @@ from nacl.signing import SigningKey
 from tests.live.processes import ROOT, Peers
 from twisted_p2p.core import wire
 from twisted_p2p.core.directory.digest import BucketDigest, bucket_of
-from twisted_p2p.core.links.access import Role, admission, derive_key
+from twisted_p2p.core.links.access import Role, admission_proof, derive_key
 from twisted_p2p.store.identity import Ed25519Signer
 
 MINIMAL_PEER = ROOT / "docs" / "examples" / "minimal_peer.py"
@@ -86,7 +86,7 @@ def test_worked_examples_match_the_implementation() -> None:
     binding = "nonces 00112233445566778899aabbccddeeff ffeeddccbbaa99887766554433221100"
     text = f"p2p admission\ndialler\n{a}\n{b}\n{binding}"
     made = hmac.digest(key, text.encode(), "sha256").hex()
-    assert (derive_key(secret, "p2p"), admission(key, Role.DIALLER, a, b, binding)) == (key, made)
+    assert (derive_key(secret, "p2p"), admission_proof(key, Role.DIALLER, a, b, binding)) == (key, made)
     spelled = text.replace(a, "A").replace(b, "B").replace("\n", "\\n")
     for line in (key.hex(), spelled, made):
         assert f"\n    {line}\n" in page, line

@@ -56,7 +56,7 @@ def copy_tree(target: Path) -> Path:
     return Path(shutil.copytree(ROOT, target, ignore=unwanted))
 
 
-def needs_to_build() -> list[str]:
+def build_requirements() -> list[str]:
     text = (ROOT / "pyproject.toml").read_text(encoding="utf-8")
     found = re.search(r"^requires = \[(.*)\]$", text, re.MULTILINE)
     assert found is not None
@@ -71,7 +71,7 @@ def setting(section: str, name: str) -> str:
 
 
 @attrs.frozen
-class Built:
+class Distributions:
     """The distributions, built as for a release, and the environment variables for running pip offline."""
 
     tree: Path
@@ -81,7 +81,7 @@ class Built:
 
 
 @pytest.fixture(scope="module")
-def built(tmp_path_factory: pytest.TempPathFactory) -> Built:
+def built(tmp_path_factory: pytest.TempPathFactory) -> Distributions:
     """Build the sdist and wheel from a copy of the tree that contains Twisted's plugin cache.
 
     The dependencies are downloaded once, here. Each environment installs them from the same folder.
@@ -94,7 +94,7 @@ def built(tmp_path_factory: pytest.TempPathFactory) -> Built:
             "-q",
             "-d",
             wheels,
-            *needs_to_build(),
+            *build_requirements(),
             *setting("options", "install_requires").split(),
             cwd=folder,
         )
@@ -104,10 +104,10 @@ def built(tmp_path_factory: pytest.TempPathFactory) -> Built:
     run(sys.executable, "-m", "build", "--outdir", folder / "dist", tree, cwd=folder, **offline)
     (sdist,) = (folder / "dist").glob("*.tar.gz")
     (wheel,) = (folder / "dist").glob("*.whl")
-    return Built(tree, sdist, wheel, offline)
+    return Distributions(tree, sdist, wheel, offline)
 
 
-def test_wheel_contains_plugin_and_type_marker_but_no_twisted_files(built: Built) -> None:
+def test_wheel_contains_plugin_and_type_marker_but_no_twisted_files(built: Distributions) -> None:
     with zipfile.ZipFile(built.wheel) as archive:
         names = archive.namelist()
     assert "twisted/plugins/p2p_plugin.py" in names
@@ -116,7 +116,7 @@ def test_wheel_contains_plugin_and_type_marker_but_no_twisted_files(built: Built
     assert [name for name in names if name.startswith("tests")] == []
 
 
-def test_wheel_contains_every_module_and_static_file(built: Built) -> None:
+def test_wheel_contains_every_module_and_static_file(built: Distributions) -> None:
     with zipfile.ZipFile(built.wheel) as archive:
         names = [name for name in archive.namelist() if name.startswith("twisted_p2p/")]
     files = [*(ROOT / "twisted_p2p").rglob("*.py"), *(ROOT / "twisted_p2p" / "web" / "static").iterdir()]
@@ -124,7 +124,7 @@ def test_wheel_contains_every_module_and_static_file(built: Built) -> None:
     assert sorted(packed) == sorted(path.relative_to(ROOT).as_posix() for path in files)
 
 
-def test_sdist_contains_tests_docs_and_scripts_but_no_build_artefacts(built: Built) -> None:
+def test_sdist_contains_tests_docs_and_scripts_but_no_build_artefacts(built: Distributions) -> None:
     with tarfile.open(built.sdist) as archive:
         names = {member.name.partition("/")[2] for member in archive if member.isfile()}
     folders = {name.partition("/")[0] for name in names if "/" in name}
@@ -136,7 +136,7 @@ def test_sdist_contains_tests_docs_and_scripts_but_no_build_artefacts(built: Bui
     assert [name for name in names if name.endswith(("dropin.cache", ".pyc"))] == []
 
 
-def test_package_description_has_no_relative_links(built: Built) -> None:
+def test_package_description_has_no_relative_links(built: Distributions) -> None:
     with zipfile.ZipFile(built.wheel) as archive:
         (name,) = (name for name in archive.namelist() if name.endswith(".dist-info/METADATA"))
         metadata = message_from_bytes(archive.read(name))
@@ -147,7 +147,7 @@ def test_package_description_has_no_relative_links(built: Built) -> None:
 
 
 @pytest.mark.parametrize("way", ["tree", "editable", "wheel"])
-def test_twistd_lists_and_loads_the_plugin_after_installation(way: str, built: Built, tmp_path: Path) -> None:
+def test_twistd_lists_and_loads_the_plugin_after_installation(way: str, built: Distributions, tmp_path: Path) -> None:
     tree = copy_tree(tmp_path / "tree")
     venv.create(tmp_path / "venv", symlinks=True)
     programs = tmp_path / "venv" / "bin"
@@ -174,7 +174,7 @@ with Network() as peer:
 """
 
 
-def test_pyinstaller_bundle_serves_the_page_and_reports_its_version(built: Built, tmp_path: Path) -> None:
+def test_pyinstaller_bundle_serves_the_page_and_reports_its_version(built: Distributions, tmp_path: Path) -> None:
     # PyInstaller finds the hook through the installed package's metadata.
     installed = tmp_path / "installed"
     pip("install", "-q", "--no-deps", "--no-compile", "--target", installed, built.wheel, cwd=tmp_path)

@@ -81,7 +81,7 @@ def test_page_lists_peers_sends_messages_and_escapes_remote_text(peers: Peers, t
         assert len(heard) == 1
         # The latency comes from the network map, which has each peer's distance along the broadcast tree.
         page.wait("document.getElementById('summary').textContent.includes('Broadcast latency:')")
-        assert page.complaints == []
+        assert page.logged_errors == []
 
 
 @NEEDS_BROWSER
@@ -103,10 +103,10 @@ def test_dictionary_tab_updates_live_and_escapes_remote_text(tmp_path: Path) -> 
         del theirs["<u>bob</u>"]
         page.wait("document.getElementById('shared').textContent.endsWith('annforty')")
         assert page.run("document.title").startswith("No problems")
-        assert page.complaints == []
+        assert page.logged_errors == []
 
 
-class Stranger(http.server.BaseHTTPRequestHandler):
+class ForeignSiteHandler(http.server.BaseHTTPRequestHandler):
     """Serves a page from a different origin: another port on this machine."""
 
     def do_GET(self) -> None:
@@ -123,7 +123,7 @@ class Stranger(http.server.BaseHTTPRequestHandler):
 @pytest.fixture
 def stranger() -> Iterator[str]:
     """Yield the URL of a page with a different origin."""
-    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), Stranger) as server:
+    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), ForeignSiteHandler) as server:
         threading.Thread(target=server.serve_forever, daemon=True).start()
         yield f"http://127.0.0.1:{server.server_port}/"
         server.shutdown()
@@ -189,7 +189,7 @@ def test_custom_page_and_permitted_origin_can_send_but_other_origins_cannot(
         results = browser.open(stranger).run(ATTEMPTS % page_of(genesis))
         assert results[0] == results[2] == "cors", results
         other.wait_messages(1)
-        with http.server.ThreadingHTTPServer(("127.0.0.1", 0), Stranger) as server:
+        with http.server.ThreadingHTTPServer(("127.0.0.1", 0), ForeignSiteHandler) as server:
             threading.Thread(target=server.serve_forever, daemon=True).start()
             address = f"http://127.0.0.1:{server.server_port}/"
             assert browser.open(address).run(ATTEMPTS % page_of(genesis))[0] == "refused"

@@ -29,7 +29,7 @@ from twisted_p2p.core import wire
 NOBODY = 65534
 CONTROLS = re.compile(rb"[\x00-\x08\x0b-\x1f\x7f]")
 """Characters forbidden in any output: all ASCII control characters except tab and newline."""
-ORDERS = re.compile("[\x80-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069]")
+UNICODE_CONTROLS = re.compile("[\x80-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069]")
 """Forbidden non-ASCII characters: C1 controls, line separators and bidirectional formatting."""
 EVIL = "\x1b[2J\x1b]0;owned\x07\x9b31m\r\x08\x7f\u202e\u2066\u2028\u0085 seen\nspoofed joined (10.0.0.1:1)"
 
@@ -37,13 +37,13 @@ EVIL = "\x1b[2J\x1b]0;owned\x07\x9b31m\r\x08\x7f\u202e\u2066\u2028\u0085 seen\ns
 # --- input from the network
 
 
-def harmless(peer: TwistdPeer) -> str:
+def checked_output(peer: TwistdPeer) -> str:
     """Return the peer's output, log and events, after asserting that they contain no control characters."""
     outputs = [path.read_bytes() for path in (peer.stdout_path, peer.stderr_path, peer.events_path)]
     for output in outputs:
         assert not CONTROLS.search(output), CONTROLS.findall(output)
         text = output.decode()
-        assert not ORDERS.search(text), ascii(ORDERS.findall(text))
+        assert not UNICODE_CONTROLS.search(text), ascii(UNICODE_CONTROLS.findall(text))
     return b"".join(outputs).decode()
 
 
@@ -71,7 +71,7 @@ def test_messages_are_shown_without_control_characters_and_invalid_ones_are_drop
     genesis.wait("message", message="the end")
     genesis.wait_output("the end")
     assert genesis.find("message")[0]["message"] == EVIL
-    shown = harmless(genesis)
+    shown = checked_output(genesis)
     assert "seen⏎spoofed" in shown
     assert not re.search("^spoofed", shown, re.MULTILINE)
     evil.close()
@@ -86,14 +86,14 @@ def test_invalid_bytes_and_frame_fields_put_no_control_characters_in_the_log(pee
                 with contextlib.suppress(ConnectionError):
                     client.recv(100)
         if options:
-            odd_frames(genesis)
+            send_invalid_frames(genesis)
         genesis.say("still here")
         genesis.wait_output("Closed the connection")
         assert genesis.stop() == -signal.SIGTERM
-        assert "SSH, not p2p" in harmless(genesis)
+        assert "SSH, not p2p" in checked_output(genesis)
 
 
-def odd_frames(genesis: TwistdPeer) -> None:
+def send_invalid_frames(genesis: TwistdPeer) -> None:
     """Send frames with invalid names, hosts and reasons, each on its own connection."""
     for odd in (
         {"title": "#BYE", "reason": EVIL},
@@ -123,13 +123,13 @@ def test_refusal_reason_from_a_seed_address_is_not_printed_verbatim(peers: Peers
             client.sendall(json.dumps({"title": "#BYE", "reason": EVIL}, ensure_ascii=False).encode() + b"\n")
             joiner.wait_output("Trying again")
     joiner.stop()
-    assert "does not use the peer protocol" in harmless(joiner)
+    assert "does not use the peer protocol" in checked_output(joiner)
 
 
 # --- the key
 
 
-def forms_of(seed: bytes) -> list[bytes]:
+def encodings_of(seed: bytes) -> list[bytes]:
     """Return the encodings in which a key could appear in text."""
     encoded = base64.b64encode(seed).rstrip(b"=")
     return [
@@ -153,14 +153,14 @@ def test_private_key_appears_only_in_its_owner_only_file(peers: Peers) -> None:
     key = data / "key"
     seed = bytes.fromhex(key.read_text())
     process = Path(f"/proc/{genesis.popen.pid}")
-    told = [(process / "cmdline").read_bytes(), (process / "environ").read_bytes()]
+    texts = [(process / "cmdline").read_bytes(), (process / "environ").read_bytes()]
     with socket.create_connection(("127.0.0.1", genesis.port)) as client:
         client.sendall(b"\x16\x03\x01\x00\x05junk!")
     genesis.send_signal(signal.SIGHUP)
     genesis.stop()
-    told += [path.read_bytes() for path in peers.folder.rglob("*") if path.is_file() and path != key]
-    for form in forms_of(seed):
-        for text in told:
+    texts += [path.read_bytes() for path in peers.folder.rglob("*") if path.is_file() and path != key]
+    for form in encodings_of(seed):
+        for text in texts:
             assert form not in text
     assert stat.S_IMODE(data.stat().st_mode) == 0o700
     for file in data.iterdir():
@@ -193,7 +193,7 @@ READS_ALL = ("--inh-caps=-all,+dac_read_search", "--ambient-caps=-all,+dac_read_
 
 
 @attrs.frozen
-class Nobody:
+class UnprivilegedUser:
     """An unprivileged user who owns only one folder.
 
     Attributes:
@@ -205,7 +205,7 @@ class Nobody:
 
 
 @pytest.fixture
-def nobody() -> Iterator[Nobody]:
+def nobody() -> Iterator[UnprivilegedUser]:
     """Yield the user `nobody`, or skip the test if switching users is impossible."""
     if os.geteuid() != 0:
         pytest.skip("only root can run a program as another user")
@@ -221,13 +221,13 @@ def nobody() -> Iterator[Nobody]:
                 break
         else:
             pytest.skip(f"no other user can run this Python: {tried.stderr.decode()}")
-        yield Nobody(command, folder)
+        yield UnprivilegedUser(command, folder)
     finally:
         shutil.rmtree(folder)
 
 
 def test_unprivileged_user_runs_a_peer_and_gets_one_error_line_for_a_foreign_directory(
-    peers: Peers, nobody: Nobody
+    peers: Peers, nobody: UnprivilegedUser
 ) -> None:
     folder, events = nobody.folder, nobody.folder / "events"
     command = [*nobody.command, *twisted_command("twistd", "-n"), "p2p", "-g", "--port", "0", "--data-dir"]
@@ -270,7 +270,7 @@ def test_peer_listens_only_on_loopback_by_default(peers: Peers) -> None:
     assert listening == {"0100007F"}, listening
 
 
-SQUEEZED = """
+THREAD_LIMIT_PROGRAM = """
 import resource, threading, time
 from twisted_p2p import TEST, Network
 
@@ -306,8 +306,11 @@ print(heard == [*range(2000)], gaps, answers == [-number for number in range(10)
 """
 
 
-def test_messages_and_requests_are_handled_while_thread_creation_fails_intermittently(nobody: Nobody) -> None:
+def test_messages_and_requests_are_handled_while_thread_creation_fails_intermittently(nobody: UnprivilegedUser) -> None:
     done = subprocess.run(
-        [*nobody.command, sys.executable, "-c", SQUEEZED], capture_output=True, text=True, timeout=2 * TIMEOUT
+        [*nobody.command, sys.executable, "-c", THREAD_LIMIT_PROGRAM],
+        capture_output=True,
+        text=True,
+        timeout=2 * TIMEOUT,
     )
     assert done.stdout == "True [] True\n", done.stderr

@@ -28,7 +28,7 @@ NGINX = shutil.which("nginx") or shutil.which("nginx", path="/usr/sbin")
 DOCS = Path(__file__).parents[2] / "docs"
 CONFIGURATION = DOCS / "operate" / "nginx.conf"
 TOKEN, PASSWORD = "0123456789abcdef0123", "a-password-of-nginx"
-AROUND = """
+NGINX_TEMPLATE = """
 user root;
 pid {folder}/nginx.pid;
 error_log {folder}/nginx.log;
@@ -48,7 +48,7 @@ pytestmark = pytest.mark.skipif(NGINX is None, reason="nginx is not installed (a
 
 
 @attrs.frozen
-class Front:
+class ProxiedPeer:
     """A peer whose web page is behind an nginx reverse proxy.
 
     Attributes:
@@ -85,7 +85,7 @@ def write_certificate(folder: Path) -> None:
 
 
 @pytest.fixture
-def front(peers: Peers, tmp_path: Path) -> Iterator[Front]:
+def front(peers: Peers, tmp_path: Path) -> Iterator[ProxiedPeer]:
     """Start nginx with the documented configuration, changing only paths and ports."""
     assert NGINX is not None
     token = tmp_path / "token"
@@ -104,19 +104,19 @@ def front(peers: Peers, tmp_path: Path) -> Iterator[Front]:
     assert without != text
     pairs = zip((text, without), ports, strict=True)
     servers = "".join(each.replace("listen 443", f"listen 127.0.0.1:{port}") for each, port in pairs)
-    (tmp_path / "nginx.conf").write_text(AROUND.format(folder=tmp_path, servers=servers))
+    (tmp_path / "nginx.conf").write_text(NGINX_TEMPLATE.format(folder=tmp_path, servers=servers))
     command = [NGINX, "-p", tmp_path, "-c", tmp_path / "nginx.conf", "-e", tmp_path / "nginx.log", "-g", "daemon off;"]
     nginx = subprocess.Popen(command)
     try:
         wait_until(lambda: nginx.poll() is not None or not socket.socket().connect_ex(("127.0.0.1", ports[0])), "nginx")
         assert nginx.poll() is None, (tmp_path / "nginx.log").read_text()
-        yield Front(peer, *ports)
+        yield ProxiedPeer(peer, *ports)
     finally:
         nginx.terminate()
         nginx.wait(TIMEOUT)
 
 
-def test_proxy_streams_events_and_requires_the_password_and_token(front: Front) -> None:
+def test_proxy_streams_events_and_requires_the_password_and_token(front: ProxiedPeer) -> None:
     """The client must send the token only if nginx does not add it."""
     with front.request("GET", "/api/events?own=1") as events:
         assert b'"cursor"' in events.readline() + events.readline()
@@ -134,7 +134,7 @@ def test_proxy_streams_events_and_requires_the_password_and_token(front: Front) 
     assert plain.request("GET", "/api/status", **{"P2P-Token": TOKEN}).status == 200
 
 
-def test_cross_site_requests_are_refused_despite_a_valid_password(front: Front) -> None:
+def test_cross_site_requests_are_refused_despite_a_valid_password(front: ProxiedPeer) -> None:
     """A browser adds a saved password to cross-site requests too."""
     for site in ("cross-site", "same-site"):
         assert front.request("GET", "/api/status", **{"Sec-Fetch-Site": site}).status == 403
@@ -148,7 +148,7 @@ def test_cross_site_requests_are_refused_despite_a_valid_password(front: Front) 
 
 @pytest.mark.skipif(PROGRAM is None, reason="Chromium is not installed")
 def test_custom_page_works_without_the_token_but_another_site_cannot_send(
-    front: Front, peers: Peers, tmp_path: Path
+    front: ProxiedPeer, peers: Peers, tmp_path: Path
 ) -> None:
     other = peers.peer(join=front.peer, name="other")
     front.peer.wait("joined", peer=other.peer)
@@ -172,7 +172,7 @@ def test_custom_page_works_without_the_token_but_another_site_cannot_send(
 
 @pytest.mark.skipif(PROGRAM is None, reason="Chromium is not installed")
 def test_page_works_through_the_proxy_and_warns_if_events_are_buffered(
-    front: Front, peers: Peers, tmp_path: Path
+    front: ProxiedPeer, peers: Peers, tmp_path: Path
 ) -> None:
     other = peers.peer(join=front.peer, name="other")
     front.peer.wait("joined", peer=other.peer)
@@ -193,7 +193,7 @@ def test_page_works_through_the_proxy_and_warns_if_events_are_buffered(
 
 
 @pytest.mark.skipif(PROGRAM is None, reason="Chromium is not installed")
-def test_pages_survive_a_peer_restart(front: Front, peers: Peers, tmp_path: Path) -> None:
+def test_pages_survive_a_peer_restart(front: ProxiedPeer, peers: Peers, tmp_path: Path) -> None:
     """While nginx answers 502, the peer's page reports the outage. The example page resumes without duplicates."""
     port = page_of(front.peer).rstrip("/").rpartition(":")[2]
     options = "--web", port, "--web-token-file", str(tmp_path / "token"), "--data-dir", str(tmp_path / "restarting")

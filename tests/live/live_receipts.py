@@ -8,7 +8,7 @@ import pytest
 from tests.live.together import together
 from twisted_p2p import TEST, AsyncNetwork, Kind, Network, NotRunning, Receipt, UnknownMessage
 
-PATIENCE = 60.0  # seconds; turns a hang into a failure
+WAIT_TIMEOUT = 60.0  # seconds; turns a hang into a failure
 
 
 @pytest.fixture
@@ -21,7 +21,7 @@ def peers() -> Iterator[list[Network]]:
 def test_who_has_waits_for_all_peers_and_propagates_progress_errors(peers: list[Network]) -> None:
     alice, *others = peers
     seen: list[Receipt] = []
-    receipt = alice.who_has(alice.broadcast("hello"), PATIENCE, seen.append)
+    receipt = alice.who_has(alice.broadcast("hello"), WAIT_TIMEOUT, seen.append)
     assert {*receipt.has} == {peer.peer for peer in others}
     assert str(receipt) == str(seen[-1]) == "3 of 3 have it"
     for _ in range(100):
@@ -38,11 +38,11 @@ def test_who_has_waits_for_all_peers_and_propagates_progress_errors(peers: list[
 def test_ask_all_returns_every_response_and_works_inside_a_callback(peers: list[Network]) -> None:
     alice, *others = peers
     for number, peer in enumerate(others):
-        peer.on_direct(lambda question, number=number: question.message + number, topic="add")
+        peer.on_direct(lambda request, number=number: request.message + number, topic="add")
     wanted = {peer.peer: 10 + number for number, peer in enumerate(others)}
-    assert alice.ask_all(10, topic="add", timeout=PATIENCE) == wanted
-    alice.on_direct(lambda question: len(alice.ask_all(1, topic="add", timeout=PATIENCE)), topic="how many")
-    assert others[0].ask(alice.peer, None, topic="how many", timeout=PATIENCE) == 3
+    assert alice.ask_all(10, topic="add", timeout=WAIT_TIMEOUT) == wanted
+    alice.on_direct(lambda request: len(alice.ask_all(1, topic="add", timeout=WAIT_TIMEOUT)), topic="how many")
+    assert others[0].ask(alice.peer, None, topic="how many", timeout=WAIT_TIMEOUT) == 3
 
 
 def test_who_has_rejects_foreign_or_invalid_ids_and_a_stopped_peer(peers: list[Network]) -> None:
@@ -74,9 +74,9 @@ def test_asyncio_who_has_and_ask_all_work_with_a_coroutine_progress_callback() -
             receipt = await alice.who_has(await alice.broadcast("hello"), progress=progress)
             assert (receipt.has, receipt) == ((bob.peer,), seen[-1])
             assert str(receipt) == "1 of 1 has it"
-            bob.on_direct(lambda question: question.message)
+            bob.on_direct(lambda request: request.message)
             assert await alice.ask_all("hello") == {bob.peer: "hello"}
             with pytest.raises(UnknownMessage):
                 await alice.who_has("0" * 64)
 
-    asyncio.run(asyncio.wait_for(main(), PATIENCE))
+    asyncio.run(asyncio.wait_for(main(), WAIT_TIMEOUT))

@@ -27,15 +27,15 @@ def test_released_and_current_peers_join_exchange_messages_and_leave(
     ours.wait("ready")
     theirs = network.start("--join", ours.address, host=old)
     network.wait_settled()
-    network.talk("hello")
+    network.exchange_messages("hello")
     for leaver in (theirs, ours):
-        network.gone(leaver)
+        network.mark_gone(leaver)
         leaver.stop()
         network.wait_everyone_saw("left", leaver.peer)
         assert not genesis.find("failed")
 
 
-FRIEND = """
+FETCH_PROGRAM = """
 import sys
 from twisted_p2p import Network
 with Network() as peer:
@@ -53,7 +53,7 @@ def test_who_has_counts_a_released_downloader_and_skips_releases_without_files(t
     environment = {**os.environ, "PYTHONPATH": str(unpack(release / "code.tar.xz", tmp_path / "code"))}
     with Network() as peer:
         film = peer.share(bytes(1_000_000))
-        command = [sys.executable, "-c", FRIEND, str(peer.port), film["file"]]
+        command = [sys.executable, "-c", FETCH_PROGRAM, str(peer.port), film["file"]]
         with subprocess.Popen(
             command, env=environment, cwd=tmp_path, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
         ) as friend:
@@ -72,7 +72,7 @@ def test_who_has_counts_a_released_downloader_and_skips_releases_without_files(t
         assert (got, str(before), str(after)) == (str(tmp_path / "film"), "0 of 1 have it, 1 waiting", "1 of 1 has it")
 
 
-TRADER = """
+EXCHANGE_PROGRAM = """
 import json, sys
 from twisted_p2p import Network
 with Network() as peer:
@@ -92,7 +92,7 @@ def test_files_travel_in_both_directions(tmp_path: Path, release: Path) -> None:
     environment = {**os.environ, "PYTHONPATH": str(unpack(release / "code.tar.xz", tmp_path / "code"))}
     sizes = [1, 2, 3, 300_000, 5_000_000]
     with Network() as peer:
-        command = [sys.executable, "-c", TRADER, str(peer.port), json.dumps(sizes)]
+        command = [sys.executable, "-c", EXCHANGE_PROGRAM, str(peer.port), json.dumps(sizes)]
         with subprocess.Popen(
             command, env=environment, cwd=tmp_path, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
         ) as old:

@@ -19,7 +19,7 @@ import pytest
 
 from tests.live.netlab import Lab, available
 from tests.live.processes import ROOT, Host, Peers, Process, wait_until
-from twisted_p2p.cli.client import NoPeer, Peer, Refused
+from twisted_p2p.cli.client import ControlClient, PeerUnavailable, RequestRejected
 
 OPERATE = ROOT / "docs" / "operate"
 NETNS = Path("/etc/netns")
@@ -50,19 +50,19 @@ class Pod:
         return [*self.host.command, sys.executable, "-m", "twisted_p2p", *words]
 
     @property
-    def peer(self) -> Peer:
-        return Peer(self.folder)
+    def peer(self) -> ControlClient:
+        return ControlClient(self.folder)
 
     def is_ready(self) -> bool:
         """Return the result of the Kubernetes readiness probe."""
         try:
-            return bool(self.peer.ask("GET", "/readyz"))
-        except (NoPeer, Refused):
+            return bool(self.peer.request("GET", "/readyz"))
+        except (PeerUnavailable, RequestRejected):
             return False
 
     def knows(self, count: int) -> bool:
         """Return whether the peer's network has `count` peers."""
-        return bool(self.peer.ask("GET", "/api/status")["peers"] == count)
+        return bool(self.peer.request("GET", "/api/status")["peers"] == count)
 
 
 @pytest.fixture
@@ -95,22 +95,22 @@ def test_rolling_update_loses_and_duplicates_no_message(pods: list[Pod], peers: 
         pod.process = peers.process(*pod.command, name=pod.name)
     for pod in pods:
         wait_until(lambda pod=pod: pod.is_ready() and pod.knows(len(pods)), pod.name)
-    said = []
+    sent = []
     for i, pod in enumerate(pods):
         assert pod.process is not None
         other = pods[(i + 1) % len(pods)].peer
-        pod.peer.ask("POST", "/api/messages", {"value": f"{i} before"})
+        pod.peer.request("POST", "/api/messages", {"value": f"{i} before"})
         pod.process.send_signal(signal.SIGTERM)
         assert pod.process.wait_end() == 0
-        other.ask("POST", "/api/messages", {"value": f"{i} meanwhile"})
+        other.request("POST", "/api/messages", {"value": f"{i} meanwhile"})
         pod.process = peers.process(*pod.command, name=f"{pod.name}-again")
         wait_until(pod.is_ready, f"{pod.name} again")
-        said += [f"{i} before", f"{i} meanwhile"]
+        sent += [f"{i} before", f"{i} meanwhile"]
     for pod in pods:
-        heard: list[str] = []
+        received: list[str] = []
         for line in pod.peer.events("/api/events?after=0&own=1"):
             event = json.loads(line)
-            heard += [event["message"]] if event["event"] == "message" else []
-            if len(heard) == len(said):
+            received += [event["message"]] if event["event"] == "message" else []
+            if len(received) == len(sent):
                 break
-        assert sorted(heard) == sorted(said), pod.name
+        assert sorted(received) == sorted(sent), pod.name

@@ -64,7 +64,7 @@ def test_container_exits_on_sigterm_during_startup(peers: Peers) -> None:
     peer.wait_end()
 
 
-PRESSED = """
+INTERRUPT_PROGRAM = """
 import os, signal, sys
 
 _, module, program = sys.argv
@@ -98,7 +98,7 @@ run()
 def test_ctrl_c_during_startup_exits_without_a_traceback(tmp_path: Path, program: str, module: str, code: int) -> None:
     """A peer that has already started leaves gracefully."""
     ended = subprocess.run(
-        [sys.executable, "-c", PRESSED, module, program],
+        [sys.executable, "-c", INTERRUPT_PROGRAM, module, program],
         env=python_environment(tmp_path),
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,

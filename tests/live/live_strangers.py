@@ -19,7 +19,7 @@ from tests.live.network import RawPeer
 from tests.live.processes import TIMEOUT, Peers, TwistdPeer
 from twisted_p2p import LAN, Network
 from twisted_p2p.core import wire
-from twisted_p2p.net.boundedlog import LINES
+from twisted_p2p.net.boundedlog import MAX_LINES
 
 MEGABYTE = 1_000_000
 
@@ -29,7 +29,7 @@ def connect(peer: TwistdPeer) -> socket.socket:
     return socket.create_connection(("127.0.0.1", peer.port), TIMEOUT)
 
 
-def rest_of(client: socket.socket) -> bytes:
+def read_to_end(client: socket.socket) -> bytes:
     """Read until the remote end closes, then close the socket and return the data."""
     data = b""
     with contextlib.suppress(ConnectionError):
@@ -82,7 +82,7 @@ PLAIN = "--plaintext"
 """Clients without TLS get furthest against a plaintext peer."""
 
 
-def still_good(peer: TwistdPeer, is_plain: bool = True) -> None:
+def assert_still_serving(peer: TwistdPeer, is_plain: bool = True) -> None:
     """Assert that the peer is running and serves a new connection promptly."""
     if is_plain:
         friend = RawPeer(peer.port)
@@ -120,25 +120,25 @@ def test_500_silent_clients_do_not_delay_a_join_or_leak_resources(peers: Peers, 
         assert seconds_to_join(peer, genesis) < 5 * usual + LAN.handshake_timeout / 2
         # The joining peer may have evicted a few more clients.
         early, late = clients[: -LAN.max_handshakes], clients[8 - LAN.max_handshakes :]
-        ends = [rest_of(client) for client in early]
+        ends = [read_to_end(client) for client in early]
         # On a slow machine, the first clients may time out before the last ones connect.
         is_late = time.monotonic() - start > LAN.handshake_timeout - 1
         assert is_silent(late[-1]) or time.monotonic() - crowded > LAN.handshake_timeout - 1
         if is_plain:
             reasons = {json.loads(end)["reason"] for end in ends}
             assert "too-many-links" in reasons and reasons <= {"too-many-links", *["handshake-timeout"] * is_late}
-        ends = [drip(late[0]) if is_plain else rest_of(late[0])]
+        ends = [drip(late[0]) if is_plain else read_to_end(late[0])]
         assert LAN.handshake_timeout - 1 < time.monotonic() - start
-        ends += [rest_of(client) for client in late[1:]]
+        ends += [read_to_end(client) for client in late[1:]]
         if is_plain:
             assert {json.loads(end)["reason"] for end in ends} == {"handshake-timeout"}
         assert [entry["peer"] for entry in peer.connections] == [genesis.peer]
     assert memory(genesis) - bytes_before < (32 if is_plain else 64) * MEGABYTE
     genesis.wait_for(lambda: open_sockets(genesis) <= sockets, "all of them are closed")
-    still_good(genesis, is_plain)
+    assert_still_serving(genesis, is_plain)
 
 
-SPOKEN = {
+FOREIGN_GREETINGS = {
     "HTTP, not p2p": b"GET /\x1b[2J HTTP/1.1\r\nHost: x\r\n\r\n",
     "TLS, not p2p": bytes.fromhex("160301002f0100002b0303") + bytes(32) + bytes.fromhex("0000021301010000"),
     "SSH, not p2p": b"SSH-2.0-OpenSSH_9.6\x07\r\n",
@@ -153,31 +153,31 @@ def test_client_with_another_protocol_is_disconnected_at_once_and_logged(peers: 
     """
     genesis = peers.genesis(*[PLAIN] * is_plain)
     genesis.wait("ready")
-    for spoke, said in SPOKEN.items():
+    for spoke, greeting in FOREIGN_GREETINGS.items():
         if not is_plain and spoke.startswith("TLS"):
             continue
         start = time.monotonic()
         client = connect(genesis)
         host, port = client.getsockname()
-        client.sendall(said)
-        assert not is_plain or json.loads(rest_of(client))["reason"] == "bad-frame"
-        assert is_plain or rest_of(client) == b""
+        client.sendall(greeting)
+        assert not is_plain or json.loads(read_to_end(client))["reason"] == "bad-frame"
+        assert is_plain or read_to_end(client) == b""
         assert time.monotonic() - start < LAN.handshake_timeout
         shown = genesis.wait_output(f"Closed the connection from {host} port {port}: the client used {spoke}")
         [line] = [line for line in shown.splitlines() if f"port {port}" in line]
         assert line.endswith((f"{spoke}.", f"{spoke}, which is no longer supported.")) and line.isprintable()
     assert set(genesis.stdout) & {chr(code) for code in range(32)} <= {"\n"}
-    still_good(genesis, is_plain)
+    assert_still_serving(genesis, is_plain)
 
 
 def test_repeated_wrong_protocol_client_does_not_flood_the_log(peers: Peers) -> None:
     genesis = peers.genesis(PLAIN)
     genesis.wait("ready")
-    for _ in range(10 * LINES):
+    for _ in range(10 * MAX_LINES):
         client = connect(genesis)
-        client.sendall(SPOKEN["HTTP, not p2p"])
-        rest_of(client)
-    still_good(genesis)
+        client.sendall(FOREIGN_GREETINGS["HTTP, not p2p"])
+        read_to_end(client)
+    assert_still_serving(genesis)
     # A client that keeps returning, such as a health check, is logged once an hour.
     assert genesis.stdout.count("Closed the connection") == 1
 
@@ -217,7 +217,7 @@ def test_neighbour_stays_connected_and_gets_pongs_during_a_junk_flood(peers: Pee
         genesis.wait_for(lambda n=n: len(sent) >= 4 * n, f"{4 * n} times 4 MB")
     friend.ping(21)
     assert genesis.find("link-down") == []
-    still_good(genesis)
+    assert_still_serving(genesis)
 
 
 def test_impersonator_is_refused_without_affecting_the_real_peers_link(peers: Peers) -> None:

@@ -12,19 +12,19 @@ import pytest
 import pytest_twisted
 from twisted.internet.threads import deferToThread
 
-from tests.live.live_links import Nodes, Watched, until
+from tests.live.live_links import NodeFactory, RecordingNode, until
 from tests.live.network import RawPeer
 from tests.live.processes import TIMEOUT, Peers
 from twisted_p2p import TEST, Kind
 from twisted_p2p.core import wire
 
-ROOM = 40
+MAX_LINKS = 40
 """The link limit of the peer under test."""
 
 
 @pytest_twisted.async_yield_fixture
-async def nodes() -> AsyncIterator[Nodes]:
-    made = Nodes()
+async def nodes() -> AsyncIterator[NodeFactory]:
+    made = NodeFactory()
     yield made
     await made.stop()
 
@@ -84,7 +84,7 @@ def test_record_that_does_not_match_the_tls_key_is_refused(peers: Peers) -> None
 # --- peers that send but do not respond
 
 
-def talk_without_answers(raw: RawPeer) -> float:
+def ping_without_responding(raw: RawPeer) -> float:
     """Act as a neighbour that sends pings and only unsolicited pongs. Return the seconds until disconnection."""
     raw.become_neighbour()
     begun = time.monotonic()
@@ -100,11 +100,11 @@ def talk_without_answers(raw: RawPeer) -> float:
 
 
 @pytest_twisted.ensureDeferred
-async def test_neighbour_with_only_unsolicited_pongs_is_dropped_at_the_ping_timeout(nodes: Nodes) -> None:
+async def test_neighbour_with_only_unsolicited_pongs_is_dropped_at_the_ping_timeout(nodes: NodeFactory) -> None:
     genesis = nodes.genesis()
-    took = await deferToThread(lambda: talk_without_answers(RawPeer(genesis.node.port, is_plain=False)))
-    await until(lambda: genesis.told(Kind.LINK_DOWN), "down")
-    assert genesis.told(Kind.LINK_DOWN) == [(Kind.LINK_DOWN, "ping-timeout")]
+    took = await deferToThread(lambda: ping_without_responding(RawPeer(genesis.node.port, is_plain=False)))
+    await until(lambda: genesis.changes_of(Kind.LINK_DOWN), "down")
+    assert genesis.changes_of(Kind.LINK_DOWN) == [(Kind.LINK_DOWN, "ping-timeout")]
     assert TEST.ping_timeout < took < TIMEOUT
     assert genesis.counts["pong_unasked"] > 10
 
@@ -112,7 +112,7 @@ async def test_neighbour_with_only_unsolicited_pongs_is_dropped_at_the_ping_time
 # --- peers that hold idle links
 
 
-def hold(port: int, count: int) -> list[RawPeer]:
+def open_idle_links(port: int, count: int) -> list[RawPeer]:
     """Open `count` idle links, each with a different key."""
     held = []
     for _ in range(count):
@@ -122,17 +122,17 @@ def hold(port: int, count: int) -> list[RawPeer]:
 
 
 @pytest_twisted.ensureDeferred
-async def test_idle_links_beyond_the_limit_neither_evict_a_neighbour_nor_block_a_join(nodes: Nodes) -> None:
-    genesis = nodes.genesis(config=attrs.evolve(TEST, max_links=ROOM))
+async def test_idle_links_beyond_the_limit_neither_evict_a_neighbour_nor_block_a_join(nodes: NodeFactory) -> None:
+    genesis = nodes.genesis(config=attrs.evolve(TEST, max_links=MAX_LINKS))
     friend = nodes.start(genesis)
-    await until(lambda: friend.told(Kind.READY), "a neighbour")
+    await until(lambda: friend.changes_of(Kind.READY), "a neighbour")
     for _ in range(3):
-        held = await deferToThread(hold, genesis.node.port, ROOM + 20)
-        assert len(genesis.node.shell.core.links.by_id) <= ROOM
-        newcomer: Watched = nodes.start(genesis)
+        held = await deferToThread(open_idle_links, genesis.node.port, MAX_LINKS + 20)
+        assert len(genesis.node.shell.core.links.by_id) <= MAX_LINKS
+        newcomer: RecordingNode = nodes.start(genesis)
         await until(lambda newcomer=newcomer: newcomer.told(Kind.READY), "joined")
         for raw in held:
             raw.close()
-    assert genesis.told(Kind.LINK_DOWN) == friend.told(Kind.LINK_DOWN) == []
+    assert genesis.changes_of(Kind.LINK_DOWN) == friend.changes_of(Kind.LINK_DOWN) == []
     await genesis.node.broadcast("all is well")
-    await until(lambda: "all is well" in friend.heard, "heard")
+    await until(lambda: "all is well" in friend.received, "heard")

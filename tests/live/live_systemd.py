@@ -23,7 +23,7 @@ from twisted_p2p.run.options import Options
 UNIT = ROOT / "docs" / "twisted-p2p.service"
 ARCHIVE = UNIT.with_name("twisted-p2p-archive.service")
 INSTALLED = "/opt/twisted-p2p/bin/twistd"
-EXPOSURE = 2.0
+MAX_EXPOSURE = 2.0
 """The maximum systemd exposure score, on a scale of 0 to 10. A service without hardening scores 9.6."""
 
 
@@ -79,7 +79,7 @@ def test_unit_exposure_score_is_within_the_limit(unit: Path) -> None:
     found = re.search(r"Overall exposure level for .*: ([0-9.]+)", done.stdout)
     assert found is not None, done.stdout + done.stderr
     print(found[0])
-    assert float(found[1]) <= EXPOSURE
+    assert float(found[1]) <= MAX_EXPOSURE
 
 
 def test_unit_has_valid_options_and_stores_data_in_the_state_directory() -> None:
@@ -136,11 +136,11 @@ def test_peer_notifies_systemd_when_ready_joined_and_stopping(peers: Peers, tmp_
         genesis = peers.genesis()
         started = Host(command=("env", f"NOTIFY_SOCKET={path}"))
         peer = peers.peer("--no-console", "--port", "0", join=genesis, host=started, name="supervised")
-        said = [supervisor.recv(1_000).decode()]
-        assert said == ["READY=1"]
+        notifications = [supervisor.recv(1_000).decode()]
+        assert notifications == ["READY=1"]
         peer.send_signal(signal.SIGHUP)
-        said.append(supervisor.recv(1_000).decode())
-        assert said[-1] == "STATUS=Joined the network p2p: 2 peers, including this peer."
+        notifications.append(supervisor.recv(1_000).decode())
+        assert notifications[-1] == "STATUS=Joined the network p2p: 2 peers, including this peer."
         peer.stop()
         assert supervisor.recv(1_000) == b"STOPPING=1"
 

@@ -15,7 +15,7 @@ from tests.live.processes import HERE, ROOT, Host, Peers, Process
 PAGE = (ROOT / "docs" / "guides/quickstart.md").read_text(encoding="utf-8")
 BLOCKS = re.findall(r"(?:^    .+\n)+", PAGE, re.MULTILINE)
 CTRL_C = "\x03"
-_SAME = (
+_NORMALISATIONS = (
     (r"\b\d\d:\d\d:\d\d\b", "TIME"),
     (r"\b[0-9a-f]{8}\b", "ID"),
     (r" --join \S+", ""),
@@ -26,7 +26,7 @@ _SAME = (
 
 def lines(text: str) -> list[str]:
     """Return the non-empty lines of `text`, with the varying parts normalised."""
-    for pattern, name in _SAME:
+    for pattern, name in _NORMALISATIONS:
         text = re.sub(pattern, name, text)
     return [line.strip() for line in text.splitlines() if line.strip()]
 

@@ -270,7 +270,7 @@ def test_peer_exits_promptly_while_still_trying_to_join(peers: Peers) -> None:
 
 # --- errors
 
-WRONG = {
+INVALID_OPTIONS = {
     "port": ("--port x", "'x' is not a valid port"),
     "port-range": ("--port 65536", "'65536' is not a valid port"),
     "join": ("--join nowhere", "HOST:PORT"),
@@ -287,13 +287,13 @@ WRONG = {
 }
 
 
-@pytest.mark.parametrize("wrong", WRONG)
+@pytest.mark.parametrize("wrong", INVALID_OPTIONS)
 @pytest.mark.parametrize("program", PROGRAMS)
 def test_invalid_option_gives_one_error_line_and_exit_code_1(program: str, wrong: str, peers: Peers) -> None:
-    options, said = WRONG[wrong]
+    options, expected_text = INVALID_OPTIONS[wrong]
     process = peers.process(*twisted_command(*PROGRAMS[program]), "p2p", *options.split())
     assert process.wait_end() == 1
-    assert said in process.stderr
+    assert expected_text in process.stderr
     assert process.stderr.count("\n") == 1
     assert process.stdout == ""
 
@@ -340,9 +340,9 @@ def test_events_fifo_continues_with_the_next_reader(peers: Peers) -> None:
 def test_peer_logs_retries_and_joins_once_the_genesis_starts(peers: Peers) -> None:
     port = free_port()
     early = peers.peer("--join", f"127.0.0.1:{port}")
-    said = f"No peer is reachable at 127.0.0.1:{port}; is the genesis running? Trying again in "
-    early.wait_for(lambda: early.stdout.count(said) >= 2, "two attempts")
-    first, second = [float(after) for after in re.findall(re.escape(said) + r"([\d.]+) s", early.stdout)[:2]]
+    expected_text = f"No peer is reachable at 127.0.0.1:{port}; is the genesis running? Trying again in "
+    early.wait_for(lambda: early.stdout.count(expected_text) >= 2, "two attempts")
+    first, second = [float(after) for after in re.findall(re.escape(expected_text) + r"([\d.]+) s", early.stdout)[:2]]
     assert 0.2 <= first <= 0.8 and 0.4 <= second <= 1.6
     assert early.find("ready") == []
     genesis = peers.peer("--genesis", "--port", str(port))

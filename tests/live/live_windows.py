@@ -19,7 +19,7 @@ from tests.live.loopback import outside
 from tests.live.processes import ROOT, Peers, Process, free_port, python_environment
 
 WINDOWS = str(ROOT / "tests/wine/python")
-PATIENCE = 300.0
+WINE_TIMEOUT = 300.0
 """Seconds to wait for any event. On a busy machine, startup alone takes a minute."""
 HOME = Path(os.environ.get("WINPYTHON_HOME") or Path.home() / ".cache/winpython")
 
@@ -40,7 +40,7 @@ def one_network() -> Iterator[None]:
         yield
 
 
-def drive(path: Path) -> str:
+def windows_path(path: Path) -> str:
     """Convert a native path to a Windows path."""
     return f"Z:{path}"
 
@@ -53,11 +53,11 @@ def call(python: str, *words: object, code: int = 0, folder: Path) -> str:
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         env=python_environment(folder),
-        timeout=PATIENCE,
+        timeout=WINE_TIMEOUT,
     )
-    said = done.stdout.decode(errors="replace").replace("\r\n", "\n")
-    assert done.returncode == code, said
-    return said
+    output = done.stdout.decode(errors="replace").replace("\r\n", "\n")
+    assert done.returncode == code, output
+    return output
 
 
 def kill(process: Process) -> None:
@@ -77,7 +77,17 @@ def run_windows(peers: Peers) -> Iterator[Run]:
 
     def run(port: int, folder: Path, *options: str, program: tuple[str, ...] = ("-m", "twisted_p2p")) -> Process:
         # Force UTF-8 on the pipes, where Windows would use the locale's code page.
-        command = ("env", "PYTHONUTF8=1", WINDOWS, *program, "run", "--port", str(port), "--data-dir", drive(folder))
+        command = (
+            "env",
+            "PYTHONUTF8=1",
+            WINDOWS,
+            *program,
+            "run",
+            "--port",
+            str(port),
+            "--data-dir",
+            windows_path(folder),
+        )
         started.append(peers.process(*command, *options))
         return started[-1]
 
@@ -86,14 +96,14 @@ def run_windows(peers: Peers) -> Iterator[Run]:
         kill(process)
 
 
-def run_here(peers: Peers, port: int, join: int, *options: str | Path) -> Process:
+def run_native(peers: Peers, port: int, join: int, *options: str | Path) -> Process:
     """Start a native `p2p run`."""
     return peers.process(
         *(sys.executable, "-m", "twisted_p2p", "run", "--port", str(port)), "--join", f"127.0.0.1:{join}", *options
     )
 
 
-def told(events: Path) -> list[dict[str, object]]:
+def read_messages(events: Path) -> list[dict[str, object]]:
     """Return the message events in an events file."""
     found = [json.loads(line) for line in events.read_text(encoding="utf-8").splitlines()]
     return [each for each in found if each["event"] == "message"]
@@ -111,47 +121,47 @@ def test_killed_peer_keeps_its_identity_and_catches_up_without_loss_or_duplicate
 ) -> None:
     port, other, events = free_port(), free_port(), tmp_path / "events"
     windows = run_windows(port, tmp_path / "data", "--genesis")
-    windows.wait_output("is up", PATIENCE)
-    here = run_here(peers, other, port, "--events", events)
-    here.wait_output("Joined the network", PATIENCE)
+    windows.wait_output("is up", WINE_TIMEOUT)
+    here = run_native(peers, other, port, "--events", events)
+    here.wait_output("Joined the network", WINE_TIMEOUT)
     here.say("from here: äöü €")
-    windows.wait_output("from here: äöü €", PATIENCE)
+    windows.wait_output("from here: äöü €", WINE_TIMEOUT)
     windows.say("from Windows: äöü €")
-    here.wait_output("from Windows: äöü €", PATIENCE)
+    here.wait_output("from Windows: äöü €", WINE_TIMEOUT)
     p2p = (WINDOWS, "-m", "twisted_p2p")
     before = call(*p2p, "status", "--port", port, folder=tmp_path)
     call(*p2p, "send", "--wait-all", "--port", port, "everybody has this", folder=tmp_path)
     kill(windows)
     here.say("said meanwhile")
     windows = run_windows(port, tmp_path / "data", "--join", f"127.0.0.1:{other}")
-    windows.wait_output("said meanwhile", PATIENCE)
+    windows.wait_output("said meanwhile", WINE_TIMEOUT)
     after = call(*p2p, "status", "--port", port, folder=tmp_path)
     assert re.findall("[0-9a-f]{64}", before)[0] == re.findall("[0-9a-f]{64}", after)[0]
     windows.say("here again")
-    here.wait_output("here again", PATIENCE)
-    found = told(events)
+    here.wait_output("here again", WINE_TIMEOUT)
+    found = read_messages(events)
     assert [each["message"] for each in found] == ["from Windows: äöü €", "everybody has this", "here again"]
     assert len({each["epoch"] for each in found}) == 1
     call(*p2p, "leave", "--port", port, folder=tmp_path)
-    here.wait_output(" left", PATIENCE)
-    assert windows.wait_end(PATIENCE) == 0
+    here.wait_output(" left", WINE_TIMEOUT)
+    assert windows.wait_end(WINE_TIMEOUT) == 0
     assert here.stop(signal.SIGINT) == 0
 
 
 def test_binary_files_transfer_intact_in_both_directions(peers: Peers, run_windows: Run, tmp_path: Path) -> None:
     port, other = free_port(), free_port()
-    run_windows(port, tmp_path / "data", "--genesis").wait_output("is up", PATIENCE)
-    run_here(peers, other, port, "--data-dir", tmp_path / "here").wait_output("Joined the network", PATIENCE)
+    run_windows(port, tmp_path / "data", "--genesis").wait_output("is up", WINE_TIMEOUT)
+    run_native(peers, other, port, "--data-dir", tmp_path / "here").wait_output("Joined the network", WINE_TIMEOUT)
     one, two, three = (tmp_path / name for name in ("one.bin", "two.bin", "three.bin"))
     one.write_bytes(os.urandom(3_000_000) + b"\r\n\x1a\n")
     p2p = ("-m", "twisted_p2p")
-    said = call(WINDOWS, *p2p, "share", "--port", port, drive(one), folder=tmp_path)
-    file = said.partition("p2p fetch ")[2].split()[0]
+    output = call(WINDOWS, *p2p, "share", "--port", port, windows_path(one), folder=tmp_path)
+    file = output.partition("p2p fetch ")[2].split()[0]
     call(sys.executable, *p2p, "fetch", "--port", other, file, two, folder=tmp_path)
     call(sys.executable, *p2p, "unshare", "--port", other, two, folder=tmp_path)
-    call(WINDOWS, *p2p, "unshare", "--port", port, drive(one), folder=tmp_path)
+    call(WINDOWS, *p2p, "unshare", "--port", port, windows_path(one), folder=tmp_path)
     call(sys.executable, *p2p, "share", "--port", other, two, folder=tmp_path)
-    call(WINDOWS, *p2p, "fetch", "--port", port, file, drive(three), folder=tmp_path)
+    call(WINDOWS, *p2p, "fetch", "--port", port, file, windows_path(three), folder=tmp_path)
     assert one.read_bytes() == two.read_bytes() == three.read_bytes()
 
 
@@ -173,24 +183,24 @@ def test_closing_the_console_window_leaves_gracefully(peers: Peers, run_windows:
     port = free_port()
     program = tmp_path / "closed.py"
     program.write_text(CLOSED)
-    windows = run_windows(port, tmp_path / "data", "--genesis", "--no-console", program=(drive(program),))
-    windows.wait_output("is up", PATIENCE)
-    here = run_here(peers, free_port(), port)
-    here.wait_output("Joined the network", PATIENCE)
+    windows = run_windows(port, tmp_path / "data", "--genesis", "--no-console", program=(windows_path(program),))
+    windows.wait_output("is up", WINE_TIMEOUT)
+    here = run_native(peers, free_port(), port)
+    here.wait_output("Joined the network", WINE_TIMEOUT)
     windows.say("close")
-    here.wait_output(" left", PATIENCE)
+    here.wait_output(" left", WINE_TIMEOUT)
     assert "failed" not in here.stdout
-    windows.wait_end(PATIENCE)
+    windows.wait_end(WINE_TIMEOUT)
 
 
 def test_exposed_network_key_is_refused_with_an_icacls_command(tmp_path: Path) -> None:
     """A private key file is accepted."""
     key = tmp_path / "network.key"
     key.write_text("0123456789abcdef" * 4)
-    run = (WINDOWS, "-m", "twisted_p2p", "run", "--genesis", "--port", "0", "--network-key-file", drive(key))
+    run = (WINDOWS, "-m", "twisted_p2p", "run", "--genesis", "--port", "0", "--network-key-file", windows_path(key))
     key.chmod(0o644)
-    said = call(*run, code=1, folder=tmp_path)
-    assert "restrict it to your user with: icacls" in said
+    output = call(*run, code=1, folder=tmp_path)
+    assert "restrict it to your user with: icacls" in output
     key.chmod(0o600)
     # The peer exits at once because the interface does not exist, which it checks after the key.
     assert "Cannot listen on 192.0.2.1" in call(*run, "--interface", "192.0.2.1", code=1, folder=tmp_path)
@@ -198,6 +208,6 @@ def test_exposed_network_key_is_refused_with_an_icacls_command(tmp_path: Path) -
 
 def test_second_peer_on_a_port_reports_that_it_cannot_listen(run_windows: Run, tmp_path: Path) -> None:
     port = free_port()
-    run_windows(port, tmp_path / "data", "--genesis").wait_output("is up", PATIENCE)
+    run_windows(port, tmp_path / "data", "--genesis").wait_output("is up", WINE_TIMEOUT)
     second = ("-m", "twisted_p2p", "run", "--genesis", "--ephemeral", "--port", port)
     assert f"Cannot listen on 127.0.0.1 port {port}" in call(WINDOWS, *second, code=1, folder=tmp_path)

@@ -105,7 +105,7 @@ class Lab:
                 ip("-n", name, "link", "set", "eth0", "up")
         except (OSError, subprocess.CalledProcessError) as error:
             self._remove()
-            raise NoLab(f"network namespaces are not permitted here: {words(error)}") from error
+            raise NoLab(f"network namespaces are not permitted here: {error_text(error)}") from error
         self._switch.start()
         return self
 
@@ -217,6 +217,6 @@ def ip(*arguments: str) -> str:
     return subprocess.run(["ip", *arguments], check=True, capture_output=True, text=True).stdout
 
 
-def words(error: OSError | subprocess.CalledProcessError) -> str:
+def error_text(error: OSError | subprocess.CalledProcessError) -> str:
     """Return the error message of a failed command."""
     return str(error.stderr).strip() if isinstance(error, subprocess.CalledProcessError) else str(error)

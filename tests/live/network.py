@@ -55,14 +55,14 @@ class LiveNetwork:
         """Start `count` peers at once, which all join through the same peer."""
         return [self.start("--join", through.address) for _ in range(count)]
 
-    def gone(self, peer: TwistdPeer) -> None:
+    def mark_gone(self, peer: TwistdPeer) -> None:
         """Record that `peer` should no longer be in any directory."""
         self.alive.remove(peer)
 
     def kill(self, *peers: TwistdPeer) -> None:
         """Send SIGKILL to the peers, as close to simultaneously as possible."""
         for peer in peers:
-            self.gone(peer)
+            self.mark_gone(peer)
         for peer in peers:
             peer.send_signal(signal.SIGKILL)
 
@@ -77,7 +77,7 @@ class LiveNetwork:
         ids = {peer.peer for peer in self.alive}
         return all(peer.directory() == ids - {peer.peer} for peer in self.alive)
 
-    def views_good(self) -> bool:
+    def views_valid(self) -> bool:
         """Return whether the active views are within their size limits, symmetric and connected."""
         views = {peer.peer: peer.neighbours() for peer in self.alive}
         enough = min(3, len(views) - 1)
@@ -94,27 +94,27 @@ class LiveNetwork:
         for peer in self.alive:
             peer.wait("ready", timeout=timeout)
         wait_until(self.directories_complete, "complete directories", timeout)
-        wait_until(self.views_good, "symmetric views with degrees in bounds", timeout)
+        wait_until(self.views_valid, "symmetric views with degrees in bounds", timeout)
 
     def wait_everyone_saw(self, event: str, about: str, timeout: float = 60.0) -> None:
         """Wait until every live peer has reported `event` for the peer id `about`."""
         wait_until(lambda: all(peer.find(event, peer=about) for peer in self.alive), f"{event} everywhere", timeout)
 
-    def talk(self, word: str, timeout: float = 90.0) -> None:
+    def exchange_messages(self, word: str, timeout: float = 90.0) -> None:
         """Broadcast one message from each peer, and check that all other peers receive it exactly once."""
         texts = {peer.name: f"{word} from {peer.name}" for peer in self.alive}
         for peer in self.alive:
             peer.say(texts[peer.name])
-        wait_until(lambda: self._all_heard(texts.values()), f"{word} from each peer at all other peers", timeout)
+        wait_until(lambda: self._all_received(texts.values()), f"{word} from each peer at all other peers", timeout)
         for peer in self.alive:
-            assert sorted(heard(peer, texts.values())) == sorted(set(texts.values()) - {texts[peer.name]})
+            assert sorted(received_among(peer, texts.values())) == sorted(set(texts.values()) - {texts[peer.name]})
 
-    def _all_heard(self, texts: Iterable[str]) -> bool:
+    def _all_received(self, texts: Iterable[str]) -> bool:
         wanted = set(texts)
-        return all(len(set(heard(peer, wanted))) >= len(wanted) - 1 for peer in self.alive)
+        return all(len(set(received_among(peer, wanted))) >= len(wanted) - 1 for peer in self.alive)
 
 
-def heard(peer: TwistdPeer, texts: Iterable[str]) -> Sequence[str]:
+def received_among(peer: TwistdPeer, texts: Iterable[str]) -> Sequence[str]:
     """Return those of `texts` that `peer` has received, including duplicates."""
     wanted = set(texts)
     return [each["message"] for each in peer.find("message") if each["message"] in wanted]
@@ -247,9 +247,9 @@ class RawPeer:
         """Become a neighbour that exchanges bundles, starting at the peer's stream positions."""
         self.become_neighbour()
         self.send(wire.Digest("streams", {}))
-        while (told := self.wait(wire.Positions)).more:
-            self.send(told)
-        self.send(told)
+        while (positions := self.wait(wire.Positions)).more:
+            self.send(positions)
+        self.send(positions)
 
     def ping(self, n: int) -> None:
         """Check that the peer answers a ping within the link timeout."""

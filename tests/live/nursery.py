@@ -39,7 +39,7 @@ LENGTH = 4
 class Child:
     """A process started by the fork server. Implements the parts of `subprocess.Popen` that the tests use."""
 
-    def __init__(self, nursery: Nursery, pid: int, command: Sequence[str], stdin: IO[bytes] | None) -> None:
+    def __init__(self, nursery: ForkServer, pid: int, command: Sequence[str], stdin: IO[bytes] | None) -> None:
         self._nursery = nursery
         self.pid, self.args, self.stdin = pid, list(command), stdin
         self.returncode: int | None = None
@@ -73,7 +73,7 @@ class Child:
         self.send_signal(signal.SIGKILL)
 
 
-def is_ours(command: Sequence[str]) -> bool:
+def can_fork(command: Sequence[str]) -> bool:
     """Return whether a fork can run `command`: a peer from this source tree, optionally in a network namespace."""
     program = without_namespace(command)[1]
     if program[:1] == [sys.executable]:
@@ -87,7 +87,7 @@ def without_namespace(command: Sequence[str]) -> tuple[str, list[str]]:
     return (words[3], words[4:]) if words[:3] == IN_NAMESPACE else ("", words)
 
 
-class Nursery:
+class ForkServer:
     """Starts the fork server process and sends it requests."""
 
     def __init__(self) -> None:
@@ -130,9 +130,9 @@ class Nursery:
 
 
 @functools.cache
-def nursery() -> Nursery:
+def nursery() -> ForkServer:
     """Return the shared fork server, and start it on first use."""
-    return Nursery()
+    return ForkServer()
 
 
 def send(connection: socket.socket, message: Any, *descriptors: int) -> None:
@@ -157,7 +157,7 @@ def receive(connection: socket.socket) -> tuple[Any, list[int]]:
 # --- the fork server process
 
 
-def live(connection: socket.socket) -> None:
+def serve(connection: socket.socket) -> None:
     """Serve requests to start and poll peers, until the test process disconnects."""
     # Import only part of twist, because its main module reads sys.argv on import.
     twist = "twisted.application.twist._options"
@@ -178,13 +178,13 @@ def live(connection: socket.socket) -> None:
         pid = os.fork()
         if not pid:
             connection.close()
-            become(request, descriptors)
+            run_in_child(request, descriptors)
         for descriptor in descriptors:
             os.close(descriptor)
         send(connection, pid)
 
 
-def become(request: dict[str, Any], descriptors: list[int]) -> None:
+def run_in_child(request: dict[str, Any], descriptors: list[int]) -> None:
     """Run the requested program in the forked child, as a new interpreter would."""
     import runpy
 
@@ -216,4 +216,4 @@ def enter(namespace: str) -> None:
 
 
 if __name__ == "__main__":
-    live(socket.socket(fileno=int(sys.argv[1])))
+    serve(socket.socket(fileno=int(sys.argv[1])))

@@ -17,7 +17,7 @@ from typing import Any, TypeVar
 
 import attrs
 
-from tests.live.nursery import Child, is_ours, nursery
+from tests.live.nursery import Child, can_fork, nursery
 
 TIMEOUT = 60.0  # seconds; turns a hang into a failure
 POLL = 0.02  # seconds between checks of a file
@@ -98,7 +98,7 @@ class Process:
         words, env = [str(word) for word in command], python_environment(folder)
         self.popen: subprocess.Popen[bytes] | Child
         with self.stdout_path.open("wb") as out, self.stderr_path.open("wb") as err:
-            if forks and is_ours(words):
+            if forks and can_fork(words):
                 self.popen = nursery().start(words, folder, env, stdin, out, err)
             else:
                 self.popen = subprocess.Popen(
@@ -209,7 +209,7 @@ class TwistdPeer(Process):
         self._ready: Event | None = None
         self._directory: set[str] = set()
         self._neighbours: set[str] = set()
-        self._heard: dict[str, list[Any]] = {}
+        self._received: dict[str, list[Any]] = {}
         self._found = set[int]()
         """The indexes of the events that `wait` has returned."""
         self._awaited: list[Any] = []
@@ -235,7 +235,7 @@ class TwistdPeer(Process):
         self._events.append(event)
         kind, peer = event["event"], event.get("peer", "")
         if kind == "message":
-            self._heard.setdefault(peer, []).append(event["message"])
+            self._received.setdefault(peer, []).append(event["message"])
         elif kind == "ready":
             self._ready = event
         elif kind == "joined":
@@ -306,9 +306,9 @@ class TwistdPeer(Process):
         """Return the ids of the neighbours, according to the events."""
         return self._neighbours if self.events else set()
 
-    def heard_from(self, origin: str) -> list[Any]:
+    def received_from(self, origin: str) -> list[Any]:
         """Return the messages received from `origin` so far, in delivery order."""
-        return self._heard.get(origin, []) if self.events else []
+        return self._received.get(origin, []) if self.events else []
 
 
 def _script(name: str) -> Path:

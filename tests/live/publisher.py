@@ -28,7 +28,7 @@ from twisted_p2p.run.eventswriter import EventsWriter
 RETRY = 0.1
 
 
-class Said:
+class BroadcastJournal:
     """The journal of broadcasts. Completed writes survive SIGKILL, so it needs no fsync."""
 
     def __init__(self, path: Path) -> None:
@@ -42,7 +42,7 @@ class Said:
         os.write(self._fd, b"%s %d\n" % (word.encode(), number))
 
 
-async def talk(clock: Any, node: Node, said: Said, rate: float, told: Deferred[None]) -> None:
+async def publish(clock: Any, node: Node, said: BroadcastJournal, rate: float, told: Deferred[None]) -> None:
     """Broadcast consecutive numbers until cancelled."""
     await node.when_ready()
     if said.is_new:
@@ -80,14 +80,16 @@ def main(name: str, port: str, network: str, rate: str, join: str = "") -> None:
     events.open()
     node.startService()
     node.when_ready().addCallback(lambda _: events.ready())
-    told: Deferred[None] = Deferred()
-    talking = Deferred.fromCoroutine(talk(clock, node, Said(Path(f"{name}.said")), float(rate), told))
-    talking.addErrback(lambda failure: None)
-    signal.signal(signal.SIGUSR2, lambda *_: clock.callFromThread(told.callback, None))
-    signal.signal(signal.SIGUSR1, lambda *_: clock.callFromThread(talking.cancel))
+    start_signal: Deferred[None] = Deferred()
+    publishing = Deferred.fromCoroutine(
+        publish(clock, node, BroadcastJournal(Path(f"{name}.said")), float(rate), start_signal)
+    )
+    publishing.addErrback(lambda failure: None)
+    signal.signal(signal.SIGUSR2, lambda *_: clock.callFromThread(start_signal.callback, None))
+    signal.signal(signal.SIGUSR1, lambda *_: clock.callFromThread(publishing.cancel))
 
     async def stop() -> None:
-        talking.cancel()
+        publishing.cancel()
         await node.stopService()
         events.close()
 

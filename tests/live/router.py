@@ -28,9 +28,9 @@ def main(own: str, public: str) -> None:
     threading.Thread(target=announce, args=(listening,), daemon=True).start()
     print("ready", flush=True)
     while True:
-        question, client = listening.recvfrom(1100)
-        lifetime = struct.unpack_from("!I", question, 4)[0]
-        inner, outer = struct.unpack_from("!HH", question, 40)
+        request, client = listening.recvfrom(1100)
+        lifetime = struct.unpack_from("!I", request, 4)[0]
+        inner, outer = struct.unpack_from("!HH", request, 40)
         subprocess.run(["nft", "flush", "chain", "ip", "p2p", "coming"], check=True)
         if lifetime:
             rule = f'iifname "eth0" tcp dport {outer} dnat to {client[0]}:{inner}'
@@ -38,7 +38,7 @@ def main(own: str, public: str) -> None:
         print("opened" if lifetime else "closed", outer, flush=True)
         head = struct.pack("!BBxBII12x", 2, 0x81, 0, lifetime, 1)
         host = b"\0" * 10 + b"\xff\xff" + socket.inet_aton(public)
-        listening.sendto(head + question[24:42] + struct.pack("!H", outer) + host, client)
+        listening.sendto(head + request[24:42] + struct.pack("!H", outer) + host, client)
 
 
 if __name__ == "__main__":

@@ -17,7 +17,7 @@ import attrs
 from tests.bench.meters import cpu_seconds
 from tests.live.network import LiveNetwork, RawPeer
 from tests.live.processes import Host, Process, TwistdPeer, wait_until
-from tests.live.talk import Talk, numbers
+from tests.live.talk import BackgroundTraffic, numbers
 from twisted_p2p.core import wire
 from twisted_p2p.store.identity import Ed25519Signer, Ed25519Verifier
 
@@ -49,7 +49,7 @@ def effort() -> float:
 
 
 @attrs.frozen
-class Vitals:
+class ResourceUsage:
     """The resource usage of a process: `cpu` in seconds, `resident` and `peak` in bytes, and `lines` logged so far."""
 
     cpu: float
@@ -60,7 +60,7 @@ class Vitals:
     lines: int
 
     @classmethod
-    def of(cls, peer: Process) -> Vitals:
+    def of(cls, peer: Process) -> ResourceUsage:
         """Return the current usage. The peak is the maximum since `reset_peak`."""
         folder = Path(f"/proc/{peer.popen.pid}")
         status = dict(re.findall(r"^(\w+):\s+(\d+)", (folder / "status").read_text(), re.MULTILINE))
@@ -70,7 +70,7 @@ class Vitals:
         return cls(cpu, resident, peak, files, int(status["Threads"]), lines)
 
 
-def forget_peak(peer: Process) -> None:
+def reset_peak(peer: Process) -> None:
     """Reset the peak resident memory of a process (proc(5), clear_refs)."""
     Path(f"/proc/{peer.popen.pid}/clear_refs").write_text("5")
 
@@ -257,15 +257,15 @@ class Siege:
         for _ in range(PEERS - 1):
             network.start("--join", self.victim.address, *options)
         network.wait_settled()
-        self.talk = Talk(network, network.alive, TALK_RATE)
+        self.talk = BackgroundTraffic(network, network.alive, TALK_RATE)
         self.talk.__enter__()
         self.talk.go_on(1)
-        self.calm = Vitals.of(self.victim)
+        self.calm = ResourceUsage.of(self.victim)
 
     @property
-    def now(self) -> Vitals:
+    def now(self) -> ResourceUsage:
         """The victim's current resource usage."""
-        return Vitals.of(self.victim)
+        return ResourceUsage.of(self.victim)
 
     def end(self) -> None:
         """Stop publishing, and kill the peers."""
@@ -283,10 +283,10 @@ class Siege:
         """Run one round of an attack, wait until the network has recovered, and return the cost."""
         attacker = Attacker(self.victim.port, self.network.name, self.is_plain, size, seconds)
         others = self.network.alive[1:]
-        heard = [len(peer.events) for peer in self.network.alive]
+        event_counts = [len(peer.events) for peer in self.network.alive]
         effort_before = effort()
-        before, others_before = Vitals.of(self.victim), sum(cpu_seconds(other.popen.pid) for other in others)
-        forget_peak(self.victim)
+        before, others_before = ResourceUsage.of(self.victim), sum(cpu_seconds(other.popen.pid) for other in others)
+        reset_peak(self.victim)
         begun, used, failures = time.monotonic(), [0.0], list[BaseException]()
 
         def run() -> None:
@@ -305,7 +305,7 @@ class Siege:
             raise failures[0]
         self.talk.go_on(0.5)
         self.wait_calm()
-        after = Vitals.of(self.victim)
+        after = ResourceUsage.of(self.victim)
         return Cost(
             attacker.units,
             attacker.sent,
@@ -317,7 +317,11 @@ class Siege:
             after.peak - before.resident,
             after.resident,
             after.lines - before.lines,
-            [age for peer, since in zip(self.network.alive, heard, strict=True) for age in self._ages(peer, since)],
+            [
+                age
+                for peer, since in zip(self.network.alive, event_counts, strict=True)
+                for age in self._ages(peer, since)
+            ],
             max(effort_before, effort()),
         )
 
@@ -325,7 +329,7 @@ class Siege:
         """Wait until the victim has no more descriptors and threads than before the first attack."""
 
         def calm() -> bool:
-            now = Vitals.of(self.victim)
+            now = ResourceUsage.of(self.victim)
             # A probe between honest peers may be in progress.
             spare = PEERS - 1
             return now.descriptors <= self.calm.descriptors + spare and now.threads <= self.calm.threads
@@ -342,9 +346,9 @@ class Siege:
         found = []
         for peer in self.network.alive:
             for origin in self.talk.senders.keys() - {peer.peer}:
-                said = numbers(peer, origin)
-                if said != list(range(len(said))):
-                    found.append(f"{peer.name} received {said} from {origin}")
+                received = numbers(peer, origin)
+                if received != list(range(len(received))):
+                    found.append(f"{peer.name} received {received} from {origin}")
             found += [f"{peer.name} reported {event}" for event in peer.find("gap")]
             found += [f"{peer.name} declared {origin} failed" for origin in self._failed(peer)]
             if "raceback" in peer.output:

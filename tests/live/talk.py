@@ -10,9 +10,9 @@ from collections.abc import Callable, Iterable, Sequence
 from tests.live.network import LiveNetwork
 from tests.live.processes import TwistdPeer, wait_until
 
-PATIENCE = 60.0
+INPUT_TIMEOUT = 60.0
 """The time in seconds for a peer to read its pending input lines."""
-QUIET = 60.0
+CONVERGENCE_TIMEOUT = 60.0
 """The time in seconds within which the network must converge, as in the simulator."""
 RATE = 5.0
 SENDERS = 5
@@ -23,7 +23,7 @@ def spread(peers: Sequence[TwistdPeer]) -> list[TwistdPeer]:
     return [peers[round(number * (len(peers) - 1) / (SENDERS - 1))] for number in range(SENDERS)]
 
 
-class Publishing(threading.Thread):
+class LinePublisher(threading.Thread):
     """Writes numbered lines to a peer's standard input. Uses a thread, because a peer that does not read blocks the
     write.
 
@@ -35,7 +35,7 @@ class Publishing(threading.Thread):
 
     def __init__(self, peer: TwistdPeer, rate: float, size: int, tick: float = 0.05) -> None:
         super().__init__(daemon=True)
-        self.begun = self.said = 0
+        self.begun = self.sent = 0
         """The numbers of lines whose writes have started and finished. The peer may or may not have broadcast those in
         between.
         """
@@ -52,8 +52,8 @@ class Publishing(threading.Thread):
             while not self._ended.wait(self._tick):
                 due = self._due()
                 self.begun = due
-                self.peer.say(*(f"{number} ".ljust(self._size, "x") for number in range(self.said, due)))
-                self.said = due
+                self.peer.say(*(f"{number} ".ljust(self._size, "x") for number in range(self.sent, due)))
+                self.sent = due
 
     def _due(self) -> int:
         since, lines, rate = self._pace
@@ -66,14 +66,14 @@ class Publishing(threading.Thread):
     def end(self) -> None:
         """Stop publishing."""
         self._ended.set()
-        self.join(PATIENCE)
+        self.join(INPUT_TIMEOUT)
         if self.is_alive():
             self.peer.popen.kill()
             self.join()
             raise AssertionError("the publishing peer no longer reads its input")
 
 
-class Talk:
+class BackgroundTraffic:
     """A context manager during which some peers of a network publish numbered lines.
 
     Each peer that is alive at the start must receive every line of every surviving sender once and in order. If a
@@ -86,11 +86,11 @@ class Talk:
 
     def __init__(self, network: LiveNetwork, senders: Sequence[TwistdPeer], rate: float = RATE) -> None:
         self.network = network
-        self.senders = {sender.peer: Publishing(sender, rate, 0, tick=0.01) for sender in senders}
+        self.senders = {sender.peer: LinePublisher(sender, rate, 0, tick=0.01) for sender in senders}
         self._rate = rate
         self._since: dict[str, dict[str, int]] = {}
 
-    def __enter__(self) -> Talk:
+    def __enter__(self) -> BackgroundTraffic:
         for each in self.senders.values():
             each.start()
         return self
@@ -126,14 +126,14 @@ class Talk:
         """Wait until the peers in `among` (default: all alive) have received `seconds` more of each other's lines."""
         peers, lines = among or self.network.alive, round(seconds * self._rate)
         ids = {peer.peer for peer in peers}
-        wanted = {origin: each.said + lines for origin, each in self.senders.items() if origin in ids}
+        wanted = {origin: each.sent + lines for origin, each in self.senders.items() if origin in ids}
         wait_until(
             lambda: all(self._has(peer, origin, number) for peer in peers for origin, number in wanted.items()),
             f"{lines} more lines from each sender at all other peers",
-            QUIET,
+            CONVERGENCE_TIMEOUT,
         )
 
-    def wait_quiet(self, what: str, since: float) -> None:
+    def wait_converged(self, what: str, since: float) -> None:
         """Wait until the network has converged, print how long that took, and check for violations.
 
         Args:
@@ -144,7 +144,7 @@ class Talk:
         parts: dict[str, Callable[[], bool]] = {
             "messages": self._complete,
             "directories": self.network.directories_complete,
-            "neighbours": self.network.views_good,
+            "neighbours": self.network.views_valid,
         }
         at: dict[str, float] = {}
 
@@ -157,7 +157,7 @@ class Talk:
             return len(at) == len(parts)
 
         try:
-            wait_until(quiet, f"convergence after: {what}", QUIET)
+            wait_until(quiet, f"convergence after: {what}", CONVERGENCE_TIMEOUT)
         except AssertionError as error:
             raise AssertionError(f"{error}; converged: {', '.join(at) or 'nothing'}; {self._state()}") from None
         took = ", ".join(f"{name} after {seconds:.1f}" for name, seconds in at.items())
@@ -166,7 +166,7 @@ class Talk:
 
     def check(self) -> None:
         """Broadcast once more from each peer, and check that no line was duplicated, reordered or lost."""
-        self.network.talk("and all is well")
+        self.network.exchange_messages("and all is well")
         found = self.violations()
         assert not found, "\n".join(found)
         for peer in self.network.started:
@@ -175,23 +175,23 @@ class Talk:
     def violations(self) -> list[str]:
         """Return the delivery violations for the lines published so far."""
         return [
-            f"{peer.name} receiving from {each.peer.name}, which sent {each.said}: {fault}"
+            f"{peer.name} receiving from {each.peer.name}, which sent {each.sent}: {fault}"
             for peer in self.network.alive
             for origin, each in self.senders.items()
             if peer.peer != origin and (fault := self._fault(peer, origin))
         ] + [f"{peer.name} reported {gap}" for peer in self.network.alive for gap in peer.find("gap")]
 
     def _fault(self, peer: TwistdPeer, origin: str) -> str:
-        heard, since, wanted = numbers(peer, origin), self._from(peer, origin), self._wanted(origin)
-        if not heard and since >= wanted:
+        received, since, wanted = numbers(peer, origin), self._from(peer, origin), self._wanted(origin)
+        if not received and since >= wanted:
             return ""
-        first = heard[0] if heard else 0
-        if heard != list(range(first, first + len(heard))):
-            return f"not consecutive: {heard}"
+        first = received[0] if received else 0
+        if received != list(range(first, first + len(received))):
+            return f"not consecutive: {received}"
         if first > since:
             return f"nothing before {first}, although it joined at {since}"
-        if first + len(heard) != wanted:
-            return f"only up to {first + len(heard)} of {wanted}"
+        if first + len(received) != wanted:
+            return f"only up to {first + len(received)} of {wanted}"
         return ""
 
     def _complete(self) -> bool:
@@ -202,7 +202,7 @@ class Talk:
     def _wanted(self, origin: str) -> int:
         """Return how many lines all peers must have from `origin`: all if it is alive, else the most that any has."""
         if any(peer.peer == origin for peer in self.network.alive):
-            return self.senders[origin].said
+            return self.senders[origin].sent
         return max(next_number(peer, origin) for peer in self.network.alive)
 
     def _has(self, peer: TwistdPeer, origin: str, count: int) -> bool:
@@ -229,11 +229,11 @@ class Talk:
 
 def numbers(peer: TwistdPeer, origin: str) -> list[int]:
     """Return the line numbers that `peer` has received from `origin`, in delivery order."""
-    words = (text.partition(" ")[0] for text in peer.heard_from(origin))
+    words = (text.partition(" ")[0] for text in peer.received_from(origin))
     return [int(word) for word in words if word.isdigit()]
 
 
 def next_number(peer: TwistdPeer, origin: str) -> int:
     """Return the number after that of the last line received from `origin`, or 0 if there was none."""
-    last = next((text for text in reversed(peer.heard_from(origin)) if text[0].isdigit()), "-1")
+    last = next((text for text in reversed(peer.received_from(origin)) if text[0].isdigit()), "-1")
     return int(last.partition(" ")[0]) + 1

@@ -15,7 +15,7 @@ from tests.net.memory import Net, Transport, Wire
 from tests.systems import write_secret
 from twisted_p2p import Node
 from twisted_p2p.core.groups import is_public
-from twisted_p2p.net.discovery import Surroundings
+from twisted_p2p.net.discovery import PeerDiscovery
 from twisted_p2p.net.lans import Lan
 from twisted_p2p.net.service import PeerService
 
@@ -73,7 +73,7 @@ class Machine:
             wire.cut |= self in machines and len(machines) > 1
 
 
-class Discovery(Surroundings):
+class Discovery(PeerDiscovery):
     """LAN discovery without datagrams: peers on one LAN find each other if they have the same name and key."""
 
     def __init__(self, machine):
@@ -81,19 +81,19 @@ class Discovery(Surroundings):
         self.machine, self.port, self.hosts, self.identity = machine, None, (), lambda: None
         machine.net.discoveries.append(self)
 
-    def enter(self, network, keys, address):
+    def register(self, network, keys, address):
         self.identity = lambda: (network, keys()[:1])
 
-    def open(self, reactor, port):
+    def start_lan_discovery(self, reactor, port):
         self.port = port
 
-    def be_at(self, hosts):
+    def set_hosts(self, hosts):
         self.hosts = hosts
 
-    def leave(self):
+    def stop(self):
         self.port = None
 
-    def look_around(self):
+    def discover(self):
         others = [each for each in self.machine.net.discoveries if each is not self and each.port and self.hosts]
         found = [each for each in others if (each.machine.lan, each.identity()) == (self.machine.lan, self.identity())]
         return succeed([(each.machine.host, each.port) for each in found])

@@ -14,12 +14,12 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.core.actions import Changed, Deliver, Kind
 from twisted_p2p.core.config import LAN, Config
-from twisted_p2p.core.shell import Told
-from twisted_p2p.net.discovery import Surroundings
+from twisted_p2p.core.shell import ApplicationEvent
+from twisted_p2p.net.discovery import PeerDiscovery
 from twisted_p2p.net.service import PeerService
 from twisted_p2p.settings import Settings
 
-BEGINNING = 1_600_000_000.0
+START_TIME = 1_600_000_000.0
 
 
 class Transport(StringTransport):
@@ -83,19 +83,19 @@ def encoded(text: str) -> bytes:
     return b'{"id":"%b","time":1.5,"values":["%b"]}' % (b"0" * 64, text.encode())
 
 
-class Alone(Surroundings):
+class NullDiscovery(PeerDiscovery):
     """A discovery stub that finds no peers and sends no queries. `hosts` are the addresses of this machine."""
 
     def __init__(self, hosts: Sequence[str] = ()) -> None:
         super().__init__(find_own=lambda: [*hosts], find_lans=list)
 
-    def enter(self, network: str, keys: object, address: tuple[str, int]) -> None:
+    def register(self, network: str, keys: object, address: tuple[str, int]) -> None:
         """Skip the registration on this machine."""
 
-    def open(self, reactor: object, port: int | None) -> None:
+    def start_lan_discovery(self, reactor: object, port: int | None) -> None:
         """Skip LAN discovery."""
 
-    def look_around(self) -> Deferred[list[tuple[str, int]]]:
+    def discover(self) -> Deferred[list[tuple[str, int]]]:
         return succeed([])
 
 
@@ -104,28 +104,28 @@ class Net:
 
     def __init__(self) -> None:
         self.reactor = MemoryReactorClock()
-        self.reactor.rightNow = BEGINNING
+        self.reactor.rightNow = START_TIME
         self.ahead = 0.0
         """The error of the machine's wall clock, in seconds."""
         self.wires: list[Wire] = []
-        self.told: dict[PeerService, list[Told]] = {}
+        self.events: dict[PeerService, list[ApplicationEvent]] = {}
 
     def service(self, port: int = 5050, config: Config = LAN, plaintext: bool = True, **settings: Any) -> PeerService:
         """Create a service without starting it, and record the events that it sends to its application."""
         options = Settings(port=port, config=config, plaintext=plaintext, **settings)
-        service = PeerService(self.reactor, options, lambda: self.reactor.seconds() + self.ahead, Alone())
-        self.told[service] = []
-        service.listeners = [self.told[service].append]
+        service = PeerService(self.reactor, options, lambda: self.reactor.seconds() + self.ahead, NullDiscovery())
+        self.events[service] = []
+        service.listeners = [self.events[service].append]
         return service
 
-    def heard(self, service: PeerService) -> list[bytes]:
+    def delivered(self, service: PeerService) -> list[bytes]:
         """Return the bodies of the bundles that were delivered to a service's application."""
-        told = [told for told in self.told[service] if isinstance(told, Deliver)]
+        told = [told for told in self.events[service] if isinstance(told, Deliver)]
         return [bytes(bundle.messages) for deliver in told for bundle in deliver.bundles]
 
     def changes(self, service: PeerService) -> list[Changed]:
         """Return the changes that were reported to a service's application."""
-        return [told for told in self.told[service] if isinstance(told, Changed)]
+        return [told for told in self.events[service] if isinstance(told, Changed)]
 
     def kinds(self, service: PeerService) -> list[Kind]:
         """Return the kinds of the reported changes."""

@@ -17,7 +17,7 @@ from tests.systems import write_secret
 from twisted_p2p.core.actions import Deliver, Kind
 from twisted_p2p.errors import AccessError
 from twisted_p2p.net.service import PeerService
-from twisted_p2p.net.tls import Credentials, TLSFactory, binding
+from twisted_p2p.net.tls import TLSCredentials, TLSFactory, binding
 from twisted_p2p.store.identity import Ed25519Signer
 
 OLD, NEW = "0123456789abcdef" * 4, "fedcba9876543210" * 4
@@ -61,7 +61,7 @@ class AccessCase(SynchronousTestCase):
         self.net.run(3)
         return Kind.READY in self.net.kinds(newcomer)
 
-    def check_silent(self) -> None:
+    def assert_no_key_logged(self) -> None:
         """Assert that no key appears in the log."""
         for secret in (OLD, NEW):
             self.assertFalse([line for line in self.logged if secret in line])
@@ -77,8 +77,8 @@ class NetworkKeyTests(AccessCase):
             self.assertTrue(self.join(one, two))
             one.broadcast([encoded("a")])
             self.net.run()
-            self.assertTrue(any(isinstance(told, Deliver) for told in self.net.told[two]))
-        self.check_silent()
+            self.assertTrue(any(isinstance(told, Deliver) for told in self.net.events[two]))
+        self.assert_no_key_logged()
 
     def test_mismatched_or_missing_key_is_refused_and_both_ends_log_the_reason(self) -> None:
         for plaintext in (False, True):
@@ -101,7 +101,7 @@ class NetworkKeyTests(AccessCase):
                 self.assertIn(why, refusals[0])
                 [theirs] = [line for line in self.logged if f"No link with {one.peer}" in line][:1] or [""]
                 self.assertTrue("it does not admit this peer" in theirs or plaintext, theirs)
-        self.check_silent()
+        self.assert_no_key_logged()
 
     def test_client_without_the_key_receives_only_a_bye_frame(self) -> None:
         one = self.service(5050, OLD)
@@ -129,7 +129,7 @@ class NetworkKeyTests(AccessCase):
             ends = []
             for is_client in (True, False):
                 factory = TLSFactory(
-                    self.net.reactor, Credentials(Ed25519Signer()), is_client, Factory.forProtocol(Raw), print
+                    self.net.reactor, TLSCredentials(Ed25519Signer()), is_client, Factory.forProtocol(Raw), print
                 )
                 ends.append(factory.buildProtocol(None))
             self.net.wires.append(Wire(*ends))
@@ -158,8 +158,8 @@ class NetworkKeyTests(AccessCase):
         self.assertNotIn(Kind.FAILED, self.net.kinds(one) + self.net.kinds(two))
         one.broadcast([encoded("a")])
         self.net.run()
-        self.assertTrue(any(isinstance(told, Deliver) for told in self.net.told[two]))
-        self.check_silent()
+        self.assertTrue(any(isinstance(told, Deliver) for told in self.net.events[two]))
+        self.assert_no_key_logged()
 
     def test_key_appended_without_a_newline_is_refused_and_the_link_stays_up(self) -> None:
         one, two = self.service(5050, OLD), self.service(5051, OLD)
@@ -168,7 +168,7 @@ class NetworkKeyTests(AccessCase):
         self.assertIn("line 1: it has a key that was valid until now", str(self.assertRaises(AccessError, one.reload)))
         self.net.run(5)
         self.assertEqual([*one.core.overlay.active], [two.peer])
-        self.check_silent()
+        self.assert_no_key_logged()
 
     def test_reload_of_an_invalid_key_file_changes_nothing(self) -> None:
         one, two = self.service(5050, OLD), self.service(5051, OLD)

@@ -12,11 +12,11 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.forked import in_child
 from tests.systems import posix_only
-from twisted_p2p.net.children import in_children, keep_for_ever
+from twisted_p2p.net.children import leak_object, register_fork_hook
 
 ROOT = Path(__file__).resolve().parents[2]
 
-UNTOLD = """
+C_FORK_SCRIPT = """
 import ctypes, os
 from twisted_p2p import children
 
@@ -47,15 +47,15 @@ class ForkHookTests(SynchronousTestCase):
     @posix_only("Windows has no fork")
     def test_hooks_of_live_owners_run_in_children_and_grandchildren_but_not_the_parent(self) -> None:
         thing, other, seen = Thing(), Thing(), list[Any]()
-        in_children(thing, lambda owner: seen.append(owner is thing))
-        in_children(other, lambda _: seen.append("gone"))
+        register_fork_hook(thing, lambda owner: seen.append(owner is thing))
+        register_fork_hook(other, lambda _: seen.append("gone"))
         del other
         self.assertEqual(in_child(lambda: list(seen), lambda: in_child(lambda: list(seen))), [[True], [[True, True]]])
         self.assertEqual(seen, [])
 
     def test_leaked_object_survives_garbage_collection(self) -> None:
         found = []
-        for keep in (keep_for_ever, id):
+        for keep in (leak_object, id):
             thing = Thing()
             found.append(weakref.ref(thing))
             keep(thing)
@@ -66,4 +66,4 @@ class ForkHookTests(SynchronousTestCase):
     @posix_only("Windows has no fork")
     def test_fork_from_c_code_is_detected_at_the_next_check(self) -> None:
         environment = {**os.environ, "PYTHONPATH": str(ROOT)}
-        subprocess.run([sys.executable, "-c", UNTOLD], env=environment, check=True)
+        subprocess.run([sys.executable, "-c", C_FORK_SCRIPT], env=environment, check=True)

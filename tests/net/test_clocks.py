@@ -16,16 +16,16 @@ from tests.net.memory import Net
 from twisted_p2p.core.actions import Changed, Deliver, Kind, Reason
 from twisted_p2p.core.config import LAN
 from twisted_p2p.net.clocks import (
-    PERIOD,
+    CHECK_INTERVAL,
+    ClockStepWatcher,
+    MonotonicReactor,
     PeerClock,
-    SteadyReactor,
-    Watch,
-    boot,
+    boot_number,
     date,
-    date_of,
-    make_steady,
-    steady,
-    timers_on,
+    make_monotonic,
+    monotonic_time,
+    monotonic_timers,
+    wall_clock_of,
 )
 
 HOUR, DAY = 3600.0, 86_400.0
@@ -38,7 +38,7 @@ class MonotonicReactorTests(SynchronousTestCase):
         self.wall = MemoryReactorClock()
         self.wall.advance(1e9)
         self.passed = 0.0
-        self.steady = SteadyReactor(self.wall, lambda: self.passed)
+        self.steady = MonotonicReactor(self.wall, lambda: self.passed)
         self.called: list[str] = []
 
     def pass_time(self, seconds: float) -> None:
@@ -50,7 +50,7 @@ class MonotonicReactorTests(SynchronousTestCase):
         """Step the wall clock. The reactor runs the calls that become due before the wrapper is notified."""
         self.wall.rightNow += seconds
         self.wall.advance(0)
-        self.steady.clock_set()
+        self.steady.on_clock_step()
 
     def test_backward_step_does_not_delay_a_timer(self) -> None:
         self.steady.callLater(5, self.called.append, "a")
@@ -74,7 +74,7 @@ class MonotonicReactorTests(SynchronousTestCase):
         self.wall.rightNow -= HOUR
         self.pass_time(1)
         self.assertEqual(self.called, [])
-        self.steady.clock_set()
+        self.steady.on_clock_step()
         self.pass_time(0)
         self.assertEqual(self.called, ["a"])
 
@@ -106,7 +106,7 @@ class ClockStepWatcherTests(SynchronousTestCase):
     """The thread that detects clock steps."""
 
     def test_each_step_is_reported_once_in_the_reactor_thread_and_jitter_is_ignored(self) -> None:
-        reactor = SteadyReactor(MemoryReactorClock(), lambda: 0.0)
+        reactor = MonotonicReactor(MemoryReactorClock(), lambda: 0.0)
         told: list[Callable[[], None]] = []
         reactor.callFromThread = told.append
         ahead = iter((0.0, 0.1, -HOUR, -HOUR, HOUR, HOUR))
@@ -115,13 +115,13 @@ class ClockStepWatcherTests(SynchronousTestCase):
         def sleep(seconds: float) -> None:
             slept.append(seconds)
             if len(slept) == 6:
-                watch.end(reactor)
+                watch.unregister(reactor)
 
-        watch = Watch(lambda: next(ahead), sleep)
-        watch._told[reactor] = None
+        watch = ClockStepWatcher(lambda: next(ahead), sleep)
+        watch._reactors[reactor] = None
         watch.run(0.0)
-        self.assertEqual(told, [reactor.clock_set] * 2)
-        self.assertEqual(slept, [PERIOD] * 6)
+        self.assertEqual(told, [reactor.on_clock_step] * 2)
+        self.assertEqual(slept, [CHECK_INTERVAL] * 6)
 
 
 class ClockSelectionTests(SynchronousTestCase):
@@ -130,42 +130,42 @@ class ClockSelectionTests(SynchronousTestCase):
     def test_fake_reactor_provides_both_monotonic_and_wall_time(self) -> None:
         reactor = MemoryReactorClock()
         reactor.advance(5)
-        timers, seconds = timers_on(reactor)
+        timers, seconds = monotonic_timers(reactor)
         self.assertIs(timers, reactor)
-        self.assertEqual((seconds(), date_of(reactor)()), (5, 5))
+        self.assertEqual((seconds(), wall_clock_of(reactor)()), (5, 5))
 
     def test_application_reactor_is_wrapped_and_private_reactor_is_made_monotonic(self) -> None:
         reactor = SelectReactor()
         self.addCleanup(reactor.waker.connectionLost, None)
         before = reactor.seconds
-        timers, seconds = timers_on(reactor)
-        self.assertEqual((timers.reactor, seconds, date_of(reactor)), (reactor, steady, date))
+        timers, seconds = monotonic_timers(reactor)
+        self.assertEqual((timers.reactor, seconds, wall_clock_of(reactor)), (reactor, monotonic_time, date))
         self.assertIs(reactor.seconds, before)
-        make_steady(reactor)
-        self.assertEqual((*timers_on(reactor), date_of(reactor)), (reactor, steady, date))
-        self.assertAlmostEqual(reactor.callLater(5, lambda: None).getTime(), steady() + 5, 0)
+        make_monotonic(reactor)
+        self.assertEqual((*monotonic_timers(reactor), wall_clock_of(reactor)), (reactor, monotonic_time, date))
+        self.assertAlmostEqual(reactor.callLater(5, lambda: None).getTime(), monotonic_time() + 5, 0)
 
     def test_pending_timer_keeps_its_delay_when_the_reactor_is_made_monotonic(self) -> None:
         reactor = SelectReactor()
         self.addCleanup(reactor.waker.connectionLost, None)
         call = reactor.callLater(5, lambda: None)
-        make_steady(reactor)
-        self.assertLess(abs(call.getTime() - steady() - 5), 1)
+        make_monotonic(reactor)
+        self.assertLess(abs(call.getTime() - monotonic_time() - 5), 1)
 
     def test_boot_number_is_stable_and_zero_for_a_fake_reactor(self) -> None:
-        self.assertEqual((PeerClock(MemoryReactorClock()).boot, boot()), (0, boot()))
-        self.assertLess(boot(), 2**48)
+        self.assertEqual((PeerClock(MemoryReactorClock()).boot, boot_number()), (0, boot_number()))
+        self.assertLess(boot_number(), 2**48)
 
     def test_peer_clock_reports_the_size_of_each_step_once(self) -> None:
         reactor, ahead = MemoryReactorClock(), [0.0]
         clock = PeerClock(reactor, lambda: reactor.seconds() + ahead[0])
-        clock.begin()
+        clock.start()
         found = []
         for ahead[0] in (0.0, 0.1, HOUR, HOUR, -HOUR):
-            reactor.advance(PERIOD)
-            found += [clock.was_set(reactor.seconds()), clock.was_set(reactor.seconds())]
+            reactor.advance(CHECK_INTERVAL)
+            found += [clock.detect_step(reactor.seconds()), clock.detect_step(reactor.seconds())]
         self.assertEqual(found, [0, 0, 0, 0, HOUR, 0, 0, 0, -2 * HOUR, 0])
-        self.assertEqual(clock.ahead, -HOUR)
+        self.assertEqual(clock.wall_offset, -HOUR)
 
 
 class ServiceClockStepTests(SynchronousTestCase):
@@ -183,7 +183,7 @@ class ServiceClockStepTests(SynchronousTestCase):
 
     def kinds(self) -> set[Kind]:
         """Return the kinds of all changes reported to both applications."""
-        return {told.kind for each in self.net.told.values() for told in each if isinstance(told, Changed)}
+        return {told.kind for each in self.net.events.values() for told in each if isinstance(told, Changed)}
 
     def test_clock_steps_cause_no_failures_suspensions_or_lost_messages(self) -> None:
         joined = self.kinds()
@@ -192,7 +192,7 @@ class ServiceClockStepTests(SynchronousTestCase):
             self.net.run(30)
             self.one.broadcast([b'{"id":"%b","time":1.5,"values":[1]}' % (b"0" * 64)])
             self.net.run(1)
-        delivered = [told for told in self.net.told[self.two] if isinstance(told, Deliver)]
+        delivered = [told for told in self.net.events[self.two] if isinstance(told, Deliver)]
         self.assertEqual((len(delivered), self.kinds()), (5, joined))
 
     def test_peer_started_two_days_ahead_joins_once_its_clock_is_corrected(self) -> None:
@@ -201,7 +201,7 @@ class ServiceClockStepTests(SynchronousTestCase):
         three.start()
         self.net.ahead = 0.0
         self.assertGreater(three.core.membership.own.incarnation, (self.net.reactor.seconds() + DAY) * 1000)
-        self.net.run(PERIOD)
+        self.net.run(CHECK_INTERVAL)
         three.join([("127.0.0.1", 5050)])
         self.net.run(20)
         self.assertEqual(len(self.one.core.membership.entries), 3)
@@ -209,11 +209,11 @@ class ServiceClockStepTests(SynchronousTestCase):
     def test_ban_issued_with_a_wrong_clock_keeps_its_duration_after_the_correction(self) -> None:
         self.net.ahead = 2 * DAY
         self.net.run(2)
-        self.one.core.conduct._ban("192.0.2.1", Reason.FLOODING)
+        self.one.core.penalties._ban("192.0.2.1", Reason.FLOODING)
         self.one.run(lambda core, now: core.wake(now))
         self.net.ahead = 0.0
         self.net.run(2)
         [ban] = self.one.bans()
         self.assertAlmostEqual(ban.until, self.net.reactor.seconds() + LAN.ban_time, -1)
         self.net.run(LAN.ban_time)
-        self.assertEqual((self.one.bans(), self.one.core.conduct.is_banned("192.0.2.1")), ([], False))
+        self.assertEqual((self.one.bans(), self.one.core.penalties.is_banned("192.0.2.1")), ([], False))

@@ -12,8 +12,8 @@ from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Changed, Kind
 from twisted_p2p.core.config import LAN
 from twisted_p2p.net.link import CLOSE_TIMEOUT, LinkFactory
-from twisted_p2p.net.pieceformat import Part
-from twisted_p2p.net.pieces import CHUNK
+from twisted_p2p.net.pieceformat import ServedPart
+from twisted_p2p.net.pieces import CHUNK_SIZE
 
 
 class ConnectionLifecycleTests(ServiceCase):
@@ -31,7 +31,7 @@ class ConnectionLifecycleTests(ServiceCase):
         link = getattr(protocol, "_wrappedProtocol", protocol)
         return link.connections, link.number
 
-    def stranger(self) -> Wire:
+    def connect_client(self) -> Wire:
         """Connect an unauthenticated client to the first service. Its transport records what it is sent."""
         self.one.start()
         self.one.join([], genesis=True)
@@ -44,7 +44,7 @@ class ConnectionLifecycleTests(ServiceCase):
         self.two.start()
         self.two.join([("127.0.0.1", 5050)])
         self.net.run(120)
-        retries = [told for told in self.net.told[self.two] if isinstance(told, Changed) and told.kind is Kind.RETRY]
+        retries = [told for told in self.net.events[self.two] if isinstance(told, Changed) and told.kind is Kind.RETRY]
         self.assertEqual(
             {(told.ip_addr, told.port, told.reason) for told in retries}, {("127.0.0.1", 5050, "unreachable")}
         )
@@ -56,35 +56,35 @@ class ConnectionLifecycleTests(ServiceCase):
         self.assertIn(Kind.READY, self.net.kinds(self.two))
 
     def test_invalid_input_gets_a_bye_and_nothing_more_is_read(self) -> None:
-        stranger = self.stranger()
-        server = stranger.protocols[1]
+        client = self.connect_client()
+        server = client.protocols[1]
         server.dataReceived(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
-        written = stranger.transports[1].take()
+        written = client.transports[1].take()
         self.assertEqual(wire.decode(written.strip()), wire.Bye("bad-frame"))
-        self.assertTrue(stranger.transports[1].disconnecting)
+        self.assertTrue(client.transports[1].disconnecting)
         server.dataReceived(b'{"title":"#PING","n":1}\n')
-        self.assertEqual(stranger.transports[1].take(), b"")
+        self.assertEqual(client.transports[1].take(), b"")
 
     def test_unterminated_line_is_rejected_at_the_limit(self) -> None:
-        stranger = self.stranger()
-        stranger.protocols[1].dataReceived(b"x" * (LAN.line_max + 1))
-        self.assertEqual(wire.decode(stranger.transports[1].take().strip()), wire.Bye("line-too-long"))
-        self.assertTrue(stranger.transports[1].disconnecting)
+        client = self.connect_client()
+        client.protocols[1].dataReceived(b"x" * (LAN.line_max + 1))
+        self.assertEqual(wire.decode(client.transports[1].take().strip()), wire.Bye("line-too-long"))
+        self.assertTrue(client.transports[1].disconnecting)
 
     def test_connection_that_does_not_flush_is_aborted_after_the_close_timeout(self) -> None:
-        stranger = self.stranger()
-        stranger.protocols[1].dataReceived(b"junk\n")
-        self.assertIsNone(stranger.transports[1].producer)
-        self.assertFalse(stranger.transports[1].disconnected)
+        client = self.connect_client()
+        client.protocols[1].dataReceived(b"junk\n")
+        self.assertIsNone(client.transports[1].producer)
+        self.assertFalse(client.transports[1].disconnected)
         self.net.reactor.advance(CLOSE_TIMEOUT + 0.01)
-        self.assertTrue(stranger.transports[1].disconnected)
+        self.assertTrue(client.transports[1].disconnected)
 
     def test_silent_client_is_disconnected_at_the_handshake_timeout(self) -> None:
-        stranger = self.stranger()
+        client = self.connect_client()
         self.net.run(LAN.handshake_timeout - 0.01)
-        self.assertFalse(stranger.transports[1].disconnecting)
+        self.assertFalse(client.transports[1].disconnecting)
         self.net.run(0.02)
-        self.assertTrue(stranger.transports[1].disconnecting)
+        self.assertTrue(client.transports[1].disconnecting)
 
     def test_half_open_connection_is_aborted_at_the_ping_timeout_and_replaced(self) -> None:
         self.join()
@@ -93,7 +93,7 @@ class ConnectionLifecycleTests(ServiceCase):
         self.net.run(LAN.ping_interval * 1.2 + LAN.ping_timeout + 0.1)
         self.assertTrue(any(transport.disconnected for transport in cut.transports))
         self.assertTrue(all(transport.disconnecting for transport in cut.transports))
-        told = [*self.net.told[self.one], *self.net.told[self.two]]
+        told = [*self.net.events[self.one], *self.net.events[self.two]]
         reasons = {change.reason for change in told if isinstance(change, Changed) and change.kind is Kind.LINK_DOWN}
         self.assertEqual(reasons, {"ping-timeout"})
         self.net.run(5)
@@ -101,15 +101,15 @@ class ConnectionLifecycleTests(ServiceCase):
 
     def test_congested_link_gets_no_bundles_until_it_drains(self) -> None:
         self.join()
-        link = self.one.connections.links[next(iter(self.one.core.spread.flows))]
+        link = self.one.connections.links[next(iter(self.one.core.eager_push.flows))]
         link.pauseProducing()
         self.one.broadcast([encoded("a")])
         self.one.broadcast([encoded("b")])
         self.net.settle()
-        self.assertEqual(self.net.heard(self.two), [])
+        self.assertEqual(self.net.delivered(self.two), [])
         link.resumeProducing()
         self.net.run()
-        self.assertEqual(self.net.heard(self.two), [b"[%b]" % encoded("a"), b"[%b]" % encoded("b")])
+        self.assertEqual(self.net.delivered(self.two), [b"[%b]" % encoded("a"), b"[%b]" % encoded("b")])
 
 
 class PieceHandoverTests(ServiceCase):
@@ -117,8 +117,8 @@ class PieceHandoverTests(ServiceCase):
 
     def test_link_congested_before_or_during_the_handover_sends_no_piece_until_drained(self) -> None:
         self.join()
-        piece = bytes(4 * CHUNK)
-        part = Part(len(piece), lambda begin, most: succeed(piece[begin : begin + most]))
+        piece = bytes(4 * CHUNK_SIZE)
+        part = ServedPart(len(piece), lambda begin, most: succeed(piece[begin : begin + most]))
         self.one.pieces.serve(lambda file, number: part)
         for is_full_before in (True, False):
             opening = self.two.pieces.open(self.one.peer)

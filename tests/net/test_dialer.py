@@ -12,12 +12,12 @@ from twisted.internet.testing import MemoryReactorClock
 from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.net.memory import BEGINNING, Transport
+from tests.net.memory import START_TIME, Transport
 from twisted_p2p.core.actions import Changed, Dial, Kind, Reason
-from twisted_p2p.net.dialer import ADDRESSES_MAX, AT_ONCE, HEAD_START, Dialer
+from twisted_p2p.net.dialer import ADDRESSES_MAX, ATTEMPT_DELAY, MAX_CONCURRENT_DIALS, Dialer
 from twisted_p2p.net.dialerrors import ADDRESSES_MAX as MISSES_MAX
-from twisted_p2p.net.dialerrors import Misses
-from twisted_p2p.net.resolver import PATIENCE, Resolver
+from twisted_p2p.net.dialerrors import DialErrorHistory
+from twisted_p2p.net.resolver import LOOKUP_TIMEOUT, Resolver
 
 
 class Reactor(MemoryReactorClock):
@@ -33,18 +33,18 @@ class DialerTests(SynchronousTestCase):
 
     def setUp(self) -> None:
         self.reactor = Reactor()
-        self.reactor.rightNow = BEGINNING
+        self.reactor.rightNow = START_TIME
         self.failed: list[tuple[int, Reason]] = []
         self.names: dict[str, Any] = {}
         self.asked: list[str] = []
         resolver = Resolver(self.reactor, self.look_up, lambda run: run())
-        self.misses = Misses()
+        self.misses = DialErrorHistory()
         self.dialer = Dialer(
             self.reactor,
             lambda dial, answers: Factory.forProtocol(Protocol),
             self.fail_dial,
             resolver,
-            self.misses.missed,
+            self.misses.record_failure,
             lambda hosts: None,
         )
 
@@ -69,13 +69,13 @@ class DialerTests(SynchronousTestCase):
         self.failed.append((dial, reason))
 
     def test_dials_beyond_the_concurrency_limit_are_queued(self) -> None:
-        for number in range(AT_ONCE + 3):
+        for number in range(MAX_CONCURRENT_DIALS + 3):
             self.dialer.dial(Dial(number, "10.0.0.1", 5050, 4.0))
-        self.assertEqual(len(self.reactor.tcpClients), AT_ONCE)
+        self.assertEqual(len(self.reactor.tcpClients), MAX_CONCURRENT_DIALS)
         for number in range(3):
             factory = self.reactor.tcpClients[number][2]
             factory.clientConnectionFailed(None, Failure(OSError()))
-        self.assertEqual(len(self.reactor.tcpClients), AT_ONCE + 3)
+        self.assertEqual(len(self.reactor.tcpClients), MAX_CONCURRENT_DIALS + 3)
         self.assertEqual(self.failed, [(number, Reason.UNREACHABLE) for number in range(3)])
 
     def test_four_kinds_of_dial_error_are_recorded_per_address(self) -> None:
@@ -85,18 +85,20 @@ class DialerTests(SynchronousTestCase):
             self.dialer.dial(Dial(number, "10.0.0.1", 5050 + number, 4.0))
             self.refuse(number, error)
         told = [Changed(Kind.RETRY, "", "10.0.0.1", 5050 + number, Reason.UNREACHABLE.value) for number in range(5)]
-        explained = [self.misses.explain(each).met for each in told]
+        explained = [self.misses.add_dial_error(each).met for each in told]
         self.assertEqual(explained, [*met.values(), "silence", ""])
         other = Changed(Kind.RETRY, "", "10.0.0.1", 5050, Reason.WRONG_NETWORK.value)
-        self.assertEqual(self.misses.explain(other), other)
+        self.assertEqual(self.misses.add_dial_error(other), other)
         refused = [self.misses.was_refused((each.ip_addr, each.port)) for each in told]
         self.assertEqual(refused, [met == "refused" for met in explained])
 
     def test_dial_error_history_evicts_the_oldest_address(self) -> None:
         for number in range(MISSES_MAX + 1):
-            self.misses.missed(Failure(ConnectError(errno.ECONNREFUSED)), Dial(number, "10.0.0.1", number + 1, 4.0))
+            self.misses.record_failure(
+                Failure(ConnectError(errno.ECONNREFUSED)), Dial(number, "10.0.0.1", number + 1, 4.0)
+            )
         kept = [Changed(Kind.RETRY, "", "10.0.0.1", port, Reason.UNREACHABLE.value) for port in (1, 2)]
-        self.assertEqual([self.misses.explain(each).met for each in kept], ["", "refused"])
+        self.assertEqual([self.misses.add_dial_error(each).met for each in kept], ["", "refused"])
 
     def test_lack_of_local_resources_is_distinguished_from_an_unreachable_peer(self) -> None:
         ours = [ConnectBindError(number, "no") for number in (errno.EMFILE, errno.EADDRINUSE)]
@@ -112,11 +114,11 @@ class DialerTests(SynchronousTestCase):
         self.assertEqual(dialled, [("10.0.0.1", 5050, 4.0), ("::1", 5051, 5.0)])
 
     def test_stop_cancels_all_dials_and_reports_no_failures(self) -> None:
-        for number in range(AT_ONCE + 1):
+        for number in range(MAX_CONCURRENT_DIALS + 1):
             self.dialer.dial(Dial(number, "10.0.0.1", 5050, 4.0))
         self.dialer.stop()
         self.dialer.dial(Dial(99, "10.0.0.1", 5050, 4.0))
-        self.assertEqual((len(self.reactor.tcpClients), self.failed), (AT_ONCE, []))
+        self.assertEqual((len(self.reactor.tcpClients), self.failed), (MAX_CONCURRENT_DIALS, []))
         self.assertTrue(all(connector.stoppedConnecting for connector in self.reactor.connectors))
 
     # --- host names
@@ -130,7 +132,7 @@ class DialerTests(SynchronousTestCase):
         self.names["shop_genesis_1"] = ["10.0.0.1", "::1", "10.0.0.3"]
         self.dial(1, "shop_genesis_1")
         self.assertEqual(self.hosts(), ["10.0.0.1"])
-        self.reactor.advance(HEAD_START)
+        self.reactor.advance(ATTEMPT_DELAY)
         self.assertEqual(self.hosts(), ["10.0.0.1", "::1"])
         self.reactor.tcpClients[1][2].buildProtocol(None).makeConnection(Transport())
         self.assertTrue(self.reactor.connectors[0].stoppedConnecting)
@@ -189,10 +191,14 @@ class DialerTests(SynchronousTestCase):
     def test_hanging_lookup_times_out(self) -> None:
         hangs = Resolver(self.reactor, start=lambda run: None)
         dialer = Dialer(
-            self.reactor, lambda dial, answers: Factory.forProtocol(Protocol), self.fail_dial, hangs, self.misses.missed
+            self.reactor,
+            lambda dial, answers: Factory.forProtocol(Protocol),
+            self.fail_dial,
+            hangs,
+            self.misses.record_failure,
         )
         dialer.dial(Dial(1, "peers", 5050, 4.0))
-        self.reactor.advance(PATIENCE)
+        self.reactor.advance(LOOKUP_TIMEOUT)
         self.assertEqual(self.failed, [(1, Reason.NO_NAME_SERVER)])
         dialer.dial(Dial(2, "peers", 5050, 4.0))
         dialer.stop()

@@ -19,36 +19,36 @@ from twisted_p2p.core.actions import (
     CURSOR_BITS,
     ENTRY_END,
     Action,
-    Answered,
-    Asked,
     Banned,
     Changed,
     Deliver,
     Dial,
-    Fault,
     Kind,
-    Polled,
     PollState,
-    Seen,
+    PollUpdate,
+    ReceiptUpdate,
+    RequestFault,
+    RequestOutcome,
+    RequestReceived,
 )
-from twisted_p2p.core.broadcast.flow import Sender
+from twisted_p2p.core.broadcast.flow import BundleSender
 from twisted_p2p.core.config import LAN
-from twisted_p2p.core.direct.asking import Question
+from twisted_p2p.core.direct.asking import OutgoingRequest
 from twisted_p2p.core.peer import PeerCore
-from twisted_p2p.core.shell import Told
+from twisted_p2p.core.shell import ApplicationEvent
 from twisted_p2p.core.wire import History
 from twisted_p2p.errors import CannotListen, DataDirError, LogError, PeerAway
 from twisted_p2p.net.dialer import Dialer
 from twisted_p2p.net.link import LinkFactory
-from twisted_p2p.net.recovery import RECOVER_FIRST, RECOVER_MAX
-from twisted_p2p.net.retries import FIRST
+from twisted_p2p.net.recovery import INITIAL_RETRY_DELAY, MAX_RETRY_DELAY
+from twisted_p2p.net.retries import UNTHROTTLED_FAILURES
 from twisted_p2p.net.service import PeerService
 from twisted_p2p.nodes.reader import LogWaiters, MessageReader
 from twisted_p2p.settings import Settings
 from twisted_p2p.store.bans import BansFile
 from twisted_p2p.store.datadir import DataDir
 from twisted_p2p.store.log import sqlitelog
-from twisted_p2p.store.log.segments import segments_of
+from twisted_p2p.store.log.segments import list_segments
 from twisted_p2p.store.log.sqlitelog import SqliteLog
 
 
@@ -73,12 +73,12 @@ class DurableCase(SynchronousTestCase):
         if service.failure is None:
             service.message_log.rollback()
         service._recovery.stop()
-        service._turns.end()
+        service._turns.stop()
         service._turns.failure = LogError("dead")
-        service.connections.cut()
-        service._let_go()
+        service.connections.abort_all()
+        service._release_resources()
 
-    def say(self, service: PeerService, text: str) -> None:
+    def broadcast(self, service: PeerService, text: str) -> None:
         """Broadcast a message, and deliver it."""
         service.broadcast([encoded(text)])
         self.net.run()
@@ -106,23 +106,23 @@ class PersistentBanTests(DurableCase):
         again = self.net.service(5050, data_dir=self.folder)
         again.start()
         self.assertEqual([ban.subject for ban in again.bans()], [peer])
-        self.assertTrue(again.core.conduct.is_banned(peer))
+        self.assertTrue(again.core.penalties.is_banned(peer))
         self.assertTrue(again.lift(peer))
         self.assertFalse(again.lift(peer))
-        self.assertFalse(again.core.conduct.is_banned(peer))
-        self.assertEqual(BansFile(DataDir.bans_in(self.folder)).read(), [])
+        self.assertFalse(again.core.penalties.is_banned(peer))
+        self.assertEqual(BansFile(DataDir.bans_path(self.folder)).read(), [])
         self.crash(again)
 
     def test_ban_removed_from_the_file_is_lifted_on_reload_despite_a_later_ban(self) -> None:
         peer = self.offend()
-        file = BansFile(DataDir.bans_in(self.folder))
+        file = BansFile(DataDir.bans_path(self.folder))
         file.lift(peer)
         other = self.offend()
         self.assertEqual([ban.subject for ban in file.read()], [other])
         self.one.reload()
         self.assertEqual([ban.subject for ban in self.one.bans()], [other])
-        self.assertFalse(self.one.core.conduct.is_banned(peer))
-        self.assertTrue(self.one.core.conduct.is_banned(other))
+        self.assertFalse(self.one.core.penalties.is_banned(peer))
+        self.assertTrue(self.one.core.penalties.is_banned(other))
 
     def test_corrupt_ban_file_prevents_the_start_until_it_is_removed(self) -> None:
         folder = Path(self.mktemp()).absolute()
@@ -136,21 +136,21 @@ class PersistentBanTests(DurableCase):
         ban = Banned("f" * 64, self.one.clock.seconds() + 99.0, "flooding")
 
         def turn(core: PeerCore, now: float) -> list[Action]:
-            core.conduct.banned[ban.subject] = ban.until
+            core.penalties.banned[ban.subject] = ban.until
             return [Changed(Kind.READY, self.one.peer), ban]
 
         self.one.listeners = [lambda told: self.one.reload()]
         self.one.run(turn)
         self.assertEqual([held.subject for held in self.one.bans()], [ban.subject])
-        self.assertTrue(self.one.core.conduct.is_banned(ban.subject))
+        self.assertTrue(self.one.core.penalties.is_banned(ban.subject))
 
     def test_ban_holds_for_the_current_run_if_the_file_cannot_be_written(self) -> None:
-        os.mkdir(DataDir.bans_in(self.folder))
+        os.mkdir(DataDir.bans_path(self.folder))
         peer = self.offend()
-        self.assertTrue(self.one.core.conduct.is_banned(peer))
+        self.assertTrue(self.one.core.penalties.is_banned(peer))
         self.assertRaises(DataDirError, self.one.reload)
         self.assertRaises(DataDirError, self.one.lift, peer)
-        self.assertTrue(self.one.core.conduct.is_banned(peer))
+        self.assertTrue(self.one.core.penalties.is_banned(peer))
         self.assertEqual([ban.subject for ban in self.one.bans()], [peer])
 
 
@@ -159,18 +159,18 @@ class RestartTests(DurableCase):
 
     def test_restarted_peer_keeps_its_id_and_stream_and_catches_up(self) -> None:
         """The crashed process does not keep the data directory locked."""
-        self.say(self.one, "a")
+        self.broadcast(self.one, "a")
         self.crash(self.one)
         self.net.reactor.tcpServers[:] = [s for s in self.net.reactor.tcpServers if s[0] != 5050]
-        self.say(self.two, "missed")
+        self.broadcast(self.two, "missed")
         again = self.net.service(5050, data_dir=self.folder)
         self.assertEqual(again.peer, self.one.peer)
         again.start()
         again.join([], genesis=True)
         self.net.run(30)
-        self.say(again, "b")
-        self.assertEqual(self.net.heard(again), [b"[%b]" % encoded("missed")])
-        self.assertEqual(self.net.heard(self.two), [b"[%b]" % encoded("a"), b"[%b]" % encoded("b")])
+        self.broadcast(again, "b")
+        self.assertEqual(self.net.delivered(again), [b"[%b]" % encoded("missed")])
+        self.assertEqual(self.net.delivered(self.two), [b"[%b]" % encoded("a"), b"[%b]" % encoded("b")])
         self.assertEqual(len({stream for stream in self.two.core.positions.streams() if stream[0] == again.peer}), 1)
         self.crash(again)
 
@@ -232,7 +232,7 @@ class RestartTests(DurableCase):
         self.crash(service)
         again = self.net.service(5071, data_dir=folder)
         again.start()
-        self.assertEqual(again.core.positions.of(again.core.spread.own), 2)
+        self.assertEqual(again.core.positions.of(again.core.eager_push.own), 2)
         self.crash(again)
 
 
@@ -240,17 +240,17 @@ class SuspensionTests(DurableCase):
     """The peer's process is suspended."""
 
     def test_peer_suspended_for_days_rejoins_and_broadcasts_in_a_new_stream(self) -> None:
-        self.say(self.one, "before")
-        epoch = self.one.core.spread.epoch
+        self.broadcast(self.one, "before")
+        epoch = self.one.core.eager_push.epoch
         self.net.reactor.rightNow += 3 * 86_400
         self.one.broadcast([encoded("at once")])
-        self.assertGreater(self.one.core.spread.epoch, epoch)
-        self.assertEqual(self.one.core.positions.of(self.one.core.spread.own), 2)
+        self.assertGreater(self.one.core.eager_push.epoch, epoch)
+        self.assertEqual(self.one.core.positions.of(self.one.core.eager_push.own), 2)
         self.assertEqual(self.net.kinds(self.one)[-1], Kind.READY)
         self.net.run(60)
         self.assertEqual([*self.one.core.overlay.active], [self.two.peer])
-        self.say(self.one, "after")
-        self.assertEqual(self.net.heard(self.two), [b"[%b]" % encoded("before"), b"[%b]" % encoded("after")])
+        self.broadcast(self.one, "after")
+        self.assertEqual(self.net.delivered(self.two), [b"[%b]" % encoded("before"), b"[%b]" % encoded("after")])
 
     def test_timer_detects_the_suspension_and_the_old_core_is_not_called_again(self) -> None:
         core = self.one.core
@@ -285,7 +285,7 @@ class DiskFailureTests(DurableCase):
         for operation in operations or ("commit", "load"):
             self.patch(type(self.one.message_log), operation, broken)
 
-    def work(self) -> None:
+    def repair_disk(self) -> None:
         """Undo all patches, so that the disk works again."""
         for patch in reversed(self._patches):
             patch.restore()
@@ -301,58 +301,60 @@ class DiskFailureTests(DurableCase):
         self.assertRaises(LogError, self.one.broadcast, [encoded("lost")])
         self.net.run(0.5)
         self.assertRaises(LogError, self.one.broadcast, [encoded("lost, too")])
-        self.assertEqual(self.net.heard(self.two), [])
+        self.assertEqual(self.net.delivered(self.two), [])
         self.assertEqual(self.net.kinds(self.one)[-1], Kind.LINK_DOWN)
         self.assertEqual(self.one.connections.links, {})
 
     def test_pending_polls_and_receipts_end_when_the_log_fails(self) -> None:
         """The next core does not know about them."""
-        self.say(self.one, "hello")
+        self.broadcast(self.one, "hello")
         self.one.run(lambda core, now: core.ask_all(7, "", b"1", 60.0, now))
         self.one.run(lambda core, now: core.who_has(8, "0" * 64, 60.0, now))
         self.break_disk()
         self.assertRaises(LogError, self.one.broadcast, [encoded("lost")])
-        told = [each for each in self.net.told[self.one] if isinstance(each, (Polled, Seen))]
-        self.assertEqual(told[-2:], [Seen(8, None), Polled(7, {}, PollState.UNFINISHED)])
+        told = [each for each in self.net.events[self.one] if isinstance(each, (PollUpdate, ReceiptUpdate))]
+        self.assertEqual(told[-2:], [ReceiptUpdate(8, None), PollUpdate(7, {}, PollState.UNFINISHED)])
 
     def ask_two(self) -> None:
         """Send the other peer a request with the key 5."""
-        self.one.run(lambda core, now: core.ask(self.two.peer, Question(5, b"1"), None, now))
+        self.one.run(lambda core, now: core.ask(self.two.peer, OutgoingRequest(5, b"1"), None, now))
 
-    def ends(self) -> list[Answered]:
+    def outcomes(self) -> list[RequestOutcome]:
         """Return the request outcomes that were reported to the first peer's application."""
-        return [told for told in self.net.told[self.one] if isinstance(told, Answered)]
+        return [told for told in self.net.events[self.one] if isinstance(told, RequestOutcome)]
 
     def test_response_received_in_the_failed_turn_is_still_delivered(self) -> None:
         """The responder will not send it again."""
         self.ask_two()
         self.net.run(0.1)
-        [asked] = [told for told in self.net.told[self.two] if isinstance(told, Asked)]
+        [asked] = [told for told in self.net.events[self.two] if isinstance(told, RequestReceived)]
         self.break_disk()
         self.two.run(lambda core, now: core.answer(self.one.peer, asked.number, b'"yes"', "", now))
         self.net.run(0.1)
         self.assertIsNotNone(self.one.failure)
-        self.assertEqual(self.ends(), [Answered(5, b'"yes"')])
+        self.assertEqual(self.outcomes(), [RequestOutcome(5, b'"yes"')])
 
     def test_request_queued_by_a_callback_ends_if_the_log_fails_before_its_turn(self) -> None:
 
-        def told(what: Told) -> None:
-            self.net.told[self.one].append(what)
+        def told(what: ApplicationEvent) -> None:
+            self.net.events[self.one].append(what)
             if isinstance(what, Deliver):
                 self.break_disk()
                 self.one.broadcast([encoded("lost")])
                 self.ask_two()
-                self.one.run(lambda core, now: core.ask("f" * 64, Question(6, b"1"), None, now))
+                self.one.run(lambda core, now: core.ask("f" * 64, OutgoingRequest(6, b"1"), None, now))
 
         self.one.listeners = [told]
-        self.say(self.two, "hello")
+        self.broadcast(self.two, "hello")
         self.assertIsNotNone(self.one.failure)
-        self.assertEqual({each.key: each.fault for each in self.ends()}, {5: Fault.LOST, 6: Fault.AWAY})
+        self.assertEqual(
+            {each.key: each.fault for each in self.outcomes()}, {5: RequestFault.LOST, 6: RequestFault.AWAY}
+        )
 
     def test_request_made_between_two_cores_ends_if_the_new_core_cannot_start(self) -> None:
 
-        def told(what: Told) -> None:
-            self.net.told[self.one].append(what)
+        def told(what: ApplicationEvent) -> None:
+            self.net.events[self.one].append(what)
             if isinstance(what, Changed) and what.kind is Kind.LINK_DOWN:
                 self.ask_two()
 
@@ -364,9 +366,9 @@ class DiskFailureTests(DurableCase):
         self.assertRaises(LogError, self.one.broadcast, [encoded("lost")])
         self.assertIsNot(self.one.core, first)
         self.assertIsNotNone(self.one.failure)
-        self.assertEqual([each.key for each in self.ends()], [5])
-        self.work()
-        self.net.run(RECOVER_MAX + 30)
+        self.assertEqual([each.key for each in self.outcomes()], [5])
+        self.repair_disk()
+        self.net.run(MAX_RETRY_DELAY + 30)
         self.assertIsNone(self.one.failure)
 
     def test_unexpected_exception_rolls_back_the_turn_and_the_peer_recovers(self) -> None:
@@ -374,42 +376,42 @@ class DiskFailureTests(DurableCase):
         def broken(*_: Any, **__: Any) -> None:
             raise ZeroDivisionError
 
-        self.say(self.one, "a")
-        self.patch(Sender, "forward", broken)
+        self.broadcast(self.one, "a")
+        self.patch(BundleSender, "forward", broken)
         self.assertRaises(LogError, self.one.broadcast, [encoded("lost")])
         self.assertEqual(len(self.flushLoggedErrors(ZeroDivisionError)), 1)
-        self.work()
-        self.net.run(RECOVER_MAX + 30)
-        self.say(self.one, "b")
-        self.assertEqual(self.net.heard(self.two), [b"[%b]" % encoded("a"), b"[%b]" % encoded("b")])
+        self.repair_disk()
+        self.net.run(MAX_RETRY_DELAY + 30)
+        self.broadcast(self.one, "b")
+        self.assertEqual(self.net.delivered(self.two), [b"[%b]" % encoded("a"), b"[%b]" % encoded("b")])
 
     def test_peer_recovers_if_the_old_core_raises_again_while_failing_requests(self) -> None:
 
         def broken(*_: Any, **__: Any) -> None:
             raise ZeroDivisionError
 
-        def told(what: Told) -> None:
-            self.net.told[self.one].append(what)
-            if isinstance(what, Deliver) and not self.ends():
-                self.patch(Sender, "forward", broken)
+        def told(what: ApplicationEvent) -> None:
+            self.net.events[self.one].append(what)
+            if isinstance(what, Deliver) and not self.outcomes():
+                self.patch(BundleSender, "forward", broken)
                 for _ in range(2):
                     self.one.run(lambda core, now: core.broadcast([encoded("lost")], now))
                 self.ask_two()
 
         self.one.listeners = [told]
-        self.say(self.two, "hello")
+        self.broadcast(self.two, "hello")
         self.assertEqual(len(self.flushLoggedErrors(ZeroDivisionError)), 1)
-        self.assertEqual([each.key for each in self.ends()], [5])
-        self.work()
-        self.net.run(RECOVER_MAX + 30)
-        self.say(self.one, "b")
-        self.assertEqual(self.net.heard(self.two), [b"[%b]" % encoded("b")])
+        self.assertEqual([each.key for each in self.outcomes()], [5])
+        self.repair_disk()
+        self.net.run(MAX_RETRY_DELAY + 30)
+        self.broadcast(self.one, "b")
+        self.assertEqual(self.net.delivered(self.two), [b"[%b]" % encoded("b")])
 
     def test_recovery_is_not_logged_while_the_disk_fails_intermittently(self) -> None:
         lines = self.logged("has recovered")
         self.break_disk()
         self.assertRaises(LogError, self.one.broadcast, [encoded("lost")])
-        self.work()
+        self.repair_disk()
         commit, commits = type(self.one.message_log).commit, []
 
         def once(log: SqliteLog) -> None:
@@ -419,12 +421,12 @@ class DiskFailureTests(DurableCase):
             commit(log)
 
         self.patch(type(self.one.message_log), "commit", once)
-        self.net.run(RECOVER_MAX)
+        self.net.run(MAX_RETRY_DELAY)
         self.assertGreater(len(commits), 2)
         self.assertIsNotNone(self.one.failure)
         self.assertEqual(lines, [])
-        self.work()
-        self.net.run(2 * RECOVER_MAX)
+        self.repair_disk()
+        self.net.run(2 * MAX_RETRY_DELAY)
         self.assertEqual(len(lines), 1)
 
     def test_port_mapping_is_restored_in_the_new_core(self) -> None:
@@ -433,17 +435,17 @@ class DiskFailureTests(DurableCase):
         self.break_disk()
         self.assertRaises(LogError, self.one.broadcast, [encoded("lost")])
         core = self.one.core
-        self.work()
-        self.net.run(RECOVER_MAX)
+        self.repair_disk()
+        self.net.run(MAX_RETRY_DELAY)
         self.assertIsNot(self.one.core, core)
-        self.assertEqual(self.one.core.reach._outer, ("203.0.113.7", 6060))
+        self.assertEqual(self.one.core.reach._mapped_address, ("203.0.113.7", 6060))
 
     def test_piece_links_cannot_be_opened_until_the_log_recovers(self) -> None:
         self.break_disk()
         self.assertRaises(LogError, self.one.broadcast, [encoded("lost")])
         self.failureResultOf(self.one.pieces.open(self.two.peer), PeerAway)
-        self.work()
-        self.net.run(RECOVER_MAX)
+        self.repair_disk()
+        self.net.run(MAX_RETRY_DELAY)
         opened = self.one.pieces.open(self.two.peer)
         self.net.run(1)
         self.successResultOf(opened).end()
@@ -464,15 +466,15 @@ class DiskFailureTests(DurableCase):
         lines = self.logged()
         self.break_disk()
         self.assertRaises(LogError, self.one.broadcast, [encoded("lost")])
-        self.net.run(20 * RECOVER_MAX)
-        self.assertEqual(len(lines), FIRST)
+        self.net.run(20 * MAX_RETRY_DELAY)
+        self.assertEqual(len(lines), UNTHROTTLED_FAILURES)
 
     def test_corrupt_bundle_is_not_forwarded_but_intact_ones_are(self) -> None:
         """Forwarding it would get the peer banned."""
         lines = self.logged()
         for text in "abc":
-            self.say(self.two, text)
-        for path in segments_of(Path(self.folder) / "messages.sqlite").values():
+            self.broadcast(self.two, text)
+        for path in list_segments(Path(self.folder) / "messages.sqlite").values():
             path.write_bytes(path.read_bytes().replace(b'["b"]', b'["x"]'))
         self.two.leave()
         self.net.run(5)
@@ -480,41 +482,41 @@ class DiskFailureTests(DurableCase):
         third.start()
         third.join([("127.0.0.1", 5050)])
         self.net.run(120)
-        self.assertEqual(self.net.heard(third), [b"[%b]" % encoded(text) for text in "ac"])
+        self.assertEqual(self.net.delivered(third), [b"[%b]" % encoded(text) for text in "ac"])
         self.assertEqual(third.bans(), [])
         self.assertEqual(len(lines), 1)
         self.assertIn("is damaged: what can be read of it is kept", lines[0])
         self.assertIsNone(self.one.failure)
-        self.say(self.one, "after")
-        self.assertEqual(self.net.heard(third)[-1], b"[%b]" % encoded("after"))
+        self.broadcast(self.one, "after")
+        self.assertEqual(self.net.delivered(third)[-1], b"[%b]" % encoded("after"))
 
     def test_recovered_peer_resumes_from_its_log_and_receives_missed_messages_once(self) -> None:
-        self.say(self.two, "before")
+        self.broadcast(self.two, "before")
         self.break_disk()
-        self.say(self.two, "meanwhile")
+        self.broadcast(self.two, "meanwhile")
         self.assertIsNotNone(self.one.failure)
-        self.net.run(3 * RECOVER_FIRST)
+        self.net.run(3 * INITIAL_RETRY_DELAY)
         self.assertIsNotNone(self.one.failure)
-        self.work()
-        self.net.run(RECOVER_MAX + 30)
+        self.repair_disk()
+        self.net.run(MAX_RETRY_DELAY + 30)
         self.assertIsNone(self.one.failure)
-        self.say(self.one, "after")
-        self.assertEqual(self.net.heard(self.one), [b"[%b]" % encoded("before"), b"[%b]" % encoded("meanwhile")])
-        self.assertEqual(self.net.heard(self.two), [b"[%b]" % encoded("after")])
+        self.broadcast(self.one, "after")
+        self.assertEqual(self.net.delivered(self.one), [b"[%b]" % encoded("before"), b"[%b]" % encoded("meanwhile")])
+        self.assertEqual(self.net.delivered(self.two), [b"[%b]" % encoded("after")])
 
     def test_recovery_writes_only_to_the_log(self) -> None:
         """Other files of the data directory may stay unwritable for longer."""
         self.break_disk()
         self.assertRaises(LogError, self.one.broadcast, [encoded("lost")])
-        self.work()
+        self.repair_disk()
 
         def broken(*_: Any) -> None:
             raise DataDirError("It is on a read-only disk.")
 
-        self.patch(DataDir, "say_pid", broken)
-        self.net.run(RECOVER_MAX + 30)
-        self.say(self.one, "after")
-        self.assertEqual(self.net.heard(self.two), [b"[%b]" % encoded("after")])
+        self.patch(DataDir, "write_pid", broken)
+        self.net.run(MAX_RETRY_DELAY + 30)
+        self.broadcast(self.one, "after")
+        self.assertEqual(self.net.delivered(self.two), [b"[%b]" % encoded("after")])
 
     def test_reader_opened_during_a_log_failure_resumes_from_its_cursor(self) -> None:
 
@@ -527,7 +529,7 @@ class DiskFailureTests(DurableCase):
 
         read: list[Any] = []
         waiters = LogWaiters(self.one)
-        self.say(self.two, "before")
+        self.broadcast(self.two, "before")
         waiters.open()
         self.one.listeners = [lambda told: waiters.wake()]
         self.patch(sqlitelog, "connect", broken)
@@ -536,9 +538,9 @@ class DiskFailureTests(DurableCase):
         self.net.run(3)
         reader = MessageReader(waiters, self.one.peer, 1 << CURSOR_BITS | ENTRY_END, own=False)
         taking = Deferred.fromCoroutine(take())
-        self.work()
-        self.net.run(RECOVER_MAX + 30)
-        self.say(self.two, "after")
+        self.repair_disk()
+        self.net.run(MAX_RETRY_DELAY + 30)
+        self.broadcast(self.two, "after")
         self.net.run(1)
         self.assertEqual([item.message for item in read], ["after"])
         reader.close()
@@ -548,7 +550,7 @@ class DiskFailureTests(DurableCase):
         self.break_disk()
         self.assertRaises(LogError, self.one.broadcast, [encoded("lost")])
         self.net.run(1.5)
-        self.work()
+        self.repair_disk()
         before = len(self.net.wires)
         two, dial = self.two, Dialer.dial
 
@@ -557,18 +559,18 @@ class DiskFailureTests(DurableCase):
                 dial(dialer, action)
 
         self.patch(Dialer, "dial", not_two)
-        self.net.run(RECOVER_MAX)
+        self.net.run(MAX_RETRY_DELAY)
         self.assertGreater(len(self.net.wires), before)
         self.assertEqual([*self.one.core.overlay.active], [two.peer])
 
     def test_log_error_in_the_middle_of_a_turn_publishes_nothing(self) -> None:
-        self.say(self.one, "a")
+        self.broadcast(self.one, "a")
         self.break_disk("append")
         self.assertRaises(LogError, self.one.broadcast, [encoded("lost")])
-        self.work()
-        self.net.run(RECOVER_MAX + 30)
-        self.say(self.one, "b")
-        self.assertEqual(self.net.heard(self.two), [b"[%b]" % encoded("a"), b"[%b]" % encoded("b")])
+        self.repair_disk()
+        self.net.run(MAX_RETRY_DELAY + 30)
+        self.broadcast(self.one, "b")
+        self.assertEqual(self.net.delivered(self.two), [b"[%b]" % encoded("a"), b"[%b]" % encoded("b")])
 
     def test_retries_back_off_exponentially_up_to_30_seconds(self) -> None:
         self.break_disk()
@@ -591,7 +593,7 @@ class DiskFailureTests(DurableCase):
         left = self.one.leave()
         self.net.run(1)
         self.successResultOf(left)
-        self.assertIsNone(self.one._recovery.waiting)
+        self.assertIsNone(self.one._recovery.retry_timer)
 
     def test_log_failure_during_a_leave_ends_the_peer(self) -> None:
         """Otherwise it would recover, and never stop."""
@@ -599,9 +601,9 @@ class DiskFailureTests(DurableCase):
         self.break_disk()
         self.net.run(1)
         self.successResultOf(left)
-        self.work()
-        self.net.run(RECOVER_MAX)
-        self.assertEqual((self.one._recovery.waiting, self.one.connections.links), (None, {}))
+        self.repair_disk()
+        self.net.run(MAX_RETRY_DELAY)
+        self.assertEqual((self.one._recovery.retry_timer, self.one.connections.links), (None, {}))
 
     def test_application_can_leave_from_the_link_down_callback_of_a_log_failure(self) -> None:
         left = []
@@ -614,7 +616,7 @@ class DiskFailureTests(DurableCase):
         self.break_disk()
         self.assertRaises(LogError, self.one.broadcast, [encoded("lost")])
         self.successResultOf(left[0])
-        self.assertIsNone(self.one._recovery.waiting)
+        self.assertIsNone(self.one._recovery.retry_timer)
 
     def test_inbound_connections_are_aborted_during_a_log_failure(self) -> None:
         self.break_disk()

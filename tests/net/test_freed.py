@@ -15,16 +15,16 @@ from twisted.trial.unittest import SkipTest, SynchronousTestCase
 from tests.net.memory import Net, Wire
 from twisted_p2p.core import wire
 from twisted_p2p.core.config import LAN
-from twisted_p2p.net.tls import Credentials, TLSFactory
+from twisted_p2p.net.tls import TLSCredentials, TLSFactory
 from twisted_p2p.store.identity import Ed25519Signer
 
 NETWORK, NONCE = "p2p", "0" * 32
 SIGNER = Ed25519Signer.from_seed(bytes(range(32)))
-OTHERS, OTHERS_TLS = 1000, 100
+CONNECTIONS, TLS_CONNECTIONS = 1000, 100
 """The number of connections per test. It is lower with TLS, whose handshake takes milliseconds."""
 
 
-class Guest(Protocol):
+class ScriptedClient(Protocol):
     """A scripted client that records what it receives."""
 
     transport: Any
@@ -35,7 +35,7 @@ class Guest(Protocol):
     def dataReceived(self, data: bytes) -> None:
         self.received += data
 
-    def say(self, *frames: wire.Frame) -> None:
+    def send(self, *frames: wire.Frame) -> None:
         """Send frames."""
         self.transport.write(b"".join(wire.encode(frame) + b"\n" for frame in frames))
 
@@ -43,13 +43,13 @@ class Guest(Protocol):
         """Send a HELLO."""
         data = wire.record_bytes(NETWORK, SIGNER.peer, 1, "alive", "127.0.0.1", 9, "")
         record = wire.Record(SIGNER.peer, 1, "alive", "127.0.0.1", 9, SIGNER.sign(data))
-        self.say(wire.Hello(wire.VERSION, NETWORK, record, NONCE))
+        self.send(wire.Hello(wire.VERSION, NETWORK, record, NONCE))
 
     def proof(self) -> None:
         """Send the PROOF for the HELLO that the server has sent."""
         hello: Any = wire.decode(self.received.split(b"\n")[0])
         data = wire.proof_bytes(NETWORK, SIGNER.peer, hello.record.peer, hello.nonce, NONCE)
-        self.say(wire.Proof(SIGNER.sign(data)))
+        self.send(wire.Proof(SIGNER.sign(data)))
 
 
 class FreedCase(SynchronousTestCase):
@@ -65,16 +65,16 @@ class FreedCase(SynchronousTestCase):
         self.service.start()
         self.service.join([], genesis=True)
         self.net.run(1)
-        self.credentials = Credentials(SIGNER)
+        self.credentials = TLSCredentials(SIGNER)
         self.held: list[weakref.ref[Any]] = []
         gc.collect()
         gc.disable()
         self.addCleanup(gc.enable)
 
-    def visit(self, *steps: Callable[[Guest], object]) -> Wire:
+    def visit(self, *steps: Callable[[ScriptedClient], object]) -> Wire:
         """Connect a client and run its steps, delivering the responses before each step."""
-        guest = Guest()
-        factory = Factory.forProtocol(lambda: guest)
+        scripted = ScriptedClient()
+        factory = Factory.forProtocol(lambda: scripted)
         client = self._secure(factory).buildProtocol(None)
         [port] = [factory for port, factory, _, _ in self.net.reactor.tcpServers]
         made = Wire(client, port.buildProtocol(None))
@@ -84,7 +84,7 @@ class FreedCase(SynchronousTestCase):
         self.net.wires.append(made)
         for step in steps:
             self.net.settle()
-            step(guest)
+            step(scripted)
         self.net.settle()
         return made
 
@@ -93,7 +93,7 @@ class FreedCase(SynchronousTestCase):
             return factory
         return TLSFactory(self.net.reactor, self.credentials, True, factory, print)
 
-    def check(self, count: int, visit: Callable[[], Wire]) -> None:
+    def assert_freed(self, count: int, visit: Callable[[], Wire]) -> None:
         """Assert that `count` connections, closed abruptly or by the server, leave no objects or timers behind."""
         calls, timers = len(self.net.reactor.getDelayedCalls()), len(self.service.core.turn.timers)
         for _ in range(count):
@@ -118,24 +118,32 @@ class PlaintextFreeingTests(FreedCase):
     """Connections without TLS."""
 
     def test_connection_closed_before_any_data_is_freed(self) -> None:
-        self.check(OTHERS, self.visit)
+        self.assert_freed(CONNECTIONS, self.visit)
 
     def test_connection_closed_within_the_hello_is_freed(self) -> None:
-        self.check(OTHERS, lambda: self.visit(lambda guest: guest.transport.write(b'{"title":"#HEL')))
+        self.assert_freed(CONNECTIONS, lambda: self.visit(lambda scripted: scripted.transport.write(b'{"title":"#HEL')))
 
     def test_connection_closed_before_the_proof_is_freed(self) -> None:
-        self.check(OTHERS, lambda: self.visit(Guest.hello))
+        self.assert_freed(CONNECTIONS, lambda: self.visit(ScriptedClient.hello))
 
     def test_connection_closed_after_the_handshake_is_freed(self) -> None:
-        self.check(OTHERS, lambda: self.visit(Guest.hello, Guest.proof))
+        self.assert_freed(CONNECTIONS, lambda: self.visit(ScriptedClient.hello, ScriptedClient.proof))
 
     def test_neighbour_connection_closed_within_a_line_is_freed(self) -> None:
         befriend = wire.NodeConnAddr(urgent=True)
-        steps = (Guest.hello, Guest.proof, lambda g: g.say(befriend), lambda g: g.transport.write(b"x" * 100_000))
-        self.check(OTHERS // 10, lambda: self.visit(*steps))
+        steps = (
+            ScriptedClient.hello,
+            ScriptedClient.proof,
+            lambda g: g.say(befriend),
+            lambda g: g.transport.write(b"x" * 100_000),
+        )
+        self.assert_freed(CONNECTIONS // 10, lambda: self.visit(*steps))
 
     def test_connection_closed_by_the_server_is_freed(self) -> None:
-        self.check(OTHERS // 10, lambda: self.visit(Guest.hello, lambda guest: guest.transport.write(b"{}\n")))
+        self.assert_freed(
+            CONNECTIONS // 10,
+            lambda: self.visit(ScriptedClient.hello, lambda scripted: scripted.transport.write(b"{}\n")),
+        )
 
 
 class TLSFreeingTests(FreedCase):
@@ -149,10 +157,10 @@ class TLSFreeingTests(FreedCase):
             raise SkipTest("runs only under trial")
         super().setUp()
 
-    def _half(self, first: bytes) -> Wire:
+    def _connect_partially(self, first: bytes) -> Wire:
         """Connect a client that sends only `first`, and never completes the TLS handshake."""
         [port] = [factory for port, factory, _, _ in self.net.reactor.tcpServers]
-        made = Wire(Guest(), port.buildProtocol(None))
+        made = Wire(ScriptedClient(), port.buildProtocol(None))
         server = made.protocols[1]
         self.held += [weakref.ref(server.wrappedProtocol), weakref.ref(server), weakref.ref(made.transports[1])]
         self.net.wires.append(made)
@@ -161,28 +169,31 @@ class TLSFreeingTests(FreedCase):
         return made
 
     def test_connection_closed_before_any_data_is_freed(self) -> None:
-        self.check(OTHERS, lambda: self._half(b""))
+        self.assert_freed(CONNECTIONS, lambda: self._connect_partially(b""))
 
     def test_connection_closed_after_the_client_hello_is_freed(self) -> None:
-        client = TLSFactory(self.net.reactor, self.credentials, True, Factory.forProtocol(Guest), print)
-        spoken = Wire(client.buildProtocol(None), Guest())
+        client = TLSFactory(self.net.reactor, self.credentials, True, Factory.forProtocol(ScriptedClient), print)
+        spoken = Wire(client.buildProtocol(None), ScriptedClient())
         first = spoken.transports[0].take()
         self.assertGreater(len(first), 200)
-        self.check(OTHERS, lambda: self._half(first))
+        self.assert_freed(CONNECTIONS, lambda: self._connect_partially(first))
 
     def test_connection_with_another_protocol_or_invalid_tls_is_freed(self) -> None:
-        self.check(OTHERS, lambda: self._half(b"GET / HTTP/1.1\r\n\r\n"))
-        self.check(OTHERS, lambda: self._half(b"\x16\x03\x01\x00\x05hello"))
+        self.assert_freed(CONNECTIONS, lambda: self._connect_partially(b"GET / HTTP/1.1\r\n\r\n"))
+        self.assert_freed(CONNECTIONS, lambda: self._connect_partially(b"\x16\x03\x01\x00\x05hello"))
 
     def test_connection_closed_after_the_tls_handshake_is_freed(self) -> None:
-        self.check(OTHERS_TLS, self.visit)
+        self.assert_freed(TLS_CONNECTIONS, self.visit)
 
     def test_connection_closed_after_the_hello_is_freed(self) -> None:
-        self.check(OTHERS_TLS, lambda: self.visit(Guest.hello))
+        self.assert_freed(TLS_CONNECTIONS, lambda: self.visit(ScriptedClient.hello))
 
     def test_connection_closed_within_a_line_is_freed(self) -> None:
-        steps = (Guest.hello, lambda guest: guest.transport.write(b"x" * 100_000))
-        self.check(OTHERS_TLS, lambda: self.visit(*steps))
+        steps = (ScriptedClient.hello, lambda scripted: scripted.transport.write(b"x" * 100_000))
+        self.assert_freed(TLS_CONNECTIONS, lambda: self.visit(*steps))
 
     def test_connection_closed_by_the_server_is_freed(self) -> None:
-        self.check(OTHERS_TLS, lambda: self.visit(Guest.hello, lambda guest: guest.transport.write(b"{}\n")))
+        self.assert_freed(
+            TLS_CONNECTIONS,
+            lambda: self.visit(ScriptedClient.hello, lambda scripted: scripted.transport.write(b"{}\n")),
+        )

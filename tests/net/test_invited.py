@@ -12,7 +12,7 @@ from tests.systems import write_secret
 from twisted_p2p.core.invitation import Invitation
 from twisted_p2p.errors import DataDirError, JoinError
 from twisted_p2p.net.service import PeerService
-from twisted_p2p.store.privacy import advice
+from twisted_p2p.store.privacy import permission_advice
 
 
 class InvitedTests(SynchronousTestCase):
@@ -61,7 +61,7 @@ class InvitedTests(SynchronousTestCase):
         self.assertTrue(self.join(bob, invitation))
         self.assertNotIn(invitation.key.hex(), "".join(path.name for path in folder.iterdir()))
         with (folder / "invitation").open("rb") as file:
-            self.assertEqual(advice(file.fileno(), folder / "invitation"), "")
+            self.assertEqual(permission_advice(file.fileno(), folder / "invitation"), "")
         self.stop(bob)
         again = self.start(5051, data_dir=folder)
         self.assertEqual((again.peer, again.core.network), (bob.peer, "chat"))

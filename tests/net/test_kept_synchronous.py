@@ -4,7 +4,7 @@ import contextlib
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_p2p.net.storage import Kept
+from twisted_p2p.net.storage import PeerStorage
 from twisted_p2p.settings import Settings
 
 
@@ -13,6 +13,6 @@ class SynchronousTests(SynchronousTestCase):
 
     def test_full_applies_to_dictionaries_and_shared_files(self) -> None:
         """With "full", a power failure loses neither."""
-        with contextlib.closing(Kept(Settings(data_dir=self.mktemp(), synchronous="full"))) as kept:
+        with contextlib.closing(PeerStorage(Settings(data_dir=self.mktemp(), synchronous="full"))) as kept:
             assert kept.dictionaries is not None and kept.offers is not None
             self.assertEqual((kept.dictionaries.synchronous, kept.offers.synchronous), ("FULL", "FULL"))

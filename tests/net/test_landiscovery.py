@@ -13,17 +13,24 @@ from twisted.internet.testing import MemoryReactorClock
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.core.hosts import PORT
-from twisted_p2p.net.discovery import Surroundings
-from twisted_p2p.net.landiscovery import LONGEST, PAUSE, RECONCILE_INTERVAL, TIMES, Nearby, proof
-from twisted_p2p.net.ownaddress import GROUP
+from twisted_p2p.net.discovery import PeerDiscovery
+from twisted_p2p.net.landiscovery import (
+    MAX_DATAGRAM_BYTES,
+    MAX_POLLS,
+    POLL_INTERVAL,
+    RECONCILE_INTERVAL,
+    LanDiscovery,
+    discovery_mac,
+)
+from twisted_p2p.net.ownaddress import DISCOVERY_GROUP
 from twisted_p2p.net.service import PeerService
 from twisted_p2p.settings import Settings
-from twisted_p2p.store.localpeers import Here
+from twisted_p2p.store.localpeers import LocalPeerRegistry
 
 KEY, OTHER = b"k" * 32, b"o" * 32
 
 
-class Air:
+class FakeLan:
     """A simulated Wi-Fi network that delivers multicast datagrams to the members of their group."""
 
     def __init__(self) -> None:
@@ -38,8 +45,8 @@ class Air:
 class Socket:
     """A fake Twisted UDP transport."""
 
-    def __init__(self, air: Air, host: str, port: int, protocol: Any) -> None:
-        self.air, self.address, self.protocol = air, (host, port), protocol
+    def __init__(self, lan_model: FakeLan, host: str, port: int, protocol: Any) -> None:
+        self.air, self.address, self.protocol = lan_model, (host, port), protocol
         self.groups: set[str] = set()
         protocol.transport = self
 
@@ -58,7 +65,7 @@ class Socket:
         return succeed(None)
 
     def write(self, data: bytes, address: tuple[str, int]) -> None:
-        if address[0] == GROUP and self.air.lost:
+        if address[0] == DISCOVERY_GROUP and self.air.lost:
             self.air.lost -= 1
             return
         if self.air.firewalled and address[1] != PORT and address[0] != self.address[0]:
@@ -75,9 +82,9 @@ class Socket:
 class Machine:
     """The reactor of a machine on the simulated network."""
 
-    def __init__(self, air: Air, host: str) -> None:
-        self.air, self.host = air, host
-        self.callLater, self.seconds = air.clock.callLater, air.clock.seconds
+    def __init__(self, lan_model: FakeLan, host: str) -> None:
+        self.air, self.host = lan_model, host
+        self.callLater, self.seconds = lan_model.clock.callLater, lan_model.clock.seconds
 
     def listenMulticast(self, port: int, protocol: Any, listenMultiple: bool = False) -> Socket:
         socket = Socket(self.air, self.host, port or 40_000 + len(self.air.sockets), protocol)
@@ -92,11 +99,14 @@ class OptInTests(SynchronousTestCase):
         """Return the TCP interfaces and the discovery ports on which a peer with these settings listens."""
         reactor, asked = MemoryReactorClock(), list[int]()
         # A real reactor has this method
-        reactor.listenMulticast = lambda port, protocol, **_: (asked.append(port), Socket(Air(), "", port, protocol))[1]  # type: ignore[attr-defined]
-        around = Surroundings(Here(Path(self.mktemp()).absolute()), lambda: ["192.168.7.2"])
+        reactor.listenMulticast = lambda port, protocol, **_: (
+            asked.append(port),
+            Socket(FakeLan(), "", port, protocol),
+        )[1]  # type: ignore[attr-defined]
+        around = PeerDiscovery(LocalPeerRegistry(Path(self.mktemp()).absolute()), lambda: ["192.168.7.2"])
         peer = PeerService(reactor, Settings(port=7, **settings), surroundings=around)
         peer.start()
-        self.addCleanup(around._here.leave)
+        self.addCleanup(around._local_peers.unregister)
         return [interface for _, _, _, interface in reactor.tcpServers], asked
 
     def test_only_lan_or_the_wildcard_interface_opens_the_discovery_port(self) -> None:
@@ -111,13 +121,13 @@ class LanDiscoveryTests(SynchronousTestCase):
     """`LanDiscovery` on several machines."""
 
     def setUp(self) -> None:
-        self.air = Air()
+        self.air = FakeLan()
 
-    def peer(self, number: int, *keys: bytes, port: int = 7) -> Nearby:
+    def peer(self, number: int, *keys: bytes, port: int = 7) -> LanDiscovery:
         """Create a peer on its own machine."""
         host = f"192.168.7.{number}"
-        peer = Nearby(Machine(self.air, host), lambda: keys or (KEY,), port)
-        peer.be_at([host])
+        peer = LanDiscovery(Machine(self.air, host), lambda: keys or (KEY,), port)
+        peer.set_hosts([host])
         self.addCleanup(peer.stop)
         return peer
 
@@ -128,7 +138,7 @@ class LanDiscoveryTests(SynchronousTestCase):
             self.peer(number, *keys)
         found = one.find()
         self.assertNoResult(found)
-        self.air.clock.pump([PAUSE, PAUSE])
+        self.air.clock.pump([POLL_INTERVAL, POLL_INTERVAL])
         self.assertEqual(sorted(self.successResultOf(found)), [("192.168.7.3", 7), ("192.168.7.4", 7)])
         self.assertEqual(len(self.air.sockets), 5)
 
@@ -136,79 +146,88 @@ class LanDiscoveryTests(SynchronousTestCase):
         """Wi-Fi loses some multicast packets."""
         one = self.peer(2)
         found = one.find()
-        self.air.clock.pump([PAUSE] * TIMES)
+        self.air.clock.pump([POLL_INTERVAL] * MAX_POLLS)
         self.assertEqual(self.successResultOf(found), [])
         self.peer(3)
         self.air.lost = 2
         found = one.find()
-        self.air.clock.pump([PAUSE] * TIMES)
+        self.air.clock.pump([POLL_INTERVAL] * MAX_POLLS)
         self.assertEqual(self.successResultOf(found), [("192.168.7.3", 7)])
         # One socket serves all queries, because Twisted logs each new socket.
         self.assertEqual(len(self.air.sockets), 3)
 
     def test_datagrams_without_the_key_get_no_reply_and_yield_no_address(self) -> None:
         self.peer(3)
-        heard: list[bytes] = []
+        received: list[bytes] = []
 
         class Stranger:
             transport: Any
 
             def datagramReceived(self, data: bytes, address: tuple[str, int]) -> None:
-                heard.append(data)
+                received.append(data)
 
-        stranger = Machine(self.air, "192.168.7.66").listenMulticast(PORT, Stranger())
-        stranger.joinGroup(GROUP, "")
+        outsider = Machine(self.air, "192.168.7.66").listenMulticast(PORT, Stranger())
+        outsider.joinGroup(DISCOVERY_GROUP, "")
         nonce = "0" * 32
-        right = json.dumps([nonce, proof(KEY, "who", nonce)]).encode()
-        wrong = json.dumps([nonce, proof(OTHER, "who", nonce)]).encode()
-        others = (b"", b"\xff", b"{}", b"[1]", b"[1,2]", b"[" * LONGEST, b'["x","\xc3\xa9"]', right + b" " * LONGEST)
+        right = json.dumps([nonce, discovery_mac(KEY, "who", nonce)]).encode()
+        wrong = json.dumps([nonce, discovery_mac(OTHER, "who", nonce)]).encode()
+        others = (
+            b"",
+            b"\xff",
+            b"{}",
+            b"[1]",
+            b"[1,2]",
+            b"[" * MAX_DATAGRAM_BYTES,
+            b'["x","\xc3\xa9"]',
+            right + b" " * MAX_DATAGRAM_BYTES,
+        )
         for data in (wrong, *others):
-            stranger.write(data, ("192.168.7.3", PORT))
-        self.assertEqual(heard, [])
-        stranger.write(right, ("192.168.7.3", PORT))
+            outsider.write(data, ("192.168.7.3", PORT))
+        self.assertEqual(received, [])
+        outsider.write(right, ("192.168.7.3", PORT))
         # The query came from the discovery port, so the reply is sent by multicast and by unicast.
-        self.assertEqual([json.loads(data) for data in heard], [[7, proof(KEY, "here", nonce, "7")]] * 2)
+        self.assertEqual([json.loads(data) for data in received], [[7, discovery_mac(KEY, "here", nonce, "7")]] * 2)
 
         found = self.peer(2).find()
         asked = self.air.sockets[-1]
         for data in (right, wrong, b'["7","x"]', b"[7,7]", b'[70000000,"x"]', *others):
-            stranger.write(data, asked.address)
-            stranger.write(data, ("192.168.7.2", PORT))
-        self.air.clock.pump([PAUSE] * TIMES)
+            outsider.write(data, asked.address)
+            outsider.write(data, ("192.168.7.2", PORT))
+        self.air.clock.pump([POLL_INTERVAL] * MAX_POLLS)
         self.assertEqual(self.successResultOf(found), [("192.168.7.3", 7)])
 
     def test_query_from_a_public_address_is_ignored(self) -> None:
         self.peer(3)
         nonce = "0" * 32
         self.air.sockets[0].protocol.datagramReceived(
-            json.dumps([nonce, proof(KEY, "who", nonce)]).encode(), ("198.51.100.7", 9)
+            json.dumps([nonce, discovery_mac(KEY, "who", nonce)]).encode(), ("198.51.100.7", 9)
         )
         self.assertEqual(len(self.air.sockets), 1)
 
     def test_replies_to_a_flood_of_valid_queries_are_rate_limited(self) -> None:
         self.peer(3)
-        answers: list[bytes] = []
-        self.air.sockets[0].write = lambda data, address: answers.append(data)  # type: ignore[method-assign]
+        replies: list[bytes] = []
+        self.air.sockets[0].write = lambda data, address: replies.append(data)  # type: ignore[method-assign]
         nonce = "0" * 32
-        question = json.dumps([nonce, proof(KEY, "who", nonce)]).encode()
+        query = json.dumps([nonce, discovery_mac(KEY, "who", nonce)]).encode()
         for _ in range(1000):
-            self.air.sockets[0].protocol.datagramReceived(question, ("192.168.7.66", 9))
-        self.assertLess(len(answers), 100)
+            self.air.sockets[0].protocol.datagramReceived(query, ("192.168.7.66", 9))
+        self.assertLess(len(replies), 100)
 
     def test_peers_on_this_machine_are_found_without_a_udp_socket(self) -> None:
-        machine, here = Machine(self.air, "192.168.7.2"), Here(Path(self.mktemp()).absolute())
-        around, other = Surroundings(here), Here(here._folder)
-        around.enter("p2p", lambda: (KEY,), ("127.0.0.1", 7))
-        other.enter("p2p", proof(KEY, "mark")[:16], ("127.0.0.1", 8))
-        around.open(machine, 7)
-        self.addCleanup(around.leave)
-        self.addCleanup(other.leave)
+        machine, here = Machine(self.air, "192.168.7.2"), LocalPeerRegistry(Path(self.mktemp()).absolute())
+        around, other = PeerDiscovery(here), LocalPeerRegistry(here._folder)
+        around.register("p2p", lambda: (KEY,), ("127.0.0.1", 7))
+        other.register("p2p", discovery_mac(KEY, "mark")[:16], ("127.0.0.1", 8))
+        around.start_lan_discovery(machine, 7)
+        self.addCleanup(around.stop)
+        self.addCleanup(other.unregister)
 
         def refuse(port: int, protocol: Any, listenMultiple: bool = False) -> Socket:
             raise CannotListenError("", port, OSError("too many open files"))
 
         machine.listenMulticast = refuse  # type: ignore[method-assign]
-        self.assertEqual(self.successResultOf(around.look_around()), [("127.0.0.1", 8)])
+        self.assertEqual(self.successResultOf(around.discover()), [("127.0.0.1", 8)])
 
     def test_peer_finds_others_when_another_program_holds_the_discovery_port(self) -> None:
         self.peer(3)
@@ -221,10 +240,10 @@ class LanDiscoveryTests(SynchronousTestCase):
             return listen(port, protocol)
 
         machine.listenMulticast = refuse  # type: ignore[method-assign]
-        one = Nearby(machine, lambda: (KEY,), 7)
-        one.be_at(["192.168.7.2"])
+        one = LanDiscovery(machine, lambda: (KEY,), 7)
+        one.set_hosts(["192.168.7.2"])
         found = one.find()
-        self.air.clock.pump([PAUSE, PAUSE])
+        self.air.clock.pump([POLL_INTERVAL, POLL_INTERVAL])
         self.assertEqual(self.successResultOf(found), [("192.168.7.3", 7)])
         one.stop()
 
@@ -234,7 +253,7 @@ class LanDiscoveryTests(SynchronousTestCase):
         self.peer(2, OTHER, port=8)
         self.peer(3)
         found = self.peer(2).find()
-        self.air.clock.pump([PAUSE, PAUSE])
+        self.air.clock.pump([POLL_INTERVAL, POLL_INTERVAL])
         self.assertEqual(self.successResultOf(found), [("192.168.7.3", 7)])
 
     def test_peer_that_replies_only_by_unicast_is_found_from_a_shared_machine(self) -> None:
@@ -246,12 +265,12 @@ class LanDiscoveryTests(SynchronousTestCase):
             def datagramReceived(self, data: bytes, address: tuple[str, int]) -> None:
                 nonce = json.loads(data)[0]
                 if isinstance(nonce, str):
-                    self.transport.write(json.dumps([7, proof(KEY, "here", nonce, "7")]).encode(), address)
+                    self.transport.write(json.dumps([7, discovery_mac(KEY, "here", nonce, "7")]).encode(), address)
 
-        Machine(self.air, "192.168.7.3").listenMulticast(PORT, Released()).joinGroup(GROUP, "")
+        Machine(self.air, "192.168.7.3").listenMulticast(PORT, Released()).joinGroup(DISCOVERY_GROUP, "")
         self.peer(2, OTHER, port=8)
         found = self.peer(2).find()
-        self.air.clock.pump([PAUSE, PAUSE])
+        self.air.clock.pump([POLL_INTERVAL, POLL_INTERVAL])
         self.assertEqual(self.successResultOf(found), [("192.168.7.3", 7)])
 
     def test_lost_membership_is_renewed_without_an_address_change(self) -> None:
@@ -260,7 +279,7 @@ class LanDiscoveryTests(SynchronousTestCase):
         self.air.sockets[0].groups.clear()
         self.air.clock.advance(RECONCILE_INTERVAL)
         found = self.peer(2).find()
-        self.air.clock.pump([PAUSE] * TIMES)
+        self.air.clock.pump([POLL_INTERVAL] * MAX_POLLS)
         self.assertEqual(self.successResultOf(found), [("192.168.7.3", 7)])
 
     def test_discovery_port_is_opened_once_it_is_free(self) -> None:
@@ -271,11 +290,11 @@ class LanDiscoveryTests(SynchronousTestCase):
             raise CannotListenError("", port, OSError("taken"))
 
         machine.listenMulticast = refuse  # type: ignore[method-assign]
-        Nearby(machine, lambda: (KEY,), 7).be_at([machine.host])
+        LanDiscovery(machine, lambda: (KEY,), 7).set_hosts([machine.host])
         del machine.listenMulticast
         self.air.clock.advance(RECONCILE_INTERVAL)
         found = self.peer(2).find()
-        self.air.clock.pump([PAUSE] * TIMES)
+        self.air.clock.pump([POLL_INTERVAL] * MAX_POLLS)
         self.assertEqual(self.successResultOf(found), [("192.168.7.3", 7)])
 
     def test_stop_leaves_no_timer_or_socket(self) -> None:

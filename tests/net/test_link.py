@@ -13,7 +13,7 @@ from tests.fuzz.framing import lines_of
 from tests.net.memory import Transport
 from twisted_p2p.core.actions import Reason
 from twisted_p2p.core.config import Config
-from twisted_p2p.net.link import IGNORED_MAX, LONG, LineSplitter, LinkFactory, LinkProtocol
+from twisted_p2p.net.link import LONG_LINE_BYTES, MAX_DISCARDED_BYTES, LineSplitter, LinkFactory, LinkProtocol
 
 LIMIT = 8
 HELLO = 5
@@ -103,15 +103,15 @@ class LineSplitterTests(SynchronousTestCase):
             kept = tracemalloc.get_traced_memory()[0]
         finally:
             tracemalloc.stop()
-        self.assertEqual(splitter.waiting, size)
+        self.assertEqual(splitter.buffered, size)
         self.assertLess(kept, 2 * size)
 
     def test_any_mix_of_long_and_short_lines_is_split_correctly(self) -> None:
         """Long lines take a different code path."""
-        long, short = b"x" * LONG, b"y"
+        long, short = b"x" * LONG_LINE_BYTES, b"y"
         for lines in itertools.product((long, short, b""), repeat=4):
             stream = b"\n".join(lines)
-            for cut in {0, 1, LONG, LONG + 1, len(stream) // 2}:
+            for cut in {0, 1, LONG_LINE_BYTES, LONG_LINE_BYTES + 1, len(stream) // 2}:
                 self.assertEqual(fed(LineSplitter(1 << 20), stream[:cut], stream[cut:] + b"\n"), list(lines))
 
     def test_empty_lines_are_delivered_and_empty_reads_are_ignored(self) -> None:
@@ -134,40 +134,40 @@ class Recorder:
         self.config = Config(line_max=limit, hello_max=HELLO)
         self.open = False
         self.clock = Clock()
-        self.told: list[Any] = []
+        self.events: list[Any] = []
         self.at_lines: Any = None
 
-    def link_made(self, link: LinkProtocol) -> None:
-        self.told.append("made")
+    def on_link_made(self, link: LinkProtocol) -> None:
+        self.events.append("made")
 
     def may_connect(self, host: str) -> bool:
         """Allow every host."""
         return True
 
-    def link_secured(self, link: LinkProtocol, peer: str, binding: bytes) -> None:
-        self.told.append(("secured", peer))
+    def on_link_secured(self, link: LinkProtocol, peer: str, binding: bytes) -> None:
+        self.events.append(("secured", peer))
 
     def is_open(self, link: LinkProtocol) -> bool:
         """Return whether the test has marked the handshake as complete."""
         return self.open
 
-    def lines_received(self, link: LinkProtocol, lines: list[bytes]) -> None:
-        self.told.append(lines)
+    def on_lines_received(self, link: LinkProtocol, lines: list[bytes]) -> None:
+        self.events.append(lines)
         if self.at_lines is not None:
             self.at_lines(link)
 
-    def line_too_long(self, link: LinkProtocol) -> None:
-        self.told.append("too long")
+    def on_line_too_long(self, link: LinkProtocol) -> None:
+        self.events.append("too long")
         link.hung_up = True
 
-    def congested(self, link: LinkProtocol) -> None:
-        self.told.append("congested")
+    def on_congested(self, link: LinkProtocol) -> None:
+        self.events.append("congested")
 
-    def drained(self, link: LinkProtocol) -> None:
-        self.told.append("drained")
+    def on_drained(self, link: LinkProtocol) -> None:
+        self.events.append("drained")
 
-    def link_lost(self, link: LinkProtocol, reason: Reason) -> None:
-        self.told.append("lost")
+    def on_link_lost(self, link: LinkProtocol, reason: Reason) -> None:
+        self.events.append("lost")
 
 
 class LinkProtocolTests(SynchronousTestCase):
@@ -179,7 +179,7 @@ class LinkProtocolTests(SynchronousTestCase):
         self.link.makeConnection(self.transport)
 
     def test_new_connection_is_reported_with_its_dial_and_sets_tcp_options(self) -> None:
-        self.assertEqual(self.service.told, ["made"])
+        self.assertEqual(self.service.events, ["made"])
         self.assertEqual(self.link.dial, 5)
         self.assertEqual(self.transport.options, {"no delay": True, "keep alive": True})
         inbound = LinkFactory(self.service).buildProtocol(None)  # type: ignore[arg-type]  # a partial fake
@@ -190,23 +190,23 @@ class LinkProtocolTests(SynchronousTestCase):
         self.link.dataReceived(b"one\ntwo\nthr")
         self.link.dataReceived(b"e")
         self.link.dataReceived(b"e\n")
-        self.assertEqual(self.service.told, ["made", [b"one", b"two"], [b"three"]])
+        self.assertEqual(self.service.events, ["made", [b"one", b"two"], [b"three"]])
 
     def test_overlong_line_is_reported_once_after_the_preceding_lines(self) -> None:
         self.link.dataReceived(b"one\n" + b"x" * (LIMIT + 1))
         self.link.dataReceived(b"\ntwo\n")
-        self.assertEqual(self.service.told, ["made", [b"one"], "too long"])
+        self.assertEqual(self.service.events, ["made", [b"one"], "too long"])
 
     def test_data_after_hanging_up_is_discarded(self) -> None:
         self.link.hung_up = True
         self.link.dataReceived(b"one\n")
-        self.assertEqual(self.service.told, ["made"])
+        self.assertEqual(self.service.events, ["made"])
 
     def test_too_much_data_after_hanging_up_aborts_the_connection(self) -> None:
         """A few megabytes may legitimately be in flight."""
         self.link.hung_up = True
         for _ in range(4):
-            self.link.dataReceived(b"x" * (IGNORED_MAX // 4))
+            self.link.dataReceived(b"x" * (MAX_DISCARDED_BYTES // 4))
         self.assertFalse(self.transport.disconnecting)
         self.link.dataReceived(b"x")
         self.assertTrue(self.transport.disconnecting)
@@ -215,17 +215,17 @@ class LinkProtocolTests(SynchronousTestCase):
         self.link.dataReceived(b"x" * HELLO)
         self.link.dataReceived(b"x\n")
         self.link.dataReceived(b"x" * HELLO)
-        self.assertEqual(self.service.told, ["made", [b"x" * (HELLO + 1)]])
+        self.assertEqual(self.service.events, ["made", [b"x" * (HELLO + 1)]])
         self.link.dataReceived(b"x")
-        self.assertEqual(self.service.told[2:], ["too long"])
+        self.assertEqual(self.service.events[2:], ["too long"])
 
     def test_incomplete_line_after_the_handshake_is_limited_to_line_max(self) -> None:
         self.service.open = True
         for _ in range(LIMIT):
             self.link.dataReceived(b"x")
-        self.assertEqual(self.service.told, ["made"])
+        self.assertEqual(self.service.events, ["made"])
         self.link.dataReceived(b"x")
-        self.assertEqual(self.service.told, ["made", "too long"])
+        self.assertEqual(self.service.events, ["made", "too long"])
 
     def test_full_and_drained_write_buffers_are_reported(self) -> None:
         self.assertIs(self.transport.producer, self.link)
@@ -233,33 +233,33 @@ class LinkProtocolTests(SynchronousTestCase):
         self.link.pauseProducing()
         self.link.resumeProducing()
         self.link.stopProducing()
-        self.assertEqual(self.service.told, ["made", "congested", "drained"])
+        self.assertEqual(self.service.events, ["made", "congested", "drained"])
 
     def test_parts_of_one_read_are_delivered_together_at_its_end_or_on_close(self) -> None:
         self.link.begin_read()
         for part in (b"one\ntw", b"o\nthree\nfo", b"ur"):
             self.link.dataReceived(part)
-        self.assertEqual(self.service.told, ["made"])
+        self.assertEqual(self.service.events, ["made"])
         self.link.end_read()
-        self.assertEqual(self.service.told, ["made", [b"one", b"two", b"three"]])
+        self.assertEqual(self.service.events, ["made", [b"one", b"two", b"three"]])
         self.link.begin_read()
         self.link.end_read()
         self.link.begin_read()
         self.link.dataReceived(b"\nlast")
         self.link.connectionLost()
         self.link.end_read()
-        self.assertEqual(self.service.told[2:], [[b"four"], "lost"])
+        self.assertEqual(self.service.events[2:], [[b"four"], "lost"])
 
     def test_read_pause_is_restarted_by_another_pause_and_cancelled_on_close(self) -> None:
-        self.link.rest(2.0)
+        self.link.pause_reading(2.0)
         self.assertEqual(self.transport.producerState, "paused")
         self.service.clock.advance(1.5)
-        self.link.rest(1.0)
+        self.link.pause_reading(1.0)
         self.service.clock.advance(0.9)
         self.assertEqual(self.transport.producerState, "paused")
         self.service.clock.advance(0.2)
         self.assertEqual(self.transport.producerState, "producing")
-        self.link.rest(1.0)
+        self.link.pause_reading(1.0)
         self.link.connectionLost()
         self.assertEqual(self.service.clock.getDelayedCalls(), [])
 
@@ -267,4 +267,4 @@ class LinkProtocolTests(SynchronousTestCase):
         self.link.dataReceived(b"half")
         self.link.stopProducing()
         self.link.connectionLost()
-        self.assertEqual(self.service.told, ["made", "lost"])
+        self.assertEqual(self.service.events, ["made", "lost"])

@@ -7,7 +7,7 @@ from twisted.internet.protocol import Factory, Protocol
 from twisted.internet.testing import MemoryReactor
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_p2p.net.listening import BoundedDoor, ClaimedPort
+from twisted_p2p.net.listening import ConnectionLimitFactory, ExclusivePort
 from twisted_p2p.system import machine
 
 
@@ -16,14 +16,14 @@ class ConnectionLimitTests(SynchronousTestCase):
 
     def test_connection_beyond_the_limit_is_refused_until_another_closes(self) -> None:
         reactor, here = MemoryReactor(), IPv4Address("TCP", "127.0.0.1", 1)
-        door = BoundedDoor(Factory.forProtocol(Protocol), reactor, most=2)
+        factory = ConnectionLimitFactory(Factory.forProtocol(Protocol), reactor, max_connections=2)
         readers = [object(), object()]
         for reader in readers:
-            self.assertIsInstance(door.buildProtocol(here), Protocol)
+            self.assertIsInstance(factory.buildProtocol(here), Protocol)
             reactor.addReader(reader)
-        self.assertIsNone(door.buildProtocol(here))
+        self.assertIsNone(factory.buildProtocol(here))
         reactor.removeReader(readers[0])
-        self.assertIsInstance(door.buildProtocol(here), Protocol)
+        self.assertIsInstance(factory.buildProtocol(here), Protocol)
 
 
 class ExclusivePortTests(SynchronousTestCase):
@@ -32,5 +32,5 @@ class ExclusivePortTests(SynchronousTestCase):
     def test_new_socket_is_claimed_before_it_is_bound(self) -> None:
         claimed: list[socket.socket] = []
         self.patch(machine, "claim_port", claimed.append)
-        with ClaimedPort(0, Factory.forProtocol(Protocol)).createInternetSocket() as made:
+        with ExclusivePort(0, Factory.forProtocol(Protocol)).createInternetSocket() as made:
             self.assertEqual(claimed, [made])

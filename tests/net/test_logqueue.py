@@ -5,7 +5,7 @@ import threading
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.fakenode import PATIENCE
+from tests.fakenode import THREAD_TIMEOUT
 from twisted_p2p.net.logqueue import MAX_QUEUED, MAX_QUEUED_CHARACTERS, LogQueue
 
 
@@ -20,17 +20,17 @@ class LogQueueTests(SynchronousTestCase):
 
         def block() -> None:
             blocked.set()
-            self.unblock.wait(PATIENCE)
+            self.unblock.wait(THREAD_TIMEOUT)
 
         self.queue.put(block, 0)
-        self.assertTrue(blocked.wait(PATIENCE))
+        self.assertTrue(blocked.wait(THREAD_TIMEOUT))
 
     def put(self, record: object, characters: int = 1) -> None:
         self.queue.put(functools.partial(self.written.append, record), characters)
 
     def resume(self) -> None:
         self.unblock.set()
-        self.queue.flush(PATIENCE)
+        self.queue.flush(THREAD_TIMEOUT)
 
     def test_overflow_drops_new_records_and_reports_their_number(self) -> None:
         """The queued records are written in order, and the queue works again afterwards."""
@@ -39,7 +39,7 @@ class LogQueueTests(SynchronousTestCase):
         self.assertEqual(self.written, [])
         self.resume()
         self.put("later")
-        self.queue.flush(PATIENCE)
+        self.queue.flush(THREAD_TIMEOUT)
         notice = "2 log records were dropped because the output was blocked."
         self.assertEqual(self.written, [*range(MAX_QUEUED), notice, "later"])
 
@@ -61,5 +61,5 @@ class LogQueueTests(SynchronousTestCase):
         """Each log line at shutdown does not add another timeout."""
         self.put("pending")
         self.queue.flush(0)
-        self.queue.flush(2 * PATIENCE)
+        self.queue.flush(2 * THREAD_TIMEOUT)
         self.assertEqual(self.written, [])

@@ -7,9 +7,9 @@ from typing import Any
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.net.memory import Alone, Net
+from tests.net.memory import Net, NullDiscovery
 from twisted_p2p.core.actions import Kind
-from twisted_p2p.net.ownaddress import EVERY, NOWHERE, OwnAddress
+from twisted_p2p.net.ownaddress import CHECK_INTERVAL, OFFLINE_ADDRESS, AddressMonitor
 from twisted_p2p.net.service import PeerService
 from twisted_p2p.settings import Settings
 
@@ -43,7 +43,7 @@ class AddressMonitorTests(SynchronousTestCase):
         self.clock, self.moves = Clock(), list[str]()
         self.here, self.links = list[str](), list[Connection]()
         self.unlisted = list[str]()
-        self.own = OwnAddress(
+        self.own = AddressMonitor(
             self.clock, lambda: self.links, self.moved, lambda: [*self.here], lambda host: host in self.unlisted
         )
         self.own.start()
@@ -55,14 +55,14 @@ class AddressMonitorTests(SynchronousTestCase):
     def pass_time(self, *here: str) -> str:
         """Set the machine's addresses, wait for the next check, and return the advertised address."""
         self.here = [*here]
-        self.clock.advance(EVERY)
+        self.clock.advance(CHECK_INTERVAL)
         return self.own.host
 
     def test_each_address_change_is_followed_and_reported_once(self) -> None:
-        self.assertEqual(self.own.host, NOWHERE)
-        self.assertEqual([self.pass_time(HOME), self.pass_time(HOME), self.pass_time()], [HOME, HOME, NOWHERE])
+        self.assertEqual(self.own.host, OFFLINE_ADDRESS)
+        self.assertEqual([self.pass_time(HOME), self.pass_time(HOME), self.pass_time()], [HOME, HOME, OFFLINE_ADDRESS])
         self.assertEqual(self.pass_time(CAFE), CAFE)
-        self.assertEqual(self.moves, [HOME, NOWHERE, CAFE])
+        self.assertEqual(self.moves, [HOME, OFFLINE_ADDRESS, CAFE])
 
     def test_address_used_by_remote_connections_is_chosen_and_kept(self) -> None:
         self.assertEqual(self.pass_time(VPN, HOME), VPN)
@@ -103,7 +103,7 @@ class ServiceAddressChangeTests(SynchronousTestCase):
 
     def test_new_address_is_announced_to_other_peers(self) -> None:
         net, here = Net(), [HOME]
-        one = PeerService(net.reactor, Settings(lan=True, plaintext=True, port=5050), surroundings=Alone(here))
+        one = PeerService(net.reactor, Settings(lan=True, plaintext=True, port=5050), surroundings=NullDiscovery(here))
         self.assertEqual(one.settings.interface, "0.0.0.0")
         one.start()
         one.join([], genesis=True)
@@ -113,9 +113,11 @@ class ServiceAddressChangeTests(SynchronousTestCase):
         two.join([("127.0.0.1", 5050)])
         net.run(5.0)
         here[:] = [CAFE]
-        net.run(2 * EVERY)
+        net.run(2 * CHECK_INTERVAL)
         self.assertEqual(one.address, (CAFE, 5050))
-        told = [each for each in net.told[two] if getattr(each, "kind", None) is Kind.JOINED and each.peer == one.peer]
+        told = [
+            each for each in net.events[two] if getattr(each, "kind", None) is Kind.JOINED and each.peer == one.peer
+        ]
         self.assertEqual([each.ip_addr for each in told], [HOME, CAFE])
         left = one.leave()
         net.run(10.0)

@@ -18,23 +18,23 @@ from twisted.logger import globalLogPublisher
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.net.portmap import (
-    AGAIN,
+    ANNOUNCEMENT_PORT,
+    ATTEMPT_TIMEOUTS,
     LIFETIME,
-    NEWS_PORT,
+    MAX_RENEWAL_DELAY,
     PMP_ADDRESS,
     PORT,
-    SOON,
-    TRIES,
+    RETRY_INTERVAL,
     Address,
-    NotMapped,
-    OldRouter,
+    PcpUnsupported,
     PortMapper,
+    PortMappingError,
     pmp_request,
     read_pcp,
     read_pmp,
     read_pmp_address,
 )
-from twisted_p2p.net.routers import router_in, router_said
+from twisted_p2p.net.routers import parse_bsd_gateway, parse_linux_gateway
 
 OWN, PUBLIC, ROUTER = "192.168.7.2", "203.0.113.7", ("192.168.7.1", PORT)
 NONCE = b"n" * 12
@@ -42,18 +42,18 @@ NONCE = b"n" * 12
 Router = Callable[[bytes], "bytes | None"]
 
 
-def pcp(question: bytes, port: int = 5050, host: str = PUBLIC, seconds: int = LIFETIME, result: int = 0) -> bytes:
+def pcp(request: bytes, port: int = 5050, host: str = PUBLIC, seconds: int = LIFETIME, result: int = 0) -> bytes:
     """Return the response of a PCP router."""
     head = struct.pack("!BBxBII12x", 2, 0x81, result, seconds, 1)
     outer = b"\0" * 10 + b"\xff\xff" + bytes(map(int, host.split(".")))
-    return head + question[24:36] + struct.pack("!BxxxHH", 6, 5050, port) + outer
+    return head + request[24:36] + struct.pack("!BxxxHH", 6, 5050, port) + outer
 
 
-def pmp(question: bytes, port: int = 6060, host: str = PUBLIC, result: int = 0) -> bytes:
+def pmp(request: bytes, port: int = 6060, host: str = PUBLIC, result: int = 0) -> bytes:
     """Return the response of a router that supports only NAT-PMP."""
-    if question[0]:
+    if request[0]:
         return struct.pack("!BBHI", 0, 0x81, 1, 1)
-    if question == PMP_ADDRESS:
+    if request == PMP_ADDRESS:
         return struct.pack("!BBHI4B", 0, 0x80, result, 1, *map(int, host.split(".")))
     return struct.pack("!BBHIHHI", 0, 0x82, result, 1, 5050, port, 3_600)
 
@@ -63,12 +63,12 @@ class Wire(Clock):
 
     def __init__(self, router: Router) -> None:
         super().__init__()
-        self.router, self.questions, self.is_open = router, list[bytes](), False
+        self.router, self.requests, self.is_open = router, list[bytes](), False
         self.is_cut = False
         """Whether the router is unreachable, as with an unplugged cable."""
         self._protocol: Any = None
-        self.news: Any = None
-        self.is_news_port_taken = False
+        self.announcement_listener: Any = None
+        self.is_announcement_port_taken = False
         self._answers = list[Any]()
 
     def listenUDP(self, port: int, protocol: Any) -> Wire:
@@ -79,10 +79,10 @@ class Wire(Clock):
 
     def listenMulticast(self, port: int, protocol: Any, listenMultiple: bool = False) -> Any:
         """Implement `IReactorMulticast.listenMulticast`, for the router's announcements."""
-        if self.is_news_port_taken:
+        if self.is_announcement_port_taken:
             raise CannotListenError("", port, OSError(errno.EADDRINUSE, "Address already in use"))
-        assert (port, listenMultiple) == (NEWS_PORT, True)
-        self.news = protocol
+        assert (port, listenMultiple) == (ANNOUNCEMENT_PORT, True)
+        self.announcement_listener = protocol
         return self
 
     def joinGroup(self, group: str, interface: str) -> Deferred[None]:
@@ -95,7 +95,7 @@ class Wire(Clock):
         assert address == ROUTER
         if self.is_cut:
             raise OSError(errno.ENETUNREACH, "Network is unreachable")
-        self.questions.append(data)
+        self.requests.append(data)
         # A response from another host must be ignored.
         self._protocol.datagramReceived(pcp(data, 1), ("192.168.7.9", PORT))
         answer = self.router(data)
@@ -117,91 +117,91 @@ class Wire(Clock):
 class PortMapperTests(SynchronousTestCase):
     """`PortMapper` creates and renews a mapping."""
 
-    def begin(self, router: Router) -> Wire:
+    def start_mapper(self, router: Router) -> Wire:
         """Start a mapper with this router."""
-        self.wire, self.told = Wire(router), list[Address | None]()
+        self.wire, self.reported = Wire(router), list[Address | None]()
         observer = EventLoggingObserver.createWithCleanup(self, globalLogPublisher)
         self.logged = lambda: [each["log_format"].format(**each) for each in observer if "router" in each]
-        self.mapper = PortMapper(self.wire, ROUTER, OWN, 5050, self.told.append, NONCE)
+        self.mapper = PortMapper(self.wire, ROUTER, OWN, 5050, self.reported.append, NONCE)
         self.mapper.start()
         self.wire.pass_time(0.2)
         return self.wire
 
     def test_pcp_mapping_takes_one_request_and_is_renewed_at_half_its_lifetime(self) -> None:
-        wire = self.begin(pcp)
-        self.assertEqual(self.told, [(PUBLIC, 5050)])
-        self.assertEqual([len(question) for question in wire.questions], [60])
+        wire = self.start_mapper(pcp)
+        self.assertEqual(self.reported, [(PUBLIC, 5050)])
+        self.assertEqual([len(request) for request in wire.requests], [60])
         self.assertEqual(self.logged(), ["The router 192.168.7.1 has opened port 5050 for this peer."])
         wire.advance(LIFETIME / 2)
         wire.pass_time(0.2)
-        self.assertEqual((len(wire.questions), self.told), (2, [(PUBLIC, 5050)]))
+        self.assertEqual((len(wire.requests), self.reported), (2, [(PUBLIC, 5050)]))
 
     def test_router_without_pcp_is_asked_with_nat_pmp_from_then_on(self) -> None:
-        wire = self.begin(pmp)
-        self.assertEqual(self.told, [(PUBLIC, 6060)])
-        self.assertEqual(wire.questions[1:], [PMP_ADDRESS, pmp_request(5050, 5050, LIFETIME)])
+        wire = self.start_mapper(pmp)
+        self.assertEqual(self.reported, [(PUBLIC, 6060)])
+        self.assertEqual(wire.requests[1:], [PMP_ADDRESS, pmp_request(5050, 5050, LIFETIME)])
         wire.advance(1_800)
         wire.pass_time(0.2)
-        self.assertEqual(wire.questions[3:], [PMP_ADDRESS, pmp_request(5050, 6060, LIFETIME)])
+        self.assertEqual(wire.requests[3:], [PMP_ADDRESS, pmp_request(5050, 6060, LIFETIME)])
 
     def test_lost_request_is_retransmitted(self) -> None:
-        wire = self.begin(lambda question: pcp(question) if len(self.wire.questions) > 2 else None)
-        wire.pass_time(sum(TRIES[:2]))
-        self.assertEqual(self.told, [(PUBLIC, 5050)])
+        wire = self.start_mapper(lambda request: pcp(request) if len(self.wire.requests) > 2 else None)
+        wire.pass_time(sum(ATTEMPT_TIMEOUTS[:2]))
+        self.assertEqual(self.reported, [(PUBLIC, 5050)])
 
     def test_silent_router_is_logged_once_and_retried_later(self) -> None:
-        wire = self.begin(lambda question: None)
-        wire.pass_time(2 * sum(TRIES) + 1)
-        self.assertEqual(len(wire.questions), 2 * len(TRIES))
-        wire.advance(AGAIN)
-        wire.pass_time(2 * sum(TRIES) + 1)
-        self.assertEqual(len(wire.questions), 4 * len(TRIES))
+        wire = self.start_mapper(lambda request: None)
+        wire.pass_time(2 * sum(ATTEMPT_TIMEOUTS) + 1)
+        self.assertEqual(len(wire.requests), 2 * len(ATTEMPT_TIMEOUTS))
+        wire.advance(RETRY_INTERVAL)
+        wire.pass_time(2 * sum(ATTEMPT_TIMEOUTS) + 1)
+        self.assertEqual(len(wire.requests), 4 * len(ATTEMPT_TIMEOUTS))
         why = "it does not support PCP or NAT-PMP, or they are disabled"
         self.assertEqual(self.logged(), [f"The router 192.168.7.1 did not open a port for this peer: {why}."])
-        self.assertEqual(self.told, [])
+        self.assertEqual(self.reported, [])
 
     def test_renewal_without_a_network_is_logged_and_retried(self) -> None:
         """Stopping without a network raises nothing either."""
-        wire = self.begin(pcp)
+        wire = self.start_mapper(pcp)
         wire.is_cut = True
         wire.advance(LIFETIME / 2)
-        wire.pass_time(2 * sum(TRIES) + 1)
-        self.assertEqual(self.told, [(PUBLIC, 5050), None])
+        wire.pass_time(2 * sum(ATTEMPT_TIMEOUTS) + 1)
+        self.assertEqual(self.reported, [(PUBLIC, 5050), None])
         self.assertIn(
             "did not open a port for this peer: it is unreachable (Network is unreachable).", self.logged()[-1]
         )
         wire.is_cut = False
-        wire.advance(AGAIN)
+        wire.advance(RETRY_INTERVAL)
         wire.pass_time(0.2)
-        self.assertEqual(self.told[2:], [(PUBLIC, 5050)])
+        self.assertEqual(self.reported[2:], [(PUBLIC, 5050)])
         wire.is_cut = True
         self.mapper.stop()
         self.assertEqual((wire.is_open, wire.getDelayedCalls()), (False, []))
         self.assertEqual(self.flushLoggedErrors(), [])
 
     def test_refusal_is_logged_for_both_protocols(self) -> None:
-        for router in (lambda question: pcp(question, result=2), lambda question: pmp(question, result=2)):
-            self.begin(router)
+        for router in (lambda request: pcp(request, result=2), lambda request: pmp(request, result=2)):
+            self.start_mapper(router)
             self.assertIn("it is configured to refuse port mappings", self.logged()[-1])
 
     def test_mapping_behind_a_second_nat_is_not_used(self) -> None:
-        self.begin(lambda question: pcp(question, host="100.64.0.7"))
-        self.assertEqual(self.told, [])
+        self.start_mapper(lambda request: pcp(request, host="100.64.0.7"))
+        self.assertEqual(self.reported, [])
         self.assertIn(
             "its external address 100.64.0.7 is not public, so it is behind another router", self.logged()[-1]
         )
 
     def test_changed_and_lost_mappings_are_reported(self) -> None:
         answers = [
-            lambda question: pcp(question),
-            lambda question: pcp(question, 6060, "198.51.100.9"),
-            lambda question: pcp(question, result=8),
+            lambda request: pcp(request),
+            lambda request: pcp(request, 6060, "198.51.100.9"),
+            lambda request: pcp(request, result=8),
         ]
-        wire = self.begin(lambda question: answers[min(2, len(self.wire.questions) - 1)](question))
+        wire = self.start_mapper(lambda request: answers[min(2, len(self.wire.requests) - 1)](request))
         for _ in range(2):
             wire.advance(LIFETIME / 2)
             wire.pass_time(0.2)
-        self.assertEqual(self.told, [(PUBLIC, 5050), ("198.51.100.9", 6060), None])
+        self.assertEqual(self.reported, [(PUBLIC, 5050), ("198.51.100.9", 6060), None])
 
     def test_router_announcement_triggers_one_renewal_within_five_seconds(self) -> None:
         moved = "198.51.100.9"
@@ -210,27 +210,27 @@ class PortMapperTests(SynchronousTestCase):
             (pcp, pcp(bytes(60), host=moved)),
             (pmp, struct.pack("!BBHI4B", 0, 0x80, 0, 1, 198, 51, 100, 9)),
         ):
-            wire = self.begin(old)
-            wire.router, before = (lambda question, old=old: old(question, host=moved)), len(wire.questions)
-            port = self.told[0][1]
+            wire = self.start_mapper(old)
+            wire.router, before = (lambda request, old=old: old(request, host=moved)), len(wire.requests)
+            port = self.reported[0][1]
             # Datagrams from other hosts, requests and noise are not announcements.
-            wire.news.datagramReceived(announcement, ("192.168.7.9", PORT))
+            wire.announcement_listener.datagramReceived(announcement, ("192.168.7.9", PORT))
             for noise in (b"", b"\0", b"\0\0", b"\2\1" + bytes(58)):
-                wire.news.datagramReceived(noise, ROUTER)
-            wire.pass_time(SOON + 0.2)
-            self.assertEqual(len(wire.questions), before)
+                wire.announcement_listener.datagramReceived(noise, ROUTER)
+            wire.pass_time(MAX_RENEWAL_DELAY + 0.2)
+            self.assertEqual(len(wire.requests), before)
             # An announcement is repeated ten times, and some routers send it from another port.
             for number in range(10):
-                wire.news.datagramReceived(announcement, (ROUTER[0], PORT + number))
-            wire.pass_time(SOON + 0.2)
-            self.assertEqual(self.told[1:], [(moved, port)])
-            self.assertEqual(len(wire.questions), before + (1 if old is pcp else 2))
+                wire.announcement_listener.datagramReceived(announcement, (ROUTER[0], PORT + number))
+            wire.pass_time(MAX_RENEWAL_DELAY + 0.2)
+            self.assertEqual(self.reported[1:], [(moved, port)])
+            self.assertEqual(len(wire.requests), before + (1 if old is pcp else 2))
             self.mapper.stop()
             self.assertEqual((wire.is_open, wire.getDelayedCalls()), (False, []))
 
     def test_mapping_works_when_another_program_holds_the_announcement_port(self) -> None:
         wire = Wire(pcp)
-        wire.is_news_port_taken, told = True, list[Any]()
+        wire.is_announcement_port_taken, told = True, list[Any]()
         mapper = PortMapper(wire, ROUTER, OWN, 5050, told.append, NONCE)
         mapper.start()
         wire.pass_time(0.2)
@@ -239,17 +239,17 @@ class PortMapperTests(SynchronousTestCase):
 
     def test_stop_deletes_the_mapping_and_leaves_no_socket_or_timer(self) -> None:
         for router in (pcp, pmp):
-            wire = self.begin(router)
+            wire = self.start_mapper(router)
             self.mapper.stop()
             self.mapper.stop()
-            last = wire.questions[-1]
+            last = wire.requests[-1]
             self.assertEqual(last[4:8] if last[0] else last[8:12], bytes(4))
             self.assertEqual((wire.is_open, wire.getDelayedCalls()), (False, []))
 
     def test_stop_during_a_request_cancels_its_retransmission(self) -> None:
-        wire = self.begin(lambda question: None)
+        wire = self.start_mapper(lambda request: None)
         self.mapper.stop()
-        self.assertEqual((len(wire.questions), wire.getDelayedCalls()), (1, []))
+        self.assertEqual((len(wire.requests), wire.getDelayedCalls()), (1, []))
 
 
 class ResponseParsingTests(SynchronousTestCase):
@@ -262,7 +262,7 @@ class ResponseParsingTests(SynchronousTestCase):
     @given(st.binary(max_size=70))
     def test_arbitrary_datagram_raises_only_mapping_errors(self, data: bytes) -> None:
         for read in (lambda: read_pcp(data, NONCE), lambda: read_pmp(data, 1), lambda: read_pmp_address(data)):
-            with contextlib.suppress(NotMapped, OldRouter):
+            with contextlib.suppress(PortMappingError, PcpUnsupported):
                 read()
 
 
@@ -273,12 +273,14 @@ class DefaultGatewayTests(SynchronousTestCase):
         """Its addresses are little-endian."""
         head = "Iface Destination Gateway Flags RefCnt Use Metric Mask MTU Window IRTT\n"
         local = "eth0 0007A8C0 00000000 0001 0 0 0 00FFFFFF 0 0 0\n"
-        self.assertEqual(router_in(head + local + "eth0 00000000 0107A8C0 0003 0 0 0 00000000 0 0 0\n"), "192.168.7.1")
-        self.assertIsNone(router_in(head + local))
+        self.assertEqual(
+            parse_linux_gateway(head + local + "eth0 00000000 0107A8C0 0003 0 0 0 00000000 0 0 0\n"), "192.168.7.1"
+        )
+        self.assertIsNone(parse_linux_gateway(head + local))
 
     def test_gateway_is_parsed_from_netstat_output(self) -> None:
         told = (
             "Routing tables\n\nInternet:\nDestination Gateway Flags Netif\ndefault {} UGSc en0\n127 127.0.0.1 UCS lo0\n"
         )
-        self.assertEqual(router_said(told.format("192.168.7.1")), "192.168.7.1")
-        self.assertIsNone(router_said(told.format("link#4")))
+        self.assertEqual(parse_bsd_gateway(told.format("192.168.7.1")), "192.168.7.1")
+        self.assertIsNone(parse_bsd_gateway(told.format("link#4")))

@@ -6,9 +6,9 @@ from twisted.logger import formatEvent
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.logs import logged
-from twisted_p2p.core.actions import Objection, Refused
-from twisted_p2p.net.boundedlog import LINES, PERIOD, REMEMBERED
-from twisted_p2p.net.refusals import AGAIN, RefusalLog
+from twisted_p2p.core.actions import AdmissionRefused, RefusalReason
+from twisted_p2p.net.boundedlog import MAX_LINES, MAX_RECENT_LINES, PERIOD
+from twisted_p2p.net.refusals import REPEAT_INTERVAL, RefusalLog
 
 
 class RefusalLogTests(SynchronousTestCase):
@@ -24,13 +24,13 @@ class RefusalLogTests(SynchronousTestCase):
         """The logged lines."""
         return [formatEvent(event) for event in self.events]
 
-    def refuse(self, number: int, now: float, why: Objection = Objection.WRONG_KEY) -> None:
+    def refuse(self, number: int, now: float, why: RefusalReason = RefusalReason.WRONG_KEY) -> None:
         """Record a refusal of the peer with this number."""
-        self.log.refused(Refused(f"{number:064x}", "192.0.2.7", why), now)
+        self.log.record(AdmissionRefused(f"{number:064x}", "192.0.2.7", why), now)
 
     def test_line_names_the_peer_its_address_and_the_reason(self) -> None:
-        self.log.refused(Refused("a1" * 32, "192.0.2.7", Objection.DENIED), 0)
-        self.log.refused(Refused("", "192.0.2.8", Objection.NOT_ALLOWED), 0)
+        self.log.record(AdmissionRefused("a1" * 32, "192.0.2.7", RefusalReason.DENIED), 0)
+        self.log.record(AdmissionRefused("", "192.0.2.8", RefusalReason.NOT_ALLOWED), 0)
         self.assertEqual(
             self.lines,
             [
@@ -40,19 +40,21 @@ class RefusalLogTests(SynchronousTestCase):
         )
 
     def test_repeated_refusal_is_suppressed_but_a_new_reason_is_logged_at_once(self) -> None:
-        for now in (0, 1, AGAIN - 1):
+        for now in (0, 1, REPEAT_INTERVAL - 1):
             self.refuse(1, now)
         self.assertEqual(len(self.lines), 1)
-        self.refuse(1, 2, Objection.DENIED)
-        self.refuse(1, AGAIN)
+        self.refuse(1, 2, RefusalReason.DENIED)
+        self.refuse(1, REPEAT_INTERVAL)
         self.assertEqual(len(self.lines), 3)
 
     def test_flood_of_refusals_is_summarised_and_uses_bounded_memory(self) -> None:
-        for number in range(3 * REMEMBERED):
+        for number in range(3 * MAX_RECENT_LINES):
             self.refuse(number, 0)
-        self.assertEqual(len(self.lines), LINES)
+        self.assertEqual(len(self.lines), MAX_LINES)
         self.refuse(1, PERIOD)
-        self.assertEqual(self.lines[LINES:], [f"{3 * REMEMBERED - LINES} more links were refused for similar reasons."])
-        for number in range(3 * REMEMBERED):
-            self.refuse(number, (number // LINES + 2) * PERIOD)
-        self.assertLessEqual(len(self.log._recent._logged), REMEMBERED)
+        self.assertEqual(
+            self.lines[MAX_LINES:], [f"{3 * MAX_RECENT_LINES - MAX_LINES} more links were refused for similar reasons."]
+        )
+        for number in range(3 * MAX_RECENT_LINES):
+            self.refuse(number, (number // MAX_LINES + 2) * PERIOD)
+        self.assertLessEqual(len(self.log._recent._logged), MAX_RECENT_LINES)

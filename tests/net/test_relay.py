@@ -12,11 +12,11 @@ from twisted.python.failure import Failure
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.net.memory import Net, Transport
-from twisted_p2p.core.directory.reachability import hidden
-from twisted_p2p.core.overlay.reach import Reach
-from twisted_p2p.core.shell import Tally
-from twisted_p2p.net.pieceformat import Part
-from twisted_p2p.net.relay import IDLE, Pace, Tunnel, splice
+from twisted_p2p.core.directory.reachability import behind_nat
+from twisted_p2p.core.overlay.reach import ReachabilityMonitor
+from twisted_p2p.core.shell import ShellCounters
+from twisted_p2p.net.pieceformat import ServedPart
+from twisted_p2p.net.relay import CIRCUIT_IDLE_TIMEOUT, CircuitRateLimiter, Tunnel, splice
 
 
 class Connection:
@@ -25,12 +25,12 @@ class Connection:
     def __init__(self) -> None:
         self.transport = Transport()
         self.transport.bufferSize = 0  # type: ignore[attr-defined]
-        self.taker: Any = None
+        self.handler: Any = None
         self.has_ended = False
 
-    def hand_over(self, taker: Any) -> None:
+    def hand_over(self, handler: Any) -> None:
         """Record the handler."""
-        self.taker = taker
+        self.handler = handler
 
     def hang_up(self, abort: bool) -> None:
         """Record the request to close."""
@@ -46,27 +46,27 @@ class RelayCircuitTests(SynchronousTestCase):
     """Two connections joined at a relay."""
 
     def begin(self, rate: int = 0) -> None:
-        self.clock, self.tally = Clock(), Tally()
-        self.pace = Pace(self.clock, rate, self.tally)
+        self.clock, self.tally = Clock(), ShellCounters()
+        self.rate_limiter = CircuitRateLimiter(self.clock, rate, self.tally)
         self.one, self.two = self.join()
 
     def join(self) -> tuple[Connection, Connection]:
         one, two = Connection(), Connection()
-        splice(one, two, self.pace)  # type: ignore[arg-type]
+        splice(one, two, self.rate_limiter)  # type: ignore[arg-type]
         return one, two
 
     def test_bytes_are_forwarded_in_both_directions_and_counted(self) -> None:
         self.begin()
-        self.one.taker.received(b"ask")
-        self.two.taker.received(b"answer")
+        self.one.handler.received(b"ask")
+        self.two.handler.received(b"answer")
         self.assertEqual((self.two.transport.take(), self.one.transport.take()), (b"ask", b"answer"))
         self.assertEqual(self.tally.relayed, 9)
 
     def test_congested_end_pauses_reading_from_the_other_end(self) -> None:
         self.begin()
-        self.two.taker.pause()
+        self.two.handler.pause()
         self.assertEqual((self.one.reads, self.two.reads), (False, True))
-        self.two.taker.go_on()
+        self.two.handler.go_on()
         self.assertTrue(self.one.reads)
 
     def test_circuits_share_the_rate_limit_fairly_and_only_senders_are_paused(self) -> None:
@@ -77,8 +77,8 @@ class RelayCircuitTests(SynchronousTestCase):
         for _ in range(1000):
             for link in links:
                 if link.reads:
-                    carried += self.pace.read_size
-                    link.taker.received(bytes(self.pace.read_size))
+                    carried += self.rate_limiter.read_size
+                    link.handler.received(bytes(self.rate_limiter.read_size))
             self.clock.advance(0.1)
             self.assertTrue(self.two.reads)
         self.assertTrue(0.95 < carried / 100 / 100_000 < 1.05, carried)
@@ -87,44 +87,44 @@ class RelayCircuitTests(SynchronousTestCase):
 
     def test_throttled_and_blocked_end_resumes_only_when_both_conditions_clear(self) -> None:
         self.begin(100_000)
-        self.one.taker.received(bytes(self.pace.read_size * 2))
-        self.two.taker.pause()
+        self.one.handler.received(bytes(self.rate_limiter.read_size * 2))
+        self.two.handler.pause()
         self.clock.advance(10)
         self.assertFalse(self.one.reads)
-        self.two.taker.go_on()
+        self.two.handler.go_on()
         self.assertTrue(self.one.reads)
 
     def test_idle_circuit_is_closed_but_an_active_one_is_not(self) -> None:
         self.begin()
         for _ in range(5):
-            self.clock.advance(IDLE - 1)
-            self.two.taker.received(b"more")
+            self.clock.advance(CIRCUIT_IDLE_TIMEOUT - 1)
+            self.two.handler.received(b"more")
         self.assertFalse(self.one.has_ended)
-        self.clock.pump([IDLE, IDLE])
+        self.clock.pump([CIRCUIT_IDLE_TIMEOUT, CIRCUIT_IDLE_TIMEOUT])
         self.assertTrue(self.one.has_ended and self.two.has_ended)
-        self.one.taker.lost()
-        self.two.taker.lost()
+        self.one.handler.lost()
+        self.two.handler.lost()
         self.assertEqual(self.clock.getDelayedCalls(), [])
 
     def test_loss_of_one_end_closes_the_other_and_ignores_later_events(self) -> None:
         self.begin(100_000)
-        self.one.taker.received(bytes(self.pace.read_size * 2))
-        self.one.taker.lost()
+        self.one.handler.received(bytes(self.rate_limiter.read_size * 2))
+        self.one.handler.lost()
         self.assertTrue(self.two.has_ended)
-        self.two.taker.received(b"late")
-        self.two.taker.lost()
+        self.two.handler.received(b"late")
+        self.two.handler.lost()
         self.clock.advance(10)
         self.assertEqual((self.one.transport.take(), self.clock.getDelayedCalls()), (b"", []))
 
 
-class Inside(Protocol):
+class InnerProtocol(Protocol):
     """The inner protocol of a tunnel. It records its events."""
 
     def __init__(self) -> None:
-        self.heard, self.is_lost = b"", False
+        self.received, self.is_lost = b"", False
 
     def dataReceived(self, data: bytes) -> None:
-        self.heard += data
+        self.received += data
 
     def connectionLost(self, reason: Failure = Failure(ConnectionDone())) -> None:  # noqa: B008
         self.is_lost = True
@@ -134,14 +134,14 @@ class TunnelTests(SynchronousTestCase):
     """A link tunnelled through a link to a relay."""
 
     def setUp(self) -> None:
-        self.link, self.inside = Connection(), Inside()
+        self.link, self.inside = Connection(), InnerProtocol()
         self.tunnel = Tunnel(self.link)  # type: ignore[arg-type]
-        self.tunnel.begin(self.inside)
+        self.tunnel.connect_protocol(self.inside)
 
     def test_tunnel_carries_bytes_both_ways_and_has_no_addresses(self) -> None:
-        self.tunnel.received(b"hello")
+        self.tunnel.on_data(b"hello")
         self.tunnel.writeSequence([b"good ", b"day"])
-        self.assertEqual((self.inside.heard, self.link.transport.take()), (b"hello", b"good day"))
+        self.assertEqual((self.inside.received, self.link.transport.take()), (b"hello", b"good day"))
         self.assertEqual((self.tunnel.getPeer().host, self.tunnel.getHost().host), ("", ""))
 
     def test_tunnel_propagates_backpressure_in_both_directions(self) -> None:
@@ -151,12 +151,12 @@ class TunnelTests(SynchronousTestCase):
             pauseProducing = staticmethod(lambda: calls.append("pause"))
             resumeProducing = staticmethod(lambda: calls.append("go on"))
 
-        self.tunnel.pause()
+        self.tunnel.on_congested()
         self.tunnel.registerProducer(Producer(), True)
-        self.tunnel.pause()
-        self.tunnel.go_on()
+        self.tunnel.on_congested()
+        self.tunnel.on_drained()
         self.tunnel.unregisterProducer()
-        self.tunnel.pause()
+        self.tunnel.on_congested()
         self.assertEqual(calls, ["pause", "go on"])
         self.tunnel.pauseProducing()
         self.assertFalse(self.link.reads)
@@ -168,7 +168,7 @@ class TunnelTests(SynchronousTestCase):
     def test_closed_tunnel_notifies_its_protocol_and_drops_later_writes(self) -> None:
         self.tunnel.loseConnection()
         self.assertTrue(self.link.has_ended and self.tunnel.disconnecting)
-        self.tunnel.lost()
+        self.tunnel.on_connection_lost()
         self.assertTrue(self.inside.is_lost)
         self.tunnel.write(b"late")
         self.tunnel.abortConnection()
@@ -179,38 +179,39 @@ class RelayedTransferTests(SynchronousTestCase):
     """Three services: a relay, and two peers that are not publicly reachable."""
 
     def test_piece_is_relayed_with_and_without_tls_and_all_links_close_afterwards(self) -> None:
-        self.patch(Reach, "_is_from_outside", lambda reach, link: False)
+        self.patch(ReachabilityMonitor, "_is_from_outside", lambda reach, link: False)
         for plaintext in (False, True):
             net = Net()
-            door, *homes = (net.service(port, plaintext=plaintext) for port in (5050, 5051, 5052))
-            door.start()
-            door.join([], genesis=True)
-            for home in homes:
-                home.start()
-                home.join([("127.0.0.1", 5050)])
+            relay, *nat_peers = (net.service(port, plaintext=plaintext) for port in (5050, 5051, 5052))
+            relay.start()
+            relay.join([], genesis=True)
+            for nat_peer in nat_peers:
+                nat_peer.start()
+                nat_peer.join([("127.0.0.1", 5050)])
                 net.run(3)
-            for home in homes:
-                home.core.membership.stand(hidden([door.peer]), home.address)
-            for link in [*homes[0].core.overlay.active.values()]:
-                if link.peer != door.peer:
-                    homes[0].connections.links[link.id].hang_up(abort=False)
+            for nat_peer in nat_peers:
+                nat_peer.core.membership.set_reachability(behind_nat([relay.peer]), nat_peer.address)
+            for link in [*nat_peers[0].core.overlay.active.values()]:
+                if link.peer != relay.peer:
+                    nat_peers[0].connections.links[link.id].hang_up(abort=False)
             net.run(5)
             piece = bytes(range(256)) * 4_096
-            part = Part(len(piece), lambda begin, most, piece=piece: succeed(piece[begin : begin + most]))
-            homes[0].pieces.serve(lambda file, number, part=part: part)
-            opening = homes[1].pieces.open(homes[0].peer)
+            part = ServedPart(len(piece), lambda begin, most, piece=piece: succeed(piece[begin : begin + most]))
+            nat_peers[0].pieces.serve(lambda file, number, part=part: part)
+            opening = nat_peers[1].pieces.open(nat_peers[0].peer)
             net.run(2)
             link = self.successResultOf(opening)
             asked = link.get("", 0, len(piece))
             net.run(120)
             self.assertTrue(self.successResultOf(asked) == piece)
-            self.assertGreater(door.tally.relayed, len(piece))
+            self.assertGreater(relay.tally.relayed, len(piece))
             link.end()
             net.run(5)
             self.assertEqual(
-                (door.core.doorkeeper.relays, [home.core.punching._tries for home in homes]), (0, [{}, {}])
+                (relay.core.relay_server.circuit_count, [nat_peer.core.punching._attempts for nat_peer in nat_peers]),
+                (0, [{}, {}]),
             )
-            for service in (*homes, door):
+            for service in (*nat_peers, relay):
                 service.leave()
             net.run(10)
-            self.assertEqual([service.connections.links for service in (*homes, door)], [{}] * 3)
+            self.assertEqual([service.connections.links for service in (*nat_peers, relay)], [{}] * 3)

@@ -13,8 +13,8 @@ from twisted.internet.testing import MemoryReactorClock
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.core.actions import Reason
-from twisted_p2p.net.dialer import _reason
-from twisted_p2p.net.resolver import AT_ONCE, PATIENCE, Resolver, addresses_of
+from twisted_p2p.net.dialer import _failure_reason
+from twisted_p2p.net.resolver import LOOKUP_TIMEOUT, MAX_CONCURRENT_LOOKUPS, Resolver, addresses_of
 
 WAIT = 30.0
 
@@ -82,11 +82,11 @@ class ResolverTests(SynchronousTestCase):
 
     def test_lookups_beyond_the_thread_limit_are_queued(self) -> None:
         before = threading.active_count()
-        names = [f"name{number}" for number in range(AT_ONCE + 5)]
+        names = [f"name{number}" for number in range(MAX_CONCURRENT_LOOKUPS + 5)]
         waiting = [self.ask(name) for name in names]
-        begun = {self.asked.get(timeout=WAIT) for _ in range(AT_ONCE)}
-        self.assertEqual(begun, {*names[:AT_ONCE]})
-        self.assertEqual(threading.active_count(), before + AT_ONCE)
+        begun = {self.asked.get(timeout=WAIT) for _ in range(MAX_CONCURRENT_LOOKUPS)}
+        self.assertEqual(begun, {*names[:MAX_CONCURRENT_LOOKUPS]})
+        self.assertEqual(threading.active_count(), before + MAX_CONCURRENT_LOOKUPS)
         for name in names:
             self.answers[name].put([name])
         for _ in names:
@@ -96,7 +96,7 @@ class ResolverTests(SynchronousTestCase):
     def test_hanging_lookup_times_out_and_a_retry_shares_its_thread(self) -> None:
         found = self.ask("peers")
         self.assertEqual(self.asked.get(timeout=WAIT), "peers")
-        self.reactor.advance(PATIENCE)
+        self.reactor.advance(LOOKUP_TIMEOUT)
         self.failureResultOf(found, TimeoutError)
         again = self.ask("peers")
         self.answers["peers"].put(["10.0.0.1"])
@@ -105,7 +105,7 @@ class ResolverTests(SynchronousTestCase):
         self.assertTrue(self.asked.empty())
 
     def test_lookup_fails_at_once_if_no_thread_can_start_and_works_later(self) -> None:
-        refuses = [True] * (AT_ONCE + 1)
+        refuses = [True] * (MAX_CONCURRENT_LOOKUPS + 1)
 
         def start(work: Callable[[], None]) -> None:
             if refuses:
@@ -114,8 +114,8 @@ class ResolverTests(SynchronousTestCase):
             work()
 
         resolver = Resolver(self.reactor, lambda name: ["10.0.0.1"], start)
-        for _ in range(AT_ONCE + 1):
-            self.assertEqual(_reason(self.failureResultOf(resolver.addresses("peers"))), Reason.NO_RESOURCES)
+        for _ in range(MAX_CONCURRENT_LOOKUPS + 1):
+            self.assertEqual(_failure_reason(self.failureResultOf(resolver.addresses("peers"))), Reason.NO_RESOURCES)
         found = resolver.addresses("peers")
         self.reactor.make_call()
         self.assertEqual(self.successResultOf(found), ["10.0.0.1"])

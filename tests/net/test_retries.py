@@ -3,7 +3,7 @@
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.logs import logged, texts
-from twisted_p2p.net.retries import FIRST, PERIOD, RetryLog
+from twisted_p2p.net.retries import REPEAT_INTERVAL, UNTHROTTLED_FAILURES, RetryLog
 
 GONE, OTHER = "Nobody answers at old.example.org:5050.", "That peer is of another network."
 
@@ -17,22 +17,26 @@ class RetryLogTests(SynchronousTestCase):
 
     def test_repeated_failure_is_logged_once_an_hour_with_a_count(self) -> None:
         for second in range(0, 86_400, 5):
-            self.log.failed(GONE, 5.0, float(second))
+            self.log.on_failure(GONE, 5.0, float(second))
         lines = texts(self.events)
         self.assertEqual(lines[0], f"{GONE} Trying again in 5.0 s.")
-        self.assertEqual(lines[FIRST - 1], f"{GONE} Trying again in 5.0 s; further failures are logged once an hour.")
-        self.assertEqual(lines[FIRST], f"{GONE} Failed {int(PERIOD) // 5} more times; still retrying.")
-        self.assertEqual(len(lines), FIRST + 23)
+        self.assertEqual(
+            lines[UNTHROTTLED_FAILURES - 1], f"{GONE} Trying again in 5.0 s; further failures are logged once an hour."
+        )
+        self.assertEqual(
+            lines[UNTHROTTLED_FAILURES], f"{GONE} Failed {int(REPEAT_INTERVAL) // 5} more times; still retrying."
+        )
+        self.assertEqual(len(lines), UNTHROTTLED_FAILURES + 23)
 
     def test_new_reason_is_logged_at_once(self) -> None:
         """A successful join also resets the limit."""
-        for _ in range(FIRST + 1):
-            self.log.failed(GONE, 5.0, 0.0)
+        for _ in range(UNTHROTTLED_FAILURES + 1):
+            self.log.on_failure(GONE, 5.0, 0.0)
         del self.events[:]
-        self.log.failed(OTHER, 0.0, 0.0)
-        self.log.failed(GONE, 5.0, 0.0)
-        self.log.joined()
-        self.log.failed(GONE, 0.5, 0.0)
+        self.log.on_failure(OTHER, 0.0, 0.0)
+        self.log.on_failure(GONE, 5.0, 0.0)
+        self.log.on_joined()
+        self.log.on_failure(GONE, 0.5, 0.0)
         self.assertEqual(
             texts(self.events), [f"{OTHER} Trying again with the next address.", f"{GONE} Trying again in 0.5 s."]
         )

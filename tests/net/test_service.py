@@ -9,7 +9,7 @@ from twisted.internet.error import CannotListenError
 from twisted.internet.testing import RaisingMemoryReactor
 from zope.interface.verify import verifyObject
 
-from tests.net.memory import Alone, Net, ServiceCase, Wire, encoded
+from tests.net.memory import Net, NullDiscovery, ServiceCase, Wire, encoded
 from twisted_p2p.core.actions import Kind
 from twisted_p2p.core.config import LAN
 from twisted_p2p.core.shell import IPeerShell
@@ -36,7 +36,7 @@ class StartTests(ServiceCase):
 
     def test_advertise_overrides_the_host_and_optionally_the_port(self) -> None:
         for advertise, address in ((("peer.example", 99), ("peer.example", 99)), (("1.2.3.4", None), ("1.2.3.4", 7))):
-            service = PeerService(self.net.reactor, Settings(port=7, advertise=advertise), surroundings=Alone())
+            service = PeerService(self.net.reactor, Settings(port=7, advertise=advertise), surroundings=NullDiscovery())
             service.start()
             self.assertEqual(service.address, address)
             self.assertEqual((service.core.membership.own.ip_addr, service.core.membership.own.port), address)
@@ -64,8 +64,8 @@ class MessagingTests(ServiceCase):
         self.one.broadcast([encoded("a"), encoded("b")])
         self.two.broadcast([encoded("c")])
         self.net.run()
-        self.assertEqual(self.net.heard(self.two), [b"[%b,%b]" % (encoded("a"), encoded("b"))])
-        self.assertEqual(self.net.heard(self.one), [b"[%b]" % encoded("c")])
+        self.assertEqual(self.net.delivered(self.two), [b"[%b,%b]" % (encoded("a"), encoded("b"))])
+        self.assertEqual(self.net.delivered(self.one), [b"[%b]" % encoded("c")])
 
     def test_one_hour_of_suspension_causes_no_failure_or_link_loss(self) -> None:
         self.join()
@@ -94,7 +94,7 @@ class LeaveTests(ServiceCase):
         left = self.two.leave()
         self.net.run(LAN.leave_linger)
         self.successResultOf(left)
-        self.assertEqual(self.net.heard(self.one), [b"[%b]" % encoded("last")])
+        self.assertEqual(self.net.delivered(self.one), [b"[%b]" % encoded("last")])
         self.assertEqual(self.net.kinds(self.one)[-2:], [Kind.LEFT, Kind.LINK_DOWN])
         self.net.run(2 * LAN.linger)
         self.assertEqual(len(self.net.reactor.getDelayedCalls()), 1)

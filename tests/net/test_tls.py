@@ -16,8 +16,8 @@ from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Deliver, Kind, Reason
 from twisted_p2p.core.config import LAN
 from twisted_p2p.net.service import PeerService
-from twisted_p2p.net.tls import ALPN, Credentials, TLSFactory
-from twisted_p2p.net.wrongprotocol import StrangerLog
+from twisted_p2p.net.tls import ALPN, TLSCredentials, TLSFactory
+from twisted_p2p.net.wrongprotocol import WrongProtocolLog
 from twisted_p2p.store.identity import Ed25519Signer
 
 
@@ -31,16 +31,16 @@ class Raw(Protocol):
         self.received += data
 
 
-class Curt(Protocol):
+class ForeignServer(Protocol):
     """A server that is not a peer: it sends a fixed response to any input, and closes the connection."""
 
-    def __init__(self, said: bytes) -> None:
-        self.said = said
+    def __init__(self, payload: bytes) -> None:
+        self.response = payload
 
     def dataReceived(self, data: bytes) -> None:
         """Send the response and close."""
         assert self.transport is not None
-        self.transport.write(self.said)
+        self.transport.write(self.response)
         self.transport.loseConnection()
 
 
@@ -106,7 +106,7 @@ class MutualTLSTests(TLSCase):
         self.assertIn(Kind.READY, self.net.kinds(self.two))
         self.one.broadcast([encoded("a")])
         self.net.run()
-        self.assertTrue(any(isinstance(told, Deliver) for told in self.net.told[self.two]))
+        self.assertTrue(any(isinstance(told, Deliver) for told in self.net.events[self.two]))
         for mine, other in ((self.one, self.two), (self.two, self.one)):
             self.assertEqual({link.proven for link in mine.core.links.by_id.values()}, {other.peer})
         self.assertFalse([line for line in seen if b"#PROOF" in line])
@@ -116,10 +116,10 @@ class MutualTLSTests(TLSCase):
         self.join(self.two)
         for size in (2**14, 100_000, 250_000):
             for sender, reader in ((self.one, self.two), (self.two, self.one)):
-                self.net.told[reader].clear()
+                self.net.events[reader].clear()
                 sender.broadcast([encoded("x" * size)])
                 self.net.run(0.1)
-                [told] = [told for told in self.net.told[reader] if isinstance(told, Deliver)]
+                [told] = [told for told in self.net.events[reader] if isinstance(told, Deliver)]
                 [bundle] = told.bundles
                 self.assertIn(b'"' + b"x" * size + b'"', bytes(bundle.messages), f"{size} bytes")
 
@@ -143,7 +143,7 @@ class MutualTLSTests(TLSCase):
         self.join(self.two)
         liar, victim = Ed25519Signer(), Ed25519Signer()
         heard = Raw()
-        factory = TLSFactory(self.net.reactor, Credentials(liar), True, Factory.forProtocol(lambda: heard), print)
+        factory = TLSFactory(self.net.reactor, TLSCredentials(liar), True, Factory.forProtocol(lambda: heard), print)
         client = factory.buildProtocol(None)
         self.connect(client)
         data = wire.record_bytes("p2p", victim.peer, 1, "alive", "10.0.0.9", 9, "")
@@ -167,39 +167,39 @@ class TamperedTests(TLSCase):
         self.one.broadcast([encoded("a")])
         while not made.transports[way].value():
             self.net.reactor.advance(0.001)
-        said = made.transports[way].take()
-        made.protocols[1 - way].dataReceived(alter(said))
+        payload = made.transports[way].take()
+        made.protocols[1 - way].dataReceived(alter(payload))
         return made
 
-    def heard(self) -> int:
+    def delivered(self) -> int:
         """Return the number of bundles delivered to the second peer."""
-        return sum(len(told.bundles) for told in self.net.told[self.two] if isinstance(told, Deliver))
+        return sum(len(told.bundles) for told in self.net.events[self.two] if isinstance(told, Deliver))
 
     def test_flipped_bit_closes_the_connection_and_the_message_arrives_on_the_next(self) -> None:
         for place in (0, 3, 5, 40, -1):
             self.setUp()
-            made = self.tamper(lambda said, at=place: _flipped(said, at))
-            self.assertEqual(self.heard(), 0, place)
+            made = self.tamper(lambda payload, at=place: _flipped(payload, at))
+            self.assertEqual(self.delivered(), 0, place)
             if place != 3:  # byte 3 is in the record length, and the rest of a longer record is still awaited
                 self.net.run()
                 self.assertEqual(made.lost, [True, True], place)
                 self.net.run(20)
-                self.assertEqual(self.heard(), 1, place)
+                self.assertEqual(self.delivered(), 1, place)
 
     def test_replayed_record_closes_the_connection_and_is_not_delivered_twice(self) -> None:
-        made = self.tamper(lambda said: said + said)
+        made = self.tamper(lambda payload: payload + payload)
         self.net.run()
-        self.assertEqual((self.heard(), made.lost), (1, [True, True]))
+        self.assertEqual((self.delivered(), made.lost), (1, [True, True]))
 
     def test_truncated_record_is_not_delivered_and_the_message_arrives_later(self) -> None:
-        made = self.tamper(lambda said: said[: len(said) // 2])
-        self.assertEqual(self.heard(), 0)
+        made = self.tamper(lambda payload: payload[: len(payload) // 2])
+        self.assertEqual(self.delivered(), 0)
         made.transports[0].disconnecting = made.transports[1].disconnecting = True
         while made.pump():  # pump only this connection, so that the message cannot arrive on another
             pass
-        self.assertEqual((self.heard(), made.lost), (0, [True, True]))
+        self.assertEqual((self.delivered(), made.lost), (0, [True, True]))
         self.net.run(20)
-        self.assertEqual(self.heard(), 1)
+        self.assertEqual(self.delivered(), 1)
 
 
 def _flipped(data: bytes, place: int) -> bytes:
@@ -227,7 +227,7 @@ class RefusedTests(TLSCase):
         self.assertEqual(self.net.reasons(self.two), {"no-tls"})
 
     def test_dial_to_another_protocol_is_not_reported_as_a_tls_mismatch(self) -> None:
-        for said, reason in (
+        for payload, reason in (
             (b"HTTP/1.1 400 Bad Request\r\n\r\n", "bad-frame"),
             (b"<!DOCTYPE HTML>", "bad-frame"),
             (b"SSH-2.0-x\r\n", "bad-frame"),
@@ -235,15 +235,15 @@ class RefusedTests(TLSCase):
             (b"", "closed"),
         ):
             self.setUp()
-            self.net.reactor.listenTCP(5052, Factory.forProtocol(lambda said=said: Curt(said)))
+            self.net.reactor.listenTCP(5052, Factory.forProtocol(lambda payload=payload: ForeignServer(payload)))
             self.two.start()
             self.two.join([("127.0.0.1", 5052)])
             self.net.run(1)
-            self.assertEqual(self.net.reasons(self.two), {reason}, said)
+            self.assertEqual(self.net.reasons(self.two), {reason}, payload)
 
     def test_dial_to_a_tls_server_without_our_alpn_reports_a_bad_frame(self) -> None:
         """A web server is such a server."""
-        credentials = Credentials(Ed25519Signer())
+        credentials = TLSCredentials(Ed25519Signer())
         credentials._context.set_alpn_select_callback(lambda *_: SSL.NO_OVERLAPPING_PROTOCOLS)
         self.net.reactor.listenTCP(
             5052, TLSFactory(self.net.reactor, credentials, False, Factory.forProtocol(Raw), print)
@@ -255,8 +255,8 @@ class RefusedTests(TLSCase):
 
     def test_other_protocols_are_detected_by_their_first_bytes_and_disconnected(self) -> None:
         self.one.start()
-        strangers: list[str] = []
-        self.patch(StrangerLog, "met", lambda log, host, port, spoke, now: strangers.append(spoke))
+        detected: list[str] = []
+        self.patch(WrongProtocolLog, "record", lambda log, host, port, spoke, now: detected.append(spoke))
         for first in (b"GET / HTTP/1.1\r\n\r\n", b"SSH-2.0-x\r\n", b"\0\0\0"):
             raw = Raw()
             made = self.connect(raw)
@@ -264,14 +264,14 @@ class RefusedTests(TLSCase):
             self.net.run()
             self.assertTrue(made.lost[1])
             self.assertEqual(raw.received, b"")
-        self.assertEqual(strangers, ["HTTP, not p2p", "SSH, not p2p", "no TLS"])
+        self.assertEqual(detected, ["HTTP, not p2p", "SSH, not p2p", "no TLS"])
         self.assertEqual(self.one.connections.links, {})
 
     def test_tls_1_2_and_a_missing_certificate_or_alpn_are_refused(self) -> None:
         self.one.start()
         for case in ("1.2", "no certificate", "no protocol"):
             context = SSL.Context(SSL.TLS_METHOD)
-            credentials = Credentials(Ed25519Signer())
+            credentials = TLSCredentials(Ed25519Signer())
             if case == "1.2":
                 context.set_max_proto_version(SSL.TLS1_2_VERSION)
                 context.set_alpn_protos([ALPN])

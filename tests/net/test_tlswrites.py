@@ -10,8 +10,8 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.net.memory import Transport
-from twisted_p2p.net.tls import Credentials, TLSFactory
-from twisted_p2p.net.tlswrites import make_bulky
+from twisted_p2p.net.tls import TLSCredentials, TLSFactory
+from twisted_p2p.net.tlswrites import enable_bulk_mode
 from twisted_p2p.store.identity import Ed25519Signer
 
 
@@ -63,7 +63,7 @@ class CoalescedWritesTests(SynchronousTestCase):
         self.sockets = [Socket(), Socket()]
         for is_client in (True, False):
             inside: Any = Factory.forProtocol(Reader)
-            made = TLSFactory(self.clock, Credentials(Ed25519Signer()), is_client, inside, print)
+            made = TLSFactory(self.clock, TLSCredentials(Ed25519Signer()), is_client, inside, print)
             self.ends.append(made.buildProtocol(None))
         for end, socket in zip(self.ends, self.sockets, strict=True):
             end.makeConnection(socket)
@@ -134,7 +134,7 @@ class CoalescedWritesTests(SynchronousTestCase):
     def test_switch_to_bulk_mode_preserves_the_order_of_writes(self) -> None:
         self.end.write(b"1")
         self.end.write(b"2")
-        write = make_bulky(self.end)
+        write = enable_bulk_mode(self.end)
         for text in (b"3", b"4"):
             write(text)
             self.end.write(text)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from tests.net.memory import ServiceCase, encoded
 from twisted_p2p.core.actions import Deliver
 from twisted_p2p.core.config import LAN
-from twisted_p2p.core.shell import Told
+from twisted_p2p.core.shell import ApplicationEvent
 
 
 class TurnRunnerTests(ServiceCase):
@@ -30,10 +30,10 @@ class TurnRunnerTests(ServiceCase):
 
     def test_broadcasts_from_a_callback_run_in_order_after_the_current_turn(self) -> None:
         self.join()
-        own = self.two.core.spread.own
+        own = self.two.core.eager_push.own
         seen: list[int] = []
 
-        def answer(told: Told) -> None:
+        def answer(told: ApplicationEvent) -> None:
             if isinstance(told, Deliver):
                 self.two.broadcast([encoded("first")])
                 self.two.broadcast([encoded("second")])
@@ -43,4 +43,4 @@ class TurnRunnerTests(ServiceCase):
         self.one.broadcast([encoded("a")])
         self.net.run()
         self.assertEqual(seen, [1])
-        self.assertEqual(self.net.heard(self.one), [b"[%b]" % encoded("first"), b"[%b]" % encoded("second")])
+        self.assertEqual(self.net.delivered(self.one), [b"[%b]" % encoded("first"), b"[%b]" % encoded("second")])

@@ -11,9 +11,9 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.net.memory import Net, Transport
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Banned
-from twisted_p2p.net.boundedlog import LINES, PERIOD
+from twisted_p2p.net.boundedlog import MAX_LINES, PERIOD
 from twisted_p2p.net.link import LinkFactory
-from twisted_p2p.net.wrongprotocol import AGAIN, what_it_spoke
+from twisted_p2p.net.wrongprotocol import REPEAT_INTERVAL, detect_protocol
 
 REQUEST = b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"
 
@@ -33,16 +33,16 @@ class DetectProtocolTests(SynchronousTestCase):
             (b'42        {"title": "#ASK_RANDOM_NODE"', "the first version of p2p, which is no longer supported"),
             (b"0000000042", "the first version of p2p, which is no longer supported"),
         ):
-            self.assertEqual(what_it_spoke(first), words)
+            self.assertEqual(detect_protocol(first), words)
 
     def test_unrecognised_bytes_are_left_to_the_frame_parser(self) -> None:
         for first in (b"", b"\n", b"GET", b"GETTING ON", b"220 mail.example.org ESMTP\r\n", b"0000000042\n", b"\x16"):
-            self.assertEqual(what_it_spoke(first), "")
+            self.assertEqual(detect_protocol(first), "")
 
     @given(st.text(" \t\r\n", max_size=12), st.text(max_size=20))
     def test_start_of_a_frame_is_never_detected_as_another_protocol(self, before: str, rest: str) -> None:
-        self.assertEqual(what_it_spoke(before.encode()), "")
-        self.assertEqual(what_it_spoke(f"{before}{{{rest}".encode()), "")
+        self.assertEqual(detect_protocol(before.encode()), "")
+        self.assertEqual(detect_protocol(f"{before}{{{rest}".encode()), "")
 
 
 class WrongProtocolClientTests(SynchronousTestCase):
@@ -102,13 +102,13 @@ class WrongProtocolClientTests(SynchronousTestCase):
 
     def test_flood_of_clients_is_rate_limited_and_summarised(self) -> None:
         """A client that was only counted is logged when it connects again."""
-        for number in range(LINES + 50):
+        for number in range(MAX_LINES + 50):
             self.connect(REQUEST, host=f"10.0.{number}.1")
-        self.assertEqual(len(self.logged), LINES + 1)
+        self.assertEqual(len(self.logged), MAX_LINES + 1)
         self.assertEqual(self.logged[-1], "Further such clients are counted instead of logged for 60 s.")
         self.net.run(PERIOD)
         self.logged.clear()
-        self.connect(REQUEST, host=f"10.0.{LINES}.1")
+        self.connect(REQUEST, host=f"10.0.{MAX_LINES}.1")
         self.assertEqual(self.logged[0], "50 more connections from non-p2p clients were closed.")
         self.assertEqual(len(self.logged), 2)
         self.net.run(PERIOD)
@@ -121,14 +121,14 @@ class WrongProtocolClientTests(SynchronousTestCase):
             self.connect(REQUEST, host="127.0.0.1")
             self.net.run(5.0)
         self.assertEqual(len(self.logged), 1)
-        self.net.run(AGAIN)
+        self.net.run(REPEAT_INTERVAL)
         self.connect(REQUEST, host="127.0.0.1")
         self.assertEqual(len(self.logged), 2)
 
     def test_flood_of_bans_is_rate_limited_and_summarised(self) -> None:
-        for number in range(LINES + 50):
+        for number in range(MAX_LINES + 50):
             self.service._perform([Banned(f"{number:064x}", 2e9, "bad-frame")])
-        self.assertEqual(len(self.logged), LINES + 1)
+        self.assertEqual(len(self.logged), MAX_LINES + 1)
         self.assertTrue(self.logged[0].startswith("Banned (subject, expiry, reason): 00000"))
         self.assertEqual(self.logged[-1], "Further bans are counted instead of logged for 60 s.")
         self.net.run(PERIOD)

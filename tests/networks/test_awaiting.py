@@ -10,9 +10,9 @@ from typing import Any
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_p2p.networks.awaiting import Begun, follow, in_loop, in_thread, outcome
+from twisted_p2p.networks.awaiting import PendingCall, follow, in_loop, in_thread, outcome
 
-PATIENCE = 20.0  # seconds to wait for a thread, so that a hang fails the test
+TIMEOUT = 20.0  # seconds to wait for a thread, so that a hang fails the test
 
 
 class AwaitingTests(SynchronousTestCase):
@@ -22,14 +22,14 @@ class AwaitingTests(SynchronousTestCase):
         self.future: Future[str] = Future()
         self.future.set_running_or_notify_cancel()
         self.cancelled: list[bool] = []
-        self.told: list[int] = []
+        self.reports: list[int] = []
 
-    def begin(self, tell: Callable[[int], object] = lambda _: None) -> Begun[str]:
+    def begin(self, report: Callable[[int], object] = lambda _: None) -> PendingCall[str]:
         """Start a call that reports its progress three times and then finishes."""
 
         def run() -> None:
             for number in range(3):
-                tell(number)
+                report(number)
             self.future.set_result("done")
 
         threading.Thread(target=run, daemon=True).start()
@@ -37,19 +37,19 @@ class AwaitingTests(SynchronousTestCase):
 
     def wait(self, coroutine: Coroutine[Any, Any, Any]) -> Any:
         """Run a coroutine in a new event loop, and return its result."""
-        return asyncio.run(asyncio.wait_for(coroutine, PATIENCE))
+        return asyncio.run(asyncio.wait_for(coroutine, TIMEOUT))
 
     def test_follow_reports_progress_before_the_result(self) -> None:
         """The progress callback may be a function, a coroutine function or None."""
 
         async def slowly(number: int) -> None:
             await asyncio.sleep(0)
-            self.told.append(number)
+            self.reports.append(number)
 
-        for progress in (lambda number: self.told.append(number), slowly, None):
+        for progress in (lambda number: self.reports.append(number), slowly, None):
             self.setUp()
             self.assertEqual(self.wait(follow(self.begin, progress)), "done")
-            self.assertEqual((self.told, self.cancelled), ([0, 1, 2] if progress else [], []))
+            self.assertEqual((self.reports, self.cancelled), ([0, 1, 2] if progress else [], []))
 
     def test_exception_in_progress_callback_cancels_the_call(self) -> None:
         self.assertRaises(ZeroDivisionError, self.wait, follow(self.begin, lambda number: 1 // number))
@@ -64,9 +64,9 @@ class AwaitingTests(SynchronousTestCase):
             await asyncio.wait([task])
             self.assertTrue(task.cancelled())
 
-        begun: Begun[str] = self.future, lambda: self.cancelled.append(True)
+        begun: PendingCall[str] = self.future, lambda: self.cancelled.append(True)
         self.wait(give_up(lambda: outcome(begun)))
-        self.wait(give_up(lambda: follow(lambda tell: begun)))
+        self.wait(give_up(lambda: follow(lambda report: begun)))
         self.assertEqual(self.cancelled, [True, True])
 
     def test_in_thread_returns_the_result_or_raises_the_exception(self) -> None:
@@ -82,7 +82,7 @@ class AwaitingTests(SynchronousTestCase):
     def test_in_loop_drops_calls_after_the_loop_is_closed(self) -> None:
 
         async def make() -> Callable[[int], None]:
-            return in_loop(self.told.append)
+            return in_loop(self.reports.append)
 
         self.wait(make())(1)
-        self.assertEqual(self.told, [])
+        self.assertEqual(self.reports, [])

@@ -9,7 +9,7 @@ from tests.fakenode import A, message
 from tests.logs import logged, texts
 from twisted_p2p.core.actions import Gap
 from twisted_p2p.networks.dispatcher import MAX_HELD, MAX_HELD_BYTES, Dispatcher
-from twisted_p2p.nodes.callbacks import Callbacks
+from twisted_p2p.nodes.callbacks import CallbackRegistry
 from twisted_p2p.nodes.messages import Message
 
 
@@ -17,7 +17,7 @@ class DispatcherTests(SynchronousTestCase):
     """Each held event is delivered once, in order."""
 
     def setUp(self) -> None:
-        self.callbacks = Callbacks()
+        self.callbacks = CallbackRegistry()
         self.during_delay: Any = lambda: None
         self.dispatcher = Dispatcher(
             self.callbacks, lambda callback, event: callback.function(event), True, lambda _: self.during_delay()

@@ -12,7 +12,7 @@ from tests.systems import posix_only
 from twisted_p2p.networks.ending import after_threads
 
 ROOT = Path(__file__).resolve().parents[2]
-PATIENCE = 20.0  # seconds to wait for a thread, so that a hang fails the test
+TIMEOUT = 20.0  # seconds to wait for a thread, so that a hang fails the test
 
 PROGRAM = """
 import atexit, sys, tempfile, os, signal
@@ -92,4 +92,4 @@ class AtEndTests(SynchronousTestCase):
         after_threads(stopped.set)
         self.assertFalse(stopped.is_set())
         gate.set()
-        self.assertTrue(stopped.wait(PATIENCE))
+        self.assertTrue(stopped.wait(TIMEOUT))

@@ -16,7 +16,7 @@ from tests.systems import posix_only
 from twisted_p2p.networks import interruptible
 from twisted_p2p.networks.interruptible import Future, acquire, next_of
 
-PATIENCE = 20.0  # seconds to wait for an event, so that a hang fails the test
+TIMEOUT = 20.0  # seconds to wait for an event, so that a hang fails the test
 
 
 class TooLong(Exception):
@@ -29,7 +29,7 @@ class InterruptibleWaitTests(SynchronousTestCase):
     def test_all_waiting_and_later_threads_get_the_result_or_exception(self) -> None:
         given, failed = Future[int](), Future[int]()
         with ThreadPoolExecutor(8) as threads:
-            waiting = [threads.submit(future.result, PATIENCE) for future in (given, failed) * 4]
+            waiting = [threads.submit(future.result, TIMEOUT) for future in (given, failed) * 4]
             given.set_result(1)
             failed.set_exception(TooLong())
             found = [each.exception() or each.result() for each in waiting]
@@ -42,16 +42,16 @@ class InterruptibleWaitTests(SynchronousTestCase):
             for end in (lambda future: future.set_result(1), lambda future: future.set_exception(TooLong())):
                 future, found = Future[int](), list[object]()
                 future.add_done_callback(lambda done, found=found: found.append(done.exception() or done.result(0)))
-                waiting = threads.submit(future.result, PATIENCE)
-                threads.submit(end, future).result(PATIENCE)
-                self.assertIs(waiting.exception(PATIENCE) or waiting.result(), found[0])
+                waiting = threads.submit(future.result, TIMEOUT)
+                threads.submit(end, future).result(TIMEOUT)
+                self.assertIs(waiting.exception(TIMEOUT) or waiting.result(), found[0])
 
     def test_cancel_wakes_waiting_threads(self) -> None:
         future = Future[int]()
         with ThreadPoolExecutor(1) as threads:
-            waiting = threads.submit(future.result, PATIENCE)
+            waiting = threads.submit(future.result, TIMEOUT)
             self.assertTrue(future.cancel())
-            self.assertIsInstance(waiting.exception(PATIENCE / 2), concurrent.futures.CancelledError)
+            self.assertIsInstance(waiting.exception(TIMEOUT / 2), concurrent.futures.CancelledError)
         self.assertTrue(future.cancel())
 
     def test_timed_out_wait_leaves_no_lock_behind(self) -> None:
@@ -80,7 +80,7 @@ class InterruptibleWaitTests(SynchronousTestCase):
         ]
         for wait, give_up in waits:
             late = list[bool]()
-            rescue = threading.Timer(PATIENCE, lambda give_up=give_up, late=late: (late.append(True), give_up()))
+            rescue = threading.Timer(TIMEOUT, lambda give_up=give_up, late=late: (late.append(True), give_up()))
             rescue.start()
             with self.assertRaises(TooLong):
                 threading.Thread(target=self._ring, args=[threading.get_ident()]).start()

@@ -4,7 +4,7 @@ import queue
 import signal
 import threading
 
-from tests.fakenode import PATIENCE, NetworkCase, message
+from tests.fakenode import THREAD_TIMEOUT, NetworkCase, message
 from tests.systems import posix_only
 from twisted_p2p.core.actions import Changed, Kind, Reason
 from twisted_p2p.errors import JoinError, NotRunning
@@ -16,20 +16,20 @@ class JoinTests(NetworkCase):
     def test_join_network_returns_once_the_node_has_joined(self) -> None:
         self.peer.start()
         result = self.in_thread(self.peer.join_network)
-        self.assertEqual(self.node.joins.get(timeout=PATIENCE), (None, None))
+        self.assertEqual(self.node.joins.get(timeout=THREAD_TIMEOUT), (None, None))
         self.in_reactor(lambda: self.node.joined.callback(None))
-        self.assertIsNone(result.get(timeout=PATIENCE))
+        self.assertIsNone(result.get(timeout=THREAD_TIMEOUT))
 
     def test_join_without_address_fails_early_only_if_discovery_finds_no_other_peer(self) -> None:
         self.peer.start()
         result = self.in_thread(lambda: self.peer.join_network(timeout=None))
-        self.node.joins.get(timeout=PATIENCE)
+        self.node.joins.get(timeout=THREAD_TIMEOUT)
         refused = Changed(Kind.RETRY, "", "127.0.0.1", 5050, Reason.WRONG_NETWORK.value)
         self.in_reactor(lambda: self.node.change(refused))
         self.assertTrue(result.empty())
         self.node.is_refused = True
         self.in_reactor(lambda: self.node.change(refused))
-        self.assertIn("127.0.0.1:5050 is not in the network p2p", str(result.get(timeout=PATIENCE)))
+        self.assertIn("127.0.0.1:5050 is not in the network p2p", str(result.get(timeout=THREAD_TIMEOUT)))
 
     def test_timeout_error_names_the_address_and_the_last_reason(self) -> None:
         self.peer.start()
@@ -50,11 +50,11 @@ class JoinTests(NetworkCase):
     def test_join_can_be_retried_after_a_failure(self) -> None:
         self.peer.start()
         self.assertRaises(JoinError, self.peer.join_network, timeout=0.0)
-        self.node.joins.get(timeout=PATIENCE)
+        self.node.joins.get(timeout=THREAD_TIMEOUT)
         result = self.in_thread(lambda: self.peer.join_network(timeout=None))
-        self.node.joins.get(timeout=PATIENCE)
+        self.node.joins.get(timeout=THREAD_TIMEOUT)
         self.in_reactor(lambda: self.node.joined.callback(None))
-        self.assertIsNone(result.get(timeout=PATIENCE))
+        self.assertIsNone(result.get(timeout=THREAD_TIMEOUT))
         self.assertEqual(self.flushLoggedErrors(), [])
 
     def test_wrong_network_fails_without_waiting_for_the_timeout(self) -> None:
@@ -84,36 +84,36 @@ class JoinTests(NetworkCase):
         self.node.nodes_in_network.append({"ip_addr": "192.0.2.1", "port": 5050, "peer": "b" * 64})
         self.node.reasons = [Reason.OWN_ADDRESS]
         result = self.in_thread(lambda: self.peer.join_network(timeout=None))
-        self.node.joins.get(timeout=PATIENCE)
+        self.node.joins.get(timeout=THREAD_TIMEOUT)
         self.in_reactor(lambda: self.node.joined.callback(None))
-        self.assertIsNone(result.get(timeout=PATIENCE))
+        self.assertIsNone(result.get(timeout=THREAD_TIMEOUT))
 
     def test_join_through_several_addresses_fails_only_when_all_have_failed(self) -> None:
         """The error names every address."""
         self.peer.start()
         contacts = ["192.0.2.1:1", ("192.0.2.2", 2)]
         result = self.in_thread(lambda: self.peer.join_network(contacts, timeout=None))
-        self.assertEqual([self.node.joins.get(timeout=PATIENCE)[1] for _ in contacts], [1, 2])
+        self.assertEqual([self.node.joins.get(timeout=THREAD_TIMEOUT)[1] for _ in contacts], [1, 2])
         self.in_reactor(lambda: self.node.change(Changed(Kind.RETRY, "", "192.0.2.1", 1, "own-address")))
         self.assertTrue(result.empty())
         self.in_reactor(lambda: self.node.change(Changed(Kind.RETRY, "", "192.0.2.2", 2, "wrong-network")))
-        error = result.get(timeout=PATIENCE)
+        error = result.get(timeout=THREAD_TIMEOUT)
         self.assertIsInstance(error, JoinError)
         self.assertIn("192.0.2.1:1 is this peer's own address", str(error))
         self.assertIn("192.0.2.2:2 is not in the network", str(error))
         result = self.in_thread(lambda: self.peer.join_network(contacts, timeout=None))
         for _ in contacts:
-            self.node.joins.get(timeout=PATIENCE)
+            self.node.joins.get(timeout=THREAD_TIMEOUT)
         self.in_reactor(lambda: self.node.joined.callback(None))
-        self.assertIsNone(result.get(timeout=PATIENCE))
+        self.assertIsNone(result.get(timeout=THREAD_TIMEOUT))
 
     def test_join_without_address_uses_the_join_setting(self) -> None:
         self.peer = self.make(join=["192.0.2.1:1"])
         self.peer.start()
         self.assertRaises(JoinError, self.peer.join_network, timeout=0.0)
-        self.assertEqual(self.node.joins.get(timeout=PATIENCE), ("192.0.2.1", 1))
+        self.assertEqual(self.node.joins.get(timeout=THREAD_TIMEOUT), ("192.0.2.1", 1))
         self.assertRaises(JoinError, self.peer.join_network, port=9, timeout=0.0)
-        self.assertEqual(self.node.joins.get(timeout=PATIENCE), ("127.0.0.1", 9))
+        self.assertEqual(self.node.joins.get(timeout=THREAD_TIMEOUT), ("127.0.0.1", 9))
 
     def test_changes_and_messages_are_delivered_in_order_in_one_thread(self) -> None:
         seen: queue.Queue[tuple[object, threading.Thread]] = queue.Queue()
@@ -122,8 +122,8 @@ class JoinTests(NetworkCase):
         self.peer.start()
         joined = Changed(Kind.JOINED, "b" * 64, "192.0.2.1", 1)
         self.in_reactor(lambda: self.node.change(joined))
-        self.in_reactor(lambda: self.node.heard([message("hello")]))
-        (first, one), (second, two) = (seen.get(timeout=PATIENCE) for _ in range(2))
+        self.in_reactor(lambda: self.node.messages_callback([message("hello")]))
+        (first, one), (second, two) = (seen.get(timeout=THREAD_TIMEOUT) for _ in range(2))
         self.assertEqual((first, second), (joined, "hello"))
         self.assertIs(one, two)
 
@@ -137,7 +137,7 @@ class JoinTests(NetworkCase):
         self.peer.start()
         self.addCleanup(signal.signal, signal.SIGALRM, signal.signal(signal.SIGALRM, ring))
         signal.setitimer(signal.ITIMER_REAL, 0.05)
-        error = self.assertRaises(TimeoutError, self.peer.join_network, timeout=PATIENCE)
+        error = self.assertRaises(TimeoutError, self.peer.join_network, timeout=THREAD_TIMEOUT)
         self.assertEqual(str(error), "the job")
         self.in_reactor(lambda: None)
         self.assertEqual(self.node.steps[-1], ("given up", None, None))
@@ -145,6 +145,6 @@ class JoinTests(NetworkCase):
     def test_stop_from_another_thread_fails_a_pending_join_with_not_running(self) -> None:
         self.peer.start()
         result = self.in_thread(lambda: self.peer.join_network(timeout=None))
-        self.node.joins.get(timeout=PATIENCE)
+        self.node.joins.get(timeout=THREAD_TIMEOUT)
         self.peer.stop()
-        self.assertIsInstance(result.get(timeout=PATIENCE), NotRunning)
+        self.assertIsInstance(result.get(timeout=THREAD_TIMEOUT), NotRunning)

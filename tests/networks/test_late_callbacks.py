@@ -4,7 +4,7 @@ import asyncio
 import threading
 from typing import Any
 
-from tests.fakenode import PATIENCE, A, FakeNode, NetworkCase, message, threaded
+from tests.fakenode import THREAD_TIMEOUT, A, FakeNode, NetworkCase, message, threaded
 from twisted_p2p import AsyncNetwork
 from twisted_p2p.nodes.direct import Direct
 
@@ -20,25 +20,25 @@ class LateCallbackTests(NetworkCase):
     def receive(self, value: Any) -> None:
         """Let a message arrive, and wait until the callback thread has handled it."""
         handled = threading.Event()
-        self.in_reactor(lambda: self.node.heard([message(value)]))
-        self.life.call_back(handled.set)
-        self.assertTrue(handled.wait(PATIENCE))
+        self.in_reactor(lambda: self.node.messages_callback([message(value)]))
+        self.node_thread.call_after_callbacks(handled.set)
+        self.assertTrue(handled.wait(THREAD_TIMEOUT))
 
     def test_callback_gets_earlier_message(self) -> None:
         """No further message or call is needed to trigger the delivery."""
         self.receive("missed")
-        self.assertEqual(self.heard().get(timeout=PATIENCE), "missed")
+        self.assertEqual(self.received_queue().get(timeout=THREAD_TIMEOUT), "missed")
 
     def test_callback_after_join_gets_only_new_messages(self) -> None:
         """`join_network` ends the holding of messages."""
         joining = self.in_thread(self.peer.join_network)
-        self.node.joins.get(timeout=PATIENCE)
+        self.node.joins.get(timeout=THREAD_TIMEOUT)
         self.in_reactor(lambda: self.node.joined.callback(None))
-        self.assertIsNone(joining.get(timeout=PATIENCE))
+        self.assertIsNone(joining.get(timeout=THREAD_TIMEOUT))
         self.receive("old")
-        values = self.heard()
+        values = self.received_queue()
         self.receive("new")
-        self.assertEqual(values.get(timeout=PATIENCE), "new")
+        self.assertEqual(values.get(timeout=THREAD_TIMEOUT), "new")
 
 
 class OtherLoopTests(NetworkCase):
@@ -52,11 +52,11 @@ class OtherLoopTests(NetworkCase):
         self.addCleanup(session.close)
         session.run_until_complete(peer.start())
         self.addCleanup(lambda: session.run_until_complete(peer.stop()))
-        life = threaded(peer).current()
+        node_thread = threaded(peer).current()
 
         async def test() -> Any:
             peer.on_direct(lambda request: request.message + 1)
-            answer = life.thread.call(lambda: life._answer(Direct(1, A, "", 0.0)))
-            return await asyncio.wait_for(asyncio.wrap_future(answer), PATIENCE)
+            answer = node_thread.thread.call(lambda: node_thread._answer(Direct(1, A, "", 0.0)))
+            return await asyncio.wait_for(asyncio.wrap_future(answer), THREAD_TIMEOUT)
 
         self.assertEqual(asyncio.run(test()), 2)

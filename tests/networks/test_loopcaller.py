@@ -15,11 +15,11 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.logs import logged
 from twisted_p2p.errors import AskError
-from twisted_p2p.networks.loopcaller import AT_ONCE, LOOK, LoopCaller
+from twisted_p2p.networks.loopcaller import AT_ONCE, LOOP_CHECK_INTERVAL, LoopCaller
 from twisted_p2p.nodes.callbacks import Callback
 from twisted_p2p.nodes.direct import Direct
 
-PATIENCE = 20.0  # seconds to wait for an event, so that a hang fails the test
+TIMEOUT = 20.0  # seconds to wait for an event, so that a hang fails the test
 
 
 class Panic(BaseException):
@@ -51,18 +51,18 @@ class LoopCallerTests(SynchronousTestCase):
         return loop
 
     def run_in(self, loop: asyncio.AbstractEventLoop, coroutine: Coroutine[Any, Any, Any]) -> Any:
-        return loop.run_until_complete(asyncio.wait_for(coroutine, PATIENCE))
+        return loop.run_until_complete(asyncio.wait_for(coroutine, TIMEOUT))
 
     async def move(self) -> None:
         """Use the peer from the current loop."""
-        self.caller.move()
+        self.caller.adopt_current_loop()
 
     async def finish(self, thread: threading.Thread | None = None) -> None:
         """Wait until `thread` has queued all its events, and their callbacks have finished."""
-        self.caller.move()
+        self.caller.adopt_current_loop()
         if thread is not None:
-            await asyncio.to_thread(thread.join, PATIENCE)
-        await self.caller.finish(PATIENCE)
+            await asyncio.to_thread(thread.join, TIMEOUT)
+        await self.caller.finish(TIMEOUT)
 
     def run_until(self, loop: asyncio.AbstractEventLoop, has_happened: Callable[[], Any]) -> None:
         """Run a loop until `has_happened` returns true."""
@@ -73,7 +73,7 @@ class LoopCallerTests(SynchronousTestCase):
 
         self.run_in(loop, wait())
 
-    def say(self, function: Any, *items: Any) -> threading.Thread:
+    def queue_events(self, function: Any, *items: Any) -> threading.Thread:
         """Start a thread that queues a call of `function` for each item."""
         callback = Callback(function)
 
@@ -94,7 +94,7 @@ class LoopCallerTests(SynchronousTestCase):
             await asyncio.sleep(0)
             self.called.append(("ends", item))
 
-        self.run_in(self.loop, self.finish(self.say(slowly, *range(2 * AT_ONCE))))
+        self.run_in(self.loop, self.finish(self.queue_events(slowly, *range(2 * AT_ONCE))))
         self.assertEqual(self.called, [(what, n) for n in range(2 * AT_ONCE) for what in ("begins", "ends")])
 
     def test_failing_or_cancelled_callback_is_logged_and_the_next_one_runs(self) -> None:
@@ -103,12 +103,12 @@ class LoopCallerTests(SynchronousTestCase):
             self.called.append(item)
             if item is not None:
                 raise item
-            waiting = asyncio.ensure_future(asyncio.sleep(PATIENCE))
+            waiting = asyncio.ensure_future(asyncio.sleep(TIMEOUT))
             waiting.cancel()
             await waiting
 
         errors = [ValueError(), Panic(), None, ValueError()]
-        self.run_in(self.loop, self.finish(self.say(fail, *errors)))
+        self.run_in(self.loop, self.finish(self.queue_events(fail, *errors)))
         self.assertEqual([*dict.fromkeys(self.called)], errors[:3] + errors[3:])
         logged = self.flushLoggedErrors(ValueError, Panic, asyncio.CancelledError)
         self.assertEqual(len(logged), 4)
@@ -116,18 +116,18 @@ class LoopCallerTests(SynchronousTestCase):
     def test_finish_inside_a_callback_does_not_deadlock(self) -> None:
 
         async def stop(item: int) -> None:
-            await self.caller.finish(PATIENCE)
+            await self.caller.finish(TIMEOUT)
             self.called.append(item)
 
-        self.run_in(self.loop, self.finish(self.say(stop, 1)))
+        self.run_in(self.loop, self.finish(self.queue_events(stop, 1)))
         self.assertEqual(self.called, [1])
 
     def test_finish_times_out_on_a_hung_callback_and_logs_the_dropped_count(self) -> None:
         events = logged(self)
 
         async def main() -> None:
-            thread = self.say(lambda item: asyncio.Event().wait(), 1, 2, 3)
-            await asyncio.to_thread(thread.join, PATIENCE)
+            thread = self.queue_events(lambda item: asyncio.Event().wait(), 1, 2, 3)
+            await asyncio.to_thread(thread.join, TIMEOUT)
             await self.caller.finish(0.01)
 
         self.run_in(self.loop, main())
@@ -157,17 +157,17 @@ class LoopCallerTests(SynchronousTestCase):
 
     def test_producer_blocked_on_a_closed_loop_is_released_when_the_peer_stops(self) -> None:
         self.loop.close()
-        thread = self.say(self.called.append, *range(2 * AT_ONCE))
+        thread = self.queue_events(self.called.append, *range(2 * AT_ONCE))
         thread.join(0.1)
         self.assertTrue(thread.is_alive())
         self.is_over = True
-        thread.join(PATIENCE)
+        thread.join(TIMEOUT)
         self.assertEqual((thread.is_alive(), self.called), (False, []))
 
     def test_callbacks_of_a_closed_loop_run_in_the_next_loop_with_one_warning(self) -> None:
         events = logged(self)
         self.loop.close()
-        thread = self.say(self.called.append, *range(2 * AT_ONCE))
+        thread = self.queue_events(self.called.append, *range(2 * AT_ONCE))
         thread.join(0.1)
         self.run_in(self.new_loop(), self.finish(thread))
         self.assertEqual(self.called, [*range(2 * AT_ONCE)])
@@ -181,13 +181,13 @@ class LoopCallerTests(SynchronousTestCase):
             async def handle(item: int, begun: asyncio.Event = begun) -> None:
                 if not begun.is_set():
                     begun.set()
-                    await asyncio.sleep(PATIENCE)
+                    await asyncio.sleep(TIMEOUT)
                 self.called.append(item)
 
             loop = self.new_loop()
             self.run_in(loop, self.move())
-            thread = self.say(handle, 1, 2)
-            thread.join(PATIENCE)
+            thread = self.queue_events(handle, 1, 2)
+            thread.join(TIMEOUT)
             self.run_in(loop, begun.wait())
             if is_cancelled:
                 self.cancel_all(loop)
@@ -208,11 +208,11 @@ class LoopCallerTests(SynchronousTestCase):
             ) -> None:
                 begun.append(asyncio.get_running_loop())
                 if begun == [loop]:
-                    await asyncio.sleep(PATIENCE)
+                    await asyncio.sleep(TIMEOUT)
                 self.called.append(item)
 
             self.run_in(loop, self.move())
-            self.say(handle, 1).join(PATIENCE)
+            self.queue_events(handle, 1).join(TIMEOUT)
             with self.assertNoLogs("asyncio"):
                 for _ in range(turns):
                     loop.call_soon(loop.stop)
@@ -227,19 +227,19 @@ class LoopCallerTests(SynchronousTestCase):
     def test_interrupted_callbacks_do_not_raise_the_queue_limit(self) -> None:
 
         async def handle(_: int) -> None:
-            await asyncio.sleep(PATIENCE)
+            await asyncio.sleep(TIMEOUT)
 
-        self.say(handle, 1).join(PATIENCE)
+        self.queue_events(handle, 1).join(TIMEOUT)
         for _ in range(3):
             loop = self.new_loop()
             self.run_in(loop, self.move())
             self.cancel_all(loop)
             loop.close()
-        thread = self.say(handle, *range(AT_ONCE))
+        thread = self.queue_events(handle, *range(AT_ONCE))
         thread.join(0.1)
         self.assertTrue(thread.is_alive())
         self.is_over = True
-        thread.join(PATIENCE)
+        thread.join(TIMEOUT)
 
     def test_callbacks_follow_the_program_to_another_open_loop_and_back(self) -> None:
         gate = asyncio.Event()
@@ -250,13 +250,13 @@ class LoopCallerTests(SynchronousTestCase):
                 await gate.wait()
             self.called.append(item)
 
-        thread = self.say(handle, 1)
-        thread.join(PATIENCE)
+        thread = self.queue_events(handle, 1)
+        thread.join(TIMEOUT)
         self.run_until(self.loop, lambda: self.called)
-        self.run_in(self.new_loop(), self.finish(self.say(handle, 2)))
+        self.run_in(self.new_loop(), self.finish(self.queue_events(handle, 2)))
         self.assertEqual(self.called, ["begins", 2])
         gate.set()
-        self.run_in(self.loop, self.finish(self.say(handle, 3)))
+        self.run_in(self.loop, self.finish(self.queue_events(handle, 3)))
         self.assertEqual(self.called, ["begins", 2, 1, 3])
 
     def test_cancelling_all_tasks_loses_no_callback(self) -> None:
@@ -266,16 +266,16 @@ class LoopCallerTests(SynchronousTestCase):
             self.called.append(item)
             if self.called == [1]:
                 begun.set()
-                await asyncio.sleep(PATIENCE)
+                await asyncio.sleep(TIMEOUT)
 
-        self.say(handle, 1, 2).join(PATIENCE)
+        self.queue_events(handle, 1, 2).join(TIMEOUT)
         self.run_in(self.loop, begun.wait())
         self.cancel_all(self.loop)
         self.run_in(self.loop, self.finish())
         self.assertEqual(self.called, [1, 1, 2])
 
     def test_cancelling_the_task_before_it_starts_loses_no_callback(self) -> None:
-        self.say(self.called.append, 1, 2).join(PATIENCE)
+        self.queue_events(self.called.append, 1, 2).join(TIMEOUT)
         self.loop.call_soon(self.loop.stop)
         self.loop.run_forever()
         [task] = asyncio.all_tasks(self.loop)
@@ -308,7 +308,7 @@ class LoopCallerTests(SynchronousTestCase):
         async def wait(direct: Direct) -> None:
             self.called.append(direct.message)
             try:
-                await asyncio.sleep(PATIENCE)
+                await asyncio.sleep(TIMEOUT)
             except asyncio.CancelledError:
                 ends.put_nowait(direct.message)
                 raise
@@ -326,13 +326,13 @@ class LoopCallerTests(SynchronousTestCase):
 
         def wait(direct: Direct) -> Any:
             self.called.append(direct.message)
-            return asyncio.sleep(PATIENCE)
+            return asyncio.sleep(TIMEOUT)
 
         asked = self.ask(wait)
         self.run_until(self.loop, lambda: self.called)
         self.assertNoResult(asked)
         self.loop.close()
-        self.reactor.advance(LOOK)
+        self.reactor.advance(LOOP_CHECK_INTERVAL)
         self.failureResultOf(asked, RuntimeError)
         self.assertRaises(AskError, self.ask, lambda direct: None)
         self.assertEqual(self.reactor.getDelayedCalls(), [])

@@ -8,7 +8,7 @@ import queue
 import threading
 from typing import Any
 
-from tests.fakenode import PATIENCE, A, FakeNode, NetworkCase, message, threaded
+from tests.fakenode import THREAD_TIMEOUT, A, FakeNode, NetworkCase, message, threaded
 from tests.forked import in_child
 from tests.systems import posix_only
 from twisted_p2p.core.actions import Fork, Gap
@@ -164,13 +164,13 @@ class NetworkTests(NetworkCase):
     def test_calls_in_a_forked_child_raise_not_running_with_advice(self) -> None:
         """The workers of a web server are such children."""
         self.peer.start()
-        self.in_reactor(lambda: self.node.keep("a", "b"))
+        self.in_reactor(lambda: self.node.append_bundle("a", "b"))
         items = self.peer.messages(after=0)
         self.assertEqual(next(items).cursor, next(self.peer.messages(after=0)).cursor)
         # Hold all locks, as another thread might at the time of the fork.
-        life = self.life
-        with threaded(self.peer)._lock, life.thread._lock, life.publishing._lock, life._stopping:
-            told = in_child(
+        node_thread = self.node_thread
+        with threaded(self.peer)._lock, node_thread.thread._lock, node_thread.publishing._lock, node_thread._stopping:
+            results = in_child(
                 lambda: self.peer.broadcast("x"),
                 self.peer.join_network,
                 self.peer.reload,
@@ -186,10 +186,10 @@ class NetworkTests(NetworkCase):
                 items.close,
                 Network.running,
             )
-        for error in told[:-3]:
+        for error in results[:-3]:
             self.assertIsInstance(error, NotRunning)
             self.assertIn("start a peer here", str(error))
-        self.assertEqual(told[-3:], [None, None, []])
+        self.assertEqual(results[-3:], [None, None, []])
         # The parent is unaffected.
         self.assertEqual(len([*self.peer.messages(0, timeout=0)]), 2)
         self.assertEqual(self.node.steps, ["listen", "start"])
@@ -229,12 +229,12 @@ class NetworkTests(NetworkCase):
                 self.node.accepts = False
                 for count in range(3):
                     threading.Thread(target=publish, args=(count,), daemon=True).start()
-                self.node.batches.get(timeout=PATIENCE)
+                self.node.batches.get(timeout=THREAD_TIMEOUT)
                 raise KeyboardInterrupt
 
         self.assertRaises(KeyboardInterrupt, interrupt)
         threading.Thread(target=publish, args=(1,), daemon=True).start()
-        self.assertEqual([ends.get(timeout=PATIENCE) for _ in range(4)], [SystemExit] * 4)
+        self.assertEqual([ends.get(timeout=THREAD_TIMEOUT) for _ in range(4)], [SystemExit] * 4)
         self.assertRaises(NotRunning, self.peer.broadcast, "x")
 
     def test_callback_that_broadcasts_during_stop_logs_no_error(self) -> None:
@@ -242,16 +242,16 @@ class NetworkTests(NetworkCase):
         answered: queue.Queue[Any] = queue.Queue()
 
         def answer(message: Message) -> None:
-            gate.wait(PATIENCE)
+            gate.wait(THREAD_TIMEOUT)
             answered.put(message.message)
             self.peer.broadcast("re: ")
 
         self.peer.on_message(answer)
         self.peer.start()
-        self.in_reactor(lambda: self.node.heard([message(1), message(2)]))
+        self.in_reactor(lambda: self.node.messages_callback([message(1), message(2)]))
         self.node.stopping = gate.set
         self.peer.stop()
-        self.assertEqual([answered.get(timeout=PATIENCE) for _ in range(2)], [1, 2])
+        self.assertEqual([answered.get(timeout=THREAD_TIMEOUT) for _ in range(2)], [1, 2])
         self.assertEqual(self.flushLoggedErrors(), [])
 
     # --- callbacks
@@ -259,25 +259,25 @@ class NetworkTests(NetworkCase):
     def test_callbacks_run_in_order_in_one_dedicated_thread(self) -> None:
         threads: list[threading.Thread] = []
         self.peer.on_message(lambda message: threads.append(threading.current_thread()))
-        heard = self.heard()
+        heard = self.received_queue()
         self.peer.start()
-        later = self.heard()
-        self.in_reactor(lambda: self.node.heard([message(1), message(2)]))
-        self.in_reactor(lambda: self.node.heard([message(3)]))
+        later = self.received_queue()
+        self.in_reactor(lambda: self.node.messages_callback([message(1), message(2)]))
+        self.in_reactor(lambda: self.node.messages_callback([message(3)]))
         for results in (heard, later):
-            self.assertEqual([results.get(timeout=PATIENCE) for _ in range(3)], [1, 2, 3])
+            self.assertEqual([results.get(timeout=THREAD_TIMEOUT) for _ in range(3)], [1, 2, 3])
         self.assertEqual(len(set(threads)), 1)
         self.assertNotIn(threads[0], (threading.current_thread(), self.node.thread))
 
     def test_gap_is_delivered_in_order_with_messages(self) -> None:
-        heard = self.heard()
+        heard = self.received_queue()
         self.peer.on_gap(heard.put)
         self.peer.start()
         gap = Gap(A, 1, 2, 3)
-        self.in_reactor(lambda: self.node.heard([message(1)]))
+        self.in_reactor(lambda: self.node.messages_callback([message(1)]))
         self.in_reactor(lambda: self.node.gap(gap))
-        self.in_reactor(lambda: self.node.heard([message(4)]))
-        self.assertEqual([heard.get(timeout=PATIENCE) for _ in range(3)], [1, gap, 4])
+        self.in_reactor(lambda: self.node.messages_callback([message(4)]))
+        self.assertEqual([heard.get(timeout=THREAD_TIMEOUT) for _ in range(3)], [1, gap, 4])
 
     def test_fork_is_delivered_to_on_fork(self) -> None:
         forks: queue.Queue[Any] = queue.Queue()
@@ -285,7 +285,7 @@ class NetworkTests(NetworkCase):
         self.peer.start()
         fork = Fork(A, 1, 2, b"", b"")
         self.in_reactor(lambda: self.node.fork(fork))
-        self.assertEqual(forks.get(timeout=PATIENCE), fork)
+        self.assertEqual(forks.get(timeout=THREAD_TIMEOUT), fork)
 
     def test_exception_or_system_exit_in_a_callback_is_logged_and_delivery_continues(self) -> None:
         error: BaseException
@@ -295,18 +295,18 @@ class NetworkTests(NetworkCase):
                 raise error
 
             self.peer.on_message(fail)
-        heard = self.heard()
+        heard = self.received_queue()
         self.peer.start()
-        self.in_reactor(lambda: self.node.heard([message(1), message(2)]))
-        self.assertEqual([heard.get(timeout=PATIENCE) for _ in range(2)], [1, 2])
+        self.in_reactor(lambda: self.node.messages_callback([message(1), message(2)]))
+        self.assertEqual([heard.get(timeout=THREAD_TIMEOUT) for _ in range(2)], [1, 2])
         self.assertEqual(len(self.flushLoggedErrors(ValueError)), 2)
         self.assertEqual(len(self.flushLoggedErrors(SystemExit)), 2)
 
     def test_callback_can_broadcast(self) -> None:
         self.peer.on_message(lambda message: self.peer.broadcast(f"re: {message.message}"))
         self.peer.start()
-        self.in_reactor(lambda: self.node.heard([message("a")]))
-        self.assertEqual(self.node.batches.get(timeout=PATIENCE)[0], [b"re: a"])
+        self.in_reactor(lambda: self.node.messages_callback([message("a")]))
+        self.assertEqual(self.node.batches.get(timeout=THREAD_TIMEOUT)[0], [b"re: a"])
 
     def test_stop_in_a_callback_drops_later_messages_and_logs_their_count(self) -> None:
         stopped: queue.Queue[Any] = queue.Queue()
@@ -317,16 +317,16 @@ class NetworkTests(NetworkCase):
 
         self.peer.on_message(stop)
         self.peer.start()
-        self.in_reactor(lambda: (self.node.heard([message(1)]), self.node.heard([message(2)])))
-        self.assertEqual(stopped.get(timeout=PATIENCE), 1)
+        self.in_reactor(lambda: (self.node.messages_callback([message(1)]), self.node.messages_callback([message(2)])))
+        self.assertEqual(stopped.get(timeout=THREAD_TIMEOUT), 1)
         self.assertRaises(NotRunning, self.peer.broadcast, "x")
         self.assertTrue(stopped.empty())
         self.assertEqual([event["n"] for event in self.log if "not delivered" in str(event.get("log_format"))], [1])
 
     def test_stop_delivers_messages_that_have_already_arrived(self) -> None:
-        heard = self.heard()
+        heard = self.received_queue()
         self.peer.start()
-        self.in_reactor(lambda: self.node.heard([message(number) for number in range(1000)]))
+        self.in_reactor(lambda: self.node.messages_callback([message(number) for number in range(1000)]))
         self.peer.stop()
         self.assertEqual([heard.get_nowait() for _ in range(1000)], list(range(1000)))
 

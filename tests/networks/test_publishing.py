@@ -8,7 +8,7 @@ from typing import Any
 
 from twisted.logger import formatEvent
 
-from tests.fakenode import PATIENCE, NetworkCase, threaded
+from tests.fakenode import THREAD_TIMEOUT, NetworkCase, threaded
 from twisted_p2p.errors import LogError, MessageTooBig, NotRunning
 from twisted_p2p.networks.asyncnetwork import AsyncNetwork
 from twisted_p2p.networks.publishing import UNACCEPTED_BYTES, UNACCEPTED_MAX
@@ -24,7 +24,7 @@ class PublishingTests(NetworkCase):
         got: list[bytes] = []
         batches = 0
         while len(got) < 5000:
-            got += self.node.batches.get(timeout=PATIENCE)[0]
+            got += self.node.batches.get(timeout=THREAD_TIMEOUT)[0]
             batches += 1
         self.assertEqual(got, [b"%d" % number for number in range(5000)])
 
@@ -43,7 +43,7 @@ class PublishingTests(NetworkCase):
         total = most = 0
         while True:
             try:
-                messages, accepted = self.node.batches.get(timeout=PATIENCE if not total else 0.0)
+                messages, accepted = self.node.batches.get(timeout=THREAD_TIMEOUT if not total else 0.0)
             except queue.Empty:
                 return total, most
             total += len(messages)
@@ -58,56 +58,56 @@ class PublishingTests(NetworkCase):
                 more, batch = self.accept_all()
                 total += more
                 most = max(most, batch)
-            self.assertEqual(len(result.get(timeout=PATIENCE)), 3 * limit)
+            self.assertEqual(len(result.get(timeout=THREAD_TIMEOUT)), 3 * limit)
             self.assertLessEqual(most, limit)
             self.peer.stop()
 
     def test_blocked_async_broadcasts_keep_their_order(self) -> None:
         self.peer.start()
         self.node.accepts = False
-        publishing, count = self.life.publishing, 3 * UNACCEPTED_MAX
+        publishing, count = self.node_thread.publishing, 3 * UNACCEPTED_MAX
         begun = [publishing.begin(self.node.prepare(f"{number}")) for number in range(count)]
         waiting = [each for each in begun if each is not None]
         self.assertEqual(len(waiting), count - UNACCEPTED_MAX)
         later = self.in_thread(lambda: self.peer.broadcast("later"))
         got: list[bytes] = []
         while len(got) <= count:
-            messages, accepted = self.node.batches.get(timeout=PATIENCE)
+            messages, accepted = self.node.batches.get(timeout=THREAD_TIMEOUT)
             got += messages
             self.assertLessEqual(len(messages), UNACCEPTED_MAX)
             self.in_reactor(lambda accepted=accepted: accepted.callback(None))
         self.assertEqual([each for each in got if each != b"later"], [b"%d" % number for number in range(count)])
-        later.get(timeout=PATIENCE)
-        self.assertEqual({future.result(PATIENCE) for future, _ in waiting}, {None})
+        later.get(timeout=THREAD_TIMEOUT)
+        self.assertEqual({future.result(THREAD_TIMEOUT) for future, _ in waiting}, {None})
 
     def test_cancelled_blocked_broadcast_is_not_sent_and_blocks_no_other(self) -> None:
         result = self.fill(1, UNACCEPTED_MAX)
-        result.get(timeout=PATIENCE)
-        publishing = self.life.publishing
+        result.get(timeout=THREAD_TIMEOUT)
+        publishing = self.node_thread.publishing
         given_up, waiting = (publishing.begin(self.node.prepare(text)) for text in ("given up", "waiting"))
         assert given_up is not None and waiting is not None
         given_up[1]()
         got: list[bytes] = []
         while b"waiting" not in got:
-            messages, accepted = self.node.batches.get(timeout=PATIENCE)
+            messages, accepted = self.node.batches.get(timeout=THREAD_TIMEOUT)
             got += messages
             self.in_reactor(lambda accepted=accepted: accepted.callback(None))
         self.assertNotIn(b"given up", got)
-        self.assertIsNone(waiting[0].result(PATIENCE))
+        self.assertIsNone(waiting[0].result(THREAD_TIMEOUT))
 
     def test_keyboard_interrupt_at_any_point_does_not_block_later_broadcasts(self) -> None:
         self.peer.start()
         went_on = 0
         for point in count(1):
             is_over = self.broadcast_until(point)
-            self.in_thread(lambda: self.peer.broadcast("next")).get(timeout=PATIENCE)
+            self.in_thread(lambda: self.peer.broadcast("next")).get(timeout=THREAD_TIMEOUT)
             went_on += 1
             if is_over:
                 break
         self.assertGreater(went_on, 5)
         arrived: list[bytes] = []
         while arrived.count(b"next") < went_on:
-            arrived += self.node.batches.get(timeout=PATIENCE)[0]
+            arrived += self.node.batches.get(timeout=THREAD_TIMEOUT)[0]
 
     def broadcast_until(self, point: int) -> bool:
         """Broadcast, with an interrupt at function call number `point`. Return whether the broadcast finished first."""
@@ -129,15 +129,15 @@ class PublishingTests(NetworkCase):
     def test_log_failure_is_logged_with_a_count_and_raised_once_by_the_next_broadcast(self) -> None:
         self.peer.start()
         self.lose(10)
-        told = [event for event in self.log if event.get("why")]
-        self.assertEqual(sum(event["n"] for event in told), 10)
-        self.assertIn("are lost, although broadcast() had returned: The disk is full.", formatEvent(told[0]))
-        self.assertFalse([event for event in told if "log_failure" in event])
+        entries = [event for event in self.log if event.get("why")]
+        self.assertEqual(sum(event["n"] for event in entries), 10)
+        self.assertIn("are lost, although broadcast() had returned: The disk is full.", formatEvent(entries[0]))
+        self.assertFalse([event for event in entries if "log_failure" in event])
         error = self.assertRaises(LogError, self.peer.broadcast, "next")
         self.assertEqual(str(error), "The disk is full. 10 earlier messages were not broadcast either.")
         self.node.accepts = True
         self.peer.broadcast("again")
-        self.assertEqual(self.node.batches.get(timeout=PATIENCE)[0], [b"again"])
+        self.assertEqual(self.node.batches.get(timeout=THREAD_TIMEOUT)[0], [b"again"])
 
     def lose(self, count: int = 3) -> None:
         """Broadcast `count` messages, and have the log reject them all."""
@@ -146,7 +146,7 @@ class PublishingTests(NetworkCase):
             self.peer.broadcast(f"{number}")
         refused = 0
         while refused < count:
-            messages, accepted = self.node.batches.get(timeout=PATIENCE)
+            messages, accepted = self.node.batches.get(timeout=THREAD_TIMEOUT)
             refused += len(messages)
             self.in_reactor(lambda accepted=accepted: accepted.errback(LogError("The disk is full.")))
 
@@ -174,7 +174,7 @@ class PublishingTests(NetworkCase):
             async with peer:
                 self.node.accepts = False
                 await peer.broadcast("last")
-                _, accepted = await asyncio.to_thread(self.node.batches.get, timeout=PATIENCE)
+                _, accepted = await asyncio.to_thread(self.node.batches.get, timeout=THREAD_TIMEOUT)
                 self.node.reactor.callFromThread(accepted.errback, LogError("The disk is full."))
                 if error is not None:
                     raise error
@@ -186,6 +186,6 @@ class PublishingTests(NetworkCase):
 
     def test_stop_from_another_thread_fails_a_blocked_broadcast_with_not_running(self) -> None:
         result = self.fill(1, UNACCEPTED_MAX + 1)
-        self.node.batches.get(timeout=PATIENCE)
+        self.node.batches.get(timeout=THREAD_TIMEOUT)
         self.peer.stop()
-        self.assertIsInstance(result.get(timeout=PATIENCE), NotRunning)
+        self.assertIsInstance(result.get(timeout=THREAD_TIMEOUT), NotRunning)

@@ -12,11 +12,16 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.errors import AskError, NotRunning
-from twisted_p2p.networks.threadcaller import AGAIN, FOR_EACH, THREADS, ThreadCaller
+from twisted_p2p.networks.threadcaller import (
+    MAX_HANDLER_THREADS,
+    MAX_THREADS_PER_PEER,
+    THREAD_RETRY_DELAY,
+    ThreadCaller,
+)
 from twisted_p2p.nodes.callbacks import Callback
 from twisted_p2p.nodes.direct import Direct
 
-PATIENCE = 20.0  # seconds to wait for a thread, so that a hang fails the test
+TIMEOUT = 20.0  # seconds to wait for a thread, so that a hang fails the test
 
 
 class Reactor(Clock):
@@ -24,14 +29,14 @@ class Reactor(Clock):
 
     def __init__(self) -> None:
         super().__init__()
-        self.wishes: queue.Queue[Callable[[], object]] = queue.Queue()
+        self.pending_calls: queue.Queue[Callable[[], object]] = queue.Queue()
 
     def callFromThread(self, function: Callable[..., object], *arguments: Any) -> None:
-        self.wishes.put(lambda: function(*arguments))
+        self.pending_calls.put(lambda: function(*arguments))
 
     def turn(self) -> None:
         """Run the next call from another thread."""
-        self.wishes.get(timeout=PATIENCE)()
+        self.pending_calls.get(timeout=TIMEOUT)()
 
 
 class ThreadCallerTests(SynchronousTestCase):
@@ -46,7 +51,7 @@ class ThreadCallerTests(SynchronousTestCase):
 
     def respond(self, direct: Direct) -> Any:
         self.begun.put(direct.message)
-        assert self.gates[direct.message].wait(PATIENCE)
+        assert self.gates[direct.message].wait(TIMEOUT)
         return direct.message
 
     def ask(self, peer: str, value: Any, topic: str = "") -> Any:
@@ -55,7 +60,7 @@ class ThreadCallerTests(SynchronousTestCase):
 
     def begin(self, count: int) -> set[Any]:
         """Wait until `count` handlers have started, and return their values."""
-        return {self.begun.get(timeout=PATIENCE) for _ in range(count)}
+        return {self.begun.get(timeout=TIMEOUT) for _ in range(count)}
 
     def test_requests_are_serialised_only_per_peer_and_topic(self) -> None:
         first, second, other = self.ask("a", 1), self.ask("a", 2), self.ask("b", 3)
@@ -73,11 +78,11 @@ class ThreadCallerTests(SynchronousTestCase):
             self.assertEqual(self.successResultOf(asked), value)
 
     def test_threads_are_limited_per_peer_and_in_total(self) -> None:
-        asked = {n: self.ask("a", n, f"{n}") for n in range(FOR_EACH + 1)}
-        self.assertEqual(self.begin(FOR_EACH), {*range(FOR_EACH)})
-        others = range(100, 100 + THREADS - FOR_EACH + 1)
+        asked = {n: self.ask("a", n, f"{n}") for n in range(MAX_THREADS_PER_PEER + 1)}
+        self.assertEqual(self.begin(MAX_THREADS_PER_PEER), {*range(MAX_THREADS_PER_PEER)})
+        others = range(100, 100 + MAX_HANDLER_THREADS - MAX_THREADS_PER_PEER + 1)
         asked |= {n: self.ask(f"{n}", n) for n in others}
-        self.assertEqual(self.begin(THREADS - FOR_EACH), {*others[:-1]})
+        self.assertEqual(self.begin(MAX_HANDLER_THREADS - MAX_THREADS_PER_PEER), {*others[:-1]})
         self.assertTrue(self.begun.empty())
         self.gates[0].set()
         self.begin(1)
@@ -120,7 +125,7 @@ class ThreadCallerTests(SynchronousTestCase):
         asked = self.ask("a", 1)
         self.patch(threading.Thread, "start", start)
         self.gates[1].set()
-        self.reactor.advance(AGAIN)
+        self.reactor.advance(THREAD_RETRY_DELAY)
         self.reactor.turn()
         self.assertEqual(self.successResultOf(asked), 1)
 

@@ -11,10 +11,10 @@ from twisted_p2p.nodes.arguments import (
     check_progress,
     read_cursor,
     read_days,
-    read_patience,
+    read_poll_timeout,
     read_seconds,
     read_topic,
-    read_wanted_topic,
+    read_topic_filter,
 )
 from twisted_p2p.settings import check_history, check_network, read_flag, read_synchronous
 
@@ -47,9 +47,9 @@ class ArgumentTests(SynchronousTestCase):
         check_progress("fetch", later, may_wait=True)
 
     def test_none_means_no_topic_for_a_message_but_all_topics_for_a_filter(self) -> None:
-        for value, said, wanted in ((None, "", None), ("", "", ""), ("films", "films", "films")):
-            self.assertEqual((read_topic(value), read_wanted_topic(value)), (said, wanted))
-        for read in (read_topic, read_wanted_topic):
+        for value, sent, wanted in ((None, "", None), ("", "", ""), ("films", "films", "films")):
+            self.assertEqual((read_topic(value), read_topic_filter(value)), (sent, wanted))
+        for read in (read_topic, read_topic_filter):
             self.assertRaises(TypeError, read, 7)
             self.assertRaises(ValueError, read, "x" * 65)
 
@@ -65,7 +65,7 @@ class ArgumentTests(SynchronousTestCase):
         self.assertEqual([read_seconds("timeout", value) for value in (None, 5, 0.5, "5")], [None, 5.0, 0.5, 5.0])
         self.assertEqual(read_seconds("timeout", float("inf")), threading.TIMEOUT_MAX)
         self.assertEqual(read_seconds("timeout", -1), 0.0)
-        self.assertRaises(ValueError, read_patience, -1)
+        self.assertRaises(ValueError, read_poll_timeout, -1)
         for value in ("soon", "", True, [], "nan"):
             error = self.assertRaises((TypeError, ValueError), read_seconds, "timeout", value)
             self.assertIn("timeout must be a number of seconds", str(error))

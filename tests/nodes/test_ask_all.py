@@ -8,7 +8,7 @@ from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p import Direct, MessageTooBig, NotRunning
-from twisted_p2p.core.wire import QUESTION_MAX, REPLY_MAX
+from twisted_p2p.core.wire import INQUIRY_MAX, REPLY_MAX
 from twisted_p2p.testing import MemoryNetwork
 
 
@@ -70,7 +70,7 @@ class AskAllTests(SynchronousTestCase):
         self.assertEqual(round(self.network.world.now - began), 1)
 
     def test_invalid_arguments_raise_and_stop_fails_pending_requests(self) -> None:
-        self.assertRaises(MessageTooBig, self.node.ask_all, "x" * QUESTION_MAX)
+        self.assertRaises(MessageTooBig, self.node.ask_all, "x" * INQUIRY_MAX)
         self.assertRaises(ValueError, self.node.ask_all, 1, timeout=61)
         self.assertRaises(ValueError, self.node.ask_all, 1, timeout=None)
         for other in self.others:

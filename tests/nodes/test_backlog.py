@@ -10,11 +10,11 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.logs import logged, texts
 from twisted_p2p.core.actions import Changed, Gap, Kind
-from twisted_p2p.nodes.backlog import Backlog
+from twisted_p2p.nodes.backlog import EventBacklog
 from twisted_p2p.nodes.messages import Message
 
 A, B = "a" * 64, "b" * 64
-PATIENCE = 20.0  # seconds to wait for a thread, so that a hang fails the test
+TIMEOUT = 20.0  # seconds to wait for a thread, so that a hang fails the test
 
 
 def message(seq: int, origin: str = A, value: Any = "text") -> Message:
@@ -40,20 +40,20 @@ class BacklogTests(SynchronousTestCase):
         self.times += [at for at, _ in entries]
         self.items += [item for _, item in entries]
 
-    def backlog(self, **settings: int) -> Backlog:
-        return Backlog(self.take, self.clock.seconds, "test", **settings)
+    def backlog(self, **settings: int) -> EventBacklog:
+        return EventBacklog(self.take, self.clock.seconds, "test", **settings)
 
-    def run_to_end(self, backlog: Backlog) -> int:
+    def run_to_end(self, backlog: EventBacklog) -> int:
         backlog.start()
-        return backlog.close(PATIENCE)
+        return backlog.close(TIMEOUT)
 
     def test_items_are_delivered_in_order_with_their_enqueue_time(self) -> None:
         backlog = self.backlog()
         changed = Changed(Kind.LEFT, A)
-        backlog.messages([message(1), message(2)])
+        backlog.put_messages([message(1), message(2)])
         self.clock.advance(1.0)
         backlog.put(changed)
-        backlog.messages([message(3)])
+        backlog.put_messages([message(3)])
         self.assertEqual(self.run_to_end(backlog), 0)
         self.assertEqual(self.items, [[message(1), message(2)], changed, [message(3)]])
         self.assertEqual(self.times, [100.0, 101.0, 101.0])
@@ -66,21 +66,21 @@ class BacklogTests(SynchronousTestCase):
             threads.add(threading.current_thread())
             called.release()
 
-        backlog = Backlog(consume, self.clock.seconds, "test")
+        backlog = EventBacklog(consume, self.clock.seconds, "test")
         backlog.start()
         for seq in range(3):
-            backlog.messages([message(seq)])
-            self.assertTrue(called.acquire(timeout=PATIENCE))
-        self.assertEqual(backlog.close(PATIENCE), 0)
+            backlog.put_messages([message(seq)])
+            self.assertTrue(called.acquire(timeout=TIMEOUT))
+        self.assertEqual(backlog.close(TIMEOUT), 0)
         self.assertEqual(len(threads), 1)
         self.assertNotIn(threading.current_thread(), threads)
 
     def test_overflow_is_reported_as_one_gap_per_stream_after_the_queued_items(self) -> None:
         backlog = self.backlog(limit=3)
-        backlog.messages([message(1), message(1)])
-        backlog.messages([message(2), message(1, B)])
-        backlog.messages([message(3), message(2, B)])
-        backlog.messages([message(4)])
+        backlog.put_messages([message(1), message(1)])
+        backlog.put_messages([message(2), message(1, B)])
+        backlog.put_messages([message(3), message(2, B)])
+        backlog.put_messages([message(4)])
         self.assertEqual(backlog.dropped, 3)
         self.run_to_end(backlog)
         self.assertEqual(seqs(self.items), [[1, 1], [2, 1], (3, 4), (2, 2)])
@@ -91,11 +91,11 @@ class BacklogTests(SynchronousTestCase):
 
     def test_network_gap_is_merged_with_the_overflow_gap_of_its_stream(self) -> None:
         backlog = self.backlog(limit=1)
-        backlog.messages([message(1)])
-        backlog.messages([message(2)])
+        backlog.put_messages([message(1)])
+        backlog.put_messages([message(2)])
         backlog.put(Gap(A, 7, 3, 5, 9))
         backlog.put(Gap(B, 7, 1, 2, 10))
-        backlog.messages([message(6)])
+        backlog.put_messages([message(6)])
         self.run_to_end(backlog)
         self.assertEqual(seqs(self.items), [[1], (1, 2), (2, 6)])
 
@@ -105,9 +105,9 @@ class BacklogTests(SynchronousTestCase):
             self.take(entries)
             raise SystemExit
 
-        backlog = Backlog(consume, self.clock.seconds, "test", batch=1)
+        backlog = EventBacklog(consume, self.clock.seconds, "test", batch=1)
         for seq in range(3):
-            backlog.messages([message(seq)])
+            backlog.put_messages([message(seq)])
         self.run_to_end(backlog)
         self.assertEqual(seqs(self.items), [[0], [1], [2]])
         self.assertEqual(len(self.flushLoggedErrors(SystemExit)), 3)
@@ -115,7 +115,7 @@ class BacklogTests(SynchronousTestCase):
     def test_byte_limit_also_causes_overflow(self) -> None:
         backlog = self.backlog(limit_bytes=1000)
         for seq in range(1, 5):
-            backlog.messages([message(seq, value={"text": "x" * 600})])
+            backlog.put_messages([message(seq, value={"text": "x" * 600})])
         self.run_to_end(backlog)
         self.assertEqual(seqs(self.items), [[1], [2], (3, 4)])
 
@@ -127,13 +127,13 @@ class BacklogTests(SynchronousTestCase):
             if any(isinstance(item, Gap) for _, item in entries):
                 seen.set()
 
-        backlog = Backlog(consume, self.clock.seconds, "test", limit=1)
-        backlog.messages([message(1)])
-        backlog.messages([message(2)])
+        backlog = EventBacklog(consume, self.clock.seconds, "test", limit=1)
+        backlog.put_messages([message(1)])
+        backlog.put_messages([message(2)])
         backlog.start()
-        self.assertTrue(seen.wait(PATIENCE))
-        backlog.messages([message(3)])
-        backlog.close(PATIENCE)
+        self.assertTrue(seen.wait(TIMEOUT))
+        backlog.put_messages([message(3)])
+        backlog.close(TIMEOUT)
         self.assertEqual(seqs(self.items), [[1], (2, 2), [3]])
 
     def test_close_by_the_listener_drops_the_rest_without_deadlock(self) -> None:
@@ -142,14 +142,14 @@ class BacklogTests(SynchronousTestCase):
 
         def consume(entries: list[Any]) -> None:
             self.take(entries)
-            left.append(backlog.close(PATIENCE))
+            left.append(backlog.close(TIMEOUT))
             closed.set()
 
-        backlog = Backlog(consume, self.clock.seconds, "test", batch=1)
+        backlog = EventBacklog(consume, self.clock.seconds, "test", batch=1)
         for seq in range(3):
-            backlog.messages([message(seq)])
+            backlog.put_messages([message(seq)])
         backlog.start()
-        self.assertTrue(closed.wait(PATIENCE))
+        self.assertTrue(closed.wait(TIMEOUT))
         self.assertEqual(left, [2])
         self.assertEqual(seqs(self.items), [[0]])
 
@@ -158,13 +158,13 @@ class BacklogTests(SynchronousTestCase):
 
         def consume(entries: list[Any]) -> None:
             busy.set()
-            go.wait(PATIENCE)
+            go.wait(TIMEOUT)
 
-        backlog = Backlog(consume, self.clock.seconds, "test", batch=1)
-        backlog.messages([message(1)])
-        backlog.messages([message(2), message(3)])
+        backlog = EventBacklog(consume, self.clock.seconds, "test", batch=1)
+        backlog.put_messages([message(1)])
+        backlog.put_messages([message(2), message(3)])
         backlog.start()
-        self.assertTrue(busy.wait(PATIENCE))
+        self.assertTrue(busy.wait(TIMEOUT))
         self.assertEqual(backlog.close(0.0), 2)
         self.assertTrue(backlog.abandoned)
         self.assertEqual(backlog.dropped, 2)
@@ -172,8 +172,8 @@ class BacklogTests(SynchronousTestCase):
 
     def test_close_without_start_counts_the_queued_messages(self) -> None:
         backlog = self.backlog()
-        backlog.messages([message(1)])
-        self.assertEqual(backlog.close(PATIENCE), 1)
+        backlog.put_messages([message(1)])
+        self.assertEqual(backlog.close(TIMEOUT), 1)
 
     @settings(deadline=None, max_examples=50)
     @given(
@@ -192,7 +192,7 @@ class BacklogTests(SynchronousTestCase):
             for origin in turn:
                 counts[origin] += 1
                 messages.append(message(counts[origin], origin))
-            backlog.messages(messages)
+            backlog.put_messages(messages)
         self.run_to_end(backlog)
         seen: dict[str, list[int]] = {A: [], B: []}
         for item in self.items:

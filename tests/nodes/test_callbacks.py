@@ -7,7 +7,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.core.actions import Gap
 from twisted_p2p.errors import AskError
-from twisted_p2p.nodes.callbacks import Callbacks
+from twisted_p2p.nodes.callbacks import CallbackRegistry
 from twisted_p2p.nodes.messages import Message
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.testing import MemoryNetwork
@@ -28,16 +28,16 @@ class CallbacksTests(SynchronousTestCase):
     """Each callback receives only the events for which it was registered."""
 
     def setUp(self) -> None:
-        self.callbacks = Callbacks()
-        self.heard: list[Any] = []
+        self.callbacks = CallbackRegistry()
+        self.received: list[Any] = []
 
     def test_callbacks_are_filtered_by_event_class_and_topic(self) -> None:
-        self.callbacks.add(Message, lambda each: self.heard.append(each.topic))
-        self.callbacks.add(Message, lambda each: self.heard.append("only news"), "news")
-        self.callbacks.add(Gap, self.heard.append)
+        self.callbacks.add(Message, lambda each: self.received.append(each.topic))
+        self.callbacks.add(Message, lambda each: self.received.append("only news"), "news")
+        self.callbacks.add(Gap, self.received.append)
         for item in (message("news"), message("sport"), GAP, "something else"):
             self.callbacks.call(item)
-        self.assertEqual(self.heard, ["news", "only news", "sport", GAP])
+        self.assertEqual(self.received, ["news", "only news", "sport", GAP])
 
     def test_any_exception_is_logged_and_the_next_callback_runs(self) -> None:
         for error in (ValueError, SystemExit, KeyboardInterrupt, Panic):
@@ -46,39 +46,39 @@ class CallbacksTests(SynchronousTestCase):
                 raise error
 
             self.callbacks.add(Gap, fail)
-        self.callbacks.add(Gap, self.heard.append)
+        self.callbacks.add(Gap, self.received.append)
         self.callbacks.call(GAP)
-        self.assertEqual(self.heard, [GAP])
+        self.assertEqual(self.received, [GAP])
         self.assertEqual(len(self.flushLoggedErrors(ValueError, SystemExit, KeyboardInterrupt, Panic)), 4)
 
     def test_remove_unregisters_a_function_everywhere_and_keeps_the_rest(self) -> None:
-        hear = self.heard.append
+        hear = self.received.append
         self.callbacks.add(Gap, hear)
         self.callbacks.add(Message, hear, "news")
-        self.callbacks.add(Gap, lambda gap: self.heard.append("other"))
-        self.callbacks.answer_by(hear, "price")
-        self.assertTrue(self.callbacks.remove(self.heard.append))  # each access to a method makes a new object
+        self.callbacks.add(Gap, lambda gap: self.received.append("other"))
+        self.callbacks.set_handler(hear, "price")
+        self.assertTrue(self.callbacks.remove(self.received.append))  # each access to a method makes a new object
         self.assertFalse(self.callbacks.remove(hear))
         self.callbacks.call(GAP)
         self.callbacks.call(message("news"))
-        self.assertEqual(self.heard, ["other"])
-        self.assertRaises(AskError, self.callbacks.answering, "price")
+        self.assertEqual(self.received, ["other"])
+        self.assertRaises(AskError, self.callbacks.handler_for, "price")
 
     def test_callback_can_remove_itself_and_the_next_callback(self) -> None:
 
         def once(gap: Gap) -> None:
             self.callbacks.remove(once)
             self.callbacks.remove(never)
-            self.heard.append(gap)
+            self.received.append(gap)
 
         def never(gap: Gap) -> None:
-            self.heard.append("never")
+            self.received.append("never")
 
         for callback in (once, never):
             self.callbacks.add(Gap, callback)
         self.callbacks.call(GAP)
         self.callbacks.call(GAP)
-        self.assertEqual(self.heard, [GAP])
+        self.assertEqual(self.received, [GAP])
 
 
 class NodeCallbacksTests(SynchronousTestCase):
@@ -88,21 +88,21 @@ class NodeCallbacksTests(SynchronousTestCase):
         self.network = MemoryNetwork()
         self.alice, self.bob = self.network.node(), self.network.node()
         self.network.settle()
-        self.heard: list[Any] = []
+        self.received: list[Any] = []
 
-    def say(self, *values: Any) -> None:
+    def broadcast(self, *values: Any) -> None:
         self.alice.broadcast_all(values)
         self.network.settle()
 
     def test_base_exception_in_a_callback_does_not_drop_the_rest_of_the_batch(self) -> None:
 
         def fail(message: Message) -> None:
-            self.heard.append(message.message)
+            self.received.append(message.message)
             raise Panic
 
         self.bob.on_message(fail)
-        self.say(1, 2, 3)
-        self.assertEqual((self.heard, len(self.flushLoggedErrors(Panic))), ([1, 2, 3], 3))
+        self.broadcast(1, 2, 3)
+        self.assertEqual((self.received, len(self.flushLoggedErrors(Panic))), ([1, 2, 3], 3))
 
     def test_subclass_attributes_do_not_clash_with_those_of_node(self) -> None:
 
@@ -114,25 +114,25 @@ class NodeCallbacksTests(SynchronousTestCase):
         names = [name for name in (*vars(self.bob), *vars(Node)) if name.startswith("_") and not name.endswith("__")]
         self.assertEqual([name for name in names if not name.startswith("_Node__")], [])
         game = Game(Clock())
-        game.on_message(self.heard.append)
-        self.assertTrue(game.remove_callback(self.heard.append))
+        game.on_message(self.received.append)
+        self.assertTrue(game.remove_callback(self.received.append))
 
     def test_every_kind_of_callback_can_be_removed_even_within_a_batch(self) -> None:
 
         def first(message: Message) -> None:
-            self.heard.append(message.message)
+            self.received.append(message.message)
             self.assertTrue(self.bob.remove_callback(first))
 
         lists, changes = list[Any](), list[Any]()
         self.bob.on_message(first)
         self.bob.on_messages(lists.append)
         self.bob.on_change(changes.append)
-        self.bob.on_direct(self.heard.append)
-        self.say(1, 2)
-        for callback in (lists.append, changes.append, self.heard.append):
+        self.bob.on_direct(self.received.append)
+        self.broadcast(1, 2)
+        for callback in (lists.append, changes.append, self.received.append):
             self.assertTrue(self.bob.remove_callback(callback))
-        self.say(3)
+        self.broadcast(3)
         self.network.node()
         self.network.settle()
         self.assertRaises(AskError, self.network.result, self.alice.ask(self.bob.peer, 1))
-        self.assertEqual((self.heard, len(lists), changes), ([1], 1, []))
+        self.assertEqual((self.received, len(lists), changes), ([1], 1, []))

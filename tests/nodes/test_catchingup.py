@@ -8,10 +8,10 @@ import attrs
 from twisted.internet.defer import CancelledError
 
 from tests.nodes.test_node import NodeCase
-from tests.test_testing import heard_by
+from tests.test_testing import received_by
 from twisted_p2p import LAN, History, LogError, Node, NotCaughtUp, NotRunning
-from twisted_p2p.nodes.bootstrap import GRACE
-from twisted_p2p.nodes.catchingup import LINKED_WITHIN
+from twisted_p2p.nodes.bootstrap import GRACE_PERIOD
+from twisted_p2p.nodes.catchingup import FIRST_LINK_TIMEOUT
 from twisted_p2p.sim.peer import SimPeer
 
 MANY = 3_000
@@ -22,7 +22,7 @@ SLOW = attrs.evolve(LAN, burst=10_000)
 class CatchingUpTests(NodeCase):
     """A new or returning peer that needs earlier messages."""
 
-    def talk(self, node: Node, count: int = MANY) -> None:
+    def broadcast_many(self, node: Node, count: int = MANY) -> None:
         """Broadcast `count` messages, each in its own bundle."""
         for number in range(count):
             node.broadcast(number)
@@ -32,7 +32,7 @@ class CatchingUpTests(NodeCase):
         """Return a node that requests all history, and the list of the values that it receives."""
         node = self.node(join=[each.address for each in through])
         self.peers[node].history = History()
-        return node, heard_by(node)
+        return node, received_by(node)
 
     def test_newcomer_has_all_history_when_caught_up_but_not_when_ready(self) -> None:
         one = self.node(config=SLOW, genesis=True)
@@ -40,17 +40,17 @@ class CatchingUpTests(NodeCase):
         for node in (one, two):
             node.startService()
         self.world.run(3)
-        self.talk(one)
-        node, heard = self.newcomer(one, two)
+        self.broadcast_many(one)
+        node, received = self.newcomer(one, two)
         ready, caught_up = node.when_ready(), node.when_caught_up(None)
         node.startService()
         self.assertTrue(self.world.run_until(lambda: ready.called, 60))
-        self.assertLess(len(heard), MANY)
+        self.assertLess(len(received), MANY)
         self.assertNoResult(caught_up)
         # New broadcasts do not count, or the node might never catch up.
         self.assertTrue(self.world.run_until(lambda: one.broadcast("more") and caught_up.called, 60))
         self.successResultOf(caught_up)
-        self.assertEqual([each for each in heard if each != "more"], [*range(MANY)])
+        self.assertEqual([each for each in received if each != "more"], [*range(MANY)])
         again = node.when_caught_up()
         self.world.run(0.1)
         self.successResultOf(again)
@@ -60,20 +60,20 @@ class CatchingUpTests(NodeCase):
         one = self.node(genesis=True)
         one.startService()
         others = [self.node(join=[one.address]) for _ in range(11)]
-        heard = [heard_by(other) for other in others]
+        received = [received_by(other) for other in others]
         for other in others:
             other.startService()
         self.world.run(10)
         for _ in range(10):
             for number in range(5):
                 one.broadcast(number)
-            self.world.run_until(lambda: any(heard), 5)
-            late = next(other for other, its in zip(reversed(others), reversed(heard), strict=True) if not its)
+            self.world.run_until(lambda: any(received), 5)
+            late = next(other for other, its in zip(reversed(others), reversed(received), strict=True) if not its)
             done = late.when_caught_up()
             self.assertTrue(self.world.run_until(lambda done=done: done.called, 5))
-            self.assertEqual(heard[others.index(late)], [*range(5)])
+            self.assertEqual(received[others.index(late)], [*range(5)])
             self.world.run(1)
-            for its in heard:
+            for its in received:
                 its.clear()
 
     def test_timeout_before_the_join_reports_that_the_peer_has_not_joined(self) -> None:
@@ -90,10 +90,10 @@ class CatchingUpTests(NodeCase):
     def test_timeout_reports_the_number_of_missing_bundles(self) -> None:
         one = self.node(config=SLOW, genesis=True)
         one.startService()
-        self.talk(one)
-        node, heard = self.newcomer(one)
+        self.broadcast_many(one)
+        node, received = self.newcomer(one)
         node.startService()
-        self.assertTrue(self.world.run_until(lambda: heard, 60))
+        self.assertTrue(self.world.run_until(lambda: received, 60))
         waiting = node.when_caught_up(0)
         self.world.run(0.001)
         error = str(self.failureResultOf(waiting, NotCaughtUp).value)
@@ -112,18 +112,18 @@ class CatchingUpTests(NodeCase):
         one, two = self.pair()
         self.world.partition([self.peers[one]], [self.peers[two]])
         self.world.run(60)
-        self.talk(one, 100)
-        heard = heard_by(two)
+        self.broadcast_many(one, 100)
+        received = received_by(two)
         waiting = two.when_caught_up(None)
         # A dial that started earlier may have to time out, and the next dial follows after a delay.
-        self.world.run(LINKED_WITHIN - LAN.dial_timeout - 1.2 * LAN.alone_interval)
+        self.world.run(FIRST_LINK_TIMEOUT - LAN.dial_timeout - 1.2 * LAN.alone_interval)
         self.world.heal()
         self.assertTrue(self.world.run_until(lambda: waiting.called, 60))
-        self.assertEqual(heard, [*range(100)])
+        self.assertEqual(received, [*range(100)])
         self.world.partition([self.peers[one]], [self.peers[two]])
         self.world.run(60)
         waiting = two.when_caught_up()
-        self.world.run(LINKED_WITHIN - 1)
+        self.world.run(FIRST_LINK_TIMEOUT - 1)
         self.assertNoResult(waiting)
         self.world.run(2)
         self.successResultOf(waiting)
@@ -164,7 +164,7 @@ class CatchingUpTests(NodeCase):
         for has_failed in (False, True):
             node, _ = self.restarted("127.0.0.1", friend_runs=False, has_failed=has_failed)
             waiting = node.when_caught_up()
-            self.assertTrue(self.world.run_until(lambda waiting=waiting: waiting.called, 2 * GRACE), has_failed)
+            self.assertTrue(self.world.run_until(lambda waiting=waiting: waiting.called, 2 * GRACE_PERIOD), has_failed)
             self.successResultOf(waiting)
             node.stopService()
             self.world.run(1)
@@ -172,7 +172,7 @@ class CatchingUpTests(NodeCase):
     def test_frozen_peer_on_the_same_machine_is_awaited(self) -> None:
         node, friend = self.restarted("127.0.0.1", friend_runs=True, has_failed=False)
         waiting, positions = node.when_caught_up(), self.world.peers[0].core.positions
-        self.world.run(2 * GRACE)
+        self.world.run(2 * GRACE_PERIOD)
         self.assertNoResult(waiting)
         self.assertLess(positions.of(friend.stream), friend.core.positions.of(friend.stream))
         friend.thaw()
@@ -184,7 +184,7 @@ class CatchingUpTests(NodeCase):
             node, friend = self.restarted("10.9.9.9", friend_runs=False, has_failed=has_failed)
             node.shell.was_refused = lambda address, friend=friend: address == friend.address
             waiting = node.when_caught_up()
-            self.assertTrue(self.world.run_until(lambda waiting=waiting: waiting.called, 2 * GRACE), has_failed)
+            self.assertTrue(self.world.run_until(lambda waiting=waiting: waiting.called, 2 * GRACE_PERIOD), has_failed)
             self.successResultOf(waiting)
             node.stopService()
             self.world.run(1)
@@ -194,7 +194,7 @@ class CatchingUpTests(NodeCase):
         for has_failed in (False, True):
             node, _ = self.restarted("10.9.9.9", friend_runs=False, has_failed=has_failed)
             waiting = node.when_caught_up()
-            self.world.run(LINKED_WITHIN - 1)
+            self.world.run(FIRST_LINK_TIMEOUT - 1)
             self.assertNoResult(waiting)
             node.stopService()
             self.world.run(1)

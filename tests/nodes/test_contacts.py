@@ -6,7 +6,7 @@ from twisted.internet.defer import CancelledError
 from twisted.logger import formatEvent, globalLogPublisher
 
 from tests.nodes.test_node import NodeCase
-from twisted_p2p.core.links.access import Access
+from twisted_p2p.core.links.access import AccessRules
 
 
 class RetryLogTests(NodeCase):
@@ -37,7 +37,7 @@ class RetryLogTests(NodeCase):
         alone.stopService()
         self.assertEqual(self.lines, [])
         self.peers[genesis].address = "127.0.0.1", 5050
-        self.peers[genesis].admit(Access(keys=(b"k" * 32,)))
+        self.peers[genesis].admit(AccessRules(keys=(b"k" * 32,)))
         genesis.startService()
         refused.startService()
         refused.join_network()

@@ -8,12 +8,12 @@ from twisted.internet.defer import CancelledError, Deferred, succeed
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p import AskError, Direct, LogError, NoAnswer, Node, NotJSON, NotRunning, PeerAway, PeerLost
-from twisted_p2p.nodes.direct import LOGGED
+from twisted_p2p.nodes.direct import FAILURE_LOG_LIMIT
 from twisted_p2p.nodes.wireerrors import HANDLER_FAILED, from_wire, to_wire
 from twisted_p2p.testing import MemoryNetwork
 
 
-class Case(SynchronousTestCase):
+class DirectCase(SynchronousTestCase):
     """Two connected nodes: Alice sends requests to Bob."""
 
     def setUp(self) -> None:
@@ -25,34 +25,34 @@ class Case(SynchronousTestCase):
         return self.network.result(self.alice.ask(self.bob.peer, value, topic, timeout))
 
 
-class AskTests(Case):
+class AskTests(DirectCase):
     """Requests and their possible outcomes."""
 
     def test_handler_gets_value_origin_and_topic_and_its_result_is_the_response(self) -> None:
         asked: list[Direct] = []
-        self.bob.on_direct(lambda question: asked.append(question) or {"sum": sum(question.message)}, topic="add")
+        self.bob.on_direct(lambda request: asked.append(request) or {"sum": sum(request.message)}, topic="add")
         self.assertEqual(self.ask([1, 2, 3], "add"), {"sum": 6})
-        [question] = asked
-        self.assertEqual((question.message, question.origin, question.topic), ([1, 2, 3], self.alice.peer, "add"))
-        self.assertLess(abs(question.time - self.network.world.seconds()), 1)
+        [request] = asked
+        self.assertEqual((request.message, request.origin, request.topic), ([1, 2, 3], self.alice.peer, "add"))
+        self.assertLess(abs(request.time - self.network.world.seconds()), 1)
 
     def test_request_goes_to_the_latest_topic_handler_or_the_default_or_is_rejected(self) -> None:
-        self.bob.on_direct(lambda question: "first", topic="a")
-        self.bob.on_direct(lambda question: "second", topic="a")
+        self.bob.on_direct(lambda request: "first", topic="a")
+        self.bob.on_direct(lambda request: "second", topic="a")
         self.assertEqual(self.ask(None, "a"), "second")
         self.assertIn("has no handler", str(self.assertRaises(AskError, self.ask, None, "b")))
-        self.bob.on_direct(lambda question: "any")
+        self.bob.on_direct(lambda request: "any")
         self.assertEqual((self.ask(None, "b"), self.ask(None), self.ask(None, "a")), ("any", "any", "second"))
 
     def test_async_handler_can_send_requests_and_does_not_block_other_requests(self) -> None:
         slow: Deferred[str] = Deferred()
-        self.bob.on_direct(lambda question: slow, topic="slow")
+        self.bob.on_direct(lambda request: slow, topic="slow")
 
-        async def back(question: Direct) -> Any:
-            return [await self.bob.ask(question.origin, question.message)]
+        async def back(request: Direct) -> Any:
+            return [await self.bob.ask(request.origin, request.message)]
 
         self.bob.on_direct(back, topic="back")
-        self.alice.on_direct(lambda question: question.message + 1)
+        self.alice.on_direct(lambda request: request.message + 1)
         waiting = self.alice.ask(self.bob.peer, None, "slow")
         self.assertEqual(self.ask(1, "back"), [2])
         self.assertNoResult(waiting)
@@ -61,12 +61,12 @@ class AskTests(Case):
 
     def test_ask_error_reaches_the_caller_and_other_errors_are_only_logged_remotely(self) -> None:
 
-        def refuse(question: Direct) -> None:
+        def refuse(request: Direct) -> None:
             raise AskError("No such block \ud800.")
 
         self.bob.on_direct(refuse, topic="refuse")
         self.assertEqual(str(self.assertRaises(AskError, self.ask, 1, "refuse")), "No such block ?.")
-        for topic, answer in (("divide", lambda question: 1 / 0), ("no JSON", lambda question: {1, 2})):
+        for topic, answer in (("divide", lambda request: 1 / 0), ("no JSON", lambda request: {1, 2})):
             self.bob.on_direct(answer, topic=topic)
             self.assertIn("The peer's handler failed", str(self.assertRaises(AskError, self.ask, 1, topic)))
         self.assertEqual([type(failure.value) for failure in self.flushLoggedErrors()], [ZeroDivisionError, NotJSON])
@@ -79,7 +79,7 @@ class AskTests(Case):
     def test_response_during_a_log_failure_is_dropped_without_an_error(self) -> None:
         """All links are closed then, so the response has no recipient."""
         answer: Deferred[int] = Deferred()
-        self.bob.on_direct(lambda question: answer)
+        self.bob.on_direct(lambda request: answer)
         self.alice.ask(self.bob.peer, None).addErrback(lambda _: None)
         self.network.advance(1)
 
@@ -91,7 +91,7 @@ class AskTests(Case):
         self.assertEqual(self.flushLoggedErrors(), [])
 
     def test_request_can_be_cancelled_during_a_log_failure(self) -> None:
-        self.bob.on_direct(lambda question: Deferred())
+        self.bob.on_direct(lambda request: Deferred())
         asked = self.alice.ask(self.bob.peer, None)
         self.network.advance(1)
 
@@ -103,14 +103,14 @@ class AskTests(Case):
         self.failureResultOf(asked, CancelledError)
 
     def test_logging_of_handler_failures_is_rate_limited(self) -> None:
-        self.bob.on_direct(lambda question: 1 / 0)
+        self.bob.on_direct(lambda request: 1 / 0)
         for _ in range(100):
             self.assertRaises(AskError, self.ask, 1)
-        self.assertEqual(len(self.flushLoggedErrors(ZeroDivisionError)), LOGGED[0])
+        self.assertEqual(len(self.flushLoggedErrors(ZeroDivisionError)), FAILURE_LOG_LIMIT[0])
 
     def test_timeout_or_cancellation_cancels_the_remote_handler(self) -> None:
         cancelled: list[Deferred[None]] = []
-        self.bob.on_direct(lambda question: Deferred(cancelled.append))
+        self.bob.on_direct(lambda request: Deferred(cancelled.append))
         self.assertRaises(NoAnswer, self.ask, None, timeout=5)
         self.network.advance(1)
         self.assertEqual(len(cancelled), 1)
@@ -122,7 +122,7 @@ class AskTests(Case):
         self.assertEqual(len(cancelled), 2)
 
     def test_killed_peer_fails_pending_requests_as_lost_and_new_ones_as_away(self) -> None:
-        self.bob.on_direct(lambda question: Deferred())
+        self.bob.on_direct(lambda request: Deferred())
         waiting = self.alice.ask(self.bob.peer, None)
         self.network.advance(1)
         self.network.kill(self.bob)
@@ -134,7 +134,7 @@ class AskTests(Case):
         self.assertRaises(PeerLost, self.ask, None, timeout=None)
 
     def test_stopping_the_node_fails_its_pending_requests(self) -> None:
-        self.bob.on_direct(lambda question: Deferred())
+        self.bob.on_direct(lambda request: Deferred())
         waiting = self.alice.ask(self.bob.peer, None, timeout=None)
         self.network.advance(1)
         stopped = self.alice.stopService()
@@ -156,16 +156,16 @@ class AskTests(Case):
     def test_5000_requests_to_a_non_neighbour_are_handled_in_order(self) -> None:
         nodes = [self.network.node() for _ in range(12)]
         self.network.settle()
-        heard: list[int] = []
+        received: list[int] = []
         far = next(node for node in nodes if node.peer not in [each["peer"] for each in self.alice.connections])
-        far.on_direct(lambda question: heard.append(question.message) or -question.message)
+        far.on_direct(lambda request: received.append(request.message) or -request.message)
         asked = [self.alice.ask(far.peer, n) for n in range(5_000)]
         self.assertEqual(self.network.result(asked[-1]), -4_999)
         self.assertEqual([self.successResultOf(each) for each in asked[:-1]], [-n for n in range(4_999)])
-        self.assertEqual(heard, [*range(5_000)])
+        self.assertEqual(received, [*range(5_000)])
 
     def test_errback_at_stop_can_cancel_another_pending_request(self) -> None:
-        self.bob.on_direct(lambda question: Deferred())
+        self.bob.on_direct(lambda request: Deferred())
         kinds = (
             (lambda: self.alice.ask(self.bob.peer, 1), self.alice.directs.end),
             (lambda: self.alice.ask_all(1), self.alice._Node__parts.inquiries.stop),
@@ -178,22 +178,22 @@ class AskTests(Case):
             self.failureResultOf(second, CancelledError)
 
 
-class SendTests(Case):
+class SendTests(DirectCase):
     """Direct messages, which have no response."""
 
     def send(self, *values: Any) -> list[Deferred[None]]:
         return [self.alice.send(self.bob.peer, value, "chat") for value in values]
 
     def test_messages_reach_only_the_recipient_in_order_and_are_acknowledged(self) -> None:
-        carol, heard, elsewhere = self.network.node(), list[Any](), list[Any]()
-        self.bob.on_direct(lambda message: heard.append(message.message), topic="chat")
+        carol, received, elsewhere = self.network.node(), list[Any](), list[Any]()
+        self.bob.on_direct(lambda message: received.append(message.message), topic="chat")
         for callback in (carol.on_direct, carol.on_message, self.bob.on_message):
             callback(elsewhere.append)
         self.network.settle()
         sent = self.send("one", {"two": 2}, None)
         self.network.advance(1)
         self.assertEqual([self.successResultOf(each) for each in sent], [None] * 3)
-        self.assertEqual((heard, elsewhere), (["one", {"two": 2}, None], []))
+        self.assertEqual((received, elsewhere), (["one", {"two": 2}, None], []))
 
     def test_queue_of_a_sender_is_removed_once_its_handler_finishes(self) -> None:
         taken: Deferred[None] = Deferred()
@@ -205,16 +205,16 @@ class SendTests(Case):
 
     def test_next_message_waits_for_the_previous_handler(self) -> None:
         """A message is acknowledged when its own handler starts."""
-        heard: list[tuple[str, Deferred[None]]] = []
-        self.bob.on_direct(lambda message: heard.append((message.message, Deferred())) or heard[-1][1])
+        received: list[tuple[str, Deferred[None]]] = []
+        self.bob.on_direct(lambda message: received.append((message.message, Deferred())) or received[-1][1])
         sent = self.send("one", "two")
         self.network.advance(1)
         self.successResultOf(sent[0])
         self.assertNoResult(sent[1])
-        heard[0][1].callback(None)
+        received[0][1].callback(None)
         self.network.advance(1)
         self.successResultOf(sent[1])
-        self.assertEqual([text for text, _ in heard], ["one", "two"])
+        self.assertEqual([text for text, _ in received], ["one", "two"])
 
     def test_missing_handler_is_reported_to_the_sender_but_a_failing_handler_is_not(self) -> None:
         [sent] = self.send("hello")
@@ -240,7 +240,7 @@ class SendTests(Case):
         self.assertEqual(last[-1], 499)
 
 
-class MetadataTests(Case):
+class MetadataTests(DirectCase):
     """The metadata that peers publish about themselves."""
 
     def test_metadata_reaches_all_peers_and_rapid_updates_are_coalesced(self) -> None:

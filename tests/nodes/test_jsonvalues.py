@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.errors import NotJSON
-from twisted_p2p.nodes.jsonvalues import DEPTH, plain
+from twisted_p2p.nodes.jsonvalues import MAX_NESTING_DEPTH, to_plain_json
 
 
 class Colour(str, enum.Enum):
@@ -59,7 +59,7 @@ class PlainJSONTests(SynchronousTestCase):
             [Point(1, Colour.RED)],
             {Colour.RED: Celsius(21.5)},
         ):
-            made = plain(value)
+            made = to_plain_json(value)
             self.assertEqual(made, json.loads(json.dumps(value)))
             self.assertLessEqual(kinds(made), {dict, list, str, int, float})
 
@@ -73,19 +73,19 @@ class PlainJSONTests(SynchronousTestCase):
             (math.nan, "JSON cannot represent the number nan"),
             ([math.inf], "JSON cannot represent the number inf"),
         ):
-            self.assertIn(words, str(self.assertRaises(NotJSON, plain, value)))
+            self.assertIn(words, str(self.assertRaises(NotJSON, to_plain_json, value)))
 
     def test_deeply_nested_and_circular_values_are_rejected(self) -> None:
         for kind in (list, collections.deque, lambda items: Point(*items, 1)):
             value: Any = 1
-            for _ in range(DEPTH + 1):
+            for _ in range(MAX_NESTING_DEPTH + 1):
                 value = kind([value])
-            self.assertRaises(NotJSON, plain, value)
+            self.assertRaises(NotJSON, to_plain_json, value)
         endless: dict[str, Any] = collections.defaultdict(list)
         endless["a"] = endless
-        self.assertRaises(NotJSON, plain, endless)
+        self.assertRaises(NotJSON, to_plain_json, endless)
 
     @settings(deadline=None)
     @given(VALUES)
     def test_plain_value_is_returned_without_copying(self, value: Any) -> None:
-        self.assertIs(plain(value), value)
+        self.assertIs(to_plain_json(value), value)

@@ -12,7 +12,7 @@ from twisted_p2p import Node, PeerAway, PeerLost
 from twisted_p2p.core.actions import Reason
 from twisted_p2p.settings import Settings
 from twisted_p2p.sim.peer import SimPeer
-from twisted_p2p.sim.routers import Ports
+from twisted_p2p.sim.routers import NatPortPolicy
 from twisted_p2p.testing import MemoryNetwork
 
 
@@ -24,15 +24,15 @@ class RelayedRequestTests(SynchronousTestCase):
         # Any positive share of NATed peers gives the public peers Internet addresses.
         self.network.world.at_home = 1e-9
         # Symmetric NATs prevent direct links, so that messages must be relayed.
-        self.network.world.routers.usual = Ports.DRAWS
+        self.network.world.routers.usual = NatPortPolicy.DRAWS
         self.public = [self.network.node() for _ in range(2)]
-        self.homes = [self.at_home(f"20.1.{n}.1") for n in range(3)]
+        self.nat_peers = [self.behind_nat(f"20.1.{n}.1") for n in range(3)]
         self.network.settle()
         self.network.advance(20)
-        for node in (*self.public, *self.homes):
-            node.on_direct(lambda question, node=node: [question.message, node.peer])
+        for node in (*self.public, *self.nat_peers):
+            node.on_direct(lambda request, node=node: [request.message, node.peer])
 
-    def at_home(self, router: str) -> Node:
+    def behind_nat(self, router: str) -> Node:
         """Return a started node behind the NAT with the public address `router`."""
         made: list[SimPeer] = []
 
@@ -49,16 +49,16 @@ class RelayedRequestTests(SynchronousTestCase):
         return self.network.result(one.ask(other.peer, value))
 
     def test_every_peer_can_ask_every_other_peer_through_a_relay_if_necessary(self) -> None:
-        for one in (*self.public, *self.homes):
-            for other in (*self.public, *self.homes):
+        for one in (*self.public, *self.nat_peers):
+            for other in (*self.public, *self.nat_peers):
                 if one is not other:
                     self.assertEqual(self.ask(one, other, "hello"), ["hello", other.peer])
-        letters = sum(node.shell.core.letters._ways != {} for node in self.homes)
-        self.assertEqual(letters, 3)
+        relayed = sum(node.shell.core.relayed_messages._routes != {} for node in self.nat_peers)
+        self.assertEqual(relayed, 3)
 
     def test_killed_nat_peer_fails_pending_requests_as_lost_and_new_ones_as_away(self) -> None:
-        one, other, _ = self.homes
-        other.on_direct(lambda question: Deferred())
+        one, other, _ = self.nat_peers
+        other.on_direct(lambda request: Deferred())
         waiting = one.ask(other.peer, 1, timeout=None)
         self.network.advance(1)
         self.network.kill(other)
@@ -67,7 +67,7 @@ class RelayedRequestTests(SynchronousTestCase):
 
     def test_message_to_a_peer_that_restarts_immediately_fails_with_peer_lost(self) -> None:
         """The sender cannot know whether the message arrived."""
-        one, other, _ = self.homes
+        one, other, _ = self.nat_peers
         other.on_direct(lambda message: Deferred())
         self.network.result(one.send(other.peer, 1))
         waiting = one.send(other.peer, 2)
@@ -80,7 +80,7 @@ class RelayedRequestTests(SynchronousTestCase):
 
         def displace(node: Node) -> None:
             door = self.network._peers[node]
-            link = door.core.overlay.active[self.homes[1].peer]
+            link = door.core.overlay.active[self.nat_peers[1].peer]
             door.do(lambda now: door.core.link_fault(link.id, Reason.DISPLACED, now))
 
         self.answer_after(displace, 10)
@@ -90,20 +90,20 @@ class RelayedRequestTests(SynchronousTestCase):
 
     def answer_after(self, strike: Callable[[Node], object], seconds: float) -> None:
         """Apply `strike` to the relay of a pending request, and assert that it is handled and answered once."""
-        one, other, _ = self.homes
-        heard: list[Deferred[str]] = []
-        other.on_direct(lambda question: heard.append(Deferred()) or heard[-1])
+        one, other, _ = self.nat_peers
+        received: list[Deferred[str]] = []
+        other.on_direct(lambda request: received.append(Deferred()) or received[-1])
         waiting = one.ask(other.peer, 1, timeout=None)
         self.network.advance(1)
-        [way] = [way for way in one.shell.core.letters._ways.values() if way.link.talks]
+        [way] = [way for way in one.shell.core.relayed_messages._routes.values() if way.link.talks]
         strike(next(node for node in self.public if node.peer == way.door.peer))
         self.network.advance(seconds)
-        heard[0].callback("still there")
+        received[0].callback("still there")
         self.assertEqual(self.network.result(waiting), "still there")
-        self.assertEqual(len(heard), 1)
+        self.assertEqual(len(received), 1)
 
     def test_request_without_any_relay_fails_with_peer_away(self) -> None:
-        one, other, _ = self.homes
+        one, other, _ = self.nat_peers
         for node in self.public:
             self.network.kill(node)
         self.network.advance(1)
@@ -111,11 +111,11 @@ class RelayedRequestTests(SynchronousTestCase):
         self.assertIn("router", str(error))
 
     def test_largest_request_fits_and_100_concurrent_requests_keep_their_order(self) -> None:
-        one, other, _ = self.homes
+        one, other, _ = self.nat_peers
         self.assertEqual(self.ask(one, other, "x" * 261_900)[0], "x" * 261_900)
-        heard: list[int] = []
-        other.on_direct(lambda question: heard.append(question.message))
+        received: list[int] = []
+        other.on_direct(lambda request: received.append(request.message))
         asked = [one.ask(other.peer, n) for n in range(100)]
         for each in asked:
             self.network.result(each)
-        self.assertEqual(heard, [*range(100)])
+        self.assertEqual(received, [*range(100)])

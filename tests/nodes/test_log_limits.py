@@ -7,10 +7,10 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.logs import logged, texts
 from twisted_p2p.core.actions import Bundle, Changed, Fork, Kind
-from twisted_p2p.net.boundedlog import LINES, PERIOD, RateLimitedLog
+from twisted_p2p.net.boundedlog import MAX_LINES, PERIOD, RateLimitedLog
 from twisted_p2p.net.directory import PeerDirectory
-from twisted_p2p.nodes.callbacks import Callbacks
-from twisted_p2p.nodes.listeners import Listeners
+from twisted_p2p.nodes.callbacks import CallbackRegistry
+from twisted_p2p.nodes.listeners import MessageDelivery
 from twisted_p2p.nodes.messages import Message
 from twisted_p2p.testing import MemoryNetwork
 
@@ -24,13 +24,13 @@ class RateLimitedLogTests(SynchronousTestCase):
         """A flood of one line does not suppress other lines, and is counted."""
         events, clock = logged(self), Clock()
         log = RateLimitedLog(Logger(), clock.seconds)
-        for _ in range(LINES + 5):
+        for _ in range(MAX_LINES + 5):
             log.warn("Bad {text}", text="input")
         log.warn("Other")
         clock.advance(PERIOD)
         log.warn("Bad {text}", text="input")
         self.assertEqual(
-            texts(events)[LINES:],
+            texts(events)[MAX_LINES:],
             [
                 "Suppressing repetitions of that line for up to 60 s.",
                 "Other",
@@ -45,13 +45,13 @@ class FloodTests(SynchronousTestCase):
 
     def test_warnings_of_undecodable_bundles_and_forks_are_rate_limited(self) -> None:
         """Each kind is logged up to the limit, with one notice."""
-        events, callbacks = logged(self), Callbacks()
+        events, callbacks = logged(self), CallbackRegistry()
         callbacks.add(Message, lambda message: None)
-        listeners = Listeners("cd" * 32, callbacks)
+        listeners = MessageDelivery("cd" * 32, callbacks)
         for seq in range(100):
-            listeners.delivered([Bundle(PEER, 1, seq, msgspec.Raw(b"[1]"))])
-            listeners.forked(Fork(PEER, 1, seq, b"", b""))
-        self.assertEqual(len(events), 2 * (LINES + 1))
+            listeners.on_bundles([Bundle(PEER, 1, seq, msgspec.Raw(b"[1]"))])
+            listeners.on_fork(Fork(PEER, 1, seq, b"", b""))
+        self.assertEqual(len(events), 2 * (MAX_LINES + 1))
 
     def test_readers_share_one_limit(self) -> None:
         """More readers of an undecodable message do not make more lines."""
@@ -62,7 +62,7 @@ class FloodTests(SynchronousTestCase):
         network.advance(1)
         for _ in range(100):
             network.result(node.messages(after=0, own=True).next_batch(0))
-        self.assertEqual(sum("Cannot decode" in text for text in texts(events)), LINES)
+        self.assertEqual(sum("Cannot decode" in text for text in texts(events)), MAX_LINES)
 
     def test_failures_are_rate_limited_per_callback(self) -> None:
         """A callback that fails for each message is still called, and does not hide another callback's failure."""
@@ -75,7 +75,7 @@ class FloodTests(SynchronousTestCase):
         network.result(sender.broadcast_all([*range(100)]))
         network.advance(1)
         self.assertEqual(received, [*range(100)])
-        self.assertEqual(len(self.flushLoggedErrors(ZeroDivisionError)), LINES)
+        self.assertEqual(len(self.flushLoggedErrors(ZeroDivisionError)), MAX_LINES)
         self.assertEqual(len(self.flushLoggedErrors(KeyError)), 1)
 
     def test_failures_of_a_change_callback_are_rate_limited(self) -> None:
@@ -84,4 +84,4 @@ class FloodTests(SynchronousTestCase):
         directory.subscribe(lambda changed: 1 / 0)
         for _ in range(100):
             directory.update(Changed(Kind.JOINED, PEER))
-        self.assertEqual(len(self.flushLoggedErrors(ZeroDivisionError)), LINES)
+        self.assertEqual(len(self.flushLoggedErrors(ZeroDivisionError)), MAX_LINES)

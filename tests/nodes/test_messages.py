@@ -15,8 +15,8 @@ from tests.core.frames import json_values
 from twisted_p2p.core.actions import CURSOR_BITS, ENTRY_END, Bundle
 from twisted_p2p.core.wire import MESSAGES_MAX
 from twisted_p2p.errors import MessageTooBig, NotJSON, P2PError
-from twisted_p2p.nodes.jsonvalues import DEPTH
-from twisted_p2p.nodes.messages import AROUND, Encoder, decode
+from twisted_p2p.nodes.jsonvalues import MAX_NESTING_DEPTH
+from twisted_p2p.nodes.messages import GROUP_OVERHEAD, MessageEncoder, decode
 
 ORIGIN = "ab" * 32
 LIMIT = 2_000
@@ -25,7 +25,7 @@ ROOM = 1_000
 
 def encoded(value: Any) -> bytes:
     """Return the encoded group that contains only `value`."""
-    encoder = Encoder(1_000_000, ROOM)
+    encoder = MessageEncoder(1_000_000, ROOM)
     [group] = encoder.groups([encoder.prepare(value, 1.5)])
     return group
 
@@ -52,11 +52,11 @@ class EncodeTests(SynchronousTestCase):
     """Encoding values as messages."""
 
     def setUp(self) -> None:
-        self.encoder = Encoder(LIMIT, ROOM)
+        self.encoder = MessageEncoder(LIMIT, ROOM)
 
     @given(st.lists(json_values, max_size=5))
     def test_any_json_value_round_trips_with_its_id(self, values: list[Any]) -> None:
-        encoder = Encoder(1_000_000, ROOM)
+        encoder = MessageEncoder(1_000_000, ROOM)
         prepared = [encoder.prepare(value, 1.5) for value in values]
         messages = decode(bundle(*encoder.groups(prepared)))
         self.assertEqual([message.id for message in messages], [each.id for each in prepared])
@@ -99,21 +99,21 @@ class EncodeTests(SynchronousTestCase):
         self.assertTrue(ROOM - 20 < len(first) <= ROOM, len(first))
 
     def test_messages_keep_their_ids_when_grouped_by_another_encoder(self) -> None:
-        other = Encoder(LIMIT, ROOM)
+        other = MessageEncoder(LIMIT, ROOM)
         prepared = [encoder.prepare("x", 1.5) for encoder in (self.encoder, other, other, self.encoder)]
         groups = other.groups(prepared)
         self.assertEqual([len(json.loads(group)["values"]) for group in groups], [1, 2, 1])
         self.assertEqual([message.id for message in decode(bundle(*groups))], [each.id for each in prepared])
 
     def test_equal_values_get_distinct_ids_of_64_hex_digits(self) -> None:
-        encoders = (self.encoder, Encoder(LIMIT, ROOM))
+        encoders = (self.encoder, MessageEncoder(LIMIT, ROOM))
         ids = [encoder.prepare("same", 1.0).id for encoder in encoders for _ in range(1000)]
         self.assertEqual(len(set(ids)), 2000)
         for identity in ids:
             self.assertRegex(identity, r"^[0-9a-f]{64}\Z")
 
     def test_largest_message_is_accepted_and_one_more_byte_reports_size_and_limit(self) -> None:
-        room = LIMIT - AROUND - len(b'""')
+        room = LIMIT - GROUP_OVERHEAD - len(b'""')
         [group] = self.encoder.groups([self.encoder.prepare("x" * room, 1617555967.123)])
         self.assertTrue(LIMIT - 20 < len(group) <= LIMIT, len(group))
         error = self.assertRaises(MessageTooBig, self.encoder.prepare, "x" * (room + 1), 1.5)
@@ -125,7 +125,7 @@ class EncodeTests(SynchronousTestCase):
     def test_group_overhead_is_bounded_for_any_timestamp(self) -> None:
         for time in (0.0, 1617555967.123, -1.7976931348623157e308, 5e-324):
             [group] = self.encoder.groups([self.encoder.prepare("x", time)])
-            self.assertLessEqual(len(group), AROUND + len(b'"x"'))
+            self.assertLessEqual(len(group), GROUP_OVERHEAD + len(b'"x"'))
 
     def test_size_limit_counts_bytes_not_characters(self) -> None:
         self.assertRaises(MessageTooBig, self.encoder.prepare, "€" * (LIMIT // 2), 1.5)
@@ -156,13 +156,15 @@ class EncodeTests(SynchronousTestCase):
 
     def test_deeply_nested_and_circular_values_are_rejected(self) -> None:
         """The limit ensures that every receiver can decode the message."""
-        self.assertEqual(json.loads(self.encoder.prepare(nested(DEPTH), 1.5).value), nested(DEPTH))
-        self.assertRaises(NotJSON, self.encoder.prepare, nested(DEPTH + 1), 1.5)
+        self.assertEqual(
+            json.loads(self.encoder.prepare(nested(MAX_NESTING_DEPTH), 1.5).value), nested(MAX_NESTING_DEPTH)
+        )
+        self.assertRaises(NotJSON, self.encoder.prepare, nested(MAX_NESTING_DEPTH + 1), 1.5)
         endless: list[Any] = []
         endless.append(endless)
         self.assertRaises(NotJSON, self.encoder.prepare, endless, 1.5)
         dicts: dict[str, Any] = {}
-        for _ in range(DEPTH):
+        for _ in range(MAX_NESTING_DEPTH):
             dicts = {"a": dicts}
         self.assertRaises(NotJSON, self.encoder.prepare, dicts, 1.5)
 

@@ -12,7 +12,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.forked import in_child
 from tests.systems import posix_only
-from tests.test_testing import heard_by
+from tests.test_testing import received_by
 from twisted_p2p import LAN, Changed, Kind, Message, MessageTooBig, Node, NotJSON, NotRunning
 from twisted_p2p.core.actions import Gap
 from twisted_p2p.core.config import Config
@@ -73,7 +73,7 @@ class LifecycleTests(NodeCase):
         one, _ = self.pair()
         self.assertEqual(in_child(lambda: len(one.nodes_in_network), lambda: one.broadcast("x").called), [2, False])
         one._Node__parts._reactor = SimpleNamespace(running=True)
-        *told, stopped = in_child(
+        *results, stopped = in_child(
             lambda: one.broadcast("x"),
             one.join_network,
             one.reload,
@@ -83,7 +83,7 @@ class LifecycleTests(NodeCase):
             lambda: one.bans,
             lambda: one.stopService().called,
         )
-        for error in told:
+        for error in results:
             self.assertIsInstance(error, NotRunning)
             self.assertIn("start a peer here", str(error))
         self.assertTrue(stopped)
@@ -155,13 +155,13 @@ class LifecycleTests(NodeCase):
 
     def test_messages_broadcast_in_the_turn_of_the_stop_are_delivered(self) -> None:
         one, two = self.pair()
-        heard = heard_by(one)
-        said = [two.broadcast(number) for number in range(3)]
+        received = received_by(one)
+        sent = [two.broadcast(number) for number in range(3)]
         stopped = two.stopService()
         self.world.run(5)
         self.successResultOf(stopped)
-        self.assertEqual(heard, [0, 1, 2])
-        for broadcast in said:
+        self.assertEqual(received, [0, 1, 2])
+        for broadcast in sent:
             self.successResultOf(broadcast)
 
 
@@ -212,10 +212,10 @@ class BroadcastTests(NodeCase):
 
     def test_sender_does_not_receive_its_own_broadcast(self) -> None:
         one, two = self.pair()
-        heard = heard_by(two)
+        received = received_by(two)
         two.broadcast("x")
         self.world.run(1)
-        self.assertEqual(heard, [])
+        self.assertEqual(received, [])
         self.assertEqual(len(one.nodes_in_network), 2)
 
     def test_broadcasts_of_one_turn_share_a_bundle(self) -> None:
@@ -245,70 +245,70 @@ class BroadcastTests(NodeCase):
 
     def test_broadcast_all_keeps_the_order_and_returns_all_ids(self) -> None:
         one, two = self.pair()
-        heard = heard_by(one)
+        received = received_by(one)
         ids = two.broadcast_all(["a", "b", "a"])
         self.world.run(1)
-        self.assertEqual(heard, ["a", "b", "a"])
+        self.assertEqual(received, ["a", "b", "a"])
         self.assertEqual(len(set(self.successResultOf(ids))), 3)
 
     def test_broadcast_all_sends_nothing_if_one_value_is_invalid(self) -> None:
         one, two = self.pair()
-        heard = heard_by(one)
+        received = received_by(one)
         self.assertRaises(NotJSON, two.broadcast_all, ["a", object(), "b"])
         self.world.run(1)
-        self.assertEqual(heard, [])
+        self.assertEqual(received, [])
 
     def test_oversized_message_raises_with_the_limit_and_is_not_sent(self) -> None:
         one, two = self.pair()
-        heard = heard_by(one)
+        received = received_by(one)
         error = self.assertRaises(MessageTooBig, two.broadcast, "x" * LAN.message_max)
         self.assertIn(str(LAN.message_max), str(error))
         two.broadcast("y" * (LAN.message_max - 200))
         self.world.run(1)
-        self.assertEqual([len(message) for message in heard], [LAN.message_max - 200])
+        self.assertEqual([len(message) for message in received], [LAN.message_max - 200])
 
     def test_broadcasts_of_a_lone_node_are_accepted(self) -> None:
         node = self.node(genesis=True)
         node.startService()
-        said = [node.broadcast(number) for number in range(1000)]
+        sent = [node.broadcast(number) for number in range(1000)]
         self.world.run(1)
-        self.assertEqual(len([self.successResultOf(s) for s in said]), 1000)
+        self.assertEqual(len([self.successResultOf(s) for s in sent]), 1000)
 
     def test_broadcast_before_the_join_is_delivered_after_it(self) -> None:
         one = self.node(genesis=True)
         one.startService()
-        heard = heard_by(one)
+        received = received_by(one)
         two = self.node(join=[one.address])
         two.startService()
         two.broadcast("early")
         self.world.run(5)
-        self.assertEqual(heard, ["early"])
+        self.assertEqual(received, ["early"])
 
     def test_backpressure_delays_broadcasts_without_loss_or_reordering(self) -> None:
         one, two = self.pair()
-        heard = heard_by(one)
+        received = received_by(one)
         self.peers[one].freeze()
-        said: list[Deferred[str]] = []
+        sent: list[Deferred[str]] = []
         for number in range(200):
-            said.append(two.broadcast(f"{number}".rjust(100_000)))
+            sent.append(two.broadcast(f"{number}".rjust(100_000)))
             self.world.run(0.001)
-        accepted = sum(broadcast.called for broadcast in said)
+        accepted = sum(broadcast.called for broadcast in sent)
         self.assertLess(accepted, 100)
         self.peers[one].thaw()
         self.world.run(10)
-        self.assertEqual([int(text) for text in heard], list(range(200)))
-        for broadcast in said:
+        self.assertEqual([int(text) for text in received], list(range(200)))
+        for broadcast in sent:
             self.successResultOf(broadcast)
 
     def test_cancelled_broadcast_is_still_sent(self) -> None:
         one, two = self.pair()
-        heard = heard_by(one)
+        received = received_by(one)
         broadcast = two.broadcast("x")
         broadcast.cancel()
         self.failureResultOf(broadcast, CancelledError)
         two.broadcast("y")
         self.world.run(1)
-        self.assertEqual(heard, ["x", "y"])
+        self.assertEqual(received, ["x", "y"])
 
 
 class NotificationTests(NodeCase):
@@ -316,8 +316,8 @@ class NotificationTests(NodeCase):
 
     def test_every_callback_gets_every_message_singly_or_in_batches(self) -> None:
         one, two = self.pair()
-        single, lists = heard_by(one), list[list[Any]]()
-        again = heard_by(one)
+        single, lists = received_by(one), list[list[Any]]()
+        again = received_by(one)
         one.on_messages(lambda messages: lists.append([message.message for message in messages]))
         two.broadcast("a")
         two.broadcast("b")
@@ -338,11 +338,11 @@ class NotificationTests(NodeCase):
             raise RuntimeError(message.message)
 
         one.on_message(fail)
-        heard = heard_by(one)
+        received = received_by(one)
         two.broadcast("a")
         two.broadcast("b")
         self.world.run(1)
-        self.assertEqual(heard, ["a", "b"])
+        self.assertEqual(received, ["a", "b"])
         self.assertEqual([str(failure.value) for failure in self.flushLoggedErrors(RuntimeError)], ["a", "b"])
         self.assertEqual(len(two.nodes_in_network), 2)
 
@@ -358,11 +358,11 @@ class NotificationTests(NodeCase):
 
     def test_callback_can_broadcast(self) -> None:
         one, two = self.pair()
-        heard = heard_by(two)
+        received = received_by(two)
         one.on_message(lambda message: one.broadcast(f"re: {message.message}"))
         two.broadcast("a")
         self.world.run(1)
-        self.assertEqual(heard, ["re: a"])
+        self.assertEqual(received, ["re: a"])
 
     def test_callback_can_stop_the_node(self) -> None:
         one, two = self.pair()
@@ -381,8 +381,8 @@ class NotificationTests(NodeCase):
         two = self.node(join=[one.address])
         two.startService()
         self.world.run(5)
-        told = [(change.kind, change.peer) for change in changes]
-        self.assertEqual(sorted(told), sorted([(Kind.JOINED, two.peer), (Kind.LINK_UP, two.peer)]))
+        results = [(change.kind, change.peer) for change in changes]
+        self.assertEqual(sorted(results), sorted([(Kind.JOINED, two.peer), (Kind.LINK_UP, two.peer)]))
         joined = next(change for change in changes if change.kind is Kind.JOINED)
         self.assertEqual((joined.ip_addr, joined.port), two.address)
         del changes[:]
@@ -399,7 +399,7 @@ class NotificationTests(NodeCase):
         self.world.run(3)
         gaps: list[Gap] = []
         one.on_gap(gaps.append)
-        heard = heard_by(one)
+        received = received_by(one)
         self.world.cut(self.peers[one], self.peers[two])
         for number in range(20):
             two.broadcast(number)
@@ -409,7 +409,7 @@ class NotificationTests(NodeCase):
         self.world.run(120)
         [gap] = gaps
         self.assertEqual((gap.origin, gap.last), (two.peer, 15))
-        self.assertEqual(heard, [*range(gap.first - 1), *range(15, 20)])
+        self.assertEqual(received, [*range(gap.first - 1), *range(15, 20)])
 
     def test_directory_lists_all_members_in_the_original_format(self) -> None:
         one, two = self.pair()
@@ -423,10 +423,10 @@ class NotificationTests(NodeCase):
         one, two = self.node(genesis=True), self.node(genesis=True)
         one.startService()
         two.startService()
-        heard = heard_by(two)
+        received = received_by(two)
         one.broadcast("x")
         self.world.run(60)
-        self.assertEqual(heard, [])
+        self.assertEqual(received, [])
         self.assertEqual([len(node.nodes_in_network) for node in (one, two)], [1, 1])
         self.assertNotEqual(one.peer, two.peer)
 

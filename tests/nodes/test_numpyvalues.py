@@ -3,7 +3,7 @@
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.errors import NotJSON
-from twisted_p2p.nodes.jsonvalues import plain
+from twisted_p2p.nodes.jsonvalues import to_plain_json
 
 try:
     import numpy as np
@@ -16,7 +16,7 @@ class NumpyTests(SynchronousTestCase):
 
     def test_scalars_become_builtin_values(self) -> None:
         """Integers, floats, booleans and zero-dimensional arrays keep their value."""
-        made = plain([np.int64(7), np.float32(0.5), np.float64(1.5), np.bool_(True), np.array(3)])
+        made = to_plain_json([np.int64(7), np.float32(0.5), np.float64(1.5), np.bool_(True), np.array(3)])
         self.assertEqual(made, [7, 0.5, 1.5, True, 3])
         self.assertEqual([type(value) for value in made], [int, float, float, bool, int])
 
@@ -26,4 +26,4 @@ class NumpyTests(SynchronousTestCase):
             (np.array([1, 2]), "JSON cannot represent the type numpy.ndarray. "),
             (np.float64("nan"), "JSON cannot represent the number nan"),
         ):
-            self.assertIn(words, str(self.assertRaises(NotJSON, plain, value)))
+            self.assertIn(words, str(self.assertRaises(NotJSON, to_plain_json, value)))

@@ -7,8 +7,8 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.errors import LogError
-from twisted_p2p.nodes.messages import Encoder
-from twisted_p2p.nodes.outbox import PAUSE, WINDOW, Outbox
+from twisted_p2p.nodes.messages import MessageEncoder
+from twisted_p2p.nodes.outbox import BACKPRESSURE_DELAY, SEND_WINDOW, Outbox
 
 
 class Shell:
@@ -32,10 +32,10 @@ class OutboxTests(SynchronousTestCase):
     """Messages are published at the end of a turn, and queued under backpressure."""
 
     def setUp(self) -> None:
-        self.shell, self.told = Shell(), list[bool]()
-        self.encoder = Encoder(1000, 1000)
+        self.shell, self.notifications = Shell(), list[bool]()
+        self.encoder = MessageEncoder(1000, 1000)
         shell: Any = self.shell
-        self.outbox = Outbox(shell, self.encoder, lambda: self.told.append(True))
+        self.outbox = Outbox(shell, self.encoder, lambda: self.notifications.append(True))
 
     def put(self, value: str) -> "Deferred[None]":
         return self.outbox.put([self.encoder.prepare(value, 0.0)])
@@ -48,15 +48,15 @@ class OutboxTests(SynchronousTestCase):
         self.successResultOf(first)
         self.successResultOf(second)
         self.assertEqual((len(self.shell.taken), self.outbox.published, self.outbox.waiting), (1, 2, 0))
-        self.assertEqual(self.told, [True])
+        self.assertEqual(self.notifications, [True])
 
     def test_nothing_is_published_while_the_send_window_is_full(self) -> None:
-        self.shell.waiting = WINDOW + 1
+        self.shell.waiting = SEND_WINDOW + 1
         accepted = self.put("a")
-        self.shell.clock.pump([0, PAUSE, PAUSE])
+        self.shell.clock.pump([0, BACKPRESSURE_DELAY, BACKPRESSURE_DELAY])
         self.assertNoResult(accepted)
-        self.shell.waiting = WINDOW
-        self.shell.clock.advance(PAUSE)
+        self.shell.waiting = SEND_WINDOW
+        self.shell.clock.advance(BACKPRESSURE_DELAY)
         self.successResultOf(accepted)
 
     def test_log_failure_fails_the_deferred_and_publishes_nothing(self) -> None:
@@ -67,7 +67,7 @@ class OutboxTests(SynchronousTestCase):
         self.assertEqual(self.outbox.published, 0)
 
     def test_close_publishes_everything_regardless_of_backpressure(self) -> None:
-        self.shell.waiting = WINDOW + 1
+        self.shell.waiting = SEND_WINDOW + 1
         accepted = self.put("a")
         self.outbox.close()
         self.successResultOf(accepted)

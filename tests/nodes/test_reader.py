@@ -26,7 +26,7 @@ def values(items: list[Any]) -> list[Any]:
     return [(item.first, item.last) if isinstance(item, Gap) else item.message for item in items]
 
 
-class Taking:
+class Collector:
     """Collects all items of a reader."""
 
     def __init__(self, reader: MessageReader) -> None:
@@ -68,65 +68,65 @@ class ReaderCase(SynchronousTestCase):
         peer.core, peer.listeners = peer._make_core(), []
         self.two = self.make_two()
 
-    def say(self, *messages: Any) -> None:
+    def broadcast(self, *messages: Any) -> None:
         """Broadcast each message in its own bundle."""
         for message in messages:
             self.one.broadcast(message)
             self.world.run(0.01)
         self.world.run(1)
 
-    def take(self, *arguments: Any, **options: Any) -> Taking:
+    def collect(self, *arguments: Any, **options: Any) -> Collector:
         """Start collecting the current and future items of a new reader."""
-        taking = Taking(self.two.messages(*arguments, **options))
+        collector = Collector(self.two.messages(*arguments, **options))
         self.world.run(1)
-        return taking
+        return collector
 
 
 class ReadingTests(ReaderCase):
     """How a reader starts, continues and ends."""
 
     def test_reader_without_cursor_gets_the_same_new_messages_as_callbacks(self) -> None:
-        self.say("before")
-        heard: list[Message] = []
-        self.two.on_message(heard.append)
-        taking = self.take()
-        self.say("a", "b")
-        self.assertEqual(values(taking.items), ["a", "b"])
-        messages = [item for item in taking.items if isinstance(item, Message)]
-        self.assertEqual(list(map(msgspec.structs.astuple, messages)), list(map(msgspec.structs.astuple, heard)))
-        self.assertNoResult(taking.done)
+        self.broadcast("before")
+        received: list[Message] = []
+        self.two.on_message(received.append)
+        collector = self.collect()
+        self.broadcast("a", "b")
+        self.assertEqual(values(collector.items), ["a", "b"])
+        messages = [item for item in collector.items if isinstance(item, Message)]
+        self.assertEqual(list(map(msgspec.structs.astuple, messages)), list(map(msgspec.structs.astuple, received)))
+        self.assertNoResult(collector.done)
 
     def test_cursor_zero_starts_at_the_oldest_message(self) -> None:
-        self.say("a", "b")
-        self.assertEqual(values(self.take(0).items), ["a", "b"])
+        self.broadcast("a", "b")
+        self.assertEqual(values(self.collect(0).items), ["a", "b"])
 
     def test_reader_resumes_after_any_cursor_even_inside_a_bundle(self) -> None:
         self.one.broadcast_all(range(3))
         self.world.run(0.1)
         self.one.broadcast_all(range(3, 7))
-        self.say(7)
-        items = self.take(0).items
+        self.broadcast(7)
+        items = self.collect(0).items
         self.assertEqual(values(items), list(range(8)))
         cursors = [item.cursor for item in items]
         self.assertEqual(cursors, sorted(set(cursors)))
         self.assertLess(cursors[-1], 2**53)
         for number, cursor in enumerate(cursors):
-            self.assertEqual(values(self.take(cursor).items), list(range(number + 1, 8)))
+            self.assertEqual(values(self.collect(cursor).items), list(range(number + 1, 8)))
 
     def test_own_messages_are_included_in_log_order_only_on_request(self) -> None:
-        without, with_own = self.take(), self.take(own=True)
-        self.say("a")
+        without, with_own = self.collect(), self.collect(own=True)
+        self.broadcast("a")
         self.two.broadcast("ours")
         self.world.run(1)
-        self.say("b")
+        self.broadcast("b")
         self.assertEqual(values(without.items), ["a", "b"])
         self.assertEqual(values(with_own.items), ["a", "ours", "b"])
 
     def test_own_messages_of_a_lone_peer_are_read(self) -> None:
-        reading = Taking(self.one.messages(own=True))
+        reading = Collector(self.one.messages(own=True))
         self.two.stopService()
         self.world.run(5)
-        self.say("ours")
+        self.broadcast("ours")
         self.assertEqual(values(reading.items), ["ours"])
 
     def test_next_batch_can_be_mixed_with_single_reads(self) -> None:
@@ -141,14 +141,14 @@ class ReadingTests(ReaderCase):
         more = Deferred.fromCoroutine(reader.next_batch())
         self.world.run(1)
         self.assertNoResult(more)
-        self.say("more")
+        self.broadcast("more")
         self.assertEqual(values(self.successResultOf(more)), ["more"])
 
     def test_zero_timeout_returns_available_items_even_after_many_skipped_entries(self) -> None:
         for _ in range(20):
             self.two.broadcast("x" * 100_000)
             self.world.run(0.01)
-        self.say("a")
+        self.broadcast("a")
         reader = self.two.messages(after=0)
         for expected in (["a"], []):
             batch = Deferred.fromCoroutine(reader.next_batch(timeout=0))
@@ -165,68 +165,68 @@ class ReadingTests(ReaderCase):
         self.world.run(0.2)
         self.assertEqual(self.successResultOf(batch), [])
         batch = Deferred.fromCoroutine(reader.next_batch(timeout=5))
-        self.say("a")
+        self.broadcast("a")
         self.assertEqual(values(self.successResultOf(batch)), ["a"])
 
     def test_long_read_yields_to_the_reactor(self) -> None:
         for number in range(20):
-            self.say(f"{number}".rjust(100_000))
+            self.broadcast(f"{number}".rjust(100_000))
         turns: list[int] = []
-        taking = Taking(self.two.messages(0))
+        collector = Collector(self.two.messages(0))
 
         def turn() -> None:
-            turns.append(len(taking.items))
-            if len(taking.items) < 20:
+            turns.append(len(collector.items))
+            if len(collector.items) < 20:
                 self.world.callLater(0, turn)
 
         turn()
         self.world.run(1)
-        self.assertEqual([int(text) for text in values(taking.items)], list(range(20)))
+        self.assertEqual([int(text) for text in values(collector.items)], list(range(20)))
         self.assertGreater(len(set(turns)), 5)
 
     def test_reader_created_before_the_start_begins_at_the_start_or_its_cursor(self) -> None:
-        self.say("a", "b")
-        cursor = self.take(0).items[0].cursor
+        self.broadcast("a", "b")
+        cursor = self.collect(0).items[0].cursor
         self.restart_two()
-        now, oldest, behind = self.take(), self.take(0), self.take(cursor)
+        now, oldest, behind = self.collect(), self.collect(0), self.collect(cursor)
         self.assertEqual(oldest.items, [])
         self.two.startService()
         self.world.run(3)
-        self.say("c")
+        self.broadcast("c")
         self.assertEqual(values(now.items), ["c"])
         self.assertEqual(values(oldest.items), ["a", "b", "c"])
         self.assertEqual(values(behind.items), ["b", "c"])
 
     def test_cursor_beyond_the_log_warns_and_continues_from_the_end(self) -> None:
         events = logged(self)
-        self.say("a")
-        cursor = self.take(0).items[-1].cursor
-        taking = self.take(cursor + 1)
+        self.broadcast("a")
+        cursor = self.collect(0).items[-1].cursor
+        collector = self.collect(cursor + 1)
         self.assertEqual([str(e["log_format"])[:11] for e in events if e.get("after") == cursor + 1], ["The cursor "])
-        self.say("b")
-        self.assertEqual(values(taking.items), ["b"])
-        [again] = taking.items
-        self.assertEqual(taking.reader.cursor, again.cursor)
+        self.broadcast("b")
+        self.assertEqual(values(collector.items), ["b"])
+        [again] = collector.items
+        self.assertEqual(collector.reader.cursor, again.cursor)
 
     def test_negative_cursor_is_rejected(self) -> None:
         self.assertRaises(ValueError, self.two.messages, -1)
 
     def test_reader_drains_and_ends_at_the_stop_and_a_stopped_node_is_readable(self) -> None:
-        self.say("a")
-        taking = self.take()
+        self.broadcast("a")
+        collector = self.collect()
         for number in range(10):
             self.one.broadcast(f"{number}".rjust(100_000))
         self.two.stopService()
         self.world.run(10)
-        self.successResultOf(taking.done)
-        after = self.take(0)
+        self.successResultOf(collector.done)
+        after = self.collect(0)
         self.successResultOf(after.done)
-        self.assertEqual(values(after.items)[1:], values(taking.items))
+        self.assertEqual(values(after.items)[1:], values(collector.items))
 
     def test_close_ends_a_waiting_buffered_or_starting_reader(self) -> None:
         self.one.broadcast_all(range(10))
         self.world.run(1)
-        waiting = self.take()
+        waiting = self.collect()
         waiting.reader.close()
         self.successResultOf(waiting.done)
         reader = self.two.messages(0)
@@ -235,14 +235,14 @@ class ReadingTests(ReaderCase):
         self.successResultOf(first)
         reader.close()
         self.assertEqual(self.successResultOf(Deferred.fromCoroutine(reader.next_batch())), [])
-        reading = Taking(self.two.messages(0))
+        reading = Collector(self.two.messages(0))
         reading.reader.close()
         self.world.run(1)
         self.successResultOf(reading.done)
         self.assertEqual(reading.items, [])
 
     def test_cancelled_wait_loses_nothing_and_does_not_affect_other_readers(self) -> None:
-        other = self.take()
+        other = self.collect()
         reader = self.two.messages()
         for has_something in (False, True):
             waiting = Deferred.fromCoroutine(reader.next_batch())
@@ -250,7 +250,7 @@ class ReadingTests(ReaderCase):
                 self.world.run(1)
             waiting.cancel()
             self.failureResultOf(waiting, CancelledError)
-            self.say("a")
+            self.broadcast("a")
         batch = Deferred.fromCoroutine(reader.next_batch())
         self.world.run(1)
         self.assertEqual(values(self.successResultOf(batch)), ["a", "a"])
@@ -265,16 +265,16 @@ class ReadingTests(ReaderCase):
 
         Deferred.fromCoroutine(run())
         gc.collect()
-        self.say("a")
+        self.broadcast("a")
         self.assertEqual(values(items), ["a"])
 
     def test_messages_from_before_the_join_are_marked_as_replayed(self) -> None:
-        self.say("a")
+        self.broadcast("a")
         log = self.peer_two.log
         [entry] = log.entries(0, 10_000)
         # The entry is a bundle, so it has a line
         log.append(entry.stream, 2, entry.line, self.world.now, replayed=True)  # type: ignore[arg-type]
-        items = self.take(0).items
+        items = self.collect(0).items
         self.assertEqual([item.replayed for item in items if isinstance(item, Message)], [False, True])
 
 
@@ -283,32 +283,32 @@ class MissingMessageTests(ReaderCase):
 
     def test_network_gap_is_read_in_order_and_its_cursor_can_be_resumed(self) -> None:
         self.begin(attrs.evolve(LAN, retention_count=5))
-        taking = self.take()
+        collector = self.collect()
         self.world.cut(self.peer_one, self.peer_two)
-        self.say(*range(20))
+        self.broadcast(*range(20))
         self.world.run(30)
         self.world.heal()
         self.world.run(120)
-        gap = next(item for item in taking.items if isinstance(item, Gap))
+        gap = next(item for item in collector.items if isinstance(item, Gap))
         self.assertEqual((gap.origin, gap.last), (self.one.peer, 15))
-        self.assertEqual(values(taking.items), [*range(gap.first - 1), (gap.first, 15), *range(15, 20)])
-        self.assertEqual(values(self.take(gap.cursor).items), list(range(15, 20)))
+        self.assertEqual(values(collector.items), [*range(gap.first - 1), (gap.first, 15), *range(15, 20)])
+        self.assertEqual(values(self.collect(gap.cursor).items), list(range(15, 20)))
 
     def test_entries_dropped_before_they_are_read_become_a_gap_without_a_stream(self) -> None:
         """A reader that has finished an entry gets no gap for it."""
         self.begin(attrs.evolve(LAN, retention_count=5))
-        self.say(*range(3))
-        items = self.take(0).items
+        self.broadcast(*range(3))
+        items = self.collect(0).items
         slow, fast = self.two.messages(items[0].cursor), self.two.messages(items[-1].cursor)
-        self.say(*range(3, 7))
+        self.broadcast(*range(3, 7))
         self.assertEqual(values(self.drain(slow)), [(2, 2), *range(2, 7)])
         self.assertEqual(values(self.drain(fast)), list(range(3, 7)))
-        self.say(*range(7, 20))
+        self.broadcast(*range(7, 20))
         [gap, *rest] = self.drain(slow)
         self.assertEqual(gap, Gap("", 0, 8, 15))
         self.assertEqual(values(rest), list(range(15, 20)))
-        self.assertEqual(values(self.take(gap.cursor).items), list(range(15, 20)))
-        self.assertEqual(values(self.take(0).items), list(range(15, 20)))
+        self.assertEqual(values(self.collect(gap.cursor).items), list(range(15, 20)))
+        self.assertEqual(values(self.collect(0).items), list(range(15, 20)))
 
     def drain(self, reader: MessageReader) -> list[Any]:
         """Return the items that are available now."""
@@ -319,84 +319,84 @@ class MissingMessageTests(ReaderCase):
     def test_gap_is_reported_even_if_no_message_follows(self) -> None:
         self.begin(attrs.evolve(LAN, retention_age=100))
         reader = self.two.messages()
-        self.say(*range(3))
+        self.broadcast(*range(3))
         self.world.run(1000)
         self.assertEqual(values(self.drain(reader)), [(1, 3)])
 
     def test_own_messages_advance_the_cursor_and_cause_no_gap_for_a_current_reader(self) -> None:
         self.begin(attrs.evolve(LAN, retention_count=5, retention_share=1.0))
-        taking = self.take()
+        collector = self.collect()
         for number in range(20):
             self.two.broadcast(number)
             self.world.run(1)
-        self.say("a")
-        self.assertEqual(values(taking.items), ["a"])
+        self.broadcast("a")
+        self.assertEqual(values(collector.items), ["a"])
         for number in range(20):
             self.two.broadcast(number)
             self.world.run(1)
-        self.assertEqual(values(self.take(taking.items[0].cursor).items), [(22, 37)])
-        self.assertEqual(self.take(taking.reader.cursor).items, [])
+        self.assertEqual(values(self.collect(collector.items[0].cursor).items), [(22, 37)])
+        self.assertEqual(self.collect(collector.reader.cursor).items, [])
 
     def test_flood_evicts_only_its_own_stream_and_a_slow_reader_gets_that_gap(self) -> None:
         """Evicted messages of the reader's own peer cause no gap."""
         self.begin(attrs.evolve(LAN, retention_count=8))
-        self.say(*"ab")
-        [a, b] = self.take(0).items
+        self.broadcast(*"ab")
+        [a, b] = self.collect(0).items
         self.two.broadcast("c")
         self.world.run(1)
-        self.say(*range(3))
-        cursor = self.take(b.cursor).items[0].cursor
-        self.say(*range(3, 20))
+        self.broadcast(*range(3))
+        cursor = self.collect(b.cursor).items[0].cursor
+        self.broadcast(*range(3, 20))
         stream = a.origin, a.epoch
-        self.assertEqual(self.take(cursor).items[0], Gap(*stream, 4, 15))
-        self.assertEqual(values(self.take(0).items), [(3, 15), *range(13, 20)])
-        self.assertEqual(self.take(self.take(cursor).items[0].cursor).items[0].message, 13)
-        taking = self.take(cursor)
+        self.assertEqual(self.collect(cursor).items[0], Gap(*stream, 4, 15))
+        self.assertEqual(values(self.collect(0).items), [(3, 15), *range(13, 20)])
+        self.assertEqual(self.collect(self.collect(cursor).items[0].cursor).items[0].message, 13)
+        collector = self.collect(cursor)
         for number in range(20):
             self.two.broadcast(number)
             self.world.run(1)
-        self.assertEqual(values(taking.items), [(4, 15), *range(13, 20)])
-        self.assertEqual(self.take(taking.reader.cursor).items, [])
+        self.assertEqual(values(collector.items), [(4, 15), *range(13, 20)])
+        self.assertEqual(self.collect(collector.reader.cursor).items, [])
 
     def test_skipped_bundles_become_a_gap_and_own_ones_only_on_request(self) -> None:
         log = self.peer_two.log
         for number, origin in enumerate((self.one.peer, self.two.peer), 1):
             log.skip((origin, 7), number, number + 1, self.world.now)
-        self.assertEqual(self.take(0).items, [Gap(self.one.peer, 7, 1, 2)])
-        self.assertEqual(self.take(0, own=True).items, [Gap(self.one.peer, 7, 1, 2), Gap(self.two.peer, 7, 2, 3)])
+        self.assertEqual(self.collect(0).items, [Gap(self.one.peer, 7, 1, 2)])
+        self.assertEqual(self.collect(0, own=True).items, [Gap(self.one.peer, 7, 1, 2), Gap(self.two.peer, 7, 2, 3)])
 
     def test_undecodable_bundle_is_skipped(self) -> None:
-        self.say("a")
+        self.broadcast("a")
         stream = (self.one.peer, 7)
         line = bundle_line(*stream, 1, "0" * 128, b"[5]")
         self.peer_two.log.append(stream, 1, line, self.world.now)
-        self.say("b")
-        self.assertEqual(values(self.take(0).items), ["a", "b"])
+        self.broadcast("b")
+        self.assertEqual(values(self.collect(0).items), ["a", "b"])
 
     def test_withdrawn_bundle_is_neither_read_nor_a_gap(self) -> None:
-        self.say("a")
+        self.broadcast("a")
         log, stream = self.peer_two.log, (self.two.peer, 7)
         log.append(stream, 1, bundle_line(*stream, 1, "0" * 128, b"[]"), self.world.now)
         log.withdraw(stream, 1)
-        taking = self.take(0, own=True)
-        self.say("b")
-        self.assertEqual(values(taking.items), ["a", "b"])
+        collector = self.collect(0, own=True)
+        self.broadcast("b")
+        self.assertEqual(values(collector.items), ["a", "b"])
 
     def test_reader_waits_during_a_log_failure_and_resumes_with_the_new_log(self) -> None:
-        taking = self.take()
+        collector = self.collect()
         log = self.peer_two.log
-        self.peer_two.core.log = Broken(log)
-        self.say("a")
-        self.assertEqual(taking.items, [])
+        self.peer_two.core.log = UnreadableLog(log)
+        self.broadcast("a")
+        self.assertEqual(collector.items, [])
         self.peer_two.core.log = log
-        self.say("b")
-        self.assertEqual(values(taking.items), ["a", "b"])
+        self.broadcast("b")
+        self.assertEqual(values(collector.items), ["a", "b"])
 
     def test_corrupt_log_raises_once_and_reading_resumes_after_the_repair(self) -> None:
-        self.say("a")
+        self.broadcast("a")
         log = self.peer_two.core.log
         reader = self.two.messages(after=0)
-        self.peer_two.core.log = Broken(log, LogDamaged())
+        self.peer_two.core.log = UnreadableLog(log, LogDamaged())
         self.world.run(0.1)
         first = Deferred.fromCoroutine(reader.next_batch())
         self.world.run(1)
@@ -409,7 +409,7 @@ class MissingMessageTests(ReaderCase):
         self.assertEqual(values(self.successResultOf(second)), ["a"])
 
 
-class Broken:
+class UnreadableLog:
     """A log whose entries cannot be read."""
 
     def __init__(self, log: Any, error: LogError | None = None) -> None:
@@ -469,13 +469,13 @@ class CrashTests(ReaderCase):
     ) -> None:
         """The application crashes alone or together with its peer, while another peer broadcasts."""
         self.begin()
-        store, said = Store(), 0
+        store, sent = Store(), 0
         running: Deferred[None] | None = None
         for lives_for, in_batches, peer_crashes in lives:
             if bundles:
                 count = bundles.pop()
-                self.one.broadcast_all(range(said, said + count))
-                said += count
+                self.one.broadcast_all(range(sent, sent + count))
+                sent += count
             if peer_crashes:
                 if running is not None:
                     running.cancel()
@@ -495,21 +495,21 @@ class CrashTests(ReaderCase):
         self.assertNoResult(rest)
         rest.cancel()
         self.failureResultOf(rest, CancelledError)
-        self.assertEqual(store.state, list(range(said)))
+        self.assertEqual(store.state, list(range(sent)))
 
     def test_resuming_after_each_item_returns_exactly_the_rest(self) -> None:
         self.begin(attrs.evolve(LAN, retention_count=8))
         self.one.broadcast_all(range(5))
-        self.say(*range(5, 9))
-        whole = self.take(0).items
+        self.broadcast(*range(5, 9))
+        whole = self.collect(0).items
         for number, item in enumerate(whole):
-            self.assertEqual(self.take(item.cursor).items, whole[number + 1 :])
+            self.assertEqual(self.collect(item.cursor).items, whole[number + 1 :])
 
     def test_cursors_from_callbacks_can_be_used_with_a_reader(self) -> None:
         delivered: list[Message] = []
         self.two.on_messages(delivered.extend)
         self.one.broadcast_all(range(5))
-        self.say(5)
+        self.broadcast(5)
         for number, message in enumerate(delivered):
-            self.assertEqual(values(self.take(message.cursor).items), list(range(number + 1, 6)))
+            self.assertEqual(values(self.collect(message.cursor).items), list(range(number + 1, 6)))
         self.assertEqual(len(delivered), 6)

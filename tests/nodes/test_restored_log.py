@@ -9,14 +9,14 @@ from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.logs import logged, texts
-from tests.net.memory import Alone, Net
+from tests.net.memory import Net, NullDiscovery
 from tests.web.client import connect
 from twisted_p2p import Message, Node
 from twisted_p2p.core.actions import CURSOR_BITS
 from twisted_p2p.net.service import PeerService
 from twisted_p2p.nodes.reader import MessageReader
 from twisted_p2p.web.api import make_root
-from twisted_p2p.web.monitor.overview import Overview
+from twisted_p2p.web.monitor.overview import NodeOverview
 
 NEW = [f"new {number}" for number in range(6)]
 
@@ -37,7 +37,7 @@ class RestoredLogTests(SynchronousTestCase):
 
     def start(self, genesis: bool = True) -> None:
         def shell(reactor: Any, settings: Any) -> PeerService:
-            return PeerService(reactor, settings, reactor.seconds, Alone())
+            return PeerService(reactor, settings, reactor.seconds, NullDiscovery())
 
         self.node = Node(
             self.net.reactor, port=5050, genesis=genesis, plaintext=True, data_dir=self.folder, shell=shell
@@ -80,7 +80,7 @@ class RestoredLogTests(SynchronousTestCase):
 
     def stream(self, query: str, **headers: str) -> tuple[list[Any], str]:
         """Return the messages of `GET /api/events`, and the last id."""
-        connection = connect(make_root(Overview(self.node, self.net.reactor.seconds)))
+        connection = connect(make_root(NodeOverview(self.node, self.net.reactor.seconds)))
         connection.send("GET", f"/api/events?own=1&{query}", **headers)
         self.net.run(0.1)
         lines = connection.transport.value().decode().splitlines()

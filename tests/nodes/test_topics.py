@@ -8,7 +8,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from twisted_p2p import Message
 from twisted_p2p.core.actions import Bundle
 from twisted_p2p.core.wire import TOPIC_MAX
-from twisted_p2p.nodes.messages import Encoder, decode
+from twisted_p2p.nodes.messages import MessageEncoder, decode
 from twisted_p2p.testing import MemoryNetwork
 
 
@@ -20,8 +20,8 @@ class TopicTests(SynchronousTestCase):
         self.alice, self.bob = self.network.node(), self.network.node()
         self.network.settle()
 
-    def say(self, *said: tuple[str, str]) -> None:
-        for text, topic in said:
+    def publish(self, *published: tuple[str, str]) -> None:
+        for text, topic in published:
             self.alice.broadcast(text, topic=topic)
         self.network.settle()
 
@@ -32,23 +32,23 @@ class TopicTests(SynchronousTestCase):
         self.bob.on_message(lambda message: everything.append((message.message, message.topic)))
         self.bob.on_message(lambda message: blocks.append(message.message), topic="block")
         self.bob.on_message(lambda message: plain.append(message.message), topic="")
-        said = [("one", "block"), ("two", ""), ("three", "grüße 🎉"), ("four", "block")]
-        self.say(*said)
-        self.assertEqual(everything, said)
+        published = [("one", "block"), ("two", ""), ("three", "grüße 🎉"), ("four", "block")]
+        self.publish(*published)
+        self.assertEqual(everything, published)
         self.assertEqual(blocks, ["one", "four"])
         self.assertEqual(plain, ["two"])
 
     def test_topics_match_regardless_of_unicode_normalisation(self) -> None:
         typed, of_a_mac = "caf\u00e9", "cafe\u0301"
-        heard: list[str] = []
-        self.bob.on_message(lambda message: heard.append(message.topic), topic=typed)
+        received: list[str] = []
+        self.bob.on_message(lambda message: received.append(message.topic), topic=typed)
         self.bob.on_direct(lambda direct: direct.topic, topic=of_a_mac)
-        self.say(("one", of_a_mac), ("two", typed), ("three", "cafe"))
-        self.assertEqual(heard, [of_a_mac, typed])
+        self.publish(("one", of_a_mac), ("two", typed), ("three", "cafe"))
+        self.assertEqual(received, [of_a_mac, typed])
         self.assertEqual(self.network.result(self.alice.ask(self.bob.peer, "?", topic=typed)), typed)
 
     def test_reader_filters_by_topic_from_any_cursor(self) -> None:
-        self.say(("one", "block"), ("two", "chat"), ("three", "block"), ("four", "chat"))
+        self.publish(("one", "block"), ("two", "chat"), ("three", "block"), ("four", "chat"))
         read = self.network.result(self.read(0))
         self.assertEqual([message.message for message in read], ["one", "three"])
         self.assertEqual([message.message for message in self.network.result(self.read(read[0].cursor))], ["three"])
@@ -68,7 +68,7 @@ class TopicEncodingTests(SynchronousTestCase):
     """The encoding of topics on the wire."""
 
     def setUp(self) -> None:
-        self.encoder = Encoder(10_000, 1_000)
+        self.encoder = MessageEncoder(10_000, 1_000)
 
     def test_group_names_its_topic_once_and_omits_an_empty_topic(self) -> None:
         prepared = [self.encoder.prepare(value, 1.5, topic) for value, topic in ((1, "a"), (2, "a"), (3, ""), (4, "b"))]

@@ -44,7 +44,7 @@ GROUPS = {
     "Errors": [],
 }
 """The public names by section. The errors are collected automatically."""
-MADE_BY_US = ("Dictionary", "AsyncDictionary", "NodeDictionary")
+NO_PUBLIC_CONSTRUCTOR = ("Dictionary", "AsyncDictionary", "NodeDictionary")
 """Classes that only a peer instantiates, so that their constructors are not part of the API."""
 LOW_LEVEL = {
     "Node": (
@@ -115,7 +115,7 @@ def described(name: str, thing: type) -> Iterator[str]:
     if thing is twisted_p2p.Config:
         yield f"{text(thing)} [configuration.md](configuration.md) lists all settings.\n"
         return
-    if name not in MADE_BY_US:
+    if name not in NO_PUBLIC_CONSTRUCTOR:
         yield f"    {name}{signature(thing)}\n"
     yield f"{text(thing)}\n"
     if (

@@ -17,7 +17,7 @@ PAGES: dict[str, Callable[[], str]] = {
 }
 
 
-def is_written(name: str) -> bool:
+def is_up_to_date(name: str) -> bool:
     """Return whether a generated page is up to date."""
     page = DOCS / name
     return page.exists() and page.read_text(encoding="utf-8") == wrapped(PAGES[name]())

@@ -7,10 +7,10 @@ import textwrap
 from collections.abc import Iterator
 
 WIDTH = 120
-_BEGIN = re.compile(r"\s*(?:(?:[-*+]|\d+\.) )?")
+_LINE_PREFIX = re.compile(r"\s*(?:(?:[-*+]|\d+\.) )?")
 _LOOKS_LIKE_ITEM = re.compile(r" (?=(?:[-*+#|]|\d+\.)(?: |$))")
 """Matches a space at which a line break would start a list item or a heading."""
-_KEPT = "\x00"
+_NO_BREAK_SPACE = "\x00"
 """A placeholder for a space at which a line must not be broken."""
 
 
@@ -28,17 +28,17 @@ def wrapped(page: str) -> str:
 def _blocks(lines: list[str]) -> Iterator[tuple[bool, list[str]]]:
     """Yield (True, lines) for each paragraph or list item, and (False, [line]) for every other line."""
     paragraph: list[str] = []
-    is_program = False
+    in_code_block = False
     for line in lines:
         is_fence = line.lstrip().startswith("```")
-        if is_program or is_fence or not _is_text(line):
+        if in_code_block or is_fence or not _is_text(line):
             if paragraph:
                 yield True, paragraph
             yield False, [line]
             paragraph = []
-            is_program ^= is_fence
+            in_code_block ^= is_fence
             continue
-        if paragraph and _begin(line).strip():
+        if paragraph and _line_prefix(line).strip():
             yield True, paragraph
             paragraph = []
         paragraph.append(line)
@@ -50,21 +50,21 @@ def _is_text(line: str) -> bool:
     return bool(line.strip()) and not line.startswith(("    ", "|", "#", "<!--", "!["))
 
 
-def _begin(line: str) -> str:
+def _line_prefix(line: str) -> str:
     """Return a line's indentation and its list marker, if it has one."""
-    match = _BEGIN.match(line)
+    match = _LINE_PREFIX.match(line)
     return match[0] if match else ""
 
 
 def _wrap(block: list[str]) -> list[str]:
-    begin = _begin(block[0])
-    text = " ".join([block[0][len(begin) :].strip(), *(line.strip() for line in block[1:])])
+    prefix = _line_prefix(block[0])
+    text = " ".join([block[0][len(prefix) :].strip(), *(line.strip() for line in block[1:])])
     lines = textwrap.wrap(
-        _LOOKS_LIKE_ITEM.sub(_KEPT, text),
+        _LOOKS_LIKE_ITEM.sub(_NO_BREAK_SPACE, text),
         WIDTH,
-        initial_indent=begin,
-        subsequent_indent=" " * len(begin),
+        initial_indent=prefix,
+        subsequent_indent=" " * len(prefix),
         break_long_words=False,
         break_on_hyphens=False,
     )
-    return [line.replace(_KEPT, " ") for line in lines]
+    return [line.replace(_NO_BREAK_SPACE, " ") for line in lines]

@@ -18,7 +18,7 @@ import attrs
 
 from tests.released import unpack
 from twisted_p2p.core import actions
-from twisted_p2p.core.links.access import Access
+from twisted_p2p.core.links.access import AccessRules
 from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.world import World
 
@@ -74,11 +74,11 @@ def add_released(world: World, release: Path, **options: Any) -> SimPeer:
     )
     peer.core = peer._make_core()
     perform = peer._perform
-    peer._perform = lambda asked: perform(_todays(asked))  # type: ignore[method-assign]
+    peer._perform = lambda requested: perform(_to_current_actions(requested))  # type: ignore[method-assign]
     return peer
 
 
-class _Access(Access):
+class _Access(AccessRules):
     """Access rules with the method names that a release calls."""
 
     def may_meet(self, peer: str, host: str) -> bool:
@@ -86,6 +86,6 @@ class _Access(Access):
         return self.may_connect(peer, host)
 
 
-def _todays(asked: Sequence[Any]) -> actions.Actions:
+def _to_current_actions(requested: Sequence[Any]) -> actions.Actions:
     """Convert the actions of a release to the current classes."""
-    return [getattr(actions, type(each).__name__)(**attrs.asdict(each, recurse=False)) for each in asked]
+    return [getattr(actions, type(each).__name__)(**attrs.asdict(each, recurse=False)) for each in requested]

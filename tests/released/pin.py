@@ -21,7 +21,7 @@ import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 
-from tests.live.live_bans import offend
+from tests.live.live_bans import violate_protocol
 from tests.live.processes import Host, Peers, wait_until
 from tests.released import HERE, pack, unpack
 from twisted_p2p.store.identity import Ed25519Signer
@@ -50,7 +50,7 @@ def record(code: Path, folder: Path) -> None:
             genesis.wait("joined", peer=peer.peer)
             signer = Ed25519Signer()
             for number in range(3):
-                offend(peer, signer)
+                violate_protocol(peer, signer)
                 genesis.say(f"{number} from the genesis")
                 peer.wait_messages(f"{number} from the genesis")
                 peer.say(f"{number} from the peer")

@@ -16,7 +16,7 @@ from typing import Any
 MODULES = ("twisted_p2p", "twisted_p2p.testing", "twisted_p2p.core.config")
 PLAIN = (type(None), bool, int, float, str, bytes)
 
-MADE_BY_US = ("MessageReader", "Dictionary", "AsyncDictionary", "NodeDictionary")
+LIBRARY_CONSTRUCTED = ("MessageReader", "Dictionary", "AsyncDictionary", "NodeDictionary")
 """Classes that only the library instantiates, so that their constructors are not public."""
 
 Surface = dict[str, Any]
@@ -54,7 +54,7 @@ def _describe(thing: Any) -> Surface:
     return {
         # Bases are part of the surface, because callers catch errors by their base classes.
         "bases": [base.__name__ for base in thing.__mro__[1:-1] if not base.__name__.startswith("_")],
-        "parameters": _parameters(thing) if thing.__name__ not in MADE_BY_US else [],
+        "parameters": _parameters(thing) if thing.__name__ not in LIBRARY_CONSTRUCTED else [],
         "methods": {name: _parameters(member) for name, member in ours.items() if callable(member)},
         "attributes": sorted({name for name, member in ours.items() if not callable(member)} | _set_by(thing)),
     }
@@ -102,13 +102,13 @@ def _parameters(function: Any) -> list[list[str]]:
 def _events() -> dict[str, list[str]]:
     """Return the fields of each event."""
     from twisted_p2p.core.actions import Changed, Fork, Gap, Kind
-    from twisted_p2p.nodes.backlog import Place
+    from twisted_p2p.nodes.backlog import CursorCheckpoint
     from twisted_p2p.nodes.events import events_of
     from twisted_p2p.nodes.messages import Message
 
     message = Message("text", 1.0, "1" * 64, 1, 1, "2" * 64, cursor=1, replayed=True)
     items: list[Any] = [Changed(kind, "1" * 64) for kind in Kind if kind is not Kind.RETRY]
-    items += [[message], Place(1), Gap("1" * 64, 1, 1, 1, 1), Fork("1" * 64, 1, 1, b"", b"")]
+    items += [[message], CursorCheckpoint(1), Gap("1" * 64, 1, 1, 1, 1), Fork("1" * 64, 1, 1, b"", b"")]
     return {event["event"]: sorted(event) for item in items for event in events_of(1.0, item)}
 
 

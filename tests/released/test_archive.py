@@ -34,6 +34,6 @@ class ArchiveTests(SynchronousTestCase):
                 lines = database.page(0, 10**6).lines
                 self.assertEqual([each.message for line in lines for each in messages_in(line)], texts)
                 database.write(peer, [bundle(1, "new")], cursor + 1, since=cursor)
-                database.know({US: {"nick": "us"}})
+                database.store_metadata({US: {"nick": "us"}})
                 found = old.execute("SELECT message FROM p2p_sheet").fetchall()
                 self.assertEqual(found, [(text,) for text in [*texts, "new"]])

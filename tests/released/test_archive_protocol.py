@@ -28,7 +28,7 @@ class ReleasedArchiveTests(ArchiveCase):
         database = released(release, "nodes.archive.database").open_sqlite(":memory:", "p2p")
         self.addCleanup(database.close)
         message = released(release, "nodes.messages").Message
-        [(origin, epoch, _, _)] = self.history.held(("", 0, 0))
+        [(origin, epoch, _, _)] = self.history.inventory(("", 0, 0))
         lines = self.history.page(0, 10**6).lines
         database.add([message(line, 0.0, origin, epoch, seq, "") for seq, line in enumerate(lines, 1)])
         server = released(release, "nodes.archive.pages").PageServer(database, execute)

@@ -61,13 +61,13 @@ class ReleasedDataDirTests(SynchronousTestCase):
             node = self.start(is_same_boot=True)
             [ready] = [event for event in self.events if event["event"] == "ready"]
             self.assertEqual(node.peer, ready["peer"])
-            told = [event for event in self.events if event["event"] == "message"]
+            delivered = [event for event in self.events if event["event"] == "message"]
             fields = ("id", "title", "message", "time", "epoch", "seq", "cursor")
-            expected = [(event["peer"], *(event[field] for field in fields)) for event in told]
+            expected = [(event["peer"], *(event[field] for field in fields)) for event in delivered]
             found = [(item.origin, *(getattr(item, field) for field in fields)) for item in self.read(node)]
             self.assertEqual((len(found), found), (3, expected))
             self.assertEqual([ban.reason for ban in node.bans], ["bad-frame"])
-            self.assertIn(told[0]["peer"], node.shell.core.membership.entries)
+            self.assertIn(delivered[0]["peer"], node.shell.core.membership.entries)
             self.stop(node)
 
     def test_next_broadcast_continues_stream_and_events_file_cursor(self) -> None:

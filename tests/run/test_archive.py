@@ -11,19 +11,25 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.core.wire import History
 from twisted_p2p.nodes.archive.database import open_sqlite
-from twisted_p2p.nodes.archive.writer import Writer
-from twisted_p2p.run.archive import ArchiveOptions, _adapt, _database_of, _split_database, _warnings
+from twisted_p2p.nodes.archive.writer import ArchiveWriter
+from twisted_p2p.run.archive import (
+    ArchiveOptions,
+    _apply_archive_defaults,
+    _open_archive_database,
+    _split_database,
+    _warnings,
+)
 from twisted_p2p.run.process import Options
 from twisted_p2p.testing import MemoryNetwork
-from twisted_p2p.web.monitor.doctor import examine
-from twisted_p2p.web.monitor.overview import Overview
+from twisted_p2p.web.monitor.doctor import run_checks
+from twisted_p2p.web.monitor.overview import NodeOverview
 
 
 def adapted(*words: str) -> Options:
     """Return the effective options of an archive that is started with these arguments."""
     options = ArchiveOptions()
     options.parseOptions([*words])
-    _adapt(options)
+    _apply_archive_defaults(options)
     return options
 
 
@@ -33,7 +39,7 @@ class ArchiveOptionsTests(SynchronousTestCase):
     def test_archive_defaults_to_own_directory_full_history_and_archive_role(self) -> None:
         options = adapted("--network", "shop")
         self.assertTrue(options["data-dir"].endswith(os.path.join("twisted-p2p", "shop-archive")), options["data-dir"])
-        self.assertEqual(_database_of([], options).name, os.path.join(options["data-dir"], "archive.sqlite"))
+        self.assertEqual(_open_archive_database([], options).name, os.path.join(options["data-dir"], "archive.sqlite"))
         self.assertEqual(adapted("--network", "shop", "--port", "5050")["data-dir"], options["data-dir"])
         self.assertEqual((options["history"], options["about"]), (History(), {"roles": "archive"}))
 
@@ -42,7 +48,7 @@ class ArchiveOptionsTests(SynchronousTestCase):
         options = adapted(*words)
         self.assertEqual((options["data-dir"], options["history"]), (os.path.abspath("/srv/shop"), History(count=0)))
         self.assertEqual(options["about"], {"roles": "miner,archive", "nick": "ann"})
-        self.assertEqual(os.path.basename(_database_of(["sqlite:///a.db"], options).name), "a.db")
+        self.assertEqual(os.path.basename(_open_archive_database(["sqlite:///a.db"], options).name), "a.db")
 
     def test_plain_file_name_gets_url_hint_and_option_name_gets_suggestion(self) -> None:
         for word in ("shop.sqlite", "sqlite:shop.sqlite"):
@@ -67,20 +73,20 @@ class UnavailableDatabaseTests(SynchronousTestCase):
     def test_status_and_doctor_warn_until_the_database_is_back(self) -> None:
         network = MemoryNetwork()
         node = network.node()
-        overview = Overview(node, network.world.seconds)
+        overview = NodeOverview(node, network.world.seconds)
         overview.start()
         folder = Path(self.mktemp())
         database = open_sqlite(f"{folder}/archive", "p2p")
         self.addCleanup(database.close)
-        writer = Writer(node, database, network.world, execute, self.fail)
-        overview.findings.others.append(lambda: _warnings(writer))
+        writer = ArchiveWriter(node, database, network.world, execute, self.fail)
+        overview.findings.extra_checks.append(lambda: _warnings(writer))
         writer.start()
         self.addCleanup(writer.stop)
         network.advance(15)
         [warning] = overview.status()["warnings"]
         self.assertEqual(warning["code"], "archive-stuck")
         self.assertIn(f"is unavailable: there is no folder {folder}.", warning["text"])
-        wrong = [check["check"] for check in examine(overview.findings) if not check["ok"]]
+        wrong = [check["check"] for check in run_checks(overview.findings) if not check["ok"]]
         self.assertEqual(wrong, ["disk"])
         folder.mkdir()
         network.advance(40)

@@ -15,10 +15,10 @@ from twisted_p2p.core.actions import Changed, Fork, Gap, Kind, Receipt
 from twisted_p2p.errors import LogError, MessageTooBig, NotRunning
 from twisted_p2p.nodes.direct import Direct
 from twisted_p2p.nodes.messages import Message, Prepared
-from twisted_p2p.run.console import Console, News, Style
+from twisted_p2p.run.console import Console, ConsoleStyle, MembershipReporter
 
 A, B = "a1b2c3d4" * 8, "00112233" * 8
-PATIENCE = 20.0  # seconds to wait for a thread, so that a hang fails the test
+THREAD_TIMEOUT = 20.0  # seconds to wait for a thread, so that a hang fails the test
 NOON = time.mktime((2026, 3, 1, 12, 0, 0, 0, 0, -1))
 """12:00 in the local time zone, whose offset need not be a whole number of hours."""
 
@@ -33,30 +33,30 @@ class MembershipReporterTests(SynchronousTestCase):
     def setUp(self) -> None:
         self.lines: list[str] = []
         self.clock = Clock()
-        self.news = News(self.clock, B, self.lines.append)
+        self.news = MembershipReporter(self.clock, B, self.lines.append)
 
     def test_each_change_is_reported_with_short_id_and_last_known_address(self) -> None:
-        self.news.change(Changed(Kind.JOINED, A, "::1", 5))
-        self.news.change(Changed(Kind.LINK_UP, A))
+        self.news.on_change(Changed(Kind.JOINED, A, "::1", 5))
+        self.news.on_change(Changed(Kind.LINK_UP, A))
         self.assertEqual(self.lines, [])
         self.clock.advance(0)
-        self.news.change(Changed(Kind.FAILED, A))
+        self.news.on_change(Changed(Kind.FAILED, A))
         self.clock.advance(0)
-        self.news.change(Changed(Kind.LEFT, A))
+        self.news.on_change(Changed(Kind.LEFT, A))
         self.clock.advance(0)
         self.assertEqual(
             self.lines, ["a1b2c3d4 joined ([::1]:5)", "a1b2c3d4 failed ([::1]:5)", "a1b2c3d4 left (address unknown)"]
         )
 
     def test_changes_of_the_local_peer_are_not_reported(self) -> None:
-        self.news.change(Changed(Kind.JOINED, B, "::1", 5))
+        self.news.on_change(Changed(Kind.JOINED, B, "::1", 5))
         self.clock.advance(0)
         self.assertEqual(self.lines, [])
 
     def test_many_simultaneous_joins_are_reported_as_a_count(self) -> None:
         for number in range(1000):
-            self.news.change(Changed(Kind.JOINED, f"{number:064x}", "h", 5))
-        self.news.change(Changed(Kind.FAILED, f"{7:064x}"))
+            self.news.on_change(Changed(Kind.JOINED, f"{number:064x}", "h", 5))
+        self.news.on_change(Changed(Kind.FAILED, f"{7:064x}"))
         self.clock.advance(0)
         self.assertEqual(self.lines, ["00000000 failed (h:5)", "1000 peers joined"])
 
@@ -65,20 +65,20 @@ class ConsoleStyleTests(SynchronousTestCase):
     """Tests for `ConsoleStyle`."""
 
     def test_message_shows_time_sender_and_text_or_json(self) -> None:
-        plain = Style()
+        plain = ConsoleStyle()
         self.assertEqual(plain.render(NOON, [message("hello", at=NOON)]), b"12:00:00 a1b2c3d4 hello\n")
         lines = plain.render(0.0, [message({"a": [1, None]}), message("b", B)]).decode().splitlines()
         self.assertEqual([line.split(" ", 1)[1] for line in lines], ['a1b2c3d4 {"a": [1, null]}', "00112233 b"])
 
     def test_message_cannot_forge_a_line_or_control_the_terminal(self) -> None:
-        text = Style().render(0.0, [message("a\n12:00:00 00112233 b\x1b[2J"), message(["\x1b\u202e"])]).decode()
+        text = ConsoleStyle().render(0.0, [message("a\n12:00:00 00112233 b\x1b[2J"), message(["\x1b\u202e"])]).decode()
         self.assertEqual(text.count("\n"), 2)
         self.assertNotIn("\x1b", text)
         self.assertNotIn("\u202e", text)
 
     def test_out_of_range_timestamp_is_shown_as_dashes(self) -> None:
         for at in (1e300, -1e300, 1e18):
-            self.assertIn(b"--:--:-- a1b2c3d4 x\n", Style().render(0.0, [message("x", at=at)]))
+            self.assertIn(b"--:--:-- a1b2c3d4 x\n", ConsoleStyle().render(0.0, [message("x", at=at)]))
 
     def test_message_from_another_day_shows_its_date(self) -> None:
         for sent, shown in (
@@ -86,30 +86,32 @@ class ConsoleStyleTests(SynchronousTestCase):
             (NOON - 86_400, "2026-02-28 12:00:00"),
             (NOON + 43_200, "2026-03-02 00:"),
         ):
-            text = Style().render(NOON + 1, [message("x", at=sent)]).decode()
+            text = ConsoleStyle().render(NOON + 1, [message("x", at=sent)]).decode()
             self.assertTrue(text.startswith(shown), text)
 
     def test_notices_gaps_and_forks_are_marked_with_dashes(self) -> None:
-        self.assertEqual(Style().render(NOON, "x joined"), b"12:00:00 -- x joined\n")
-        self.assertIn(b" -- messages of a1b2c3d4 are lost for this peer", Style().render(0.0, Gap(A, 1, 2, 5)))
-        self.assertIn(b" -- two processes have the key of a1b2c3d4", Style().render(0.0, Fork(A, 1, 2, b"", b"")))
+        self.assertEqual(ConsoleStyle().render(NOON, "x joined"), b"12:00:00 -- x joined\n")
+        self.assertIn(b" -- messages of a1b2c3d4 are lost for this peer", ConsoleStyle().render(0.0, Gap(A, 1, 2, 5)))
+        self.assertIn(
+            b" -- two processes have the key of a1b2c3d4", ConsoleStyle().render(0.0, Fork(A, 1, 2, b"", b""))
+        )
 
     def test_senders_get_different_colours(self) -> None:
-        lines = Style(colour=True).render(0.0, [message("x"), message("x", B)]).decode().splitlines()
+        lines = ConsoleStyle(colour=True).render(0.0, [message("x"), message("x", B)]).decode().splitlines()
         senders = [line.split(" ")[1] for line in lines]
         self.assertRegex(senders[0], "\\A\x1b\\[3[1-6]ma1b2c3d4\x1b\\[0m\\Z")
         self.assertNotEqual(senders[0][:5], senders[1][:5])
 
     def test_direct_message_is_marked_as_to_you(self) -> None:
-        self.assertIn(b" a1b2c3d4 (to you) [1]\n", Style().render(0.0, Direct([1], A, "", 0.0)))
+        self.assertIn(b" a1b2c3d4 (to you) [1]\n", ConsoleStyle().render(0.0, Direct([1], A, "", 0.0)))
 
     def test_topic_is_shown_without_control_characters(self) -> None:
         said = Message("12", 0.0, A, 1, 1, "0" * 64, topic="prices\x1b[31m")
-        self.assertIn(b" a1b2c3d4 #prices[31m 12\n", Style().render(0.0, [said]))
-        self.assertIn(b" a1b2c3d4 (to you) #alarm [1]\n", Style().render(0.0, Direct([1], A, "alarm", 0.0)))
+        self.assertIn(b" a1b2c3d4 #prices[31m 12\n", ConsoleStyle().render(0.0, [said]))
+        self.assertIn(b" a1b2c3d4 (to you) #alarm [1]\n", ConsoleStyle().render(0.0, Direct([1], A, "alarm", 0.0)))
 
     def test_sender_is_shown_by_nickname(self) -> None:
-        self.assertIn(b" ann x\n", Style(name=lambda peer: "ann").render(0.0, [message("x")]))
+        self.assertIn(b" ann x\n", ConsoleStyle(name=lambda peer: "ann").render(0.0, [message("x")]))
 
     @posix_only("Windows has no pseudo-terminals")
     def test_colour_and_truncation_apply_only_to_terminals(self) -> None:
@@ -117,17 +119,17 @@ class ConsoleStyleTests(SynchronousTestCase):
         terminal, other = os.openpty()
         self.addCleanup(os.close, terminal)
         self.addCleanup(os.close, other)
-        self.assertTrue(Style.of(other, "utf-8", {"NO_COLOR": ""}).colour)
+        self.assertTrue(ConsoleStyle.of(other, "utf-8", {"NO_COLOR": ""}).colour)
         long = [message("x" * 10_000)]
-        self.assertIn(b"x... (6,000 more", Style.of(other, "ascii", {}).render(0.0, long).replace(b"?", b"..."))
-        self.assertFalse(Style.of(other, "utf-8", {"NO_COLOR": "1"}).colour)
-        self.assertFalse(Style.of(other, "utf-8", {"TERM": "dumb"}).colour)
+        self.assertIn(b"x... (6,000 more", ConsoleStyle.of(other, "ascii", {}).render(0.0, long).replace(b"?", b"..."))
+        self.assertFalse(ConsoleStyle.of(other, "utf-8", {"NO_COLOR": "1"}).colour)
+        self.assertFalse(ConsoleStyle.of(other, "utf-8", {"TERM": "dumb"}).colour)
         with open("/dev/null", "wb") as file:
-            self.assertFalse(Style.of(file.fileno(), "utf-8", {}).colour)
-            self.assertIn(b"x" * 10_000, Style.of(file.fileno(), "utf-8", {}).render(0.0, long))
+            self.assertFalse(ConsoleStyle.of(file.fileno(), "utf-8", {}).colour)
+            self.assertIn(b"x" * 10_000, ConsoleStyle.of(file.fileno(), "utf-8", {}).render(0.0, long))
 
     def test_unencodable_characters_are_replaced(self) -> None:
-        self.assertIn(b" a1b2c3d4 ? a\n", Style(encoding="ascii").render(0.0, [message("é a")]))
+        self.assertIn(b" a1b2c3d4 ? a\n", ConsoleStyle(encoding="ascii").render(0.0, [message("é a")]))
 
 
 class FakeSource:
@@ -142,7 +144,7 @@ class FakeSource:
     def start(self, chunk: Callable[[bytes], object]) -> None:
         self.chunk = chunk
 
-    def want(self) -> None:
+    def request_chunk(self) -> None:
         self.wanted += 1
 
     def stop(self) -> list[bytes]:
@@ -215,7 +217,7 @@ class ConsoleTests(SynchronousTestCase):
         self.events = logged(self)
 
     def make(self, output: FakeOutput | None) -> Console:
-        return Console(self.node, self.clock, self.source, output, Style(), 100)  # type: ignore[arg-type]  # fakes
+        return Console(self.node, self.clock, self.source, output, ConsoleStyle(), 100)  # type: ignore[arg-type]  # fakes
 
     def start(self) -> None:
         self.console.start()
@@ -223,7 +225,7 @@ class ConsoleTests(SynchronousTestCase):
 
     def shown(self) -> list[str]:
         """Close the console and return its output lines, without timestamps."""
-        self.console.close(PATIENCE)
+        self.console.close(THREAD_TIMEOUT)
         return [line.split(" ", 1)[1] for line in self.output.data.decode().splitlines()]
 
     def test_input_is_not_read_before_the_join(self) -> None:
@@ -304,14 +306,14 @@ class ConsoleTests(SynchronousTestCase):
         self.start()
         self.source.chunk(b"x" * 20 + b"\n" + b"y" * 21 + b"\n")
         self.assertEqual(self.node.broadcasts, [["x" * 20]])
-        (told,) = self.shown()
-        self.assertIn("-- Not broadcast: line 2 is longer than 20 bytes", told)
+        (notice,) = self.shown()
+        self.assertIn("-- Not broadcast: line 2 is longer than 20 bytes", notice)
 
     def test_receipts_are_shown_for_typed_lines_but_not_for_piped_lines(self) -> None:
         self.start()
         self.source.chunk(b"piped\n")
         self.assertEqual(self.node.receipts, [])
-        self.console.close(PATIENCE)
+        self.console.close(THREAD_TIMEOUT)
         self.source.line_max = 4_095
         self.node.joined = Deferred()
         self.console = self.make(self.output)
@@ -326,8 +328,8 @@ class ConsoleTests(SynchronousTestCase):
         self.start()
         self.source.chunk("Grüße\nHallo\nfür\n".encode("cp1252"))
         self.assertEqual(self.node.broadcasts, [["Hallo"]])
-        (told,) = self.shown()
-        self.assertIn("-- Not broadcast: line 1 and 1 more are not text in UTF-8", told)
+        (notice,) = self.shown()
+        self.assertIn("-- Not broadcast: line 1 and 1 more are not text in UTF-8", notice)
 
     def test_lines_after_the_node_stopped_are_counted_in_the_log(self) -> None:
         self.start()
@@ -359,7 +361,7 @@ class ConsoleTests(SynchronousTestCase):
         self.console = self.make(None)
         self.start()
         self.source.chunk(b"one\n" + b"x" * 60 + b"\n")
-        self.console.close(PATIENCE)
+        self.console.close(THREAD_TIMEOUT)
         self.assertEqual(self.node.broadcasts, [["one"]])
         self.assertEqual(self.node.callbacks, {})
         self.assertIn("Not broadcast", self.events[0]["text"])

@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_p2p.run.eventsfile import BLOCK, LINE_MAX, last_cursor, lines_backwards, whole_size
+from twisted_p2p.run.eventsfile import BLOCK_SIZE, LINE_MAX, complete_lines_size, last_cursor, lines_backwards
 from twisted_p2p.system import disk
 
 
@@ -28,7 +28,7 @@ class FileCase(SynchronousTestCase):
         """Return the last cursor of a file with these lines."""
         data = b"".join(line if isinstance(line, bytes) else json.dumps(line).encode() + b"\n" for line in lines)
         fd = self.open(data)
-        return last_cursor(fd, whole_size(fd))
+        return last_cursor(fd, complete_lines_size(fd))
 
 
 class LastCursorTests(FileCase):
@@ -43,20 +43,22 @@ class LastCursorTests(FileCase):
         self.assertIsNone(self.cursor(b"\n\nsome text\n[5]\n5\n"))
 
     def test_nested_invalid_and_unparsable_cursors_are_ignored(self) -> None:
-        said = {"event": "left", "message": {"cursor": 9}}
-        for line in (said, {"cursor": "9"}, b'{"cursor":9\n', b"\0\0\0\n", {"cursor": 0}):
+        nested = {"event": "left", "message": {"cursor": 9}}
+        for line in (nested, {"cursor": "9"}, b'{"cursor":9\n', b"\0\0\0\n", {"cursor": 0}):
             self.assertEqual(self.cursor({"cursor": 5}, line), 5)
 
     def test_incomplete_last_line_is_ignored(self) -> None:
         self.assertEqual(self.cursor({"cursor": 5}, b'{"cursor":9}'), 5)
         self.assertIsNone(self.cursor(b'{"cursor":9}'))
-        for data, size in ((b"", 0), (b"a", 0), (b"a\n", 2), (b"a\nb", 2), (b"\n" + b"x" * 3 * BLOCK, 1)):
-            self.assertEqual(whole_size(self.open(data)), size)
+        for data, size in ((b"", 0), (b"a", 0), (b"a\n", 2), (b"a\nb", 2), (b"\n" + b"x" * 3 * BLOCK_SIZE, 1)):
+            self.assertEqual(complete_lines_size(self.open(data)), size)
 
     def test_multi_block_line_is_read_and_overlong_line_is_skipped(self) -> None:
-        self.assertEqual(self.cursor({"cursor": 3}, {"message": "x" * 3 * BLOCK, "cursor": 5}, {"event": "left"}), 5)
+        self.assertEqual(
+            self.cursor({"cursor": 3}, {"message": "x" * 3 * BLOCK_SIZE, "cursor": 5}, {"event": "left"}), 5
+        )
         self.assertEqual(self.cursor({"cursor": 5}, {"message": "x" * LINE_MAX, "cursor": 9}), 5)
-        self.assertEqual(self.cursor({"cursor": 5}, b"x" * (LINE_MAX + 2 * BLOCK)), 5)
+        self.assertEqual(self.cursor({"cursor": 5}, b"x" * (LINE_MAX + 2 * BLOCK_SIZE)), 5)
 
 
 class LinesBackwardsTests(FileCase):
@@ -70,4 +72,4 @@ class LinesBackwardsTests(FileCase):
         expected = [line for line in data.split(b"\n")[::-1] if len(line) <= 6] if data else [b""]
         for block in range(1, 7):
             self.assertEqual([*lines_backwards(fd, len(data), block, 6)], expected)
-            self.assertEqual(whole_size(fd, block), data.rfind(b"\n") + 1)
+            self.assertEqual(complete_lines_size(fd, block), data.rfind(b"\n") + 1)

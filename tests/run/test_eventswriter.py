@@ -11,15 +11,15 @@ import msgspec
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.logs import logged, texts
-from tests.nodes.test_backlog import PATIENCE, A, message
+from tests.nodes.test_backlog import TIMEOUT, A, message
 from tests.nodes.test_reader import ReaderCase
 from tests.systems import posix_only
 from twisted_p2p.core.actions import Changed, Fork, Gap, Kind
 from twisted_p2p.core.config import LAN
-from twisted_p2p.nodes.backlog import Place
+from twisted_p2p.nodes.backlog import CursorCheckpoint
 from twisted_p2p.nodes.direct import Direct
 from twisted_p2p.nodes.events import encode_lines, events_of
-from twisted_p2p.run.eventswriter import EventsWriter, Output
+from twisted_p2p.run.eventswriter import EventsWriter, LineWriter
 from twisted_p2p.testing import MemoryNetwork
 
 
@@ -36,7 +36,7 @@ class LineWriterTests(SynchronousTestCase):
     def test_full_disk_is_logged_once_and_lost_lines_are_counted_on_recovery(self) -> None:
         fd = os.open("/dev/full", os.O_WRONLY)
         self.addCleanup(os.close, fd)
-        output = Output(fd, "events.json")
+        output = LineWriter(fd, "events.json")
         output.write(b"1\n2\n")
         output.write(b"3\n")
         (text,) = self.texts()
@@ -58,14 +58,14 @@ class LineWriterTests(SynchronousTestCase):
             tried.set()
             return False
 
-        output = Output(fd, "events.json", gives_up)
+        output = LineWriter(fd, "events.json", gives_up)
         writer = threading.Thread(target=output.write, args=(b"1\n2\n",))
         writer.start()
-        self.assertTrue(tried.wait(PATIENCE))
+        self.assertTrue(tried.wait(TIMEOUT))
         path = self.mktemp()
         with open(path, "wb") as file:
             os.dup2(file.fileno(), fd)
-        writer.join(PATIENCE)
+        writer.join(TIMEOUT)
         self.assertEqual(Path(path).read_bytes(), b"1\n2\n")
         self.assertIn("Retrying.", self.texts()[0])
         self.assertIn("0 lines were lost", self.texts()[1])
@@ -74,7 +74,7 @@ class LineWriterTests(SynchronousTestCase):
         reading, writing = os.pipe()
         self.addCleanup(os.close, writing)
         os.close(reading)
-        output = Output(writing, "standard output")
+        output = LineWriter(writing, "standard output")
         output.write(b"1\n")
         output.write(b"2\n")
         (text,) = self.texts()
@@ -94,8 +94,8 @@ class LineWriterTests(SynchronousTestCase):
 
         reader = threading.Thread(target=read)
         reader.start()
-        Output(writing, "standard output").write(data)
-        reader.join(PATIENCE)
+        LineWriter(writing, "standard output").write(data)
+        reader.join(TIMEOUT)
         self.assertEqual(got, [data])
         self.assertEqual(self.texts(), [])
 
@@ -103,13 +103,13 @@ class LineWriterTests(SynchronousTestCase):
     def test_line_after_a_partial_write_starts_on_a_new_line(self) -> None:
         reading, writing = os.pipe()
         self.addCleanup(os.close, writing)
-        output = Output(writing, "events")
+        output = LineWriter(writing, "events")
         os.set_blocking(writing, False)
         writer = threading.Thread(target=output.write, args=(b"x" * 1_000_000 + b"\n",))
         writer.start()
         self.assertEqual(os.read(reading, 10), b"x" * 10)
         os.close(reading)
-        writer.join(PATIENCE)
+        writer.join(TIMEOUT)
         path = self.mktemp()
         with open(path, "wb") as file:
             os.dup2(file.fileno(), writing)
@@ -169,7 +169,7 @@ class EventsOfTests(SynchronousTestCase):
         self.assertEqual(events_of(9.5, Fork(A, 7, 3, b"", b"")), [expected])
 
     def test_log_position_becomes_a_cursor_event(self) -> None:
-        self.assertEqual(events_of(9.5, Place(5)), [{"event": "cursor", "at": 9.5, "cursor": 5}])
+        self.assertEqual(events_of(9.5, CursorCheckpoint(5)), [{"event": "cursor", "at": 9.5, "cursor": 5}])
 
 
 class EncodeLinesTests(SynchronousTestCase):
@@ -211,7 +211,7 @@ class EventsWriterTests(SynchronousTestCase):
         self.network.settle()
         self.network.result(self.other.stopService())
         self.network.advance(1.0)
-        writer.close(PATIENCE)
+        writer.close(TIMEOUT)
         events = self.events()
         kinds = [event["event"] for event in events]
         self.assertEqual(sorted(kinds), sorted(["joined", "link-up", "ready", "message", "link-down", "left"]))
@@ -226,14 +226,14 @@ class EventsWriterTests(SynchronousTestCase):
 
     def test_existing_content_is_preserved(self) -> None:
         Path(self.path).write_text('{"event":"old"}\n')
-        self.follow().close(PATIENCE)
+        self.follow().close(TIMEOUT)
         self.assertEqual(self.events()[0], {"event": "old"})
         self.assertGreater(len(self.events()), 1)
 
     def test_open_raises_if_the_folder_does_not_exist(self) -> None:
         writer = EventsWriter(self.node, self.network.world, "/nonexistent/file")
         self.assertRaises(OSError, writer.open)
-        writer.close(PATIENCE)
+        writer.close(TIMEOUT)
 
 
 class ResumeTests(ReaderCase):
@@ -255,8 +255,8 @@ class ResumeTests(ReaderCase):
     def write(self, *messages: Any) -> None:
         """Open a writer, broadcast `messages`, and close the writer."""
         writer = self.open()
-        self.say(*messages)
-        writer.close(PATIENCE)
+        self.broadcast(*messages)
+        writer.close(TIMEOUT)
 
     def events(self, *kinds: str) -> list[Any]:
         # The last line may still be incomplete.
@@ -264,15 +264,15 @@ class ResumeTests(ReaderCase):
         events = [json.loads(line) for line in whole.splitlines()]
         return [event for event in events if event["event"] in kinds]
 
-    def said(self) -> list[Any]:
+    def written_messages(self) -> list[Any]:
         return [event["message"] for event in self.events("message")]
 
     def test_messages_received_between_writers_are_written_exactly_once(self) -> None:
         self.write("a", "b")
-        self.say("c")
+        self.broadcast("c")
         self.write()
         self.write("d")
-        self.assertEqual(self.said(), ["a", "b", "c", "d"])
+        self.assertEqual(self.written_messages(), ["a", "b", "c", "d"])
         cursors = [event["cursor"] for event in self.events("cursor", "message")]
         self.assertEqual(cursors, sorted(set(cursors)))
         self.assertEqual([event.get("replayed") for event in self.events("message")], [None] * 4)
@@ -287,40 +287,40 @@ class ResumeTests(ReaderCase):
             writer.open()
             self.two.startService()
             self.world.run(3)
-            self.say(text)
-            writer.close(PATIENCE)
-        self.assertEqual(self.said(), ["a", "b", "c"])
+            self.broadcast(text)
+            writer.close(TIMEOUT)
+        self.assertEqual(self.written_messages(), ["a", "b", "c"])
 
     def test_new_file_records_its_starting_cursor(self) -> None:
         """A crash before the first message therefore loses nothing."""
-        self.say("before")
+        self.broadcast("before")
         writer = self.open()
-        writer.close(PATIENCE)
+        writer.close(TIMEOUT)
         self.assertEqual([*self.events("cursor")[0]], ["event", "at", "cursor"])
-        self.say("a")
+        self.broadcast("a")
         self.write("b")
-        self.assertEqual(self.said(), ["a", "b"])
+        self.assertEqual(self.written_messages(), ["a", "b"])
 
     def test_file_without_cursors_is_preserved_and_treated_as_new(self) -> None:
-        self.say("before")
+        self.broadcast("before")
         self.path.write_bytes(b'{"event":"left"}\n')
         self.write("a")
-        self.assertEqual(self.said(), ["a"])
+        self.assertEqual(self.written_messages(), ["a"])
         self.assertEqual(len(self.events("left")), 1)
 
     def test_file_truncated_at_any_offset_is_completed_in_order(self) -> None:
         writer = self.open()
         self.one.broadcast_all(["a", "b"])
-        self.say({"cursor": 7}, "\x9b" * 3000, "e")
-        writer.close(PATIENCE)
-        whole, said = self.path.read_bytes(), self.said()
+        self.broadcast({"cursor": 7}, "\x9b" * 3000, "e")
+        writer.close(TIMEOUT)
+        whole, said = self.path.read_bytes(), self.written_messages()
         begins = whole.index(b"\n") + 1
         ends = [at + 1 for at, byte in enumerate(whole) if byte == ord("\n")]
         cuts = {cut + step for cut in (*ends, *range(begins, len(whole), 997)) for step in (-1, 0, 1)}
         for cut in sorted(cut for cut in cuts if begins <= cut <= len(whole)):
             self.path.write_bytes(whole[:cut])
             self.write()
-            self.assertEqual(self.said(), said, cut)
+            self.assertEqual(self.written_messages(), said, cut)
             self.assertEqual(
                 self.path.read_bytes()[: max(end for end in ends if end <= cut)],
                 whole[: max(e for e in ends if e <= cut)],
@@ -330,20 +330,20 @@ class ResumeTests(ReaderCase):
         for nothing in (b"", whole[: begins - 1]):
             self.path.write_bytes(nothing)
             self.write("new")
-            self.assertEqual(self.said(), ["new"])
+            self.assertEqual(self.written_messages(), ["new"])
 
     def test_messages_dropped_by_retention_become_one_gap_event(self) -> None:
         self.begin(attrs.evolve(LAN, retention_count=5))
         self.write("a")
-        self.say(*range(10))
+        self.broadcast(*range(10))
         self.write()
         [gap] = self.events("gap")
         self.assertEqual((gap["peer"], gap["epoch"], gap["first"], gap["last"]), ("", 0, 2, 6))
-        self.assertEqual(self.said(), ["a", *range(5, 10)])
+        self.assertEqual(self.written_messages(), ["a", *range(5, 10)])
         self.path.write_bytes(b"".join(self.path.read_bytes().splitlines(True)[:3]))
         self.assertEqual(self.events("message", "gap")[-1], gap)
         self.write()
-        self.assertEqual(self.said(), ["a", *range(5, 10)])
+        self.assertEqual(self.written_messages(), ["a", *range(5, 10)])
 
     def test_own_messages_are_not_written_and_cause_no_gap(self) -> None:
         """The cursor is recorded once, on closing."""
@@ -353,22 +353,22 @@ class ResumeTests(ReaderCase):
         for number in range(20):
             self.two.broadcast(number)
             self.world.run(0.1)
-        writer.close(PATIENCE)
+        writer.close(TIMEOUT)
         for number in range(3):
             self.two.broadcast(number)
             self.world.run(0.1)
         self.write("b")
         self.write()
-        self.assertEqual((self.said(), self.events("gap")), (["a", "b"], []))
+        self.assertEqual((self.written_messages(), self.events("gap")), (["a", "b"], []))
         self.assertEqual(len(self.events("cursor")), 2)
 
     def test_cursor_beyond_the_log_warns_and_resumes_at_the_end_of_the_log(self) -> None:
-        self.say("before")
+        self.broadcast("before")
         self.path.write_bytes(b'{"event":"gap","cursor":%d}\n' % (99 << 20))
-        self.open().close(PATIENCE)
-        self.say("a")
+        self.open().close(TIMEOUT)
+        self.broadcast("a")
         self.write("b")
-        self.assertEqual(self.said(), ["a", "b"])
+        self.assertEqual(self.written_messages(), ["a", "b"])
         self.assertEqual(len([text for text in texts(self.log) if "beyond this peer's log" in text]), 1)
 
     def test_slow_output_pauses_reading_and_drops_nothing(self) -> None:
@@ -380,7 +380,7 @@ class ResumeTests(ReaderCase):
             """An output that blocks until the test releases it."""
 
             def write(self, data: bytes) -> None:
-                may_write.wait(PATIENCE)
+                may_write.wait(TIMEOUT)
                 output.write(data)
 
         writer._output = Slow()  # type: ignore[assignment]  # duck-typed
@@ -397,9 +397,9 @@ class ResumeTests(ReaderCase):
                 break
             threading.Event().wait(0.005)
             self.world.run(0.05)
-        self.assertEqual(self.said(), list(range(1000)))
+        self.assertEqual(self.written_messages(), list(range(1000)))
         self.assertEqual(writer._backlog.dropped, 0)
-        writer.close(PATIENCE)
+        writer.close(TIMEOUT)
 
     def rotate(self, number: int) -> Path:
         """Rename the file, as logrotate does."""
@@ -417,7 +417,7 @@ class ResumeTests(ReaderCase):
         writer = self.open()
         said = []
         for number in range(3):
-            self.say(number)
+            self.broadcast(number)
             self.wait_for(f'"message":{number},')
             old = self.rotate(number)
             if number:
@@ -427,8 +427,8 @@ class ResumeTests(ReaderCase):
             self.wait_for('"cursor":')
             said += [json.loads(line) for line in old.read_text().splitlines()]
         writer.reopen()
-        self.say("last")
-        writer.close(PATIENCE)
+        self.broadcast("last")
+        writer.close(TIMEOUT)
         events = said + self.events("cursor", "message")
         self.assertEqual([event["message"] for event in events if event["event"] == "message"], [0, 1, 2, "last"])
         cursors = [event["cursor"] for event in events if "cursor" in event]
@@ -438,38 +438,38 @@ class ResumeTests(ReaderCase):
     def test_file_rotated_or_emptied_while_stopped_resumes_from_the_bookmark(self) -> None:
         bookmark = Path(self.mktemp())
         writer = self.open(bookmark)
-        self.say("a")
-        writer.close(PATIENCE)
+        self.broadcast("a")
+        writer.close(TIMEOUT)
         for number, text in enumerate("bcd"):
-            self.say(text)
+            self.broadcast(text)
             if number % 2:
                 self.path.write_bytes(b"")
             else:
                 self.rotate(number)
             writer = self.open(bookmark)
-            writer.close(PATIENCE)
-            self.assertEqual(self.said(), [text])
+            writer.close(TIMEOUT)
+            self.assertEqual(self.written_messages(), [text])
 
     def test_corrupt_or_foreign_bookmark_is_ignored(self) -> None:
         bookmark = Path(self.mktemp())
-        self.open(bookmark).close(PATIENCE)
+        self.open(bookmark).close(TIMEOUT)
         kept = bookmark.read_bytes()
         for damaged in (b"", b"\xff", kept[1:], kept.replace(b"0", b"x"), kept + b"x"):
             bookmark.write_bytes(damaged)
-            self.say("before")
+            self.broadcast("before")
             self.path.unlink()
             writer = self.open(bookmark)
-            self.say("a")
-            writer.close(PATIENCE)
-            self.assertEqual(self.said(), ["a"])
+            self.broadcast("a")
+            writer.close(TIMEOUT)
+            self.assertEqual(self.written_messages(), ["a"])
 
     def test_failed_reopen_is_logged_and_writing_continues_in_the_old_file(self) -> None:
         writer = self.open()
         old = self.rotate(1)
         self.path.mkdir()
         writer.reopen()
-        self.say("a")
-        writer.close(PATIENCE)
+        self.broadcast("a")
+        writer.close(TIMEOUT)
         self.assertIn('"message":"a"', old.read_text())
         self.assertIn("Events are still written to the previous file", "".join(texts(self.log)))
 
@@ -478,22 +478,22 @@ class ResumeTests(ReaderCase):
         os.mkfifo(self.path)
         writer = self.open()
         for text in "ab":
-            self.say(text)
+            self.broadcast(text)
             with open(self.path, encoding="utf-8") as reader:
                 while f'"message":"{text}"' not in reader.readline():
                     pass
-        writer.close(PATIENCE)
+        writer.close(TIMEOUT)
 
     @posix_only("Windows has no /dev/fd")
     def test_pipe_is_not_resumed_and_starts_with_new_messages(self) -> None:
-        self.say("before")
+        self.broadcast("before")
         reading, writing = os.pipe()
         self.addCleanup(os.close, reading)
         writer = EventsWriter(self.two, self.world, f"/dev/fd/{writing}", resume=True)
         writer.open()
         os.close(writing)
-        self.say("a")
-        writer.close(PATIENCE)
+        self.broadcast("a")
+        writer.close(TIMEOUT)
         with open(os.dup(reading), "rb") as file:
             events = [json.loads(line) for line in file]
         self.assertEqual([event["message"] for event in events if event["event"] == "message"], ["a"])
@@ -501,8 +501,8 @@ class ResumeTests(ReaderCase):
     def test_writer_without_resume_uses_callbacks_and_includes_cursors(self) -> None:
         writer = EventsWriter(self.two, self.world, str(self.path))
         writer.open()
-        self.say("a", "b")
-        writer.close(PATIENCE)
-        self.assertEqual(self.said(), ["a", "b"])
-        taken = [item.cursor for item in self.take(0).items]
+        self.broadcast("a", "b")
+        writer.close(TIMEOUT)
+        self.assertEqual(self.written_messages(), ["a", "b"])
+        taken = [item.cursor for item in self.collect(0).items]
         self.assertEqual([event["cursor"] for event in self.events("message")], taken)

@@ -9,12 +9,12 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.net.test_portmap import OWN, PUBLIC, ROUTER, Wire, pcp
 from twisted_p2p.core.actions import Changed, Kind
-from twisted_p2p.run.natstatus import AtHome, interface_at_home
+from twisted_p2p.run.natstatus import NatStatusReporter, interface_for_port_mapping
 
 HIDDEN = Changed(Kind.HIDDEN, "a" * 64, PUBLIC, 5050)
 
 
-class Node:
+class FakeNatNode:
     """A fake node with one neighbour."""
 
     port = 5050
@@ -33,13 +33,15 @@ class Node:
 class NatStatusReporterTests(SynchronousTestCase):
     """Tests for a peer that is not publicly reachable."""
 
-    def begin(self, host: str = OWN, map_port: bool = False, router: str | None = ROUTER[0], own: str = OWN) -> AtHome:
+    def begin(
+        self, host: str = OWN, map_port: bool = False, router: str | None = ROUTER[0], own: str = OWN
+    ) -> NatStatusReporter:
         """Create a reporter for a node that listens on `host`, and tell it that the node is not reachable."""
-        self.node, self.wire, self.lines = Node(host), Wire(pcp), list[str]()
-        home = AtHome(self.node, self.wire, self.lines.append, map_port, lambda: router, lambda _: own)
-        home.change(HIDDEN)
+        self.node, self.wire, self.lines = FakeNatNode(host), Wire(pcp), list[str]()
+        reporter = NatStatusReporter(self.node, self.wire, self.lines.append, map_port, lambda: router, lambda _: own)
+        reporter.on_change(HIDDEN)
         self.wire.pass_time(0.2)
-        return home
+        return reporter
 
     def test_unreachable_peer_reports_relay_count_and_suggests_map_port(self) -> None:
         self.begin()
@@ -50,51 +52,53 @@ class NatStatusReporterTests(SynchronousTestCase):
                 "To accept incoming connections, start it with --map-port, which asks your router to forward a port.",
             ],
         )
-        self.assertEqual(self.wire.questions, [])
+        self.assertEqual(self.wire.requests, [])
 
     def test_loopback_peer_on_a_lan_is_advised_to_use_lan(self) -> None:
         lines = list[str]()
-        AtHome(Node("127.0.0.1"), Wire(pcp), lines.append).change(Changed(Kind.HIDDEN, "a" * 64, "", 5050))
+        NatStatusReporter(FakeNatNode("127.0.0.1"), Wire(pcp), lines.append).on_change(
+            Changed(Kind.HIDDEN, "a" * 64, "", 5050)
+        )
         self.assertIn("start it with --lan", lines[-1])
 
     def test_peer_with_public_address_is_advised_to_open_its_firewall(self) -> None:
-        for home in ({}, {"map_port": True, "own": PUBLIC}):
-            self.begin(PUBLIC, **home)
+        for reporter in ({}, {"map_port": True, "own": PUBLIC}):
+            self.begin(PUBLIC, **reporter)
             self.assertIn("open port 5050 in this machine's firewall", self.lines[-1])
-            self.assertEqual(self.wire.questions, [])
+            self.assertEqual(self.wire.requests, [])
 
     def test_restarted_peer_reuses_its_nonce_and_regains_the_mapping(self) -> None:
         held = list[bytes]()
 
-        def strict(question: bytes) -> bytes:
+        def strict(request: bytes) -> bytes:
             """Refuse a request with a different nonce, as in RFC 6887, section 11.3."""
-            held.append(question[24:36])
-            return pcp(question, result=0 if held[-1] == held[0] else 2)
+            held.append(request[24:36])
+            return pcp(request, result=0 if held[-1] == held[0] else 2)
 
         for _ in range(2):
-            node, wire = Node(OWN), Wire(strict)
-            AtHome(node, wire, lambda _: None, True, lambda: ROUTER[0], lambda _: OWN).change(HIDDEN)
+            node, wire = FakeNatNode(OWN), Wire(strict)
+            NatStatusReporter(node, wire, lambda _: None, True, lambda: ROUTER[0], lambda _: OWN).on_change(HIDDEN)
             wire.pass_time(0.2)
             self.assertEqual(node.opened, [(PUBLIC, 5050)])
         self.assertEqual(len(held), 2)
 
     def test_mapping_requests_the_advertised_port_and_keeps_a_host_name(self) -> None:
         for host, expected in (("home.example", "home.example"), ("203.0.113.9", PUBLIC)):
-            self.node, self.wire = Node(host, 7070), Wire(lambda question: pcp(question, port=7070))
-            home = AtHome(self.node, self.wire, lambda _: None, True, lambda: ROUTER[0], lambda _: OWN)
-            home.change(HIDDEN)
+            self.node, self.wire = FakeNatNode(host, 7070), Wire(lambda request: pcp(request, port=7070))
+            reporter = NatStatusReporter(self.node, self.wire, lambda _: None, True, lambda: ROUTER[0], lambda _: OWN)
+            reporter.on_change(HIDDEN)
             self.wire.pass_time(0.2)
-            self.assertEqual(struct.unpack("!HH", self.wire.questions[0][40:44]), (5050, 7070))
+            self.assertEqual(struct.unpack("!HH", self.wire.requests[0][40:44]), (5050, 7070))
             self.assertEqual(self.node.opened, [(expected, 7070)])
 
     def test_map_port_requests_one_mapping_and_releases_it_on_stop(self) -> None:
-        home = self.begin(map_port=True)
-        home.change(HIDDEN)
+        reporter = self.begin(map_port=True)
+        reporter.on_change(HIDDEN)
         self.wire.pass_time(0.2)
-        self.assertEqual((self.node.opened, len(self.wire.questions)), ([(PUBLIC, 5050)], 1))
-        home.change(Changed(Kind.REACHABLE, "a" * 64, PUBLIC, 5050))
+        self.assertEqual((self.node.opened, len(self.wire.requests)), ([(PUBLIC, 5050)], 1))
+        reporter.on_change(Changed(Kind.REACHABLE, "a" * 64, PUBLIC, 5050))
         self.assertEqual(self.lines[-1], f"Other peers can connect to this peer at {PUBLIC} port 5050.")
-        home.stop()
+        reporter.stop()
         self.assertFalse(self.wire.is_open)
 
     def test_map_port_without_a_router_is_reported(self) -> None:
@@ -102,6 +106,6 @@ class NatStatusReporterTests(SynchronousTestCase):
         self.assertIn("no router", self.lines[-1])
 
     def test_interface_is_replaced_only_if_it_is_loopback_and_a_router_exists(self) -> None:
-        self.assertEqual(interface_at_home("192.168.7.9", lambda: "127.0.0.1"), "192.168.7.9")
-        self.assertEqual(interface_at_home("127.0.0.1", lambda: None), "127.0.0.1")
-        self.assertEqual(interface_at_home("127.0.0.1", lambda: "127.0.0.2"), "127.0.0.1")
+        self.assertEqual(interface_for_port_mapping("192.168.7.9", lambda: "127.0.0.1"), "192.168.7.9")
+        self.assertEqual(interface_for_port_mapping("127.0.0.1", lambda: None), "127.0.0.1")
+        self.assertEqual(interface_for_port_mapping("127.0.0.1", lambda: "127.0.0.2"), "127.0.0.1")

@@ -3,16 +3,16 @@
 from twisted.python.usage import UsageError
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_p2p.run.optionhints import Known, check_words
+from twisted_p2p.run.optionhints import KnownOptions, check_arguments
 
-KNOWN = Known.of(["genesis", "port=", "events=", "deny=", "data-dir=", "network=", "network-key-file="], "gp:")
+KNOWN = KnownOptions.of(["genesis", "port=", "events=", "deny=", "data-dir=", "network=", "network-key-file="], "gp:")
 
 
 class CheckArgumentsTests(SynchronousTestCase):
     """Tests for `check_arguments`."""
 
     def check(self, line: str) -> None:
-        check_words(line.split(" ") if line else [], KNOWN, once=["deny"])
+        check_arguments(line.split(" ") if line else [], KNOWN, once=["deny"])
 
     def test_valid_arguments_are_accepted(self) -> None:
         for line in (
@@ -35,7 +35,7 @@ class CheckArgumentsTests(SynchronousTestCase):
             error = self.assertRaises(UsageError, self.check, line)
             self.assertIn(f" Did you mean {meant}?", str(error))
         self.assertEqual(str(self.assertRaises(UsageError, self.check, "--xyz=1")), "Unknown option '--xyz'.")
-        self.assertEqual(KNOWN.meant_by("—genesis"), " Did you mean --genesis?")
+        self.assertEqual(KNOWN.suggest("—genesis"), " Did you mean --genesis?")
 
     def test_missing_value_is_reported_instead_of_consuming_the_next_option(self) -> None:
         for line, words in (

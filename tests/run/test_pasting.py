@@ -7,7 +7,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.core.invitation import Invitation
 from twisted_p2p.errors import BadAddress
-from twisted_p2p.run.pasting import LONGEST, read_join
+from twisted_p2p.run.pasting import MAX_PASTE_SIZE, read_join
 
 LINE = Invitation([("192.168.7.2", 5050)], key=bytes(range(32)), founder=bytes(range(16))).line()
 
@@ -41,7 +41,7 @@ class InvitationInputTests(SynchronousTestCase):
 
     def test_error_does_not_quote_the_input(self) -> None:
         """Parts of an invitation contain parts of the key."""
-        for typed in (b"", LINE[:70].encode(), LINE[20:45].encode() + b"\n", bytes(LONGEST + 5)):
+        for typed in (b"", LINE[:70].encode(), LINE[20:45].encode() + b"\n", bytes(MAX_PASTE_SIZE + 5)):
             message = str(self.assertRaises(BadAddress, self.read, typed))
             self.assertIn("p2p:", message)
             self.assertNotIn(LINE[24:36], message)

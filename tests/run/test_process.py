@@ -20,7 +20,7 @@ from twisted_p2p.core.actions import Changed, Kind
 from twisted_p2p.core.wire import History
 from twisted_p2p.errors import AccessError, CannotListen, NotRunning
 from twisted_p2p.run.greetings import banner
-from twisted_p2p.run.process import CannotStart, PeerProcess, makeService, tell_supervisor
+from twisted_p2p.run.process import CannotStart, PeerProcess, makeService, notify_supervisor
 from twisted_p2p.system import machine
 
 A, B = "a" * 64, "b" * 64
@@ -311,7 +311,7 @@ class SupervisorNotificationTests(SynchronousTestCase):
         self.addCleanup(shutil.rmtree, folder)
         path = os.path.join(folder, "notify")
         taken = self.listen(path, path)
-        tell_supervisor("STATUS=Zoë")
+        notify_supervisor("STATUS=Zoë")
         self.assertEqual(taken.recv(100).decode(), "STATUS=Zoë")
 
     def test_at_sign_selects_an_abstract_socket(self) -> None:
@@ -319,13 +319,13 @@ class SupervisorNotificationTests(SynchronousTestCase):
             self.skipTest("abstract sockets require Linux")
         name = f"twisted-p2p-{id(self)}"
         taken = self.listen(f"\0{name}", f"@{name}")
-        tell_supervisor("READY=1")
+        notify_supervisor("READY=1")
         self.assertEqual(taken.recv(100), b"READY=1")
 
     def test_unset_missing_or_unsupported_socket_is_ignored(self) -> None:
         for named in ("", "/nowhere/at/all", "vsock:2:1234"):
             self.patch_environment(named)
-            tell_supervisor("READY=1")
+            notify_supervisor("READY=1")
 
     def test_full_notification_queue_does_not_block(self) -> None:
         if sys.platform != "linux":
@@ -333,4 +333,4 @@ class SupervisorNotificationTests(SynchronousTestCase):
         name = f"twisted-p2p-full-{id(self)}"
         self.listen(f"\0{name}", f"@{name}")
         for _ in range(1_000):
-            tell_supervisor("READY=1")
+            notify_supervisor("READY=1")

@@ -8,7 +8,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.systems import posix_only
 from twisted_p2p.run import signals as module
 from twisted_p2p.run.options import Options
-from twisted_p2p.run.signals import Signals
+from twisted_p2p.run.signals import SignalHandlers
 
 
 class SignalHandlersTests(SynchronousTestCase):
@@ -17,7 +17,7 @@ class SignalHandlersTests(SynchronousTestCase):
     @posix_only("Windows has no such signals")
     def test_restore_reinstates_the_previous_handlers(self) -> None:
         before = [signal.getsignal(number) for number in (signal.SIGHUP, signal.SIGQUIT)]
-        signals = Signals()
+        signals = SignalHandlers()
         signals.install()
         self.addCleanup(signals.restore)
         during = [signal.getsignal(number) for number in (signal.SIGHUP, signal.SIGQUIT)]
@@ -30,7 +30,7 @@ class SignalHandlersTests(SynchronousTestCase):
         seen: list[int] = []
         old = signal.signal(signal.SIGTERM, lambda number, frame: seen.append(number))
         self.addCleanup(signal.signal, signal.SIGTERM, old)
-        Signals()._leave(signal.SIGQUIT, None)
+        SignalHandlers()._on_quit(signal.SIGQUIT, None)
         self.assertEqual(seen, [signal.SIGTERM])
 
     def test_only_the_first_shutdown_signal_reaches_the_reactor(self) -> None:
@@ -38,7 +38,7 @@ class SignalHandlersTests(SynchronousTestCase):
         for number in (signal.SIGINT, signal.SIGTERM):
             old = signal.signal(number, lambda number, frame: seen.append(number))
             self.addCleanup(signal.signal, number, old)
-        Signals().end_once()
+        SignalHandlers().install_shutdown_guard()
         for number in (signal.SIGINT, signal.SIGINT, signal.SIGTERM):
             signal.raise_signal(number)
         self.assertEqual(seen, [signal.SIGINT])
@@ -47,7 +47,7 @@ class SignalHandlersTests(SynchronousTestCase):
         """A shell ignores SIGINT for background jobs."""
         for number in (signal.SIGINT, signal.SIGTERM):
             self.addCleanup(signal.signal, number, signal.signal(number, signal.SIG_IGN))
-        Signals().end_once()
+        SignalHandlers().install_shutdown_guard()
         self.assertEqual(signal.getsignal(signal.SIGINT), signal.SIG_IGN)
         signal.raise_signal(signal.SIGTERM)
 
@@ -60,18 +60,18 @@ class SignalHandlersTests(SynchronousTestCase):
         reloads: list[int] = []
         self.assertIs(p2p.options, Options)
         signal.raise_signal(signal.SIGHUP)
-        signals = Signals(lambda: reloads.append(1))
+        signals = SignalHandlers(lambda: reloads.append(1))
         signals.install()
         self.addCleanup(signals.restore)
         self.assertEqual(reloads, [])
-        signals.end_once()
+        signals.install_shutdown_guard()
         self.assertEqual(reloads, [1])
 
     @posix_only("Windows has no such signals")
     def test_sigusr1_triggers_a_reload(self) -> None:
         self.addCleanup(signal.signal, signal.SIGUSR1, signal.signal(signal.SIGUSR1, signal.SIG_DFL))
         reloads: list[int] = []
-        signals = Signals(lambda: reloads.append(1))
+        signals = SignalHandlers(lambda: reloads.append(1))
         signals.install()
         self.addCleanup(signals.restore)
         signal.raise_signal(signal.SIGUSR1)
@@ -80,7 +80,7 @@ class SignalHandlersTests(SynchronousTestCase):
     @posix_only("Windows has no such signals")
     def test_sighup_stays_ignored_under_nohup(self) -> None:
         self.addCleanup(signal.signal, signal.SIGHUP, signal.signal(signal.SIGHUP, signal.SIG_IGN))
-        signals = Signals()
+        signals = SignalHandlers()
         signals.install()
         self.addCleanup(signals.restore)
         self.assertEqual(signal.getsignal(signal.SIGHUP), signal.SIG_IGN)
@@ -89,7 +89,7 @@ class SignalHandlersTests(SynchronousTestCase):
     def test_sighup_reloads_under_nohup_if_there_are_files(self) -> None:
         self.addCleanup(signal.signal, signal.SIGHUP, signal.signal(signal.SIGHUP, signal.SIG_IGN))
         reloads: list[int] = []
-        signals = Signals(lambda: reloads.append(1))
+        signals = SignalHandlers(lambda: reloads.append(1))
         signals.install()
         self.addCleanup(signals.restore)
         signal.raise_signal(signal.SIGHUP)
@@ -100,10 +100,10 @@ class SignalHandlersTests(SynchronousTestCase):
     @posix_only("Windows has no such signals")
     def test_sighup_reloads_with_a_terminal_and_leaves_without_one(self) -> None:
         steps: list[str] = []
-        signals = Signals(lambda: steps.append("reload"))
+        signals = SignalHandlers(lambda: steps.append("reload"))
         # The real method would end the test
-        signals._leave = lambda number, frame: steps.append("leave")  # type: ignore[method-assign]
+        signals._on_quit = lambda number, frame: steps.append("leave")  # type: ignore[method-assign]
         for has_terminal in (True, False):
             self.patch(module.machine, "has_terminal", lambda has=has_terminal: has)
-            signals._hung_up(signal.SIGHUP, None)
+            signals._on_hangup(signal.SIGHUP, None)
         self.assertEqual(steps, ["reload", "leave"])

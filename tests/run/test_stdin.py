@@ -7,12 +7,12 @@ from collections.abc import Callable
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.systems import posix_only
-from twisted_p2p.run.stdin import Stdin
+from twisted_p2p.run.stdin import StdinReader
 
-PATIENCE = 20.0  # seconds to wait for a thread, so that a hang fails the test
+THREAD_TIMEOUT = 20.0  # seconds to wait for a thread, so that a hang fails the test
 
 
-class Calls:
+class QueueingReactor:
     """A fake reactor that queues `callFromThread` calls until the test runs them."""
 
     def __init__(self) -> None:
@@ -22,18 +22,18 @@ class Calls:
         self.calls.put(call)
 
     def run_one(self) -> None:
-        self.calls.get(timeout=PATIENCE)()
+        self.calls.get(timeout=THREAD_TIMEOUT)()
 
 
 class StdinReaderTests(SynchronousTestCase):
     """Tests for `StdinReader` with pipes, files and terminals."""
 
     def setUp(self) -> None:
-        self.reactor = Calls()
+        self.reactor = QueueingReactor()
         self.chunks: list[bytes] = []
 
-    def stdin(self, fd: int) -> Stdin:
-        stdin = Stdin(self.reactor, fd)  # type: ignore[arg-type]  # only callFromThread is used
+    def stdin(self, fd: int) -> StdinReader:
+        stdin = StdinReader(self.reactor, fd)  # type: ignore[arg-type]  # only callFromThread is used
         stdin.start(self.chunks.append)
         self.addCleanup(stdin.stop)
         return stdin
@@ -47,13 +47,13 @@ class StdinReaderTests(SynchronousTestCase):
         reading, writing = self.pipe()
         stdin = self.stdin(reading)
         os.write(writing, b"one\n")
-        stdin.want()
+        stdin.request_chunk()
         self.reactor.run_one()
         os.write(writing, b"two\n")
         os.close(writing)
-        stdin.want()
+        stdin.request_chunk()
         self.reactor.run_one()
-        stdin.want()
+        stdin.request_chunk()
         self.reactor.run_one()
         self.assertEqual(self.chunks, [b"one\n", b"two\n", b""])
 
@@ -64,7 +64,7 @@ class StdinReaderTests(SynchronousTestCase):
         with open(path, "rb") as file:
             stdin = self.stdin(file.fileno())
             while b"" not in self.chunks:
-                stdin.want()
+                stdin.request_chunk()
                 self.reactor.run_one()
         self.assertEqual(len(b"".join(self.chunks)), 20_000)
         self.assertLess(max(map(len, self.chunks)), 20_000)
@@ -72,14 +72,14 @@ class StdinReaderTests(SynchronousTestCase):
     @posix_only("Windows has no /dev/null")
     def test_dev_null_gives_immediate_eof(self) -> None:
         with open("/dev/null", "rb") as file:
-            self.stdin(file.fileno()).want()
+            self.stdin(file.fileno()).request_chunk()
             self.reactor.run_one()
         self.assertEqual(self.chunks, [b""])
 
     def test_unreadable_descriptor_gives_eof(self) -> None:
         fd = os.open(self.mktemp(), os.O_WRONLY | os.O_CREAT)
         self.addCleanup(os.close, fd)
-        self.stdin(fd).want()
+        self.stdin(fd).request_chunk()
         self.reactor.run_one()
         self.assertEqual(self.chunks, [b""])
 
@@ -90,7 +90,7 @@ class StdinReaderTests(SynchronousTestCase):
         for is_blocking in (True, False):
             os.set_blocking(reading, is_blocking)
             stdin = self.stdin(reading)
-            stdin.want()
+            stdin.request_chunk()
             os.write(writing, b"text\n")
             self.reactor.run_one()
             stdin.stop()
@@ -105,11 +105,11 @@ class StdinReaderTests(SynchronousTestCase):
         stdin = self.stdin(terminal)
         for typed in (b"one\n", b"\x04", b"two\n"):
             os.write(person, typed)
-            stdin.want()
+            stdin.request_chunk()
             self.reactor.run_one()
         self.assertEqual(self.chunks, [b"one\n", b"\n", b"two\n"])
         os.close(person)
-        stdin.want()
+        stdin.request_chunk()
         self.reactor.run_one()
         self.assertEqual(self.chunks[3:], [b""])
 
@@ -125,7 +125,7 @@ class StdinReaderTests(SynchronousTestCase):
                 os.write(person, b"x" * min(1000, length - start))
                 os.read(person, 4096)
             os.write(person, b"\n")
-            stdin.want()
+            stdin.request_chunk()
             self.reactor.run_one()
         self.assertEqual([len(chunk) - 1 - stdin.line_max for chunk in self.chunks], [0, 1, 1])
         reading, writing = self.pipe()
@@ -137,7 +137,7 @@ class StdinReaderTests(SynchronousTestCase):
         self.addCleanup(os.close, writing)
         self.assertEqual(self.stdin(reading).stop(), [])
         stdin = self.stdin(reading)
-        stdin.want()
+        stdin.request_chunk()
         self.assertEqual(stdin.stop(), [])
         self.assertEqual(stdin.stop(), [])
 
@@ -146,7 +146,7 @@ class StdinReaderTests(SynchronousTestCase):
         self.addCleanup(os.close, writing)
         stdin = self.stdin(reading)
         os.write(writing, b"last words\n")
-        stdin.want()
+        stdin.request_chunk()
         self.assertEqual(stdin.stop(), [b"last words\n"])
         self.reactor.run_one()
         self.assertEqual(self.chunks, [])

@@ -15,7 +15,7 @@ import twisted_p2p
 from tests.scale import sized
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Action, Actions, Deliver
-from twisted_p2p.core.broadcast.catchup import Want
+from twisted_p2p.core.broadcast.catchup import WantedStream
 from twisted_p2p.core.overlay.detection import Suspicion
 from twisted_p2p.sim import checks, contract, cores
 from twisted_p2p.sim.__main__ import main
@@ -23,7 +23,7 @@ from twisted_p2p.sim.attacks import ATTACKS
 from twisted_p2p.sim.outcome import fingerprint, play, report
 from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.scenarios import SCENARIOS
-from twisted_p2p.sim.stage import build, say
+from twisted_p2p.sim.stage import broadcast_from, build
 from twisted_p2p.sim.world import World
 
 PEERS = sized(9, 12)
@@ -64,7 +64,7 @@ for _name, _scenario in SCENARIOS.items():
         setattr(ScenarioTests, _made.__name__, _made)
 
 
-def altered(peer: SimPeer, alter: Callable[[Deliver], Sequence[Action]]) -> None:
+def alter_deliveries(peer: SimPeer, alter: Callable[[Deliver], Sequence[Action]]) -> None:
     """Pass every later delivery of the peer's core through `alter`."""
     received = peer.core.lines_received
 
@@ -84,148 +84,150 @@ class ViolationDetectionTests(SynchronousTestCase):
         self.world = World(3)
         self.members = build(self.world, 6)
         self.victim, self.speaker, self.other = self.members[2], self.members[4], self.members[5]
-        say(self.members)
+        broadcast_from(self.members)
         self.world.run(2)
         self.assertEqual(checks.violations(self.world), [])
 
-    def complains(self, check: checks.Check, *words: str) -> None:
+    def assert_reports(self, check: checks.Check, *words: str) -> None:
         """Assert that `check` reports a violation containing each of `words`."""
         found = check(self.world, self.world.running)
         for word in words:
             self.assertTrue([text for text in found if word in text], (word, found))
 
-    def content(self, *unbroken: checks.Check) -> None:
+    def assert_pass(self, *unbroken: checks.Check) -> None:
         """Assert that the given checks pass."""
         for check in unbroken:
             self.assertEqual(check(self.world, self.world.running), [])
 
     def talk(self, count: int = 3) -> None:
         """Broadcast from the sender, and let the network settle."""
-        say([self.speaker], count)
+        broadcast_from([self.speaker], count)
         self.world.run(5)
 
     def test_penalty_against_honest_peer_is_reported(self) -> None:
         link = next(iter(self.victim.core.overlay.active.values()))
         self.victim.do(lambda now: self.victim.core.lines_received(link.id, [b"junk"], now))
-        self.complains(cores.nobody_blamed, "holds 40 points against")
-        self.content(contract.integrity, contract.fifo)
+        self.assert_reports(cores.no_honest_peer_penalised, "holds 40 points against")
+        self.assert_pass(contract.integrity, contract.fifo)
 
     def test_duplicate_delivery_violates_integrity(self) -> None:
-        altered(self.victim, lambda told: [told, told])
+        alter_deliveries(self.victim, lambda event: [event, event])
         self.talk()
-        self.complains(contract.integrity, f"{self.victim} received 3 messages twice")
+        self.assert_reports(contract.integrity, f"{self.victim} received 3 messages twice")
 
     def test_redelivery_after_lost_position_violates_integrity(self) -> None:
-        stream = self.speaker.core.spread.own
+        stream = self.speaker.core.eager_push.own
         self.victim.core.positions.move(stream, 1)
-        self.complains(cores.positions_equal, f"of stream {stream[0][:6]}")
+        self.assert_reports(cores.positions_equal, f"of stream {stream[0][:6]}")
         self.talk()
-        self.complains(contract.integrity, f"{self.victim} received 1 messages twice")
+        self.assert_reports(contract.integrity, f"{self.victim} received 1 messages twice")
 
     def test_message_that_was_never_broadcast_violates_integrity(self) -> None:
         encoded = b'{"id":"%b","time":1.0,"values":[1]}' % (b"0" * 64)
         self.speaker.do(lambda now: self.speaker.core.broadcast([encoded], now))
         self.world.run(1)
-        self.complains(contract.integrity, f"received 1 messages that {self.speaker.peer[:6]} never broadcast")
+        self.assert_reports(contract.integrity, f"received 1 messages that {self.speaker.peer[:6]} never broadcast")
 
     def test_delivery_of_own_message_violates_integrity(self) -> None:
         self.talk()
         self.speaker.received += self.victim.received[-1:]
-        self.complains(contract.integrity, f"{self.speaker} received its own messages")
+        self.assert_reports(contract.integrity, f"{self.speaker} received its own messages")
 
     def test_swapped_messages_violate_fifo_order(self) -> None:
         kept: list[Deliver] = []
 
-        def swap(told: Deliver) -> list[Deliver]:
-            kept.append(told)
+        def swap(event: Deliver) -> list[Deliver]:
+            kept.append(event)
             return [] if len(kept) % 2 else [kept[-1], kept[-2]]
 
-        altered(self.victim, swap)
+        alter_deliveries(self.victim, swap)
         self.talk(4)
-        self.complains(contract.fifo, f"{self.victim} received messages of {self.speaker.peer[:6]} out of order")
-        self.complains(contract.no_silent_loss, f"{self.victim} received bundle 3 of")
-        self.content(contract.integrity, contract.validity)
+        self.assert_reports(contract.fifo, f"{self.victim} received messages of {self.speaker.peer[:6]} out of order")
+        self.assert_reports(contract.no_silent_loss, f"{self.victim} received bundle 3 of")
+        self.assert_pass(contract.integrity, contract.validity)
 
     def drop_second(self, peer: SimPeer) -> None:
         """Drop the peer's second delivery from now on."""
         seen: list[Deliver] = []
 
-        def drop(told: Deliver) -> list[Deliver]:
-            seen.append(told)
-            return [] if len(seen) == 2 else [told]
+        def drop(event: Deliver) -> list[Deliver]:
+            seen.append(event)
+            return [] if len(seen) == 2 else [event]
 
-        altered(peer, drop)
+        alter_deliveries(peer, drop)
 
     def test_dropped_message_is_a_silent_loss_and_violates_validity(self) -> None:
         self.drop_second(self.victim)
         self.talk()
-        self.complains(contract.no_silent_loss, f"{self.victim} received bundle 4 of {self.speaker.peer[:6]}, not 3")
-        self.complains(contract.validity, f"{self.victim} lacks 1 of {self.speaker}")
-        self.content(contract.integrity, contract.fifo, cores.positions_equal)
+        self.assert_reports(
+            contract.no_silent_loss, f"{self.victim} received bundle 4 of {self.speaker.peer[:6]}, not 3"
+        )
+        self.assert_reports(contract.validity, f"{self.victim} lacks 1 of {self.speaker}")
+        self.assert_pass(contract.integrity, contract.fifo, cores.positions_equal)
 
     def test_dropped_last_message_violates_validity(self) -> None:
-        altered(self.victim, lambda told: [])
+        alter_deliveries(self.victim, lambda event: [])
         self.talk(1)
-        self.content(contract.no_silent_loss)
-        self.complains(contract.validity, f"{self.victim} lacks 1 of {self.speaker}")
+        self.assert_pass(contract.no_silent_loss)
+        self.assert_reports(contract.validity, f"{self.victim} lacks 1 of {self.speaker}")
 
     def test_dropped_message_of_crashed_origin_violates_agreement(self) -> None:
-        altered(self.victim, lambda told: [])
-        say([self.speaker])
+        alter_deliveries(self.victim, lambda event: [])
+        broadcast_from([self.speaker])
         self.world.run(1)
         self.speaker.kill()
         self.world.run(1)
-        self.content(contract.validity)
-        self.complains(contract.agreement, f"{self.victim} lacks 1 of {self.speaker}")
+        self.assert_pass(contract.validity)
+        self.assert_reports(contract.agreement, f"{self.victim} lacks 1 of {self.speaker}")
 
     def test_reused_sequence_number_violates_validity_unless_disk_was_restored(self) -> None:
-        self.speaker.core.positions.move(self.speaker.core.spread.own, 1)
+        self.speaker.core.positions.move(self.speaker.core.eager_push.own, 1)
         self.talk(1)
-        self.complains(contract.validity, f"lacks 1 of {self.speaker}")
+        self.assert_reports(contract.validity, f"lacks 1 of {self.speaker}")
         self.speaker.is_old_copy = True
-        self.content(contract.validity)
+        self.assert_pass(contract.validity)
 
     def test_peer_that_never_joins_violates_validity(self) -> None:
         self.world.newcomer(address=("10.9.9.9", 1))
-        self.complains(contract.validity, "has not joined")
+        self.assert_reports(contract.validity, "has not joined")
 
     def test_member_missing_from_directory_is_reported(self) -> None:
         del self.victim.core.membership.entries[self.other.peer]
-        self.complains(cores.directories_equal, f"{self.victim} lacks {self.other.name}")
+        self.assert_reports(cores.directories_equal, f"{self.victim} lacks {self.other.name}")
 
     def test_peer_that_ignores_membership_updates_is_reported(self) -> None:
         for kind in (wire.JoinedInNetwork, wire.NodesInNetwork):
-            self.victim.core.routes.by_kind[kind] = lambda link, frame: None
+            self.victim.core.dispatcher.by_kind[kind] = lambda link, frame: None
         newcomer = self.world.newcomer(self.members[0])
         self.world.run_until(lambda: newcomer.member_since is not None, 5)
         missing = [peer.name for peer in self.members if newcomer.peer not in peer.core.membership.entries]
         self.world.run(0.1)
         self.assertIn(self.victim.name, missing)
-        self.complains(cores.directories_equal, f"{self.victim} lacks {newcomer.name}", "not all are equal")
+        self.assert_reports(cores.directories_equal, f"{self.victim} lacks {newcomer.name}", "not all are equal")
 
     def test_crashed_peer_listed_as_alive_is_reported(self) -> None:
         self.speaker.kill()
-        self.complains(cores.directories_equal, f"{self.victim} lists 1 departed peers as alive")
+        self.assert_reports(cores.directories_equal, f"{self.victim} lists 1 departed peers as alive")
 
     def test_directories_with_different_addresses_are_reported(self) -> None:
         membership = self.victim.core.membership
-        membership.introduce("10.3.3.3", 5050, above=membership.own.incarnation)
-        self.complains(cores.directories_equal, "not all are equal")
+        membership.sign_own_record("10.3.3.3", 5050, above=membership.own.incarnation)
+        self.assert_reports(cores.directories_equal, "not all are equal")
 
     def test_asymmetric_view_is_reported(self) -> None:
         other = next(iter(self.victim.core.overlay.active))
         peer = next(peer for peer in self.members if peer.peer == other)
         del peer.core.overlay.active[self.victim.peer]
-        self.complains(cores.views_symmetric, f"{self.victim} has the neighbour {other[:6]}, but not vice versa")
+        self.assert_reports(cores.views_symmetric, f"{self.victim} has the neighbour {other[:6]}, but not vice versa")
 
     def test_view_outside_its_size_limits_is_reported(self) -> None:
         active = self.victim.core.overlay.active
         link = next(iter(active.values()))
         kept = dict(active)
         active.clear()
-        self.complains(cores.views_symmetric, f"{self.victim} has 0 neighbours")
+        self.assert_reports(cores.views_symmetric, f"{self.victim} has 0 neighbours")
         active.update(kept | {f"{number:064x}": link for number in range(9)})
-        self.complains(cores.views_symmetric, f"{self.victim} has {len(kept) + 9} neighbours")
+        self.assert_reports(cores.views_symmetric, f"{self.victim} has {len(kept) + 9} neighbours")
 
     def test_disconnected_overlay_is_reported(self) -> None:
         again = self.world.genesis()
@@ -233,34 +235,34 @@ class ViolationDetectionTests(SynchronousTestCase):
             self.world.newcomer(again)
         self.world.run(10)
         self.assertGreater(min(len(peer.core.overlay.active) for peer in self.world.running), 2)
-        self.complains(cores.views_symmetric, "the overlay is disconnected")
+        self.assert_reports(cores.views_symmetric, "the overlay is disconnected")
 
     def test_link_that_is_eager_at_only_one_end_is_reported(self) -> None:
-        flow = next(flow for flow in self.victim.core.spread.flows.values() if flow.eager)
+        flow = next(flow for flow in self.victim.core.eager_push.flows.values() if flow.eager)
         flow.eager = False
-        self.complains(cores.links_agreed, "which treats it as lazy")
+        self.assert_reports(cores.links_agreed, "which treats it as lazy")
 
     def test_disconnected_tree_is_reported(self) -> None:
         for peer in self.members:
-            for flow in peer.core.spread.flows.values():
+            for flow in peer.core.eager_push.flows.values():
                 if self.victim.peer in (peer.peer, flow.link.peer):
                     flow.eager = False
-        self.complains(cores.tree_whole, "eager links are disconnected")
+        self.assert_reports(cores.tree_connected, "eager links are disconnected")
 
     def test_each_kind_of_leftover_state_is_reported_by_name(self) -> None:
-        core, stream = self.victim.core, self.speaker.core.spread.own
-        flow = next(iter(core.spread.flows.values()))
-        core.catchup.wants[stream] = Want(0.0)
-        core.spread.early.count = 1
+        core, stream = self.victim.core, self.speaker.core.eager_push.own
+        flow = next(iter(core.eager_push.flows.values()))
+        core.catchup.wants[stream] = WantedStream(0.0)
+        core.eager_push.reorder_buffer.count = 1
         flow.owed[stream] = None
         flow.cursor[stream] = 1
         flow.live = False
-        flow.moved[stream] = None
+        flow.unannounced[stream] = None
         core.detection.suspicions[self.other.peer] = Suspicion(1)
         for _ in range(100):
             core.turn.timers.after(1000, lambda: None)
-        self.complains(
-            cores.nothing_left,
+        self.assert_reports(
+            cores.queues_drained,
             "1 early bundles",
             "1 wanted streams",
             "1 owed streams",
@@ -274,7 +276,7 @@ class ViolationDetectionTests(SynchronousTestCase):
     def test_violations_combines_the_results_of_all_checks(self) -> None:
         self.drop_second(self.victim)
         self.talk()
-        self.victim.core.catchup.wants[self.speaker.core.spread.own] = Want(0.0)
+        self.victim.core.catchup.wants[self.speaker.core.eager_push.own] = WantedStream(0.0)
         found = checks.violations(self.world)
         self.assertEqual({text.split(":")[0] for text in found}, {"silent loss", "validity", "agreement", "left over"})
 
@@ -332,8 +334,8 @@ class CommandLineTests(SynchronousTestCase):
         def broken(world: World, peers: int) -> float:
             """One peer delivers nothing."""
             members = build(world, peers)
-            altered(members[1], lambda told: [])
-            say(members[:1])
+            alter_deliveries(members[1], lambda event: [])
+            broadcast_from(members[:1])
             return 3
 
         SCENARIOS["broken"] = broken

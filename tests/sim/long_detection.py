@@ -15,14 +15,14 @@ from twisted_p2p.core.config import LAN, TEST
 from twisted_p2p.sim.checks import settles
 from twisted_p2p.sim.cores import directories_equal
 from twisted_p2p.sim.paper import detection
-from twisted_p2p.sim.paper.detection import Network, Pauses
+from twisted_p2p.sim.paper.detection import DetectionWorld, PauseSchedule
 from twisted_p2p.sim.peer import SimPeer
-from twisted_p2p.sim.stage import build, say
+from twisted_p2p.sim.stage import broadcast_from, build
 from twisted_p2p.sim.streams import delivered
 from twisted_p2p.sim.world import World
 
 
-def told(peers: list[SimPeer], kind: Kind) -> Counter[str]:
+def count_changes(peers: list[SimPeer], kind: Kind) -> Counter[str]:
     """Count the membership changes of `kind` that `peers` received, by subject."""
     return Counter(change.peer for peer in peers for change in peer.changes if change.kind is kind)
 
@@ -33,7 +33,9 @@ class TruePositiveTests(SynchronousTestCase):
     def test_killed_paused_or_unplugged_peer_is_suspected_within_two_periods(self) -> None:
         """It also leaves all directories. `first_detection` repeats this with up to a thousand peers."""
         peers = sized(32, 64)
-        failures = [failure for seed in range(sized(1, 3)) for failure in detection.find(seed, peers, 3)[0]]
+        failures = [
+            failure for seed in range(sized(1, 3)) for failure in detection.measure_detection(seed, peers, 3)[0]
+        ]
         suspected = [failure.suspected or 99.0 for failure in failures]
         self.assertLess(fmean(suspected), 2 * LAN.probe_interval)
         for failure in failures:
@@ -66,7 +68,7 @@ class TruePositiveTests(SynchronousTestCase):
             peer.freeze()
             world.unplug(peer)
         world.run(30)
-        self.assertEqual(told(alive, Kind.FAILED), dict.fromkeys(victims, len(alive)))
+        self.assertEqual(count_changes(alive, Kind.FAILED), dict.fromkeys(victims, len(alive)))
 
 
 class FalsePositiveTests(SynchronousTestCase):
@@ -75,7 +77,7 @@ class FalsePositiveTests(SynchronousTestCase):
     def test_local_health_prevents_false_positives_while_peers_pause(self) -> None:
         """A fifth of the peers pause repeatedly. `false_positives` repeats this with 128 members."""
         members = sized(25, 40)
-        pauses = Pauses("stopped", members, members // 5, 16.384, 0.001, lasting=60)
+        pauses = PauseSchedule("stopped", members, members // 5, 16.384, 0.001, lasting=60)
         seeds = range(1, 4)
         self.assertGreater(sum(detection.pause(seed, pauses, health=False).peers for seed in seeds), 3)
         self.assertEqual([detection.pause(seed, pauses).false for seed in seeds], [0, 0, 0])
@@ -83,7 +85,7 @@ class FalsePositiveTests(SynchronousTestCase):
     def test_ten_percent_packet_loss_causes_no_false_positives(self) -> None:
         """This runs for a minute or two; `losses` runs for ten, and with more loss."""
         world = detection.lossy(1, 17, 0.1, sized(60, 120))
-        self.assertEqual(world.news, [])
+        self.assertEqual(world.notices, [])
         self.assertGreater(world.count("suspicions"), 0)
 
     def test_one_way_cuts_cause_no_false_positives(self) -> None:
@@ -93,7 +95,7 @@ class FalsePositiveTests(SynchronousTestCase):
         for source in members:
             world.cut(source, world.rng.choice([peer for peer in members if peer is not source]), both=False)
         world.run(180)
-        self.assertEqual(told(members, Kind.FAILED), {})
+        self.assertEqual(count_changes(members, Kind.FAILED), {})
         self.assertGreater(sum(peer.core.turn.counts["cleared"] for peer in members), len(members))
         world.heal()
         self.assertEqual(settles(world, 30), [])
@@ -108,10 +110,10 @@ class FalsePositiveTests(SynchronousTestCase):
                     world.cut(other, peer, both=False)
         world.run(180)
         others = [peer for peer in members if peer not in deaf]
-        self.assertEqual(told(others, Kind.FAILED), {peer.peer: len(others) for peer in deaf})
+        self.assertEqual(count_changes(others, Kind.FAILED), {peer.peer: len(others) for peer in deaf})
         world.heal()
         self.assertEqual(settles(world, 30), [])
-        self.assertEqual(set(told(members, Kind.FAILED)), {peer.peer for peer in deaf})
+        self.assertEqual(set(count_changes(members, Kind.FAILED)), {peer.peer for peer in deaf})
 
     def test_peer_paused_for_a_minute_rejoins_and_catches_up(self) -> None:
         """It keeps its identity, and no other peer is accused."""
@@ -120,12 +122,12 @@ class FalsePositiveTests(SynchronousTestCase):
         sleeper = members[5]
         sleeper.freeze()
         for _ in range(seconds):
-            say(members[:3])
+            broadcast_from(members[:3])
             world.run(1)
-        self.assertEqual(told(members, Kind.FAILED), {sleeper.peer: len(members) - 1})
+        self.assertEqual(count_changes(members, Kind.FAILED), {sleeper.peer: len(members) - 1})
         sleeper.thaw()
         self.assertEqual(settles(world, 30), [])
-        self.assertEqual(told(members, Kind.FAILED), {sleeper.peer: len(members) - 1})
+        self.assertEqual(count_changes(members, Kind.FAILED), {sleeper.peer: len(members) - 1})
         self.assertEqual(len(delivered(sleeper)[members[0].stream]), seconds)
 
     def test_peer_unplugged_for_a_minute_rejoins_and_accuses_no_peer(self) -> None:
@@ -135,7 +137,7 @@ class FalsePositiveTests(SynchronousTestCase):
         world.run(60)
         world.plug(members[5])
         self.assertEqual(settles(world, 30), [])
-        self.assertEqual(set(told(members, Kind.FAILED)), {members[5].peer})
+        self.assertEqual(set(count_changes(members, Kind.FAILED)), {members[5].peer})
 
 
 class TableTests(SynchronousTestCase):
@@ -143,10 +145,10 @@ class TableTests(SynchronousTestCase):
 
     def test_quick_tables_are_well_formed_and_meet_their_targets(self) -> None:
         """A tenth of 32 members are cut off repeatedly, which causes false positives only without local health."""
-        said: list[str] = []
-        found = {table.name: table for table in detection.tables(1, True, said.append)}
+        progress: list[str] = []
+        found = {table.name: table for table in detection.tables(1, True, progress.append)}
         self.assertEqual(list(found), ["first_detection", "false_positives", "losses"])
-        self.assertGreater(len(said), 5)
+        self.assertGreater(len(progress), 5)
         for table in found.values():
             self.assertEqual({len(row) for row in table.rows}, {len(table.columns)})
             self.assertIn(table.title, table.text())
@@ -172,7 +174,7 @@ class DirectoryTests(SynchronousTestCase):
             peer.core.membership.merge([old])
         world.run(5)
         self.assertEqual(directories_equal(world, world.running), [])
-        self.assertEqual(told(world.running, Kind.JOINED)[victim.peer], 0)
+        self.assertEqual(count_changes(world.running, Kind.JOINED)[victim.peer], 0)
 
     def test_directories_converge_after_all_peers_restart_with_new_keys(self) -> None:
         world = World(1)
@@ -195,21 +197,21 @@ class DirectoryTests(SynchronousTestCase):
         self.assertEqual(settles(world, 60), [])
 
     def test_directory_stays_bounded_while_many_peers_join_and_leave(self) -> None:
-        guests = sized(80, 150)
+        visitors = sized(80, 150)
         world = World(1, config=attrs.evolve(LAN, departed_keep=120.0, retention_age=60.0))
         members = build(world, 8)
-        for number in range(guests):
-            guest = world.newcomer(name=f"guest {number}")
+        for number in range(visitors):
+            visitor = world.newcomer(name=f"guest {number}")
             world.run(3)
-            guest.leave()
+            visitor.leave()
             world.run(1)
         world.run(1)
         bound = len(members) + (120 + 60) / 4 + 2
         for peer in members:
             self.assertLess(len(peer.core.membership.entries), bound)
             self.assertLess(len(list(peer.core.positions.streams())), 2 * bound)
-        self.assertEqual(told(members, Kind.FAILED), {})
-        self.assertEqual(sum(told(members, Kind.LEFT).values()), guests * len(members))
+        self.assertEqual(count_changes(members, Kind.FAILED), {})
+        self.assertEqual(sum(count_changes(members, Kind.LEFT).values()), visitors * len(members))
         self.assertEqual(sum(peer.core.turn.counts["suspicions"] for peer in members), 0)
 
     def test_graceful_leave_is_reported_as_left_and_raises_no_suspicion(self) -> None:
@@ -218,10 +220,10 @@ class DirectoryTests(SynchronousTestCase):
         leaver = members[5]
         leaver.leave()
         world.run(1)
-        self.assertEqual(told(world.running, Kind.LEFT), {leaver.peer: 11})
-        say(world.running)
+        self.assertEqual(count_changes(world.running, Kind.LEFT), {leaver.peer: 11})
+        broadcast_from(world.running)
         world.run(30)
-        self.assertEqual(told(world.running, Kind.FAILED), {})
+        self.assertEqual(count_changes(world.running, Kind.FAILED), {})
         self.assertEqual(sum(peer.core.turn.counts["suspicions"] for peer in world.running), 0)
         self.assertEqual(settles(world, 5), [])
 
@@ -234,7 +236,7 @@ class DirectoryTests(SynchronousTestCase):
             leaver = members.pop()
             leaver.leave()
             world.run(TEST.leave_timeout)
-            self.assertEqual(told(members, Kind.LEFT), {leaver.peer: 9}, seed)
+            self.assertEqual(count_changes(members, Kind.LEFT), {leaver.peer: 9}, seed)
             self.assertEqual(sum(peer.core.turn.counts["suspicions"] for peer in members), 0, seed)
 
     def test_idle_halves_merge_within_30_s_after_long_partition(self) -> None:
@@ -242,10 +244,10 @@ class DirectoryTests(SynchronousTestCase):
         members = build(world, 12)
         world.partition(members[:6], members[6:])
         world.run(sized(150, 600))
-        self.assertEqual(told(members[:6], Kind.FAILED), {peer.peer: 6 for peer in members[6:]})
+        self.assertEqual(count_changes(members[:6], Kind.FAILED), {peer.peer: 6 for peer in members[6:]})
         world.heal()
         self.assertEqual(settles(world, 30), [])
-        say(members)
+        broadcast_from(members)
         self.assertEqual(settles(world, 5), [])
 
     def test_clock_errors_of_hours_cause_no_false_positives(self) -> None:
@@ -263,9 +265,9 @@ class DirectoryTests(SynchronousTestCase):
         for peer in members[4:6]:
             peer.clock_error -= 3600.0
         world.run(30)
-        say(world.peers)
+        broadcast_from(world.peers)
         self.assertEqual(settles(world, 30), [])
-        self.assertEqual(told(world.peers, Kind.FAILED), {})
+        self.assertEqual(count_changes(world.peers, Kind.FAILED), {})
         early.kill()
         late.kill()
         self.assertEqual(settles(world, 30), [])
@@ -277,18 +279,18 @@ class LatencyTests(SynchronousTestCase):
     def latency(self, churn: bool) -> float:
         """Return the 99th percentile of the delivery latency in seconds, with or without churn."""
         peers = sized(20, 40)
-        world = Network(1, peers)
+        world = DetectionWorld(1, peers)
         members = list(world.peers)
         took: list[float] = []
         for peer in members:
             peer.listeners = [lambda what: None if isinstance(what, Changed) else took.extend(_ages(world, what))]
         for number in range(6):
             for _ in range(10):
-                say(world.rng.sample(members, 10))
+                broadcast_from(world.rng.sample(members, 10))
                 world.run(0.1)
             if churn:
-                for guest in range(5):
-                    world.newcomer(name=f"guest {number} {guest}")
+                for visitor in range(5):
+                    world.newcomer(name=f"guest {number} {visitor}")
                 for peer in world.running[peers : peers + 10]:
                     peer.kill() if number % 2 else peer.leave()
         self.assertGreater(len(took), 500 * peers)

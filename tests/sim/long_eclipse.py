@@ -15,12 +15,12 @@ from twisted_p2p.core.config import LAN, Config
 from twisted_p2p.core.wire import Record, record_bytes
 from twisted_p2p.sim.__main__ import main
 from twisted_p2p.sim.checks import settles
-from twisted_p2p.sim.eclipse import Eclipse, eclipse, own_range
+from twisted_p2p.sim.eclipse import EclipseAttack, eclipse, own_range
 from twisted_p2p.sim.outcome import fingerprint
 from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.signing import CheapSigner
-from twisted_p2p.sim.stage import say
-from twisted_p2p.sim.swarm import Swarm
+from twisted_p2p.sim.stage import broadcast_from
+from twisted_p2p.sim.swarm import SybilAttacker
 from twisted_p2p.sim.world import World
 
 PEERS = 12
@@ -29,7 +29,7 @@ YEAR = 365 * 86_400.0
 
 
 @cache
-def attacked(ranges: int = 1, max_peers: int = LAN.max_peers, drawn: int = LAN.active_drawn) -> Eclipse:
+def attacked(ranges: int = 1, max_peers: int = LAN.max_peers, drawn: int = LAN.active_drawn) -> EclipseAttack:
     """Return the cached result of an attack on a small network."""
     return eclipse(PEERS, KEYS, ranges, 1, 25, attrs.evolve(LAN, max_peers=max_peers, active_drawn=drawn))
 
@@ -52,7 +52,7 @@ def is_ready(peer: SimPeer) -> bool:
 class EclipseTests(SynchronousTestCase):
     """The attacker dials every peer, asks to become its neighbour, and advertises its keys."""
 
-    def check(self, result: Eclipse) -> None:
+    def check(self, result: EclipseAttack) -> None:
         """Assert that no honest peer was isolated, and that all messages were delivered."""
         self.assertTrue(result.is_withstood, result.text())
         wanted, lacking = result.missing()
@@ -78,7 +78,7 @@ class EclipseTests(SynchronousTestCase):
 
     def test_attack_succeeds_without_address_range_limits(self) -> None:
         result = attacked(drawn=0)
-        self.assertGreater(result.pieces, 10)
+        self.assertGreater(result.disconnected, 10)
         self.assertFalse(result.is_withstood)
 
     def test_eclipse_command_prints_reproducible_results_and_exits_with_0(self) -> None:
@@ -98,11 +98,11 @@ class TargetedAttackTests(SynchronousTestCase):
     def test_messages_of_targeted_peer_reach_all_peers(self) -> None:
         world = network(PEERS)
         victim = world.peers[-1]
-        swarm = Swarm(world, sized(50, 100), pause=1.0)
-        chosen = victim.core.overlay._choices()
+        swarm = SybilAttacker(world, sized(50, 100), pause=1.0)
+        chosen = victim.core.overlay._chosen_links()
         swarm.attack(victim)
         for _ in range(20):
-            say([victim])
+            broadcast_from([victim])
             world.run(1)
             self.assertLessEqual(set(chosen), {link.id for link in victim.core.overlay.active.values()})
         world.run(5)
@@ -112,23 +112,23 @@ class TargetedAttackTests(SynchronousTestCase):
     def test_newcomer_can_join_through_targeted_peer(self) -> None:
         world = network(PEERS)
         victim = world.peers[-1]
-        Swarm(world, sized(50, 100), pause=1.0).attack(victim)
+        SybilAttacker(world, sized(50, 100), pause=1.0).attack(victim)
         world.run(10)
         newcomer = world.newcomer(victim, address=own_range(PEERS))
         self.assertTrue(world.run_until(lambda: is_ready(newcomer), 10))
-        say([newcomer])
+        broadcast_from([newcomer])
         world.run(5)
         self.assertEqual(sum(bundle.origin == newcomer.peer for bundle in world.peers[0].received), 1)
 
     def test_newcomer_in_attackers_range_joins_and_exchanges_all_messages(self) -> None:
         world = network(PEERS)
         members = world.peers[:]
-        Swarm(world, KEYS).attack(*members)
+        SybilAttacker(world, KEYS).attack(*members)
         world.run(5)
         newcomer = world.newcomer(address=("66.6.0.254", 5050))
         self.assertTrue(world.run_until(lambda: is_ready(newcomer), 20))
         for _ in range(20):
-            say([newcomer, members[1]])
+            broadcast_from([newcomer, members[1]])
             world.run(1)
         world.run(30)
         self.assertEqual(sum(bundle.origin == members[1].peer for bundle in newcomer.received), 20)
@@ -148,7 +148,7 @@ class OneRangeTests(SynchronousTestCase):
                 world.newcomer()
             self.assertEqual(settles(world, 30), [])
             world.peers[5].kill()
-            say(world.running)
+            broadcast_from(world.running)
             world.run(30)
             prints.append(fingerprint(world))
         self.assertEqual(prints[0], prints[1])
@@ -235,7 +235,7 @@ class ClockTests(SynchronousTestCase):
                 world.run(2)
                 for _ in range(lives):
                     peer.kill()
-                    say(world.running, 3)
+                    broadcast_from(world.running, 3)
                     world.run(20)
                     peer.clock_error *= peer.lives < lives
                     peer.restart()

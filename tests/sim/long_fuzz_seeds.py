@@ -15,7 +15,7 @@ class SeedTests(SynchronousTestCase):
 
     def check(self, seed: int) -> None:
         """Run the plan of a seed, and assert that it has no violations."""
-        self.assertEqual(list(fuzz.play(fuzz.draw(seed)).violations), [], f"seed {seed}")
+        self.assertEqual(list(fuzz.play(fuzz.generate_plan(seed)).violations), [], f"seed {seed}")
 
     def test_request_open_when_stream_is_forgotten(self) -> None:
         """The stream does not start again from bundle 1."""

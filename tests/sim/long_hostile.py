@@ -10,15 +10,15 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.scale import sized
 from tests.sim.test_fuzz import command
 from twisted_p2p.core.actions import Reason
-from twisted_p2p.core.broadcast.waves import KEPT
+from twisted_p2p.core.broadcast.waves import MAX_WAVES
 from twisted_p2p.core.config import LAN, Config
-from twisted_p2p.core.direct.answering import OPEN
+from twisted_p2p.core.direct.answering import MAX_OPEN_PER_PEER
 from twisted_p2p.sim import checks, faults, fuzz
-from twisted_p2p.sim.attacks import ATTACKS, PLACES, Cost, Watched, cost, watch
-from twisted_p2p.sim.hostile import BOMBS, KINDS, turn
-from twisted_p2p.sim.plan import Plan, Step
+from twisted_p2p.sim.attacks import ATTACKS, PLACEMENTS, AttackCost, AttackRun, cost, run_attack
+from twisted_p2p.sim.hostile import BOMBS, KINDS, make_hostile
+from twisted_p2p.sim.plan import FaultPlan, FaultStep
 from twisted_p2p.sim.scenarios import SCENARIOS
-from twisted_p2p.sim.stage import build, say
+from twisted_p2p.sim.stage import broadcast_from, build
 from twisted_p2p.sim.world import World
 
 PEERS = 10
@@ -32,9 +32,9 @@ FEW_REQUESTS = attrs.evolve(LAN, requests_burst=LAN.requests_burst // 5)
 
 
 @cache
-def unattacked(place: str, phases: tuple[int, int, int], seed: int, config: Config) -> Watched:
+def unattacked(place: str, phases: tuple[int, int, int], seed: int, config: Config) -> AttackRun:
     """Return the cached baseline run that attacks are compared with."""
-    return watch(World(seed, config), PEERS, "", place, phases)
+    return run_attack(World(seed, config), PEERS, "", place, phases)
 
 
 class AttackCase(SynchronousTestCase):
@@ -49,29 +49,29 @@ class AttackCase(SynchronousTestCase):
         config: Config = LAN,
     ) -> None:
         """Run an attack. Assert that the contract holds among the honest peers, and that their state is bounded."""
-        self.seen = watch(World(seed, config), PEERS, kind, place, phases)
+        self.seen = run_attack(World(seed, config), PEERS, kind, place, phases)
         self.without = unattacked(place, phases, seed, config)
         self.assertEqual(list(self.seen.violations), [])
-        most = self.seen.meter.most
+        most = self.seen.meter.peaks
         self.assertLessEqual(most["early bundles"], LAN.early_max)
         self.assertLessEqual(most["wants"], LAN.max_wants)
         self.assertLessEqual(most["peers"], PEERS + LAN.active_max * (LAN.introductions_burst + sum(phases)))
         self.assertLessEqual(most["streams"], PEERS + len(self.seen.attackers) * LAN.max_epochs)
-        self.assertEqual((self.seen.meter.renewed(), self.without.meter.flaps()), (0, 0))
+        self.assertEqual((self.seen.meter.renewed(), self.without.meter.false_failures()), (0, 0))
 
     @property
-    def cost(self) -> Cost:
+    def cost(self) -> AttackCost:
         """The total extra work of the honest peers per line and byte that the attackers send."""
         return cost(self.seen, self.without)
 
-    def p99(self, watched: Watched) -> float:
+    def p99(self, watched: AttackRun) -> float:
         """Return the 99th percentile of the delivery latency, in seconds."""
         delays = watched.meter.delays()
         return delays[len(delays) * 99 // 100]
 
     def ends(self, reason: Reason) -> int:
         """Return how many links of honest peers closed for `reason`."""
-        return self.seen.meter.ends()[f"link_end_{reason.value}"]
+        return self.seen.meter.closed_links()[f"link_end_{reason.value}"]
 
     def banned(self) -> set[str]:
         """Return the subjects that honest peers have banned."""
@@ -158,20 +158,20 @@ class RequestFloodTests(AttackCase):
         self.assertLess(self.p99(self.seen), 0.1)
         self.assertGreater(self.ends(Reason.FLOODING), 0)
         for peer in self.seen.honest:
-            self.assertLessEqual(peer.core.answering._count, len(self.seen.attackers) * OPEN)
+            self.assertLessEqual(peer.core.responder._count, len(self.seen.attackers) * MAX_OPEN_PER_PEER)
 
     def test_wave_flood_delays_no_message_and_uses_bounded_memory(self) -> None:
         self.attack("wave-maker")
         self.assertLess(self.p99(self.seen), 0.1)
         for peer in self.seen.honest:
-            self.assertLessEqual(len(peer.core.receipts.waves._waves), KEPT)
+            self.assertLessEqual(len(peer.core.receipts.waves._waves), MAX_WAVES)
 
     def test_false_echoes_do_not_affect_the_receipt_for_honest_peers(self) -> None:
         world = World(1)
         members = build(world, PEERS)
-        turn(members[3], "echo-liar")
-        say(members[:1])
-        caller = members[0].ask_who_has(members[0].said[-1][1], 20.0)
+        make_hostile(members[3], "echo-liar")
+        broadcast_from(members[:1])
+        caller = members[0].ask_who_has(members[0].sent[-1][1], 20.0)
         world.run(10)
         receipt = members[0].seen[caller]
         assert receipt is not None
@@ -184,11 +184,11 @@ class FalseMembershipUpdateTests(AttackCase):
     def test_false_failure_claims_are_refuted_and_rate_limited(self) -> None:
         self.attack("accuser")
         claims = len(self.seen.attackers) * (LAN.facts_burst + sum(PHASES))
-        self.assertTrue(0 < self.seen.meter.flaps() <= claims * len(self.seen.honest))
+        self.assertTrue(0 < self.seen.meter.false_failures() <= claims * len(self.seen.honest))
 
     def test_false_verdicts_cause_no_false_positives(self) -> None:
         self.attack("verdict-liar", phases=(4, 15, 3))
-        self.assertEqual(self.seen.meter.flaps(), 0)
+        self.assertEqual(self.seen.meter.false_failures(), 0)
 
     def test_suspicion_flood_is_cheap_and_gets_no_honest_peer_disconnected(self) -> None:
         self.attack("suspecter", "most-neighbours", (4, sized(2, 20), 3), config=sized(FEW_REQUESTS, LAN))
@@ -197,7 +197,7 @@ class FalseMembershipUpdateTests(AttackCase):
 
     def test_invented_peers_do_not_prevent_delivery(self) -> None:
         self.attack("introducer", "one")
-        self.assertGreater(self.seen.meter.most["peers"], PEERS + LAN.introductions_burst // 3)
+        self.assertGreater(self.seen.meter.peaks["peers"], PEERS + LAN.introductions_burst // 3)
 
     def test_frequent_record_updates_are_forwarded_at_a_bounded_rate(self) -> None:
         self.attack("restless")
@@ -206,13 +206,13 @@ class FalseMembershipUpdateTests(AttackCase):
     def test_false_reachability_claims_cause_no_delay_or_false_positive(self) -> None:
         for kind in ("naysayer", "recluse"):
             self.attack(kind, phases=(4, 25, 3))
-            self.assertEqual(self.seen.meter.flaps(), 0)
+            self.assertEqual(self.seen.meter.false_failures(), 0)
             self.assertLess(self.p99(self.seen), 3 * self.p99(self.without))
 
     def test_member_with_clock_a_year_off_harms_no_other_peer(self) -> None:
         for kind in ("clock-ahead", "clock-behind"):
             self.attack(kind)
-            self.assertEqual(self.seen.meter.flaps(), 0)
+            self.assertEqual(self.seen.meter.false_failures(), 0)
             self.assertLess(self.p99(self.seen), 4 * LAN.graft_timeout)
 
 
@@ -232,13 +232,13 @@ class InvalidBundleTests(AttackCase):
     def test_replayed_bundles_are_not_delivered_after_they_expired(self) -> None:
         world = World(1, config=attrs.evolve(LAN, retention_age=60.0))
         members = build(world, 5)
-        turn(members[3], "replayer")
+        make_hostile(members[3], "replayer")
         honest = [peer for peer in members if peer is not members[3]]
-        say(honest, 3)
+        broadcast_from(honest, 3)
         world.run(sized(600, 3600))
         self.assertEqual({bundle.seq for peer in honest for bundle in peer.received}, {1, 2, 3})
         self.assertTrue(all(peer.log.floor(other.stream) == 3 for peer in honest for other in honest))
-        say(honest)
+        broadcast_from(honest)
         self.assertEqual(checks.settles(world, 30, checks=checks.UNDER_ATTACK), [])
 
     def test_conflicting_bundles_are_reported_as_fork_and_harm_no_other_stream(self) -> None:
@@ -247,7 +247,7 @@ class InvalidBundleTests(AttackCase):
 
     def test_streams_without_a_start_fill_only_the_bounded_reorder_buffer(self) -> None:
         self.attack("early-bird")
-        self.assertGreater(self.seen.meter.most["early bundles"], 100)
+        self.assertGreater(self.seen.meter.peaks["early bundles"], 100)
         self.assertLess(self.cost.checks, 1.5)
 
     def test_flood_of_tiny_bundles_delays_no_other_message(self) -> None:
@@ -268,7 +268,7 @@ class InvalidBundleTests(AttackCase):
             world = World(1)
             genesis, liar = world.genesis(), world.newcomer()
             world.run(5)
-            [flow] = turn(liar, "leak").flows
+            [flow] = make_hostile(liar, "leak").flows
             liar.mask.send_lines(flow.link.id, [bomb])  # type: ignore[union-attr]  # set by `make_hostile`
             world.run(0.5)
             self.assertEqual((bomb[:40], genesis.core.turn.counts["link_end_bad-frame"]), (bomb[:40], 1))
@@ -278,7 +278,7 @@ class AttackScenarioTests(SynchronousTestCase):
     """The attacks as scenarios, and in the fuzzer."""
 
     def test_every_kind_and_placement_is_a_scenario(self) -> None:
-        self.assertEqual(set(ATTACKS), {f"{kind}-by-{place}" for kind in KINDS for place in PLACES})
+        self.assertEqual(set(ATTACKS), {f"{kind}-by-{place}" for kind in KINDS for place in PLACEMENTS})
         self.assertLessEqual(set(ATTACKS), set(SCENARIOS))
 
     def test_run_command_prints_the_cost_of_an_attack(self) -> None:
@@ -296,10 +296,10 @@ class AttackScenarioTests(SynchronousTestCase):
 
     def test_claim_from_fast_clock_does_not_keep_directories_apart(self) -> None:
         """The fuzzer found this plan."""
-        steps = (Step(2.0, "newcomer", 1), Step(9.0, "crash", 3), Step(25.0, "newcomer", 2))
-        plan = Plan(1, PEERS, LAN, (0.001, 0.01), 0.0, 0.0, steps)
+        steps = (FaultStep(2.0, "newcomer", 1), FaultStep(9.0, "crash", 3), FaultStep(25.0, "newcomer", 2))
+        plan = FaultPlan(1, PEERS, LAN, (0.001, 0.01), 0.0, 0.0, steps)
         self.patch(faults, "HOSTILE", ("clock-ahead",))
-        hostile = (Step(1.0, "hostile members", chance) for chance in range(3))
+        hostile = (FaultStep(1.0, "hostile members", chance) for chance in range(3))
         plan = attrs.evolve(plan, steps=(*hostile, *plan.steps))
         result = fuzz.play(plan)
         self.assertEqual((list(result.violations), result.happened["hostile members"]), ([], 3))

@@ -6,11 +6,11 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.scale import sized
 from twisted_p2p.core.actions import Kind, Reason
-from twisted_p2p.core.links.access import Access, PeerList, derive_key
+from twisted_p2p.core.links.access import AccessRules, PeerList, derive_key
 from twisted_p2p.sim.checks import settles
 from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.scenarios import key_steps
-from twisted_p2p.sim.stage import build, say
+from twisted_p2p.sim.stage import broadcast_from, build
 from twisted_p2p.sim.world import World
 
 
@@ -47,7 +47,7 @@ class KeyChangeTests(SynchronousTestCase):
                     self.assertEqual(settles(world, 30), [])
                     world.access = step
                     newcomer = world.newcomer(world.rng.choice(other))
-                    say(world.running)
+                    broadcast_from(world.running)
                     self.assertEqual(settles(world, 20), [], (seed, step))
                     newcomer.leave()
                     self.assertEqual(settles(world, 20), [])
@@ -63,7 +63,7 @@ class KeyChangeTests(SynchronousTestCase):
         for peer in members[:4]:
             peer.admit(steps[3])
         world.run(120)
-        say(members)
+        broadcast_from(members)
         world.run(20)
         self.assertNotEqual(settles(world, 1), [])
         self.assertEqual(failed(members), set())
@@ -92,17 +92,17 @@ class DeniedPeerTests(SynchronousTestCase):
         world = World(1)
         world.access = key_steps(world.network)[0]
         members = build(world, 8)
-        for access in (Access(), Access((derive_key(b"guessed, guessed", world.network),))):
+        for access in (AccessRules(), AccessRules((derive_key(b"guessed, guessed", world.network),))):
             world.access = access
-            stranger = world.newcomer(members[0])
-            say(members)
+            outsider = world.newcomer(members[0])
+            broadcast_from(members)
             world.run(60)
-            self.assertIsNone(stranger.member_since)
-            self.assertEqual([*stranger.core.membership.entries], [])
-            self.assertEqual(stranger.received, [])
-            self.assertEqual({change.reason for change in stranger.changes}, {"not-admitted"})
+            self.assertIsNone(outsider.member_since)
+            self.assertEqual([*outsider.core.membership.entries], [])
+            self.assertEqual(outsider.received, [])
+            self.assertEqual({change.reason for change in outsider.changes}, {"not-admitted"})
             for peer in members:
-                self.assertNotIn(stranger.peer, peer.core.membership.entries)
+                self.assertNotIn(outsider.peer, peer.core.membership.entries)
 
     def test_peer_denied_by_all_is_isolated_and_catches_up_once_readmitted(self) -> None:
         """It is never declared failed."""
@@ -110,15 +110,15 @@ class DeniedPeerTests(SynchronousTestCase):
         members = build(world, 12)
         denied, others = members[3], members[:3] + members[4:]
         for number, peer in enumerate(others):
-            peer.admit(Access(deny=PeerList.of([denied.peer])))
+            peer.admit(AccessRules(deny=PeerList.of([denied.peer])))
             world.run(1 if number % 2 else 0)
-        say(others)
+        broadcast_from(others)
         world.run(120)
         self.assertEqual(denied.core.overlay.active, {})
         self.assertEqual(denied.received, [])
         self.assertEqual(failed(members), set())
         for peer in others:
-            peer.admit(Access())
+            peer.admit(AccessRules())
         self.assertEqual(settles(world, 60), [])
         self.assertEqual(len(denied.received), len(others))
 
@@ -127,10 +127,10 @@ class DeniedPeerTests(SynchronousTestCase):
         world = World(1)
         members = build(world, 8)
         denied, one = members[2], members[5]
-        one.admit(Access(deny=PeerList.of([denied.peer])))
+        one.admit(AccessRules(deny=PeerList.of([denied.peer])))
         world.run(60)
         self.assertNotIn(denied.peer, one.core.overlay.active)
-        say([denied])
+        broadcast_from([denied])
         self.assertEqual(settles(world, 10), [])
         self.assertEqual([bundle.origin for bundle in one.received], [denied.peer])
         self.assertEqual(failed(members), set())

@@ -12,16 +12,16 @@ import attrs
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.scale import sized
-from twisted_p2p.core.actions import Deliver, Reason, Write
+from twisted_p2p.core.actions import Deliver, Reason, WriteLines
 from twisted_p2p.core.config import LAN
-from twisted_p2p.core.shell import Told
+from twisted_p2p.core.shell import ApplicationEvent
 from twisted_p2p.sim.checks import settles, violations
-from twisted_p2p.sim.cores import eager_neighbours, tree_whole
+from twisted_p2p.sim.cores import eager_neighbours, tree_connected
 from twisted_p2p.sim.peer import SimPeer
-from twisted_p2p.sim.stage import build, say
+from twisted_p2p.sim.stage import broadcast_from, build
 from twisted_p2p.sim.world import World
 
-Spoken = tuple[str, int, int]
+BundleKey = tuple[str, int, int]
 """Origin, epoch and seq of a bundle."""
 
 
@@ -33,7 +33,7 @@ class NetworkCase(SynchronousTestCase):
         self.world = World(seed, **settings)  # type: ignore[arg-type]  # the arguments of World
         self.written: Counter[bytes] = Counter()
         """The lines and bytes written, by frame title."""
-        self.at: dict[Spoken, float] = {}
+        self.at: dict[BundleKey, float] = {}
         self.late: list[tuple[SimPeer, str, float]] = []
         """The receiver, origin and latency of each delivery."""
         self.carry = self.world.write
@@ -42,7 +42,7 @@ class NetworkCase(SynchronousTestCase):
         for peer in self.members:
             self.watch(peer)
 
-    def count(self, peer: SimPeer, action: Write) -> None:
+    def count(self, peer: SimPeer, action: WriteLines) -> None:
         """Count a write, and pass it on."""
         for line in action.lines:
             title = line[10 : line.index(b'"', 10)]
@@ -53,7 +53,7 @@ class NetworkCase(SynchronousTestCase):
     def watch(self, peer: SimPeer) -> None:
         """Record the latency of each delivery to `peer`."""
 
-        def note(told: Told) -> None:
+        def note(told: ApplicationEvent) -> None:
             if isinstance(told, Deliver):
                 for bundle in told.bundles:
                     at = self.at.get((bundle.origin, bundle.epoch, bundle.seq))
@@ -66,14 +66,14 @@ class NetworkCase(SynchronousTestCase):
         """Broadcast one bundle from `peer`, and record the time."""
         origin, epoch = peer.stream
         self.at[origin, epoch, peer.core.positions.of(peer.stream)] = self.world.now
-        say([peer], text=text, at_once=at_once)
+        broadcast_from([peer], text=text, at_once=at_once)
 
     def slowest(self, share: float) -> float:
         """Return the latency that only the fraction `share` of deliveries exceeded."""
         late = sorted(seconds for _, _, seconds in self.late)
         return late[int((1 - share) * (len(late) - 1))]
 
-    def rests(self, limit: float, members: Sequence[SimPeer] | None = None) -> None:
+    def assert_settles(self, limit: float, members: Sequence[SimPeer] | None = None) -> None:
         """Assert that the network settles within `limit` seconds without a violation."""
         self.assertEqual(settles(self.world, limit, members), [])
 
@@ -110,7 +110,7 @@ class CostTests(NetworkCase):
             peer.read_rate = 400_000
             for _ in range(bundles):
                 self.say(peer, text="x" * 10_000)
-        self.rests(60)
+        self.assert_settles(60)
         deliveries = len(self.late)
         self.assertEqual(deliveries, peers * (peers - 1) * bundles)
         self.assertGreater(self.slowest(0.5), 2)
@@ -145,7 +145,7 @@ class FaultTests(NetworkCase):
             self.break_link(speaker, receiver)
             self.assertEqual(len(receiver.received), 1)
             self.assertTrue(self.world.run_until(lambda: len(receiver.received) == 2, limit))  # noqa: B023
-            self.rests(15)
+            self.assert_settles(15)
 
     def break_link(self, one: SimPeer, other: SimPeer) -> None:
         """Break a neighbour link, losing the data in flight."""
@@ -170,7 +170,7 @@ class FaultTests(NetworkCase):
         captured: list[bytes] = []
         carry = self.world.write
 
-        def capture(peer: SimPeer, action: Write) -> None:
+        def capture(peer: SimPeer, action: WriteLines) -> None:
             captured.extend(line for line in action.lines if line.startswith(b'{"title":"#BROADCAST"'))
             carry(peer, action)
 
@@ -187,11 +187,11 @@ class FaultTests(NetworkCase):
             victim.restart()
             self.world.run(10)
         link = liar.core.overlay.active[victim.peer].id
-        self.world.write(liar, Write(link, list(dict.fromkeys(captured))))
+        self.world.write(liar, WriteLines(link, list(dict.fromkeys(captured))))
         self.world.run(5)
         self.assertEqual([bundle.seq for bundle in victim.received], [1, 2, 3, 4, 5, 6])
         self.assertGreaterEqual(victim.core.turn.counts["duplicate"], 5)
-        self.rests(5)
+        self.assert_settles(5)
 
     def test_peer_paused_for_minutes_catches_up_without_delaying_others(self) -> None:
         """There are thousands of messages, and each connection carries a megabyte a second."""
@@ -215,7 +215,7 @@ class FaultTests(NetworkCase):
         late = [seconds for peer, origin, seconds in self.late if origin == others[0].peer]
         self.assertLess(max(late), 1)
         self.assertEqual(away.gaps, [])
-        self.rests(30)
+        self.assert_settles(30)
 
     def test_halves_exchange_all_messages_within_a_minute_after_long_partition(self) -> None:
         rounds = sized(30, 100)
@@ -227,11 +227,11 @@ class FaultTests(NetworkCase):
             self.say(right[0])
             self.world.run(6)
         self.world.heal()
-        self.rests(60)
+        self.assert_settles(60)
         for peer in self.members:
-            heard = Counter(bundle.origin for bundle in peer.received)
+            received = Counter(bundle.origin for bundle in peer.received)
             expected = {origin.peer: rounds for origin in (left[0], right[0]) if origin is not peer}
-            self.assertEqual(heard, Counter(expected))
+            self.assertEqual(received, Counter(expected))
 
     def test_lossy_forwarding_and_slow_readers_add_little_latency(self) -> None:
         """Every peer drops 1 % of the bundles that it should forward, and a fifth read slowly.
@@ -252,7 +252,7 @@ class FaultTests(NetworkCase):
                 self.world.run(0.05)
             for peer in self.members:
                 peer.read_rate = 0.0
-            self.rests(30)
+            self.assert_settles(30)
             self.assertEqual(sum(len(peer.gaps) for peer in self.members), 0)
             slowest.append(self.slowest(0.01))
         self.assertLess(slowest[1], 3 * slowest[0])
@@ -261,14 +261,14 @@ class FaultTests(NetworkCase):
         """Drop the fraction `share` of forwarded bundles from now on."""
         carry = self.world.write
 
-        def write(peer: SimPeer, action: Write) -> None:
+        def write(peer: SimPeer, action: WriteLines) -> None:
             own = b'"origin":"%b"' % peer.peer.encode()
             lines = [
                 line
                 for line in action.lines
                 if not line.startswith(b'{"title":"#BROADCAST"') or own in line[:110] or rng.random() >= share
             ]
-            carry(peer, Write(action.link, lines))
+            carry(peer, WriteLines(action.link, lines))
 
         self.world.write = write  # type: ignore[method-assign]
 
@@ -284,8 +284,8 @@ class FaultTests(NetworkCase):
             duplicates = self.duplicates()
             self.talk(3)
             self.assertEqual(self.duplicates(), duplicates)
-            self.assertEqual(tree_whole(self.world, self.world.running), [])
-            self.rests(30)
+            self.assertEqual(tree_connected(self.world, self.world.running), [])
+            self.assert_settles(30)
 
     def talk(self, seconds: float) -> None:
         """Broadcast from a random running peer ten times a second."""
@@ -320,4 +320,4 @@ class ChurnTests(NetworkCase):
                 self.assertTrue(1 <= len(views[peer.peer]) <= LAN.active_max, (self.world.now, peer))
             unmatched.append({(a, b) for a in views for b in views[a] if a not in views.get(b, ())})
         self.assertEqual([pairs & later for pairs, later in pairwise(unmatched) if pairs & later], [])
-        self.rests(30)
+        self.assert_settles(30)

@@ -8,12 +8,12 @@ from twisted.trial.unittest import SynchronousTestCase
 from twisted_p2p.core.config import LAN
 from twisted_p2p.sim.checks import settles
 from twisted_p2p.sim.contract import integrity
-from twisted_p2p.sim.hostile import turn
-from twisted_p2p.sim.stage import build, say
+from twisted_p2p.sim.hostile import make_hostile
+from twisted_p2p.sim.stage import broadcast_from, build
 from twisted_p2p.sim.world import World
 
 CONFIG = attrs.evolve(LAN, departed_keep=60.0, retention_age=240.0, gap_patience=5.0)
-ALL = CONFIG.departed_keep + 2 * CONFIG.retention_age
+FORGET_TIME = CONFIG.departed_keep + 2 * CONFIG.retention_age
 """Seconds after which all peers have forgotten the streams of a departed peer."""
 
 
@@ -23,33 +23,33 @@ class ForgettingTests(SynchronousTestCase):
     def setUp(self) -> None:
         self.world = World(1, CONFIG)
         _, _, self.speaker, self.other = build(self.world, 4)
-        say([self.speaker], 5)
+        broadcast_from([self.speaker], 5)
         self.world.run(5)
 
     def assert_once(self) -> None:
         """Assert that all peers exchange messages, without duplicates or gaps."""
-        self.world.run(ALL)
-        say(self.world.running)
+        self.world.run(FORGET_TIME)
+        broadcast_from(self.world.running)
         self.assertEqual(settles(self.world, 60), [])
         self.assertEqual(integrity(self.world, self.world.running), [])
         self.assertEqual([peer.gaps for peer in self.world.running if peer.gaps], [])
 
     def test_restart_shortly_before_stream_is_forgotten_causes_no_duplicates(self) -> None:
         self.speaker.leave()
-        self.world.run(ALL - 120)
+        self.world.run(FORGET_TIME - 120)
         self.other.kill()
         self.world.run(2)
         self.other.restart()
         self.assert_once()
 
     def test_replay_of_forgotten_stream_is_not_delivered(self) -> None:
-        turn(self.other, "replayer")
+        make_hostile(self.other, "replayer")
         speaker = self.world.newcomer()
         self.world.run(5)
-        say([speaker], 5)
+        broadcast_from([speaker], 5)
         self.world.run(5)
         speaker.leave()
-        self.world.run(ALL + 120)
+        self.world.run(FORGET_TIME + 120)
         honest = self.world.honest
         self.assertFalse(any(peer.core.positions.epochs(speaker.peer) for peer in honest))
         self.assertEqual(integrity(self.world, honest), [])
@@ -58,7 +58,7 @@ class ForgettingTests(SynchronousTestCase):
         self.other.kill()
         self.world.run(30)
         self.speaker.leave()
-        self.world.run(ALL + 120)
+        self.world.run(FORGET_TIME + 120)
         self.other.restart()
         self.assert_once()
 
@@ -67,20 +67,20 @@ class ForgettingTests(SynchronousTestCase):
         self.other.kill()
         self.world.run(30)
         self.speaker.leave()
-        self.world.run(ALL - 60)
+        self.world.run(FORGET_TIME - 60)
         self.other.restart()
         self.assert_once()
 
     def test_origin_restarting_after_its_stream_is_forgotten_causes_no_duplicates(self) -> None:
         self.speaker.kill()
-        self.world.run(ALL + 120)
+        self.world.run(FORGET_TIME + 120)
         self.speaker.restart()
         self.assert_once()
 
     def test_origin_resuming_after_its_stream_is_forgotten_causes_no_duplicates(self) -> None:
         """This models a suspended laptop."""
         self.speaker.freeze()
-        self.world.run(ALL + 120)
+        self.world.run(FORGET_TIME + 120)
         self.speaker.thaw()
         self.assert_once()
 
@@ -88,7 +88,7 @@ class ForgettingTests(SynchronousTestCase):
         peers = self.world.running
         for peer in peers:
             peer.kill()
-        self.world.run(ALL + 120)
+        self.world.run(FORGET_TIME + 120)
         for peer in peers:
             peer.restart()
         self.world.run(10)
@@ -98,9 +98,9 @@ class ForgettingTests(SynchronousTestCase):
         lonely, away = self.world.add(), ("10.9.9.9", 5050)
         lonely.start()
         lonely.join([away])
-        say([lonely], 3)
-        self.world.run(ALL + 120)
-        say([lonely])
+        broadcast_from([lonely], 3)
+        self.world.run(FORGET_TIME + 120)
+        broadcast_from([lonely])
         lonely.join([away, self.speaker.address])
         self.assertEqual(settles(self.world, 60), [])
         for peer in self.world.running:
@@ -115,7 +115,7 @@ class ForgettingTests(SynchronousTestCase):
         new.start()
         new.join([self.speaker.address])
         self.world.run(1)
-        say([new], 3)
+        broadcast_from([new], 3)
         new.kill()
         new.restart()
         self.world.run(20)

@@ -16,14 +16,14 @@ from twisted_p2p.sim import fuzz
 from twisted_p2p.sim.__main__ import main
 from twisted_p2p.sim.contract import validity
 from twisted_p2p.sim.faults import FAULTS
-from twisted_p2p.sim.hostile import turn
-from twisted_p2p.sim.plan import Plan, Play, Step, describe
-from twisted_p2p.sim.stage import build, say
+from twisted_p2p.sim.hostile import make_hostile
+from twisted_p2p.sim.plan import FaultPlan, FaultStep, PlanRunner, describe
+from twisted_p2p.sim.stage import broadcast_from, build
 from twisted_p2p.sim.world import World
 
 SEEDS = sized(10, 100)
 """The number of seeds to run here. Use `python -m twisted_p2p.sim fuzz --seeds 2000` for more."""
-FEW = 4
+SMALL_NETWORK = 4
 """The network size for plans that are run repeatedly."""
 
 
@@ -40,18 +40,18 @@ class PlanTests(SynchronousTestCase):
 
     def test_contract_holds_for_the_first_seeds(self) -> None:
         for seed in range(SEEDS):
-            self.assertEqual((seed, list(fuzz.play(fuzz.draw(seed)).violations)), (seed, []))
+            self.assertEqual((seed, list(fuzz.play(fuzz.generate_plan(seed)).violations)), (seed, []))
 
     def test_same_seed_gives_same_plan_and_run(self) -> None:
-        self.assertEqual(fuzz.draw(3), fuzz.draw(3))
-        self.assertNotEqual(fuzz.draw(3), fuzz.draw(4))
-        one, again = fuzz.play(fuzz.draw(3)), fuzz.play(fuzz.draw(3))
+        self.assertEqual(fuzz.generate_plan(3), fuzz.generate_plan(3))
+        self.assertNotEqual(fuzz.generate_plan(3), fuzz.generate_plan(4))
+        one, again = fuzz.play(fuzz.generate_plan(3)), fuzz.play(fuzz.generate_plan(3))
         self.assertEqual((one.events, one.happened), (again.events, again.happened))
 
     def test_each_fault_can_be_injected_repeatedly(self) -> None:
         for what in FAULTS:
-            steps = tuple(Step(at, what, chance) for chance, at in enumerate((1.0, 1.5, 2.0, 9.0)))
-            plan = Plan(1, 5, fuzz.draw(1).config, (0.001, 0.01), 0.0, 0.0, steps)
+            steps = tuple(FaultStep(at, what, chance) for chance, at in enumerate((1.0, 1.5, 2.0, 9.0)))
+            plan = FaultPlan(1, 5, fuzz.generate_plan(1).config, (0.001, 0.01), 0.0, 0.0, steps)
             result = fuzz.play(plan)
             self.assertEqual((what, result.happened[what], list(result.violations)), (what, 4, []))
 
@@ -59,29 +59,29 @@ class PlanTests(SynchronousTestCase):
 class RegressionPlanTests(SynchronousTestCase):
     """Minimal plans that once violated the contract."""
 
-    def hold(self, *steps: Step) -> None:
+    def hold(self, *steps: FaultStep) -> None:
         """Assert that the plan with these steps has no violations."""
-        plan = Plan(1, 5, LAN, (0.05, 0.4), 0.0, 0.0, steps)
+        plan = FaultPlan(1, 5, LAN, (0.05, 0.4), 0.0, 0.0, steps)
         self.assertEqual(list(fuzz.play(plan).violations), [])
 
     def test_duplicate_identity_catches_up_after_the_one_ahead_is_killed(self) -> None:
         for chance in (0, 8, 30):
-            self.hold(Step(1.0, "two with one key", chance), Step(12.0, "all talk", 1))
+            self.hold(FaultStep(1.0, "two with one key", chance), FaultStep(12.0, "all talk", 1))
 
     def test_polls_that_expire_while_queued_are_not_sent_as_invalid_frames(self) -> None:
         for chance in range(3):
-            self.hold(Step(1.0, "busy program asks everybody", chance))
+            self.hold(FaultStep(1.0, "busy program asks everybody", chance))
 
     def test_restart_during_hole_punching_keeps_the_contract(self) -> None:
         steps = (
-            Step(16.44, "restart with a wrong clock", 3166585078),
-            Step(24.6, "commit is the last thing", 3041138468),
-            Step(25.48, "all talk", 1933874033),
-            Step(26.52, "one talks", 2244310916),
-            Step(27.93, "restart with an old copy of the log", 483059),
+            FaultStep(16.44, "restart with a wrong clock", 3166585078),
+            FaultStep(24.6, "commit is the last thing", 3041138468),
+            FaultStep(25.48, "all talk", 1933874033),
+            FaultStep(26.52, "one talks", 2244310916),
+            FaultStep(27.93, "restart with an old copy of the log", 483059),
         )
         config = attrs.evolve(LAN, active_target=2, active_max=4, retention_age=60.0)
-        plan = Plan(61, 8, config, (0.05, 0.4), 0.0, 0.0, steps, at_home=0.7)
+        plan = FaultPlan(61, 8, config, (0.05, 0.4), 0.0, 0.0, steps, at_home=0.7)
         self.assertEqual(list(fuzz.play(plan).violations), [])
 
 
@@ -92,13 +92,13 @@ class PauseTests(SynchronousTestCase):
         """Build a network of four peers."""
         self.world = World(1)
         self.peers = build(self.world, 4)
-        self.play = Play(self.world, Plan(1, 4, LAN, (0.001, 0.01), 0.0, 0.0, (), pause=1.0))
+        self.play = PlanRunner(self.world, FaultPlan(1, 4, LAN, (0.001, 0.01), 0.0, 0.0, (), pause=1.0))
 
     def test_deliveries_from_honest_peer_with_hostile_twin_are_kept(self) -> None:
         """The messages of an honest peer count as delivered even if a hostile peer had the same key."""
-        say([self.peers[1]])
+        broadcast_from([self.peers[1]])
         self.world.run(1)
-        turn(self.world.add(signer=self.peers[1].signer), "black-hole")
+        make_hostile(self.world.add(signer=self.peers[1].signer), "black-hole")
         self.play.pause()
         self.assertEqual(validity(self.world, self.peers), [])
 
@@ -132,20 +132,24 @@ class BrokenCoreTests(SynchronousTestCase):
 
     def test_violation_is_printed_with_minimal_plan_and_exits_with_1(self) -> None:
         """Removing any one step from the printed plan makes the contract hold."""
-        plans = ((seed, fuzz.draw(seed, FEW)) for seed in range(20, 400))
+        plans = ((seed, fuzz.generate_plan(seed, SMALL_NETWORK)) for seed in range(20, 400))
         short = (each for each in plans if len(each[1].steps) < 6)  # quick to find and to run
         seed = next(seed for seed, plan in short if fuzz.play(plan).violations)
-        shrink, shrunk = fuzz.shrink, list[Plan]()
+        shrink, shrunk = fuzz.shrink, list[FaultPlan]()
 
-        def note(plan: Plan) -> Plan:
+        def note(plan: FaultPlan) -> FaultPlan:
             shrunk.append(shrink(plan))
             return shrunk[0]
 
         self.patch(fuzz, "shrink", note)
-        code, output = command("fuzz", "--seeds", "1", "--first", str(seed), "--peers", str(FEW))
+        code, output = command("fuzz", "--seeds", "1", "--first", str(seed), "--peers", str(SMALL_NETWORK))
         self.assertEqual(code, 1)
-        for said in (f"seed {seed}\n", "VIOLATED silent loss", f"fuzz --first {seed} --seeds 1 --peers {FEW}"):
-            self.assertIn(said, output)
+        for expected in (
+            f"seed {seed}\n",
+            "VIOLATED silent loss",
+            f"fuzz --first {seed} --seeds 1 --peers {SMALL_NETWORK}",
+        ):
+            self.assertIn(expected, output)
         [plan] = shrunk
         self.assertIn(describe(plan), output)
         self.assertTrue(fuzz.play(plan).violations)

@@ -11,7 +11,7 @@ from tests.released.peers import add_released
 from tests.scale import sized
 from twisted_p2p.sim.checks import settles
 from twisted_p2p.sim.peer import SimPeer
-from twisted_p2p.sim.stage import build, say
+from twisted_p2p.sim.stage import broadcast_from, build
 from twisted_p2p.sim.streams import delivered
 from twisted_p2p.sim.world import World
 
@@ -24,7 +24,7 @@ def begin(world: World, peers: Sequence[SimPeer], pause: float) -> None:
     for peer in peers:
         peer.start()
         peer.join(addresses, genesis=True)
-        say([peer])
+        broadcast_from([peer])
         world.run(pause)
 
 
@@ -34,7 +34,7 @@ def missing(peers: Sequence[SimPeer]) -> list[tuple[SimPeer, SimPeer, bytes]]:
         (peer, other, message)
         for peer in peers
         for other in peers
-        for _, message in other.said
+        for _, message in other.sent
         if peer is not other and message not in delivered(peer).get(other.places[message][0], ())
     ]
 
@@ -70,7 +70,7 @@ class FirstMessageTests(SynchronousTestCase):
         world.cut(*peers)
         begin(world, peers, 100)
         for _ in range(5):
-            say(peers)
+            broadcast_from(peers)
             world.run(100)
         world.heal()
         self.assertEqual((settles(world, 60), missing(peers)), ([], []))
@@ -84,9 +84,9 @@ class RestartedTests(SynchronousTestCase):
         self.world = World(2)
         first, *self.others = build(self.world, 5)
         first.kill()
-        say(self.others)
+        broadcast_from(self.others)
         self.world.run(100)
-        say(self.others)
+        broadcast_from(self.others)
         self.world.run(2)
         self.genesis = self.world.add(address=first.address)
         for other in self.others:
@@ -95,13 +95,13 @@ class RestartedTests(SynchronousTestCase):
         self.genesis.join([other.address for other in self.others], genesis=True)
         self.world.run(20)
         self.since = self.world.now
-        say(self.others, 2)
+        broadcast_from(self.others, 2)
         self.world.run(10)
         self.world.heal()
 
     def test_genesis_receives_only_messages_broadcast_since_its_start(self) -> None:
         self.assertEqual(settles(self.world, 60), [])
-        said = {message for other in self.others for at, message in other.said if at >= self.since}
-        heard = [message for messages in delivered(self.genesis).values() for message in messages]
-        self.assertEqual((len(heard), said - set(heard)), (8, set()))
+        sent = {message for other in self.others for at, message in other.sent if at >= self.since}
+        received = [message for messages in delivered(self.genesis).values() for message in messages]
+        self.assertEqual((len(received), sent - set(received)), (8, set()))
         self.assertFalse(any(bundle.replayed for bundle in self.genesis.received))

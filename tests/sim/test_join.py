@@ -5,10 +5,10 @@ from __future__ import annotations
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.core.actions import Kind
-from twisted_p2p.core.broadcast.baseline import Phase
+from twisted_p2p.core.broadcast.baseline import BaselinePhase
 from twisted_p2p.sim.checks import settles, violations
 from twisted_p2p.sim.peer import SimPeer
-from twisted_p2p.sim.stage import build, say
+from twisted_p2p.sim.stage import broadcast_from, build
 from twisted_p2p.sim.world import World
 
 
@@ -25,7 +25,7 @@ class MovingTests(SynchronousTestCase):
         build(world, 6)
         laptop, others = world.peers[3], [peer for peer in world.peers if peer is not world.peers[3]]
         laptop.move(("10.9.9.9", 5050))
-        say([laptop, others[0]])
+        broadcast_from([laptop, others[0]])
         self.assertEqual(settles(world, 60), [])
         self.assertEqual(violations(world), [])
         for other in others:
@@ -46,7 +46,7 @@ class NoGenesisTests(SynchronousTestCase):
         self.one.join([self.two.address])
         self.two.join([self.one.address])
         self.assertEqual(settles(self.world, 15), [])
-        say([self.one, self.two])
+        broadcast_from([self.one, self.two])
         self.assertEqual(settles(self.world, 2), [])
         self.assertEqual((ready(self.one), ready(self.two)), (1, 1))
         self.assertEqual(sum(len(peer.received) for peer in (self.one, self.two)), 2)
@@ -107,7 +107,7 @@ class WithdrawnTests(SynchronousTestCase):
         self.two.start()
         self.two.join([self.one.address])
         self.assertEqual(settles(self.world, 5), [])
-        say([self.one, self.two])
+        broadcast_from([self.one, self.two])
         self.assertEqual(settles(self.world, 2), [])
         self.assertEqual([len(peer.received) for peer in (self.one, self.two)], [1, 1])
         self.assertEqual(violations(self.world), [])
@@ -128,7 +128,7 @@ class WithdrawnTests(SynchronousTestCase):
             known = {other.peer for other in (peer, *members * is_in)}
             self.assertEqual({*peer.core.membership.entries}, known, step)
             self.assertEqual(peer.peer in members[0].core.membership.entries, is_in, step)
-            self.assertEqual(peer.core.baseline.phase is Phase.ALONE, not is_in, step)
+            self.assertEqual(peer.core.baseline.phase is BaselinePhase.ALONE, not is_in, step)
             peer.join([members[0].address])
             self.assertEqual(settles(world, 15), [], step)
         self.assertTrue(0 < stayed_in < 40)
@@ -241,7 +241,7 @@ class HostNameTests(SynchronousTestCase):
             peer.start()
             peer.join([self.name])
             self.world.run(0.3)
-        say(self.peers)
+        broadcast_from(self.peers)
         self.world.names["peers"] = [peer.address[0] for peer in self.peers]
         self.assertEqual(settles(self.world, 60), [])
         self.assertEqual([ready(peer) for peer in self.peers], [1] * 4)

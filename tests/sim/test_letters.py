@@ -8,16 +8,16 @@ from functools import partial
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.scale import sized
-from twisted_p2p.core.actions import Asked
+from twisted_p2p.core.actions import RequestReceived
 from twisted_p2p.core.config import LAN
-from twisted_p2p.core.direct.sendqueues import Outlets
-from twisted_p2p.sim.answers import questions_ended
+from twisted_p2p.core.direct.sendqueues import SendQueues
+from twisted_p2p.sim.answers import requests_completed
 from twisted_p2p.sim.peer import SimPeer
-from twisted_p2p.sim.routers import Ports
+from twisted_p2p.sim.routers import NatPortPolicy
 from twisted_p2p.sim.world import World
 
 
-def answer(peer: SimPeer, asked: Asked) -> None:
+def answer(peer: SimPeer, asked: RequestReceived) -> None:
     """Echo the request."""
     peer.run(lambda core, now: core.answer(asked.peer, asked.number, asked.value, "", now))
 
@@ -28,21 +28,21 @@ class CongestedRelayTests(SynchronousTestCase):
     def test_every_message_completes_although_relays_drop_30_percent(self) -> None:
         """The messages have no timeout, and responses are dropped too."""
         chance = random.Random(5)
-        self.patch(Outlets, "has_room", lambda outlets, link: chance.random() < 0.7)
+        self.patch(SendQueues, "has_room", lambda outlets, link: chance.random() < 0.7)
         asked = 0
         for seed in range(sized(3, 30)):
             world = World(seed, LAN, latency=(0.01, 0.05), at_home=0.6)
-            world.routers.usual = Ports.DRAWS  # prevents direct links, so that messages must be relayed
+            world.routers.usual = NatPortPolicy.DRAWS  # prevents direct links, so that messages must be relayed
             world.genesis()
             for _ in range(9):
                 world.newcomer()
             world.run(20)
             for peer in world.running:
                 peer.on_asked = partial(answer, peer)
-            for home in [peer for peer in world.running if peer in world.routers.homes]:
+            for nat_peer in [peer for peer in world.running if peer in world.routers.public_ips]:
                 for _ in range(5):
-                    chance.choice([peer for peer in world.running if peer is not home]).ask(home.peer, None)
+                    chance.choice([peer for peer in world.running if peer is not nat_peer]).ask(nat_peer.peer, None)
             world.run(100)
-            self.assertEqual((seed, questions_ended(world, world.running)), (seed, []))
-            asked += sum(len(peer.ends) for peer in world.running)
+            self.assertEqual((seed, requests_completed(world, world.running)), (seed, []))
+            asked += sum(len(peer.request_results) for peer in world.running)
         self.assertGreater(asked, 40)

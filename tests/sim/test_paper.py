@@ -15,9 +15,19 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.sim.__main__ import main
 from twisted_p2p.sim.paper import overlay, report, tree
-from twisted_p2p.sim.paper.network import FLOOD, PAPER, Measured, Network, apart, build, distances, pieces, reconfigure
+from twisted_p2p.sim.paper.network import (
+    FLOOD,
+    PAPER,
+    BroadcastMeasurement,
+    PaperNetwork,
+    build,
+    components,
+    distances,
+    reconfigure,
+    run_forked,
+)
 from twisted_p2p.sim.paper.plots import draw
-from twisted_p2p.sim.paper.tables import Cell, Table
+from twisted_p2p.sim.paper.tables import Cell, ResultTable
 
 needs_matplotlib = skipUnless(find_spec("matplotlib"), "matplotlib is not installed; it is part of the dev extra.")
 
@@ -36,7 +46,7 @@ def plain(text: str) -> str:
 
 
 @cache
-def settled() -> Network:
+def settled() -> PaperNetwork:
     """Return a cached, stabilised network."""
     return build(PEERS, 0, 3, FLOOD, silent)
 
@@ -50,7 +60,7 @@ class NetworkTests(SynchronousTestCase):
 
     def test_views_are_full_symmetric_connected_and_bounded(self) -> None:
         graph = self.network.graph()
-        self.assertEqual(len(pieces(graph)), 1)
+        self.assertEqual(len(components(graph)), 1)
         self.assertGreater(sum(len(others) == 5 for others in graph.values()), 0.9 * PEERS)
         self.assertLessEqual(max(map(len, graph.values())), 5)
         known = [peer.core.membership.living for peer in self.network.world.running]
@@ -58,23 +68,23 @@ class NetworkTests(SynchronousTestCase):
         self.assertGreater(sum(known), 30 * PEERS)
 
     def test_flood_reaches_all_peers_by_shortest_paths_with_expected_payload(self) -> None:
-        origin = self.network.anyone()
+        origin = self.network.random_peer()
         far = distances(self.network.graph(), origin)
         links = sum(map(len, self.network.graph().values()))
-        result = apart(lambda: self.network.broadcast(origin))
+        result = run_forked(lambda: self.network.broadcast(origin))
         self.assertEqual((result.others, result.delivered, result.reliability), (PEERS - 1, PEERS - 1, 1.0))
         self.assertEqual((result.payload, result.last_hop), (links - PEERS + 1, max(far.values())))
 
     def test_second_broadcast_follows_tree_and_is_announced_on_lazy_links(self) -> None:
 
-        def second() -> Measured:
+        def second() -> BroadcastMeasurement:
             reconfigure(self.network, PAPER)
-            self.network.broadcast(self.network.anyone(), 2000)
+            self.network.broadcast(self.network.random_peer(), 2000)
             before = self.network.frames["#FRONTIER"]
-            result = self.network.broadcast(self.network.anyone(), 2000)
+            result = self.network.broadcast(self.network.random_peer(), 2000)
             return attrs.evolve(result, control=self.network.frames["#FRONTIER"] - before)
 
-        result = apart(second)
+        result = run_forked(second)
         links = sum(map(len, self.network.graph().values()))
         self.assertEqual((result.payload, result.redundancy), (PEERS - 1, 0.0))
         lazy = links // 2 - (PEERS - 1)
@@ -89,22 +99,22 @@ class NetworkTests(SynchronousTestCase):
 
     def test_forked_experiment_leaves_network_unchanged_and_reports_failure(self) -> None:
         before = self.network.world.now, len(self.network.world.running)
-        apart(lambda: self.network.fail(0.5))
+        run_forked(lambda: self.network.fail(0.5))
         self.assertEqual((self.network.world.now, len(self.network.world.running)), before)
         with mock.patch("sys.stderr"):
-            self.assertRaises(RuntimeError, apart, lambda: 1 // 0)
+            self.assertRaises(RuntimeError, run_forked, lambda: 1 // 0)
 
     def test_tables_are_complete_reproducible_and_match_the_documented_notes(self) -> None:
         self.patch(tree, "CHURN_SECONDS", 4)
         self.patch(tree, "CYCLES", 10)
 
-        def figures() -> list[Table]:
+        def figures() -> list[ResultTable]:
             network = attrs.evolve(self.network, rng=random.Random(1))
             lasting = (tree.failures(network, silent), tree.churn(network, silent))
             return [overlay.properties(network), *tree.counts(network, silent), *lasting]
 
-        tables = apart(figures)
-        self.assertEqual([table.text() for table in tables], [table.text() for table in apart(figures)])
+        tables = run_forked(figures)
+        self.assertEqual([table.text() for table in tables], [table.text() for table in run_forked(figures)])
         for table in tables:
             for row in table.rows:
                 self.assertEqual(len(row), len(table.columns), table.name)
@@ -114,7 +124,7 @@ class NetworkTests(SynchronousTestCase):
 
 OURS = ("first message", "mean of 1,000", "connected", "at rest, of the connected")
 GOOD = [
-    Table(
+    ResultTable(
         "hyparview_graph",
         "",
         "",
@@ -125,33 +135,33 @@ GOOD = [
             ("twice the links, less the others", None, 40_000),
         ),
     ),
-    Table(
+    ResultTable(
         "hyparview_reliability",
         "",
         "",
         ("failed %", *overlay.RIVALS, *(f"ours: {what}" for what in OURS)),
         tuple((percent, *paper, 90.0, 99.8, 100.0, 100.0) for percent, paper in overlay.PAPER_RELIABILITY.items()),
     ),
-    Table(
+    ResultTable(
         "hyparview_healing", "", "", ("failed %", "paper", "ours"), tuple((p, 1, 1) for p in overlay.PAPER_RELIABILITY)
     ),
-    Table(
+    ResultTable(
         "plumtree_counts",
         "",
         "",
         ("", "ours: RMR"),
         (("flood", 3.0), ("one sender", 0.0), ("many senders", 0.04)),
     ),
-    Table("plumtree_hops", "", "", ("", "ours"), (("many senders, at most", 19),)),
-    Table("first_detection", "", "", ("peers", "mean, periods"), ((32, 1.9), (1000, 2.0))),
-    Table(
+    ResultTable("plumtree_hops", "", "", ("", "ours"), (("many senders, at most", 19),)),
+    ResultTable("first_detection", "", "", ("peers", "mean, periods"), ((32, 1.9), (1000, 2.0))),
+    ResultTable(
         "false_positives",
         "",
         "",
         ("paused members are", "for s", "then back for s", "local health", "at healthy members"),
         (("stopped", 16.0, 4.0, "without", 9), ("stopped", 16.0, 4.0, "with", 0), ("paper", None, None, "with", 5)),
     ),
-    Table("losses", "", "", ("peers", "loss, %", "live peers declared failed"), ((17, 10.0, 0), (17, 30.0, 9))),
+    ResultTable("losses", "", "", ("peers", "loss, %", "live peers declared failed"), ((17, 10.0, 0), (17, 30.0, 9))),
 ]
 
 
@@ -160,7 +170,7 @@ class VerdictTests(SynchronousTestCase):
 
     def changed(self, name: str, row: int, column: int, cell: Cell) -> list[str]:
         """Return the verdicts for the good tables with one cell changed."""
-        tables = list[Table]()
+        tables = list[ResultTable]()
         for table in GOOD:
             if table.name == name:
                 rows = [list(cells) for cells in table.rows]
@@ -198,7 +208,7 @@ class OutputTests(SynchronousTestCase):
     """Tables as Markdown, JSON and plots."""
 
     def test_markdown_has_four_significant_digits_and_empty_cells(self) -> None:
-        table = Table("name", "Title", "where", ("a", "b"), ((1, 2.34567), ("x", None)), ("a note",))
+        table = ResultTable("name", "Title", "where", ("a", "b"), ((1, 2.34567), ("x", None)), ("a note",))
         text = "### Title\n\nSource: where\n\n| a | b |\n| --- | --- |\n| 1 | 2.346 |\n| x |  |\n\n- a note"
         self.assertEqual(table.text(), text)
 

@@ -7,8 +7,8 @@ from functools import partial
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.scale import sized
-from twisted_p2p.core.actions import Asked, Polled
-from twisted_p2p.core.shell import Told
+from twisted_p2p.core.actions import PollUpdate, RequestReceived
+from twisted_p2p.core.shell import ApplicationEvent
 from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.stage import build
 from twisted_p2p.sim.world import World
@@ -23,22 +23,22 @@ class AskAllCase(SynchronousTestCase):
         """Build a network, and start a poll from its first peer."""
         self.world = World(seed)
         found = build(self.world, peers)
-        self.results: list[Polled] = []
+        self.results: list[PollUpdate] = []
         for peer in found:
             peer.on_asked = partial(self.answer, peer)
         found[0].listeners = [self.note]
         found[0].run(lambda core, now: core.ask_all(1, "", b"1", timeout, now))
         return found
 
-    def answer(self, peer: SimPeer, asked: Asked) -> None:
+    def answer(self, peer: SimPeer, asked: RequestReceived) -> None:
         def answer() -> None:
             peer.run(lambda core, now: core.answer(asked.peer, asked.number, b"2", "", now))
 
         self.world.callLater(0.5, answer)
 
-    def note(self, told: Told) -> None:
-        if isinstance(told, Polled):
-            self.results.append(told)
+    def note(self, event: ApplicationEvent) -> None:
+        if isinstance(event, PollUpdate):
+            self.results.append(event)
 
 
 class AskAllTests(AskAllCase):
@@ -54,7 +54,7 @@ class AskAllTests(AskAllCase):
             [result] = self.results
             living = {peer.peer for peer in peers[1:] if peer is not dead}
             self.assertEqual((seed, living - set(result.answers)), (seed, set()))
-            self.assertEqual({times for peer in peers for times in peer.heard.values()}, {1})
+            self.assertEqual({times for peer in peers for times in peer.request_counts.values()}, {1})
 
     def test_poll_reaches_all_peers_while_tree_is_disconnected(self) -> None:
         """The tree may stay disconnected as long as no peer broadcasts."""
@@ -62,8 +62,8 @@ class AskAllTests(AskAllCase):
             peers = self.begin(seed, 8, 10.0)
             self.world.run(5)
             for peer in peers:
-                for flow in peer.core.spread.flows.values():
-                    flow.rest()
+                for flow in peer.core.eager_push.flows.values():
+                    flow.make_lazy()
             peers[0].run(lambda core, now: core.ask_all(2, "", b"1", 10.0, now))
             self.world.run(5)
             self.assertEqual((seed, [len(result.answers) for result in self.results]), (seed, [7, 7]))
@@ -75,7 +75,7 @@ class AskAllTests(AskAllCase):
             peers[3].kill()
             peers[3].restart()
             self.world.run(11)
-            self.assertEqual((seed, {times for peer in peers for times in peer.heard.values()}), (seed, {1}))
+            self.assertEqual((seed, {times for peer in peers for times in peer.request_counts.values()}), (seed, {1}))
 
     def test_poll_forwarded_after_its_timeout_is_not_delivered_twice(self) -> None:
         for seed in range(SEEDS):
@@ -85,5 +85,5 @@ class AskAllTests(AskAllCase):
             self.world.run(4)
             slow.thaw()
             self.world.run(5)
-            heard = {times for peer in self.world.peers for times in peer.heard.values()}
-            self.assertEqual((seed, heard, len(self.results)), (seed, {1}, 1))
+            counts = {times for peer in self.world.peers for times in peer.request_counts.values()}
+            self.assertEqual((seed, counts, len(self.results)), (seed, {1}, 1))

@@ -10,12 +10,12 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.released import RELEASES
 from tests.released.peers import add_released, released
 from tests.scale import sized
-from twisted_p2p.core.actions import Receipt, Write
+from twisted_p2p.core.actions import Receipt, WriteLines
 from twisted_p2p.core.config import LAN
 from twisted_p2p.sim import answers, streams
 from twisted_p2p.sim.paper.network import PAPER
 from twisted_p2p.sim.peer import SimPeer
-from twisted_p2p.sim.stage import build, say
+from twisted_p2p.sim.stage import broadcast_from, build
 from twisted_p2p.sim.world import World
 
 
@@ -30,7 +30,7 @@ class ReceiptCase(SynchronousTestCase):
     def count(self) -> None:
         """Count the frames and bytes written from now on."""
 
-        def written(action: Write) -> None:
+        def written(action: WriteLines) -> None:
             for line in action.lines:
                 title = line[10 : line.index(b'"', 10)].decode()
                 self.frames[title] += 1
@@ -41,12 +41,12 @@ class ReceiptCase(SynchronousTestCase):
     def talk(self, *peers: SimPeer, seconds: int = 8) -> None:
         """Broadcast for a while, so that a tree forms."""
         for _ in range(seconds):
-            say(peers)
+            broadcast_from(peers)
             self.world.run(1)
 
     def receipt(self, peer: SimPeer, limit: float = 30.0) -> Receipt:
         """Return the receipt for the peer's last message, as soon as it is complete."""
-        caller = peer.ask_who_has(peer.said[-1][1], limit)
+        caller = peer.ask_who_has(peer.sent[-1][1], limit)
 
         def is_complete() -> bool:
             receipt = peer.seen[caller]
@@ -71,10 +71,10 @@ class CostTests(ReceiptCase):
             self.world.run(0.01)
         self.world.run(3)
         self.talk(speaker)
-        say([speaker])
+        broadcast_from([speaker])
         self.count()
         began = self.world.now
-        caller = speaker.ask_who_has(speaker.said[-1][1], 10.0)
+        caller = speaker.ask_who_has(speaker.sent[-1][1], 10.0)
 
         def have_all() -> bool:
             receipt = speaker.seen[caller]
@@ -102,13 +102,13 @@ class FaultTests(ReceiptCase):
         self.talk(*self.peers[:2], seconds=4)
 
     def assertHold(self) -> None:
-        self.assertEqual(answers.receipts_true(self.world, self.world.honest), [])
+        self.assertEqual(answers.receipts_accurate(self.world, self.world.honest), [])
 
     def test_receipt_lists_survivors_at_once_and_crashed_peers_once_detected(self) -> None:
-        say(self.peers[:1])
+        broadcast_from(self.peers[:1])
         for peer in self.peers[-4:]:
             peer.kill()
-        caller = self.peers[0].ask_who_has(self.peers[0].said[-1][1], 60.0)
+        caller = self.peers[0].ask_who_has(self.peers[0].sent[-1][1], 60.0)
         self.world.run(4)
         receipt = self.peers[0].seen[caller]
         assert receipt is not None
@@ -120,8 +120,8 @@ class FaultTests(ReceiptCase):
     def test_receipt_lists_senders_half_and_completes_after_partition_heals(self) -> None:
         near, far = self.peers[:8], self.peers[8:]
         self.world.partition(near, far)
-        say(near[:1])
-        caller = near[0].ask_who_has(near[0].said[-1][1], 60.0)
+        broadcast_from(near[:1])
+        caller = near[0].ask_who_has(near[0].sent[-1][1], 60.0)
         self.world.run(10)
         receipt = near[0].seen[caller]
         assert receipt is not None
@@ -135,9 +135,9 @@ class FaultTests(ReceiptCase):
     def test_receipt_never_lists_peers_that_joined_later(self) -> None:
         for step in range(12):
             speaker = self.peers[step % 4]
-            say([speaker])
+            broadcast_from([speaker])
             there = {peer.peer for peer in self.world.peers}
-            speaker.ask_who_has(speaker.said[-1][1], 20.0)
+            speaker.ask_who_has(speaker.sent[-1][1], 20.0)
             self.world.newcomer()
             victim = self.peers[4 + step]
             victim.kill()
@@ -167,7 +167,7 @@ class ReleasedTests(ReceiptCase):
                     peers.append(self.world.newcomer())
             self.world.run(10)
             self.talk(*peers[:2], *old[:2])
-            say(peers[:1])
+            broadcast_from(peers[:1])
             receipt = self.receipt(peers[0])
             is_first = not hasattr(released(release, "core.wire"), "Wave")
             silent = old if is_first else []
@@ -176,4 +176,4 @@ class ReleasedTests(ReceiptCase):
             self.assertEqual(str(receipt), "7 of 15 have it, 8 silent" if is_first else "15 of 15 have it")
             for peer in old:
                 self.assertEqual(peer.core.turn.counts["unknown_title"], 0)
-                self.assertIn(peers[0].said[-1][1], streams.delivered(peer)[peers[0].stream])
+                self.assertIn(peers[0].sent[-1][1], streams.delivered(peer)[peers[0].stream])

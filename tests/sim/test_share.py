@@ -16,10 +16,10 @@ class FloodTests(SynchronousTestCase):
             outcome = play("flood-while-away", PEERS, seed)
             self.assertEqual(outcome.violations, [], report("flood-while-away", PEERS, seed, outcome))
             peers = outcome.world.peers
-            flooder = max(peers, key=lambda peer: len(peer.said))
+            flooder = max(peers, key=lambda peer: len(peer.sent))
             [away] = [peer for peer in peers if peer.lives > 1]
             self.assertEqual({gap.origin for peer in peers for gap in peer.gaps}, {flooder.peer})
-            said = [message for peer in peers if peer not in (flooder, away) for _, message in peer.said]
-            heard = [bundle for bundle in away.received if bundle.origin != flooder.peer]
-            self.assertEqual((len(heard), len(said)), (3 * (PEERS - 2), 3 * (PEERS - 2)))
+            sent = [message for peer in peers if peer not in (flooder, away) for _, message in peer.sent]
+            received = [bundle for bundle in away.received if bundle.origin != flooder.peer]
+            self.assertEqual((len(received), len(sent)), (3 * (PEERS - 2), 3 * (PEERS - 2)))
             self.assertTrue(all(len(peer.log) <= peer.config.retention_count for peer in peers))

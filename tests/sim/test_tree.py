@@ -6,9 +6,9 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.scale import sized
 from twisted_p2p.sim.checks import settles, violations
-from twisted_p2p.sim.cores import eager_neighbours, tree_whole
+from twisted_p2p.sim.cores import eager_neighbours, tree_connected
 from twisted_p2p.sim.peer import SimPeer
-from twisted_p2p.sim.stage import build, say
+from twisted_p2p.sim.stage import broadcast_from, build
 from twisted_p2p.sim.world import World
 
 PEERS = sized(24, 40)
@@ -33,31 +33,31 @@ class TreeTests(SynchronousTestCase):
 
     def grafts(self) -> int:
         """Return the number of GRAFTs sent on the current links."""
-        return sum(flow.grafts_sent for peer in self.world.running for flow in peer.core.spread.flows.values())
+        return sum(flow.grafts_sent for peer in self.world.running for flow in peer.core.eager_push.flows.values())
 
     def talk(self, speakers: list[SimPeer], seconds: float, rate: int = 50) -> None:
         """Broadcast `rate` bundles a second, each from a random sender."""
         for _ in range(round(seconds * rate)):
-            say([self.world.rng.choice([peer for peer in speakers if peer.running])])
+            broadcast_from([self.world.rng.choice([peer for peer in speakers if peer.running])])
             self.world.run(1 / rate)
 
     def test_first_bundle_builds_the_tree_and_later_ones_cause_no_duplicates(self) -> None:
-        say(self.members[5:6])
+        broadcast_from(self.members[5:6])
         self.world.run(1)
         duplicates = self.count("duplicate")
         self.assertGreater(duplicates, 0)
         self.assertEqual(self.links(), PEERS - 1)
-        say(self.members, 3)
+        broadcast_from(self.members, 3)
         self.world.run(1)
         self.assertEqual((self.count("duplicate"), self.links(), self.grafts()), (duplicates, PEERS - 1, 0))
         self.assertEqual(violations(self.world), [])
 
     def test_simultaneous_first_broadcasts_leave_one_spanning_tree(self) -> None:
         """All peers prune after the same bundle."""
-        say(self.members)
+        broadcast_from(self.members)
         self.world.run(1)
         self.assertEqual((self.links(), self.grafts()), (PEERS - 1, 0))
-        self.assertEqual(tree_whole(self.world, self.members), [])
+        self.assertEqual(tree_connected(self.world, self.members), [])
         self.assertEqual(violations(self.world), [])
 
     def test_tree_is_stable_while_all_peers_broadcast_continuously(self) -> None:
@@ -77,10 +77,10 @@ class TreeTests(SynchronousTestCase):
             for peer in self.members:
                 for _ in range(5):
                     if peer.core.unsent() < 8:
-                        say([peer], text="x" * 20_000)
+                        broadcast_from([peer], text="x" * 20_000)
             self.world.run(0.05)
         self.assertEqual(settles(self.world, 60), [])
-        bundles = sum(peer.core.positions.of(peer.core.spread.own) - 1 for peer in self.members)
+        bundles = sum(peer.core.positions.of(peer.core.eager_push.own) - 1 for peer in self.members)
         self.assertGreater(bundles, 500)
         self.assertLess(self.count("duplicate") - duplicates, 0.02 * bundles * (len(self.members) - 1))
 
@@ -90,7 +90,7 @@ class TreeTests(SynchronousTestCase):
             peer.kill()
         self.talk(self.members, 6)
         self.assertEqual(self.links(), len(self.world.running) - 1)
-        self.assertEqual(tree_whole(self.world, self.world.running), [])
+        self.assertEqual(tree_connected(self.world, self.world.running), [])
         self.assertEqual(settles(self.world, 30), [])
 
     def test_tree_routes_around_paused_peer_which_catches_up_later(self) -> None:
@@ -101,12 +101,12 @@ class TreeTests(SynchronousTestCase):
         self.assertGreater(len(eager_neighbours(stopped)), 2)
         stopped.freeze()
         for _ in range(8):
-            say([speaker], text="x" * 20_000, at_once=10)
+            broadcast_from([speaker], text="x" * 20_000, at_once=10)
             self.world.run(0.5)
         feeding = [peer for peer in self.members if stopped.peer in eager_neighbours(peer)]
         self.assertGreater(self.count("pruned_slow"), 0)
         self.assertLessEqual(len(feeding), 1)
-        say([speaker])
+        broadcast_from([speaker])
         self.world.run(0.1)
         position = speaker.core.positions.of(speaker.stream)
         late = [peer for peer in others if peer.core.positions.of(speaker.stream) < position]

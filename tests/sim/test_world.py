@@ -12,14 +12,14 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.trial.unittest import SynchronousTestCase
 from zope.interface.verify import verifyObject
 
-from twisted_p2p.core.actions import Dial, Hangup, Reason, Write
+from twisted_p2p.core.actions import Dial, Hangup, Reason, WriteLines
 from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.sim.checks import settles
-from twisted_p2p.sim.hostile import MAX_QUEUED, turn
-from twisted_p2p.sim.peer import Commit, SimPeer
+from twisted_p2p.sim.hostile import MAX_QUEUED, make_hostile
+from twisted_p2p.sim.peer import CommitOutcome, SimPeer
 from twisted_p2p.sim.scenarios import SCENARIOS
-from twisted_p2p.sim.stage import say
-from twisted_p2p.sim.world import BEGINNING, WINDOW, World
+from twisted_p2p.sim.stage import broadcast_from
+from twisted_p2p.sim.world import START_TIME, WINDOW, World
 
 
 class FakeCore:
@@ -110,7 +110,7 @@ class NetworkCase(SynchronousTestCase):
 
     def write(self, *lines: bytes) -> None:
         """Write lines from the first peer."""
-        self.world.write(self.one, Write(self.there, list(lines)))
+        self.world.write(self.one, WriteLines(self.there, list(lines)))
 
     def seen(self, peer: SimPeer) -> list[tuple[str, object]]:
         """Return the peer's recorded events."""
@@ -181,7 +181,7 @@ class DialTests(NetworkCase):
             self.dial(self.one, self.two)
             while not self.seen(self.one):
                 self.world.run(0.05)
-            found.add((self.seen(self.one)[0][0], round(self.world.now - BEGINNING - 0.2)))
+            found.add((self.seen(self.one)[0][0], round(self.world.now - START_TIME - 0.2)))
         self.assertEqual(found, {("up", 0), ("up", 1), ("up", 2), ("up", 3), ("failed", 4)})
 
     def test_paused_process_still_accepts_connections(self) -> None:
@@ -220,7 +220,7 @@ class StreamTests(NetworkCase):
         self.world.cut(self.one, self.two, both=False)
         self.write(b"a")
         self.write(b"b")
-        self.world.write(self.two, Write(self.back, [b"c"]))
+        self.world.write(self.two, WriteLines(self.back, [b"c"]))
         self.world.run(10)
         self.assertEqual((self.lines(self.two), self.lines(self.one)), ([], [b"c"]))
         self.world.heal()
@@ -244,7 +244,7 @@ class StreamTests(NetworkCase):
         self.write(b"a")
         self.world.cut(self.one, self.two)
         self.write(b"b")
-        self.world.write(self.two, Write(self.back, [b"c"]))
+        self.world.write(self.two, WriteLines(self.back, [b"c"]))
         self.world.plug(self.two)
         self.world.run(10)
         self.assertEqual((self.lines(self.two), self.lines(self.one)), ([], []))
@@ -299,7 +299,7 @@ class StreamTests(NetworkCase):
     def test_flood_of_hostile_peer_is_bounded_and_ends_with_its_process(self) -> None:
         """An attacker that writes faster than the link carries does not outlive its process by a long send queue."""
         self.world.bandwidth = 1_000.0
-        hostile = turn(self.one, "leak")
+        hostile = make_hostile(self.one, "leak")
         for _ in range(4):
             hostile.send_lines(self.there, [b"x" * (MAX_QUEUED // 2 - 1)])
         self.assertEqual(self.one.traffic.bytes_out, MAX_QUEUED)
@@ -330,7 +330,7 @@ class StreamTests(NetworkCase):
 
     def test_close_delivers_earlier_writes_and_then_eof(self) -> None:
         self.write(b"last words")
-        self.world.write(self.two, Write(self.back, [b"in vain"]))
+        self.world.write(self.two, WriteLines(self.back, [b"in vain"]))
         self.one._perform([Hangup(self.there, Reason.DONE)])
         self.write(b"never")
         self.world.run(1)
@@ -375,7 +375,7 @@ class TimeTests(NetworkCase):
         gone.cancel()
         self.assertFalse(gone.active())
         self.world.run(1.5)
-        self.assertEqual((called, self.world.seconds()), (["a", "b"], BEGINNING + 1.5))
+        self.assertEqual((called, self.world.seconds()), (["a", "b"], START_TIME + 1.5))
         self.world.run(1)
         self.assertEqual(called, ["a", "b", "c"])
 
@@ -393,24 +393,24 @@ class TimeTests(NetworkCase):
         for number in range(5):
             self.world.callLater(number, called.append, number)
         self.assertTrue(self.world.run_until(lambda: len(called) == 3, 100))
-        self.assertEqual(self.world.now, BEGINNING + 2)
+        self.assertEqual(self.world.now, START_TIME + 2)
         self.assertFalse(self.world.run_until(lambda: len(called) == 9, 100))
-        self.assertEqual(self.world.now, BEGINNING + 102)
+        self.assertEqual(self.world.now, START_TIME + 102)
 
     def test_core_is_woken_on_time_or_when_paused_process_resumes(self) -> None:
         core = self.fake(self.one)
-        core.next_wake = BEGINNING + 5
+        core.next_wake = START_TIME + 5
         self.one.do(lambda now: [])
         self.world.run(10)
-        self.assertEqual(core.seen, [(BEGINNING + 5, "wake", BEGINNING + 5)])
-        core.seen, core.next_wake = [], BEGINNING + 12
+        self.assertEqual(core.seen, [(START_TIME + 5, "wake", START_TIME + 5)])
+        core.seen, core.next_wake = [], START_TIME + 12
         self.one.do(lambda now: [])
         self.one.freeze()
         self.world.run(20)
         self.assertEqual(core.seen, [])
         self.one.thaw()
         self.world.run(0)
-        self.assertEqual(core.seen, [(BEGINNING + 30, "wake", BEGINNING + 30)])
+        self.assertEqual(core.seen, [(START_TIME + 30, "wake", START_TIME + 30)])
 
     def test_drifting_clock_is_continuous_and_predictable(self) -> None:
         for drift, passed in ((0.25, 10), (0.0, 8), (-0.2, 8)):
@@ -426,7 +426,7 @@ class TimeTests(NetworkCase):
         core, times = self.fake(self.one), list[float]()
 
         def note(now: float) -> list[object]:
-            times.append(now - BEGINNING)
+            times.append(now - START_TIME)
             return []
 
         for error in (0, 3600, 0, 0):
@@ -434,7 +434,7 @@ class TimeTests(NetworkCase):
             self.one.do(note)  # type: ignore[arg-type]
             self.world.run(1)
         self.assertEqual(times, [0, 1, 2, 3])
-        self.assertEqual(core.seen, [(BEGINNING + 1, "clock", 3600), (BEGINNING + 2, "clock", 0)])
+        self.assertEqual(core.seen, [(START_TIME + 1, "clock", 3600), (START_TIME + 2, "clock", 0)])
 
 
 def digest(seed: int) -> str:
@@ -443,7 +443,7 @@ def digest(seed: int) -> str:
     world = World(seed)
     carry = world.write
 
-    def write(peer: SimPeer, action: Write) -> None:
+    def write(peer: SimPeer, action: WriteLines) -> None:
         whole.update(f"{world.now!r} {peer.name} {action.link}\n".encode() + b"\n".join(action.lines))
         carry(peer, action)
 
@@ -479,9 +479,9 @@ class DiskTests(SynchronousTestCase):
         peer = World(0).add()
         peer.start()
         self.assertFalse(peer.log.is_changed)
-        peer.on_commit = lambda: Commit.DIES_BEFORE
-        say([peer])
-        self.assertEqual((peer.said, len(peer.log), peer.running), ([], 0, False))
+        peer.on_commit = lambda: CommitOutcome.DIES_BEFORE
+        broadcast_from([peer])
+        self.assertEqual((peer.sent, len(peer.log), peer.running), ([], 0, False))
 
 
 class RepublishTests(SynchronousTestCase):
@@ -490,16 +490,16 @@ class RepublishTests(SynchronousTestCase):
     def test_message_is_tracked_when_two_streams_start_in_one_turn(self) -> None:
         world = World(1)
         peer = world.genesis()
-        say([peer])
-        [(_, message)] = peer.said
-        spread = peer.core.spread
+        broadcast_from([peer])
+        [(_, message)] = peer.sent
+        spread = peer.core.eager_push
 
         def renew_twice() -> None:
-            spread._renew()
+            spread._start_new_stream()
             spread.publish([message])
-            spread._renew()
+            spread._start_new_stream()
 
-        peer.do(lambda now: peer.core._do(now, renew_twice))
+        peer.do(lambda now: peer.core._run_turn(now, renew_twice))
         self.assertEqual(peer.places[message], ((peer.peer, spread.epoch - 1), range(1, 2)))
 
 

@@ -32,7 +32,7 @@ class FileCase(SynchronousTestCase):
             read(path)
         return "\n".join(map(formatEvent, events))
 
-    def check_wrong(self, read: object, path: Path, *words: str, secret: bytes = b"") -> None:
+    def assert_refused(self, read: object, path: Path, *words: str, secret: bytes = b"") -> None:
         """Assert a one-line AccessError that contains the path and `words`, but not `secret`."""
         assert callable(read)
         error = self.assertRaises(AccessError, read, path)
@@ -64,16 +64,16 @@ class KeyFileTests(FileCase):
     def test_invalid_key_file_is_refused_without_quoting_it(self) -> None:
         """Covers missing, short and too many keys, and non-printable characters."""
         for data, *words in (
-            (b"", "no key", machine.MAKE_KEY),
+            (b"", "no key", machine.MAKE_KEY_COMMAND),
             (b"# only this\n\n", "no key"),
-            (b"\n" + b"x" * 15, "line 2", "16 characters", machine.MAKE_KEY),
+            (b"\n" + b"x" * 15, "line 2", "16 characters", machine.MAKE_KEY_COMMAND),
             (SECRET + b"\x1b", "line 1", "printable ASCII"),
             (SECRET.decode().encode("utf-16-le"), "UTF-16 without a byte order mark"),
             (b"Our network key, of June\n" + SECRET, "line 1", "several words next to another key"),
             ("geheime Schlüssel sind lang".encode(), "line 1", "printable ASCII"),
             (b"\n".join([SECRET] * (KEYS_MAX + 1)), f"{KEYS_MAX + 1} keys", f"{KEYS_MAX}"),
         ):
-            self.check_wrong(read_keys, self.file(data), *words, secret=data.strip()[:12])
+            self.assert_refused(read_keys, self.file(data), *words, secret=data.strip()[:12])
 
     def test_key_appended_without_newline_is_refused_on_reload(self) -> None:
         """At the first start the old key is unknown, so only a warning is possible."""
@@ -81,7 +81,7 @@ class KeyFileTests(FileCase):
         new = b"5" * 64
         for data in (SECRET + new, new + SECRET):
             path = self.file(data + b"\n")
-            self.check_wrong(lambda path: read_keys(path, "p2p", known), path, "line 1", "each key on its own line")
+            self.assert_refused(lambda path: read_keys(path, "p2p", known), path, "line 1", "each key on its own line")
             self.assertEqual(read_keys(path, "other", known), [data])
             self.assertIn(f"{path}, line 1 is read as one key", self.logged(read_keys, path))
         self.assertEqual(read_keys(self.file(SECRET + b"\n" + new), "p2p", known), [SECRET, new])
@@ -91,15 +91,15 @@ class KeyFileTests(FileCase):
     def test_world_accessible_key_file_is_refused_with_chmod_advice(self) -> None:
         for mode in (0o604, 0o644, 0o601, 0o777):
             path = self.file(SECRET, mode)
-            self.check_wrong(read_keys, path, "Other users can read", f"chmod 600 '{path}'")
+            self.assert_refused(read_keys, path, "Other users can read", f"chmod 600 '{path}'")
         for mode in (0o600, 0o400):
             self.assertEqual(read_keys(self.file(SECRET, mode)), [SECRET])
 
     def test_missing_file_or_directory_is_refused_with_the_cause(self) -> None:
         missing = Path(self.mktemp()).absolute()
-        self.check_wrong(read_keys, missing, "No such file")
+        self.assert_refused(read_keys, missing, "No such file")
         missing.mkdir()
-        self.check_wrong(read_keys, missing, "Permission denied" if IS_WINDOWS else "Is a directory")
+        self.assert_refused(read_keys, missing, "Permission denied" if IS_WINDOWS else "Is a directory")
 
 
 class ListFileTests(FileCase):
@@ -125,7 +125,7 @@ class ListFileTests(FileCase):
             ("", "203.0.113.9"),
             ("", "fe80::1%eth0"),
         ):
-            self.assertTrue(found.names(peer, host), (peer, host))
+            self.assertTrue(found.matches(peer, host), (peer, host))
         for peer, host in (
             ("c3" * 32, "192.0.2.8"),
             ("", "198.51.101.0"),
@@ -134,11 +134,11 @@ class ListFileTests(FileCase):
             ("", "peer.example"),
             ("", ""),
         ):
-            self.assertFalse(found.names(peer, host), (peer, host))
+            self.assertFalse(found.matches(peer, host), (peer, host))
 
     def test_empty_list_matches_nothing_and_logs_a_warning(self) -> None:
         path = self.file(b"# nobody 192.0.2.1\n")
-        self.assertFalse(read_list(path).names(A, "192.0.2.1"))
+        self.assertFalse(read_list(path).matches(A, "192.0.2.1"))
         self.assertIn(f"{path} lists no peers or addresses", self.logged(read_list, path))
         self.assertEqual(self.logged(read_list, self.file(A.encode())), "")
 
@@ -151,13 +151,13 @@ class ListFileTests(FileCase):
             text.encode("utf-16"),
             text.encode("cp1252"),
         ):
-            self.assertTrue(read_list(self.file(data)).names("", "192.0.2.7"), data)
-        self.check_wrong(read_list, self.file(text.encode("utf-16-le")), "UTF-16 without a byte order mark")
+            self.assertTrue(read_list(self.file(data)).matches("", "192.0.2.7"), data)
+        self.assert_refused(read_list, self.file(text.encode("utf-16-le")), "UTF-16 without a byte order mark")
 
     def test_invalid_line_is_reported_by_number_and_escaped(self) -> None:
         """The quoted text cannot control a terminal."""
         for line in (b"peer.example", b"192.0.2.7/24", b"192.0.2.256", b"a1" * 31, b"10.0.0.1, ::1"):
-            self.check_wrong(read_list, self.file(b"# x\n" + line), "line 2", line.decode(), "64 hex digits")
+            self.assert_refused(read_list, self.file(b"# x\n" + line), "line 2", line.decode(), "64 hex digits")
         error = self.assertRaises(AccessError, read_list, self.file(b"\x1b[2J\xff\r\x85" + b"x" * 500))
         self.assertTrue(str(error).isprintable())
         self.assertLess(len(str(error)), 400)
@@ -170,7 +170,7 @@ class AccessFilesTests(FileCase):
         files = AccessFiles()
         self.assertFalse(files)
         access = files.read("p2p")
-        self.assertEqual((access.keys, access.allow, access.is_listed), ((), None, False))
+        self.assertEqual((access.keys, access.allow, access.has_lists), ((), None, False))
         self.assertTrue(access.may_connect("", "192.0.2.1"))
 
     def test_all_three_files_are_applied(self) -> None:
@@ -180,7 +180,7 @@ class AccessFilesTests(FileCase):
         access = files.read("p2p")
         self.assertEqual(access.keys, (derive_key(SECRET, "p2p"),))
         self.assertFalse(access.may_connect("", "192.0.2.1"))
-        self.assertTrue(access.deny.names(A, ""))
+        self.assertTrue(access.deny.matches(A, ""))
         self.assertNotIn(SECRET.decode(), repr(files) + repr(access))
 
     def test_relative_path_survives_change_of_working_directory(self) -> None:

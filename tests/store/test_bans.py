@@ -93,7 +93,7 @@ class BansFileTests(FileCase):
 class BansCommandTests(FileCase):
     """`python -m twisted_p2p.cli.bans`."""
 
-    def run_it(self, *arguments: str) -> tuple[int, str, str]:
+    def run_command(self, *arguments: str) -> tuple[int, str, str]:
         """Run the command, and return its exit code, stdout and stderr."""
         out, err = io.StringIO(), io.StringIO()
         with contextlib.redirect_stdout(out), contextlib.redirect_stderr(err):
@@ -102,12 +102,12 @@ class BansCommandTests(FileCase):
 
     def test_command_lists_only_unexpired_bans(self) -> None:
         self.file.write([Banned(PEER, FAR, "flooding"), Banned("192.0.2.1", 5.0, "bad-frame")])
-        self.assertEqual(self.run_it(), (0, f"{PEER} 2096-10-02T07:06:40+00:00 flooding\n", ""))
+        self.assertEqual(self.run_command(), (0, f"{PEER} 2096-10-02T07:06:40+00:00 flooding\n", ""))
 
     def test_lifting_a_missing_ban_exits_with_1(self) -> None:
         self.file.write([Banned(PEER, FAR, "flooding")])
-        self.assertEqual(self.run_it("--lift", PEER), (0, "", ""))
-        self.assertEqual(self.run_it("--lift", PEER), (1, "", f"{PEER} is not banned.\n"))
+        self.assertEqual(self.run_command("--lift", PEER), (0, "", ""))
+        self.assertEqual(self.run_command("--lift", PEER), (1, "", f"{PEER} is not banned.\n"))
         self.assertEqual(self.file.read(), [])
 
     def test_lift_accepts_id_prefix_capitals_whitespace_and_any_address_notation(self) -> None:
@@ -120,7 +120,7 @@ class BansCommandTests(FileCase):
             ("192.0.2.7 ", "192.0.2.7"),
         ):
             self.file.write([Banned(subject, FAR, "flooding"), Banned("192.0.2.70", FAR, "flooding")])
-            self.assertEqual(self.run_it("--lift", typed), (0, "", ""), typed)
+            self.assertEqual(self.run_command("--lift", typed), (0, "", ""), typed)
             self.assertEqual([ban.subject for ban in self.file.read()], ["192.0.2.70"])
 
     def test_short_or_ambiguous_prefix_lifts_nothing(self) -> None:
@@ -128,21 +128,21 @@ class BansCommandTests(FileCase):
         other = PEER[:8] + "0" * 56
         self.file.write([Banned(subject, FAR, "flooding") for subject in (PEER, other, "192.0.2.7")])
         for typed in (PEER[:3], PEER[:8], "192.0.2", "", " "):
-            self.assertEqual(self.run_it("--lift", typed)[0], 1, typed)
+            self.assertEqual(self.run_command("--lift", typed)[0], 1, typed)
         self.assertEqual(len(self.file.read()), 3)
 
     def test_lift_on_running_peer_explains_how_to_reload(self) -> None:
         self.file.write([Banned(PEER, FAR, "flooding")])
         with contextlib.closing(DataDir.open(self.folder)):
-            code, out, _ = self.run_it("--lift", PEER)
+            code, out, _ = self.run_command("--lift", PEER)
         self.assertEqual(
             (code, out), (0, f"The peer is running: it takes this in at once by: kill -HUP {os.getpid()}\n")
         )
 
     def test_damaged_file_and_missing_data_directory_give_one_line_errors(self) -> None:
         self.file.path.write_text("x\n")
-        code, _, err = self.run_it()
+        code, _, err = self.run_command()
         self.assertEqual((code, err), (1, f"Line 1 of {self.file.path} is not a valid ban. Remove or correct it.\n"))
         self.folder = Path(self.mktemp()).absolute()
-        code, _, err = self.run_it()
+        code, _, err = self.run_command()
         self.assertEqual((code, err), (1, f"{self.folder} is no data directory: give that of a peer.\n"))

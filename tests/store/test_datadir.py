@@ -194,10 +194,10 @@ class LockTests(DataDirCase):
     def test_error_explains_lock_holder_that_is_not_running(self) -> None:
         """The process may have ended, or may be in another container."""
         holder = self.opened()
-        number, _ = in_child(os.getpid, holder.say_pid)
-        self.assertIn(f"but process {number}, which locked it, is not running here", self.told_another())
+        number, _ = in_child(os.getpid, holder.write_pid)
+        self.assertIn(f"but process {number}, which locked it, is not running here", self.error_in_other_process())
 
-    def told_another(self) -> str:
+    def error_in_other_process(self) -> str:
         """Return the error output of another process that tries to open the directory."""
         program = "import sys; from twisted_p2p.store.datadir import DataDir; DataDir.open(sys.argv[1])"
         environment = {**os.environ, "PYTHONPATH": str(ROOT)}
@@ -208,30 +208,30 @@ class LockTests(DataDirCase):
     def test_forked_child_does_not_keep_lock_after_close_after_fork(self) -> None:
         holder = self.opened()
         end, go_on = os.pipe()
-        ready, say = os.pipe()
+        ready, write_end = os.pipe()
         child = os.fork()
         if child == 0:
             try:
                 os.close(go_on)
-                holder.forsake()
-                os.write(say, b"x")
+                holder.close_after_fork()
+                os.write(write_end, b"x")
                 os.read(end, 1)
             finally:
                 os._exit(0)
         self.assertEqual(os.read(ready, 1), b"x")
-        self.assertIn(f"(process {os.getpid()}). Stop that peer", self.told_another())
+        self.assertIn(f"(process {os.getpid()}). Stop that peer", self.error_in_other_process())
         # Imitate a kill, which closes the descriptor without unlocking it.
         os.close(holder._lock)
         holder._lock = -1
         self.opened()
         os.close(go_on)
         os.waitpid(child, 0)
-        for descriptor in (end, ready, say):
+        for descriptor in (end, ready, write_end):
             os.close(descriptor)
 
     @posix_only("Windows has no fork")
     def test_daemonised_child_keeps_lock_and_is_named_in_error(self) -> None:
-        said, say = os.pipe()
+        read_end, write_end = os.pipe()
         end, go_on = os.pipe()
         parent = os.fork()
         if parent == 0:
@@ -239,15 +239,15 @@ class LockTests(DataDirCase):
                 os.close(go_on)
                 data = DataDir.open(self.path)
                 if os.fork() == 0:
-                    data.say_pid()
-                    os.write(say, b"%d\n" % os.getpid())
+                    data.write_pid()
+                    os.write(write_end, b"%d\n" % os.getpid())
                     os.read(end, 1)
             finally:
                 os._exit(0)
-        os.close(say)
+        os.close(write_end)
         os.close(end)
         os.waitpid(parent, 0)
-        with open(said, encoding="ascii") as answer:
+        with open(read_end, encoding="ascii") as answer:
             daemon = int(answer.readline())
             self.fails(f"(process {daemon})")
             os.kill(daemon, signal.SIGKILL)

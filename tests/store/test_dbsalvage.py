@@ -9,14 +9,14 @@ from tests.store.sqlitepages import live_cells
 from tests.store.test_offers import hashed
 from twisted_p2p.errors import DataDirError
 from twisted_p2p.store import sidedatabase
-from twisted_p2p.store.dictionarydb import KeptEntries, Row
-from twisted_p2p.store.sharedfilesdb import KeptOffers
+from twisted_p2p.store.dictionarydb import DictionaryDatabase, DictionaryRow
+from twisted_p2p.store.sharedfilesdb import SharedFilesDatabase
 
 PAGE = 4_096
 NAMES = "basket", "prices", "recipes"
 
 
-def read_all(kept: KeptEntries, name: str) -> list[Row]:
+def read_all(kept: DictionaryDatabase, name: str) -> list[DictionaryRow]:
     """Read a dictionary, a second time if the first attempt finds damage."""
     with contextlib.suppress(DataDirError):
         return [row for batch in kept.read(name) for row in batch]
@@ -37,18 +37,18 @@ class DamagedEntriesTests(SynchronousTestCase):
             ]
             for name in NAMES
         }
-        with contextlib.closing(KeptEntries(self.path)) as kept:
+        with contextlib.closing(DictionaryDatabase(self.path)) as kept:
             for name, rows in self.rows.items():
                 kept.store(name, rows, 7)
         self.intact = self.path.read_bytes()
 
-    def open(self, data: bytes | bytearray) -> KeptEntries:
+    def open(self, data: bytes | bytearray) -> DictionaryDatabase:
         self.path.write_bytes(data)
-        kept = KeptEntries(self.path)
+        kept = DictionaryDatabase(self.path)
         self.addCleanup(kept.close)
         return kept
 
-    def lost(self, data: bytes | bytearray) -> set[Row]:
+    def lost(self, data: bytes | bytearray) -> set[DictionaryRow]:
         """Return the rows that can't be read from a file. Fails if a row is read that was not written."""
         with contextlib.closing(self.open(data)) as kept:
             found = {row for name in NAMES for row in read_all(kept, name)}
@@ -118,7 +118,7 @@ class DamagedOffersTests(SynchronousTestCase):
         folder.mkdir()
         self.path = folder / "files.sqlite"
         self.offers = []
-        with contextlib.closing(KeptOffers(self.path)) as kept:
+        with contextlib.closing(SharedFilesDatabase(self.path)) as kept:
             for number in range(100):
                 (folder / f"file{number:03}").write_text(str(number))
                 self.offers.append(hashed(folder / f"file{number:03}"))
@@ -127,7 +127,7 @@ class DamagedOffersTests(SynchronousTestCase):
 
     def names(self) -> list[str]:
         self.path.write_bytes(self.data)
-        with contextlib.closing(KeptOffers(self.path)) as kept:
+        with contextlib.closing(SharedFilesDatabase(self.path)) as kept:
             return [offer.name for offer in kept.read()]
 
     def test_zeroed_pages_lose_only_their_offers(self) -> None:

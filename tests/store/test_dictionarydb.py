@@ -6,7 +6,7 @@ from pathlib import Path
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.errors import DataDirError
-from twisted_p2p.store.dictionarydb import BATCH, KeptEntries
+from twisted_p2p.store.dictionarydb import READ_BATCH_SIZE, DictionaryDatabase
 
 
 class DictionaryDatabaseTests(SynchronousTestCase):
@@ -16,18 +16,18 @@ class DictionaryDatabaseTests(SynchronousTestCase):
         folder = Path(self.mktemp())
         folder.mkdir()
         self.path = folder / "dictionaries.sqlite"
-        self.kept = KeptEntries(self.path)
+        self.kept = DictionaryDatabase(self.path)
         self.addCleanup(self.kept.close)
 
-    def again(self) -> KeptEntries:
+    def again(self) -> DictionaryDatabase:
         """Close and reopen the database, as a restart does."""
         self.kept.close()
-        self.kept = KeptEntries(self.path)
+        self.kept = DictionaryDatabase(self.path)
         return self.kept
 
     def test_entries_and_cursors_survive_restart(self) -> None:
         """Entries are ordered by part and key, and each dictionary has its own cursor."""
-        rows = [(number // 100, f"{number:05}", number, "a" * 64, b"1") for number in range(BATCH + 1)]
+        rows = [(number // 100, f"{number:05}", number, "a" * 64, b"1") for number in range(READ_BATCH_SIZE + 1)]
         self.kept.store("d", rows[::-1], 7)
         self.kept.store("d", [(0, "00000", 9, "b" * 64, b"")], 8)
         self.kept.store("e", [], 5)

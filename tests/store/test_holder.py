@@ -5,7 +5,7 @@ from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_p2p.store.holder import holder_of, take
+from twisted_p2p.store.holder import acquire_lock, lock_holder_pid
 from twisted_p2p.system import disk
 
 
@@ -25,16 +25,16 @@ class HolderTests(SynchronousTestCase):
 
     def test_holder_is_reported_only_while_lock_is_held(self) -> None:
         """A killed process leaves its pid in the file, but no lock."""
-        self.assertEqual(holder_of(self.folder), 0)
+        self.assertEqual(lock_holder_pid(self.folder), 0)
         lock = self.opened()
-        take(lock)
-        self.assertEqual(holder_of(self.folder), 4711)
+        acquire_lock(lock)
+        self.assertEqual(lock_holder_pid(self.folder), 4711)
         disk.unlock(lock)
-        self.assertEqual((holder_of(self.folder), holder_of(self.folder / "missing")), (0, 0))
+        self.assertEqual((lock_holder_pid(self.folder), lock_holder_pid(self.folder / "missing")), (0, 0))
 
     def test_lock_is_acquired_despite_concurrent_probe(self) -> None:
         looking, lock = self.opened(), self.opened()
         disk.lock(looking, is_shared=True)
-        take(lock, wait=lambda _: disk.unlock(looking))
-        self.assertEqual(holder_of(self.folder), 4711)
-        self.assertRaises(BlockingIOError, take, looking, wait=lambda _: None)
+        acquire_lock(lock, wait=lambda _: disk.unlock(looking))
+        self.assertEqual(lock_holder_pid(self.folder), 4711)
+        self.assertRaises(BlockingIOError, acquire_lock, looking, wait=lambda _: None)

@@ -14,7 +14,7 @@ from zope.interface.verify import verifyObject
 from tests.core.puppet import Puppet
 from twisted_p2p.core import wire
 from twisted_p2p.core.interfaces import ISigner, IVerifier
-from twisted_p2p.store.identity import Ed25519Signer, Ed25519Verifier, is_exact
+from twisted_p2p.store.identity import Ed25519Signer, Ed25519Verifier, verify_cofactorless
 
 SECRET = "9d61b19deffd5a60ba844af492ec2cc44449c5697b326919703bac031cae7f60"
 PUBLIC = "d75a980182b10ab7d54bfed3c964073a0ee172f3daa62325af021a68f707511a"
@@ -132,7 +132,10 @@ class IdentityTests(SynchronousTestCase):
 
     def test_openssl_rejects_cofactored_only_signatures(self) -> None:
         """The verifier relies on this if libsodium uses the cofactored equation."""
-        taken = [is_exact(bytes.fromhex(peer), b"p2p", bytes.fromhex(signature)) for peer, signature, _, _ in VECTORS]
+        taken = [
+            verify_cofactorless(bytes.fromhex(peer), b"p2p", bytes.fromhex(signature))
+            for peer, signature, _, _ in VECTORS
+        ]
         self.assertEqual(taken, [True, True, True, True, False, False, True, False])
         self.assertIs(self.verifier._is_exact, True)
 

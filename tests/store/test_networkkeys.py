@@ -3,7 +3,7 @@
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.core.links.access import derive_key
-from twisted_p2p.store.networkkeys import BadKey, check_whole, find_keys
+from twisted_p2p.store.networkkeys import BadKey, check_not_concatenated, find_keys
 
 KEY = "ab3735e55dd642b5f1bcab73c0be7c26ad6ca0800033fcb070016ee0fbd83f25"
 PHRASE = "correct horse battery staple"
@@ -68,8 +68,8 @@ class ConcatenatedKeyTests(SynchronousTestCase):
     def test_known_key_with_prefix_or_suffix_is_refused(self) -> None:
         known = [derive_key(KEY.encode(), "p2p")]
         for key in (f"{KEY}{PHRASE}", f"{PHRASE}{KEY}"):
-            self.assertRaises(BadKey, check_whole, [(1, key.encode())], "p2p", known)
-            check_whole([(1, key.encode())], "other", known)
-            check_whole([(1, key.encode())], "p2p", [])
+            self.assertRaises(BadKey, check_not_concatenated, [(1, key.encode())], "p2p", known)
+            check_not_concatenated([(1, key.encode())], "other", known)
+            check_not_concatenated([(1, key.encode())], "p2p", [])
         for key in (KEY, PHRASE, KEY[:32]):
-            check_whole([(1, key.encode())], "p2p", known)
+            check_not_concatenated([(1, key.encode())], "p2p", known)

@@ -9,9 +9,9 @@ import attrs
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.systems import posix_only
-from twisted_p2p.core.files.manifest import PIECE
+from twisted_p2p.core.files.manifest import MIN_PIECE_SIZE
 from twisted_p2p.errors import FileError
-from twisted_p2p.store.offers import BytesInMemory, FileOnDisk, State, hash_file
+from twisted_p2p.store.offers import BytesInMemory, FileOnDisk, FileStat, hash_file
 
 
 def hashed(path: object) -> FileOnDisk:
@@ -29,12 +29,12 @@ class OfferTests(SynchronousTestCase):
 
     def setUp(self) -> None:
         self.path = Path(self.mktemp())
-        self.data = os.urandom(5 * PIECE // 2)
+        self.data = os.urandom(5 * MIN_PIECE_SIZE // 2)
         self.path.write_bytes(self.data)
 
     def test_file_is_readable_and_has_same_manifest_as_bytes_in_memory(self) -> None:
         offer = hashed(self.path)
-        self.assertEqual(offer.read(PIECE - 5, 10), self.data[PIECE - 5 : PIECE + 5])
+        self.assertEqual(offer.read(MIN_PIECE_SIZE - 5, 10), self.data[MIN_PIECE_SIZE - 5 : MIN_PIECE_SIZE + 5])
         self.assertEqual((offer.held, offer.manifest), (0b111, BytesInMemory.of(self.data).manifest))
 
     def test_modified_replaced_or_removed_file_is_not_served(self) -> None:
@@ -52,9 +52,11 @@ class OfferTests(SynchronousTestCase):
         self.assertIsNone(offers.read(0, 10))
 
     def test_changed_inode_still_matches_but_does_not_prove_unchanged(self) -> None:
-        state = attrs.evolve(State.of(str(self.path)), changed=5)
+        state = attrs.evolve(FileStat.of(str(self.path)), changed=5)
         other = attrs.evolve(state, inode=state.inode + 1)
-        self.assertEqual((state.fits(other), state.proves(other), state.proves(state)), (True, False, True))
+        self.assertEqual(
+            (state.matches(other), state.proves_unchanged(other), state.proves_unchanged(state)), (True, False, True)
+        )
 
     def test_file_that_changes_during_hashing_is_refused(self) -> None:
         steps = hash_file(self.path)

@@ -9,11 +9,11 @@ from pathlib import Path
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.systems import posix_only
-from twisted_p2p.core.files.manifest import HASH, PIECE, Manifest, count_of
+from twisted_p2p.core.files.manifest import HASH_SIZE, MIN_PIECE_SIZE, Manifest, piece_count
 from twisted_p2p.errors import FileError
 from twisted_p2p.store import parts
 from twisted_p2p.store.offers import BytesInMemory
-from twisted_p2p.store.parts import PartFile, _open_here
+from twisted_p2p.store.parts import PartFile, _open_parts
 from twisted_p2p.system import disk
 
 
@@ -25,7 +25,7 @@ class PartFileTests(SynchronousTestCase):
         self.folder.mkdir()
         self.path = self.folder / "film.mkv"
         self.part = self.folder / "film.mkv.part"
-        self.data = os.urandom(2 * PIECE + 5)
+        self.data = os.urandom(2 * MIN_PIECE_SIZE + 5)
         self.manifest = BytesInMemory.of(self.data).manifest
 
     def open(self, may_replace: bool = False) -> PartFile:
@@ -56,8 +56,8 @@ class PartFileTests(SynchronousTestCase):
         self.write(part, 0, 2)
         part.close()
         with self.part.open("r+b") as file:
-            file.seek(PIECE)
-            file.write(self.data[PIECE : PIECE + 100])
+            file.seek(MIN_PIECE_SIZE)
+            file.write(self.data[MIN_PIECE_SIZE : MIN_PIECE_SIZE + 100])
         part = self.open()
         self.assertEqual(part.held, 0b101)
         self.write(part, 1)
@@ -85,11 +85,11 @@ class PartFileTests(SynchronousTestCase):
 
     def test_abandoned_download_of_another_file_is_replaced(self) -> None:
         """An active download is not replaced."""
-        older = PartFile(str(self.path), BytesInMemory.of(b"x" * 5 * PIECE).manifest)
+        older = PartFile(str(self.path), BytesInMemory.of(b"x" * 5 * MIN_PIECE_SIZE).manifest)
         self.addCleanup(older.close)
         for _ in older.begin():
             pass
-        older.write(1, b"x" * PIECE)
+        older.write(1, b"x" * MIN_PIECE_SIZE)
         self.assertRaisesRegex(FileError, "is already being fetched", self.open)
         older.close()
         part = self.open()
@@ -111,8 +111,8 @@ class PartFileTests(SynchronousTestCase):
         self.assertEqual(self.open().held, 1)
         self.data = self.data[::-1]
         self.manifest = BytesInMemory.of(self.data).manifest
-        self.addCleanup(_open_here.clear)
-        _open_here.clear()  # as if another process had it
+        self.addCleanup(_open_parts.clear)
+        _open_parts.clear()  # as if another process had it
         part = self.open()
         self.write(part, 0, 1, 2)
         part.finish()
@@ -123,17 +123,17 @@ class PartFileTests(SynchronousTestCase):
         part = self.open()
         self.write(part, 0)
         part.close()
-        user = disk.user()
-        self.patch(disk, "user", lambda: user + 1)
+        user = disk.user_id()
+        self.patch(disk, "user_id", lambda: user + 1)
         self.assertEqual(self.open().held, 1)
         self.assertEqual(os.listdir(self.folder), ["film.mkv.part"])
-        self.patch(parts, "_owner_beside", lambda part: user + 1)
-        _open_here.clear()
+        self.patch(parts, "_new_file_owner", lambda part: user + 1)
+        _open_parts.clear()
         self.assertRaisesRegex(FileError, "belongs to another user", self.open)
 
     def test_irreplaceable_file_is_overwritten_in_place(self) -> None:
         """An example is a file that is bind-mounted into a container."""
-        self.path.write_bytes(b"x" * 3 * PIECE)
+        self.path.write_bytes(b"x" * 3 * MIN_PIECE_SIZE)
         inode = self.path.stat().st_ino
         part = self.open(may_replace=True)
         self.write(part, 0, 1, 2)
@@ -188,7 +188,7 @@ class PartFileTests(SynchronousTestCase):
 
     def test_file_larger_than_free_space_is_refused_before_writing(self) -> None:
         size = 2**44
-        self.manifest = Manifest(size, bytes(HASH * count_of(size)))
+        self.manifest = Manifest(size, bytes(HASH_SIZE * piece_count(size)))
         with self.assertRaisesRegex(FileError, "Not enough disk space: .*film.mkv needs 17,592,186 MB, but only"):
             self.open()
         self.assertEqual(os.listdir(self.folder), [])

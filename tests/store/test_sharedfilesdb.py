@@ -13,7 +13,7 @@ from tests.store.test_offers import hashed
 from tests.systems import IS_WINDOWS
 from twisted_p2p.errors import DataDirError
 from twisted_p2p.store.offers import FileOnDisk
-from twisted_p2p.store.sharedfilesdb import KeptOffers
+from twisted_p2p.store.sharedfilesdb import SharedFilesDatabase
 
 
 class SharedFilesDatabaseTests(SynchronousTestCase):
@@ -23,7 +23,7 @@ class SharedFilesDatabaseTests(SynchronousTestCase):
         self.folder = Path(self.mktemp())
         self.folder.mkdir()
         self.path = self.folder / "files.sqlite"
-        self.kept = KeptOffers(self.path)
+        self.kept = SharedFilesDatabase(self.path)
         self.files = [self.offer(f"{number}") for number in range(3)]
 
     def offer(self, name: str) -> FileOnDisk:
@@ -34,7 +34,7 @@ class SharedFilesDatabaseTests(SynchronousTestCase):
     def names(self) -> list[str]:
         """Return the names of the offers that a restarted peer finds."""
         self.kept.close()
-        later = KeptOffers(self.path)
+        later = SharedFilesDatabase(self.path)
         found = [offer.name for offer in later.read()]
         later.close()
         return found
@@ -49,7 +49,7 @@ class SharedFilesDatabaseTests(SynchronousTestCase):
         self.kept.add(self.files[0])
         self.kept.remove(self.files[2].manifest.id)
         self.kept.close()
-        found = KeptOffers(self.path).read()
+        found = SharedFilesDatabase(self.path).read()
         expected = [
             attrs.evolve(each, state=attrs.evolve(each.state, inode=0)) for each in (self.files[1], odd, self.files[0])
         ]
@@ -69,7 +69,7 @@ class SharedFilesDatabaseTests(SynchronousTestCase):
 
     def test_oldest_offers_are_dropped_beyond_count_or_size_limit(self) -> None:
         for bound in ({"files_max": 2}, {"lists_max": 64}):
-            self.kept = KeptOffers(self.path, **bound)
+            self.kept = SharedFilesDatabase(self.path, **bound)
             for offer in self.files:
                 self.kept.add(offer)
             self.assertEqual(self.names(), ["1", "2"])

@@ -14,8 +14,8 @@ from tests.store.sqlitepages import live_cells
 from tests.store.test_dbsalvage import PAGE, read_all
 from twisted_p2p.errors import DataDirError
 from twisted_p2p.store import entryrows
-from twisted_p2p.store.dictionarydb import KeptEntries
-from twisted_p2p.store.sharedfilesdb import KeptOffers
+from twisted_p2p.store.dictionarydb import DictionaryDatabase
+from twisted_p2p.store.sharedfilesdb import SharedFilesDatabase
 
 ROWS = [(number, f"key{number:03}", number, "a" * 64, b"%d" % number if number % 9 else b"") for number in range(300)]
 WRITE = """
@@ -50,7 +50,7 @@ class MigrationTests(SynchronousTestCase):
     def test_format_1_opens_with_all_entries(self) -> None:
         """Deleted keys are kept too. Cursors are reset, because they do not identify their log."""
         for _ in range(2):
-            with contextlib.closing(KeptEntries(self.path)) as kept:
+            with contextlib.closing(DictionaryDatabase(self.path)) as kept:
                 self.assertEqual((kept.names(), read_all(kept, "d"), kept.cursor("d")), (["d"], ROWS, 0))
                 self.assertEqual(kept.losses, 0)
         with contextlib.closing(sqlite3.connect(self.path)) as database:
@@ -63,12 +63,12 @@ class MigrationTests(SynchronousTestCase):
             raise OSError("No space left on device")
 
         full = self.patch(entryrows, "seal", refuse)
-        with contextlib.closing(KeptEntries(self.path)) as kept:
+        with contextlib.closing(DictionaryDatabase(self.path)) as kept:
             self.assertRaises(DataDirError, kept.names)
         full.restore()
         with contextlib.closing(sqlite3.connect(self.path)) as database:
             self.assertEqual(database.execute("PRAGMA user_version").fetchone(), (1,))
-        with contextlib.closing(KeptEntries(self.path)) as kept:
+        with contextlib.closing(DictionaryDatabase(self.path)) as kept:
             self.assertEqual(read_all(kept, "d"), ROWS)
 
     def test_damaged_format_1_is_salvaged(self) -> None:
@@ -78,7 +78,7 @@ class MigrationTests(SynchronousTestCase):
         data = self.path.read_bytes()
         start = data.rindex(b"key150") // PAGE * PAGE
         self.path.write_bytes(data[:start] + bytes(PAGE) + data[start + PAGE :])
-        with contextlib.closing(KeptEntries(self.path)) as kept:
+        with contextlib.closing(DictionaryDatabase(self.path)) as kept:
             intact = [row for row in ROWS if row[1].encode() not in live_cells(data[start : start + PAGE])]
             self.assertEqual(read_all(kept, "d"), intact)
 
@@ -88,7 +88,7 @@ class SynchronousTests(SynchronousTestCase):
 
     def test_full_applies_to_both_databases(self) -> None:
         """SQLite's levels are 2 for FULL and 1 for NORMAL. OFF would risk the only copy, and counts as NORMAL."""
-        for kind in (KeptEntries, KeptOffers):
+        for kind in (DictionaryDatabase, SharedFilesDatabase):
             for setting, level in (("FULL", 2), ("NORMAL", 1), ("OFF", 1)):
                 kept = kind(Path(self.mktemp()), synchronous=setting)
                 with contextlib.closing(kept), kept._database.use() as database:

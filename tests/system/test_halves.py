@@ -23,7 +23,7 @@ def public(source):
             found |= {name.id: "" for target in node.targets for name in ast.walk(target) if isinstance(name, ast.Name)}
         elif isinstance(node, ast.ImportFrom):
             found |= {alias.asname: "" for alias in node.names if alias.asname}
-    return {name: said for name, said in found.items() if not name.startswith("_")}
+    return {name: signature for name, signature in found.items() if not name.startswith("_")}
 
 
 def undocumented(source):

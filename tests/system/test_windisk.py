@@ -41,9 +41,9 @@ class WindowsDiskTests(SynchronousTestCase):
         self.assertEqual(disk.read_at(file, 10, 0), b"old")
 
     def test_change_time_advances_after_a_write_despite_utime(self) -> None:
-        before = disk.changed(str(self.path), self.path.stat())
+        before = disk.change_time(str(self.path), self.path.stat())
         self.assertGreater(before, 0)
         threading.Event().wait(0.05)
         self.path.write_bytes(b"odd")
         os.utime(self.path, ns=(0, 0))
-        self.assertGreater(disk.changed(str(self.path), self.path.stat()), before)
+        self.assertGreater(disk.change_time(str(self.path), self.path.stat()), before)

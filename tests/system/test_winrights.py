@@ -8,7 +8,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.systems import IS_WINDOWS, write_secret
 from twisted_p2p.errors import DataDirError
 from twisted_p2p.store.datadir import DataDir
-from twisted_p2p.store.privacy import advice
+from twisted_p2p.store.privacy import permission_advice
 from twisted_p2p.system import disk
 
 
@@ -18,14 +18,14 @@ class AccessListTests(SynchronousTestCase):
     if not IS_WINDOWS:
         skip = "only Windows has access lists"
 
-    def told(self, path: Path) -> str:
+    def advice_for(self, path: Path) -> str:
         """Return the advice for a file."""
         with path.open("rb") as file:
-            return advice(file.fileno(), path)
+            return permission_advice(file.fileno(), path)
 
     def test_private_file_needs_no_advice_and_private_folder_is_usable(self) -> None:
         path = Path(self.mktemp())
-        self.assertEqual(self.told(write_secret(path, b"secret")), "")
+        self.assertEqual(self.advice_for(write_secret(path, b"secret")), "")
         folder = Path(self.mktemp())
         disk.make_folder(folder)
         disk.make_folder(folder)
@@ -50,9 +50,9 @@ class AccessListTests(SynchronousTestCase):
         self.assertEqual(len(lengths), 1)
 
     def test_world_readable_file_gets_the_icacls_command_that_restricts_it(self) -> None:
-        said = self.told(write_secret(Path(self.mktemp()), b"secret", 0o644))
+        text = self.advice_for(write_secret(Path(self.mktemp()), b"secret", 0o644))
         self.assertRegex(
-            said,
+            text,
             r'restrict it to your user with: icacls "[A-Z]:\\.*" /inheritance:r /grant:r ".*:F" /remove:g '
             r"\*S-1-1-0",
         )
@@ -60,7 +60,7 @@ class AccessListTests(SynchronousTestCase):
     def test_peer_key_is_created_private_and_a_world_readable_key_is_refused(self) -> None:
         folder = Path(self.mktemp()).absolute()
         DataDir.open(folder).close()
-        self.assertEqual(self.told(folder / "key"), "")
+        self.assertEqual(self.advice_for(folder / "key"), "")
         text = (folder / "key").read_bytes()
         (folder / "key").unlink()
         write_secret(folder / "key", text, 0o644)

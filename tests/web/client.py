@@ -23,7 +23,7 @@ def unchunked(body: bytes) -> bytes:
 
 
 @attrs.frozen
-class Answer:
+class HttpResponse:
     """An HTTP response, which may be incomplete."""
 
     status: int
@@ -36,7 +36,7 @@ class Answer:
 
 
 @attrs.define(eq=False)
-class Connection:
+class HttpTestConnection:
     """One connection to a site."""
 
     protocol: Any
@@ -52,7 +52,7 @@ class Connection:
         self.protocol.dataReceived("\r\n".join([*lines, "", ""]).encode() + body)
 
     @property
-    def answer(self) -> Answer:
+    def answer(self) -> HttpResponse:
         """The response received since the last access. Raises AssertionError if there is none."""
         data = self.transport.value()
         assert data, "no response was received"
@@ -60,16 +60,16 @@ class Connection:
         head, _, body = data.partition(b"\r\n\r\n")
         first, *lines = head.decode().split("\r\n")
         headers = dict(line.lower().split(": ", 1) for line in lines)
-        return Answer(int(first.split()[1]), headers, body)
+        return HttpResponse(int(first.split()[1]), headers, body)
 
     def lose(self) -> None:
         """Simulate a client disconnect."""
         self.protocol.connectionLost(Failure(ConnectionDone()))
 
 
-def connect(root: IResource) -> Connection:
+def connect(root: IResource) -> HttpTestConnection:
     """Return a connection to a site that serves `root`. The connection never times out."""
     protocol: Any = QuietSite(root, Clock()).buildProtocol(None)
     transport = StringTransport()
     protocol.makeConnection(transport)
-    return Connection(protocol, transport)
+    return HttpTestConnection(protocol, transport)

@@ -15,7 +15,7 @@ from tests.live.browser import Browser
 
 WARM_UP = 25.0
 """Seconds until the lists and charts have data to show."""
-ON_THE_WAY = 0.35
+ANIMATION_MIDPOINT = 0.35
 """Seconds until a message's animation is halfway to the farthest peer."""
 
 
@@ -32,8 +32,8 @@ def main(path: Path) -> None:
                 page.run("document.getElementById('text').focus()")
                 page.type("good morning, all")
                 page.wait("document.getElementById('lines').textContent.includes('delivered to')")
-                time.sleep(ON_THE_WAY)
-                page.picture(path)
+                time.sleep(ANIMATION_MIDPOINT)
+                page.save_screenshot(path)
         finally:
             running.terminate()
 

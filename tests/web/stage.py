@@ -16,20 +16,20 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.task import LoopingCall
 
 from twisted_p2p.core.actions import Changed, Kind
-from twisted_p2p.core.broadcast.waves import short
+from twisted_p2p.core.broadcast.waves import short_id
 from twisted_p2p.core.wire import bundle_line
-from twisted_p2p.nodes.messages import Encoder
+from twisted_p2p.nodes.messages import MessageEncoder
 from twisted_p2p.testing import MemoryNetwork
 from twisted_p2p.web.api import make_root
-from twisted_p2p.web.monitor.map import Outlined
-from twisted_p2p.web.monitor.overview import Facts, Overview
+from twisted_p2p.web.monitor.map import TopologyResponse
+from twisted_p2p.web.monitor.overview import JsonObject, NodeOverview
 from twisted_p2p.web.page import WebPage
 
 NAMES = """
 ann bob carol dave eve frank grace heidi ivan judy kim leo mia nils olga paul quinn rosa sam tara uma vic wanda xeno
 yara zoë abel bea cleo dora emil fay gus hana ida jan kai lena max nora otis pia ravi siri tom ulla vera will yuki zita
 """
-SAYINGS = """hello from the second
+SAMPLE_MESSAGES = """hello from the second
 who takes the late shift?
 I do
 coffee?
@@ -58,7 +58,7 @@ class Stage:
         self.network.world.now = time.time()
         names = [*NAMES.split(), *(f"till-{place:04}" for place in range(peers))][:peers]
         self.nodes = [self.network.node(about={"nick": name}) for name in names]
-        self.overview = Overview(self.nodes[0], time.time)
+        self.overview = NodeOverview(self.nodes[0], time.time)
         self.pace = pace
         if has_trouble:
             self.nodes[17].outline.warnings = lambda: ["disk-slow"]
@@ -77,15 +77,15 @@ class Stage:
         """Broadcast a message from a random peer."""
         speaker = self.chance.choice(self.nodes)
         if speaker.peer in {str(entry["peer"]) for entry in self.nodes[0].nodes_in_network}:
-            speaker.broadcast(self.chance.choice(SAYINGS.splitlines()))
+            speaker.broadcast(self.chance.choice(SAMPLE_MESSAGES.splitlines()))
 
 
-class Known(Overview):
+class CrowdOverview(NodeOverview):
     """An overview that includes the faked peers of a `Crowd`."""
 
     crowd: Crowd
 
-    def peers(self) -> list[Facts]:
+    def peers(self) -> list[JsonObject]:
         """Return the real peer followed by the faked peers."""
         return super().peers() + [
             {
@@ -116,9 +116,9 @@ class Crowd(Stage):
         node.outline = SimpleNamespace(  # type: ignore[assignment]
             answer=lambda: self.answers[node.peer], warn_by=lambda _: None
         )
-        self.overview = known = Known(node, time.time)
+        self.overview = known = CrowdOverview(node, time.time)
         known.crowd = self
-        self.encoder, self.seq = Encoder(100_000, 100_000), 0
+        self.encoder, self.seq = MessageEncoder(100_000, 100_000), 0
 
     def make_answers(self) -> dict[str, dict[str, Any]]:
         """Build the topology responses for random links, with a breadth-first spanning tree."""
@@ -148,7 +148,7 @@ class Crowd(Stage):
 
     def answer(self, near: dict[str, int], tree: set[str]) -> dict[str, Any]:
         links = sorted(near, key=lambda other: other not in tree)
-        names = [short(other) for other in links]
+        names = [short_id(other) for other in links]
         trips = [near[other] for other in links]
         split = len(tree)
         return {
@@ -161,13 +161,15 @@ class Crowd(Stage):
 
     def poll(self, *_: Any, **__: Any) -> Deferred[Any]:
         """Return every peer's response immediately."""
-        return succeed(SimpleNamespace(replies={peer: Outlined(**self.answers[peer]) for peer in self.peers[1:]}))
+        return succeed(
+            SimpleNamespace(replies={peer: TopologyResponse(**self.answers[peer]) for peer in self.peers[1:]})
+        )
 
     def say(self) -> None:
         """Append a message from a random faked peer to the log."""
         self.seq += 1
         node, speaker = self.nodes[0], self.chance.choice(self.peers[1:])
-        message = self.encoder.prepare(self.chance.choice(SAYINGS.splitlines()), time.time())
+        message = self.encoder.prepare(self.chance.choice(SAMPLE_MESSAGES.splitlines()), time.time())
         line = bundle_line(speaker, self.seq, 1, "0" * 128, b"[%b]" % b",".join(self.encoder.groups([message])))
         node.shell.core.log.append((speaker, self.seq), 1, line, self.network.world.now)
         node._Node__parts.readers.wake()

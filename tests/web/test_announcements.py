@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_p2p.nodes.files.progress import read_wanted
+from twisted_p2p.nodes.files.progress import parse_file_descriptor
 from twisted_p2p.nodes.messages import Message
 from twisted_p2p.web.announcements import AnnouncementIndex
 
@@ -14,7 +14,7 @@ def current(*announcements: tuple[str, float, str, str]) -> dict[str, str]:
     index = AnnouncementIndex("ann")
     for origin, time, name, digit in announcements:
         value = {"file": digit * 64, "name": name}
-        index.add(Message(value, time, origin, 1, 1, "0" * 64, 0, 1, False, "docs"), read_wanted(value))
+        index.add(Message(value, time, origin, 1, 1, "0" * 64, 0, 1, False, "docs"), parse_file_descriptor(value))
     return {entry["name"]: entry["file"][0] for entry in index.current_versions()}
 
 

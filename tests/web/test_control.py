@@ -12,9 +12,9 @@ from tests.logs import logged
 from tests.systems import posix_only
 from twisted_p2p.testing import MemoryNetwork
 from twisted_p2p.web.control import ControlSocket
-from twisted_p2p.web.monitor.overview import Overview
-from twisted_p2p.web.owner import Owner
-from twisted_p2p.web.running import SOCKET, is_left_over, socket_address
+from twisted_p2p.web.monitor.overview import NodeOverview
+from twisted_p2p.web.owner import AdminHandlers
+from twisted_p2p.web.running import SOCKET, is_stale_entry, socket_address
 
 
 class ControlSocketTests(SynchronousTestCase):
@@ -27,8 +27,8 @@ class ControlSocketTests(SynchronousTestCase):
         self.log = logged(self)
 
     def start(self, data_dir: Path | None) -> ControlSocket:
-        overview = Overview(self.network.node(), self.network.world.seconds, data_dir)
-        control = ControlSocket(self.reactor, Owner(overview, lambda: None, lambda: None), self.running)
+        overview = NodeOverview(self.network.node(), self.network.world.seconds, data_dir)
+        control = ControlSocket(self.reactor, AdminHandlers(overview, lambda: None, lambda: None), self.running)
         control.start("p2p-5050")
         return control
 
@@ -90,6 +90,6 @@ class ControlSocketTests(SynchronousTestCase):
 
     def test_recent_registry_entry_is_not_stale(self) -> None:
         entry = self.short_folder()
-        self.assertFalse(is_left_over(entry))
+        self.assertFalse(is_stale_entry(entry))
         os.utime(entry, (0, 0))
-        self.assertTrue(is_left_over(entry))
+        self.assertTrue(is_stale_entry(entry))

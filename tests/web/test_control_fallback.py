@@ -12,9 +12,9 @@ from tests.store.fat import ignore_modes
 from tests.systems import posix_only
 from twisted_p2p.testing import MemoryNetwork
 from twisted_p2p.web.control import ControlSocket
-from twisted_p2p.web.monitor.overview import Overview
-from twisted_p2p.web.owner import Owner
-from twisted_p2p.web.running import SOCKET, is_answered, port_in
+from twisted_p2p.web.monitor.overview import NodeOverview
+from twisted_p2p.web.owner import AdminHandlers
+from twisted_p2p.web.running import SOCKET, is_peer_running, read_port_file
 
 
 class NoSocketsReactor(MemoryReactorClock):
@@ -36,24 +36,26 @@ class FallbackTests(SynchronousTestCase):
         self.patch(os, "environ", {"HOME": str(self.home)})
         self.reactor = NoSocketsReactor()
         network = MemoryNetwork()
-        overview = Overview(network.node(), network.world.seconds, self.stick)
-        self.control = ControlSocket(self.reactor, Owner(overview, lambda: None, lambda: None), root / "running")
+        overview = NodeOverview(network.node(), network.world.seconds, self.stick)
+        self.control = ControlSocket(
+            self.reactor, AdminHandlers(overview, lambda: None, lambda: None), root / "running"
+        )
         self.link = root / "running" / "p2p-5050"
 
     def start(self) -> str:
         """Start the control port, check that the data directory and the link lead to it, and return the token."""
         self.control.start(self.link.name)
         self.assertEqual([interface for _, _, _, interface in self.reactor.tcpServers], ["127.0.0.1"])
-        found = port_in(self.stick)
+        found = read_port_file(self.stick)
         assert found is not None
-        self.assertEqual(port_in(self.link), found)
+        self.assertEqual(read_port_file(self.link), found)
         return found[1]
 
     def stop(self) -> None:
         stopped = self.control.stop()
         self.reactor.pump([0, 0, 0])
         self.successResultOf(stopped)
-        self.assertFalse(is_answered(self.stick))
+        self.assertFalse(is_peer_running(self.stick))
         self.assertEqual([*self.home.parent.rglob(SOCKET)], [])
 
     def test_private_directory_holds_the_token(self) -> None:

@@ -6,10 +6,10 @@ from typing import Any
 from twisted.internet.defer import Deferred
 from twisted.web.server import Request
 
-from tests.web.client import Answer, unchunked
+from tests.web.client import HttpResponse, unchunked
 from tests.web.test_api import ApiCase
 from twisted_p2p.nodes.dictionary.opening import BLANK_MAX
-from twisted_p2p.web.dictionaries import PATIENCE
+from twisted_p2p.web.dictionaries import SYNC_TIMEOUT
 
 SCORES = "/api/dictionaries/scores"
 
@@ -21,28 +21,28 @@ class DictionaryRouteTests(ApiCase):
         super().setUp()
         self.theirs = self.bob.dictionary("scores")
 
-    def ask(self, method: str, path: str, value: Any = None, wait: float = 1.0, **headers: str) -> Answer:
-        return super().ask(method, path, value, wait, **headers)
+    def request(self, method: str, path: str, value: Any = None, wait: float = 1.0, **headers: str) -> HttpResponse:
+        return super().request(method, path, value, wait, **headers)
 
     def test_key_with_special_characters_is_set_read_and_deleted(self) -> None:
         for path, key in (("/ann", "ann"), ("/a%2Fb%25", "a/b%"), ("/a/c", "a/c"), ("/caf%C3%A9%20%3F", "café ?")):
-            self.assertEqual(self.ask("PUT", SCORES + path, [3, "\u202e"]).status, 200)
+            self.assertEqual(self.request("PUT", SCORES + path, [3, "\u202e"]).status, 200)
             self.assertEqual(dict(self.theirs), {key: [3, "\u202e"]})
-            self.assertEqual(self.ask("GET", SCORES + path).json, {"value": [3, "\u202e"]})
-            self.assertEqual(self.ask("DELETE", SCORES + path).json, {"deleted": key})
+            self.assertEqual(self.request("GET", SCORES + path).json, {"value": [3, "\u202e"]})
+            self.assertEqual(self.request("DELETE", SCORES + path).json, {"deleted": key})
             self.assertEqual(dict(self.theirs), {})
             for method in ("GET", "DELETE"):
-                self.assertEqual(self.ask(method, SCORES + path).status, 404)
+                self.assertEqual(self.request(method, SCORES + path).status, 404)
 
     def test_large_dictionary_is_returned_as_one_json_object(self) -> None:
-        self.assertEqual(self.ask("GET", SCORES).json, {})
+        self.assertEqual(self.request("GET", SCORES).json, {})
         self.theirs.update({f"key {number:04}": [number] for number in range(1_200)})
         self.network.settle()
-        self.assertEqual(self.ask("GET", SCORES, wait=5).json, dict(self.theirs))
-        self.assertEqual(self.ask("GET", "/api/dictionaries").json, [{"name": "scores", "keys": 1_200}])
+        self.assertEqual(self.request("GET", SCORES, wait=5).json, dict(self.theirs))
+        self.assertEqual(self.request("GET", "/api/dictionaries").json, [{"name": "scores", "keys": 1_200}])
 
     def test_put_returns_a_message_id_for_receipts(self) -> None:
-        message = self.ask("PUT", SCORES + "/ann", 3).json["id"]
+        message = self.request("PUT", SCORES + "/ann", 3).json["id"]
         self.assertEqual(self.network.result(self.ann.who_has(message)).complete, True)
 
     def test_invalid_requests_get_a_status_and_an_explanation(self) -> None:
@@ -56,7 +56,7 @@ class DictionaryRouteTests(ApiCase):
             ("POST", SCORES, 3, 405),
             ("GET", "/api/status/more", None, 404),
         ):
-            answer = self.ask(method, path, value)
+            answer = self.request(method, path, value)
             self.assertEqual((method, path[:40], answer.status), (method, path[:40], status))
             self.assertGreater(len(answer.json["error"]), 10)
 
@@ -105,43 +105,45 @@ class DictionaryRouteTests(ApiCase):
 
     def test_incomplete_dictionary_is_not_presented_as_whole(self) -> None:
         """While a member is unknown, reads answer 503 unless the client asks for the local copy. Writes work."""
-        self.bob.directs.answer_own("p2p.dictionary.scores", lambda direct: Deferred())
-        self.assertEqual(self.ask("PUT", SCORES + "/ann", 3, wait=11).status, 200)
+        self.bob.directs.set_internal_handler("p2p.dictionary.scores", lambda direct: Deferred())
+        self.assertEqual(self.request("PUT", SCORES + "/ann", 3, wait=11).status, 200)
         for method, path in (("GET", SCORES), ("GET", SCORES + "/bob"), ("DELETE", SCORES + "/bob")):
-            answer = self.ask(method, path, wait=PATIENCE + 1)
+            answer = self.request(method, path, wait=SYNC_TIMEOUT + 1)
             self.assertEqual((answer.status, [*answer.json["unknown"]]), (503, [self.bob.peer]))
-        self.assertEqual(self.ask("GET", SCORES + "?partial=1").json, {"ann": 3})
-        self.assertEqual(self.ask("GET", "/api/dictionaries").json, [{"name": "scores", "keys": 1, "partial": True}])
+        self.assertEqual(self.request("GET", SCORES + "?partial=1").json, {"ann": 3})
+        self.assertEqual(
+            self.request("GET", "/api/dictionaries").json, [{"name": "scores", "keys": 1, "partial": True}]
+        )
 
     def test_first_read_beside_a_silent_member_succeeds(self) -> None:
         """The request waits for longer than the round needs to skip that member."""
         silent = self.network.node()
         self.theirs["bob"] = 1
         self.network.advance(5)
-        silent.directs.answer_own("p2p.dictionary.scores", lambda direct: Deferred())
-        answer = self.ask("GET", SCORES, wait=PATIENCE + 1)
+        silent.directs.set_internal_handler("p2p.dictionary.scores", lambda direct: Deferred())
+        answer = self.request("GET", SCORES, wait=SYNC_TIMEOUT + 1)
         self.assertEqual((answer.status, answer.json), (200, {"bob": 1}))
-        self.assertEqual([*self.ask("GET", "/api/dictionaries").json[0]["skipped"]], [silent.peer])
+        self.assertEqual([*self.request("GET", "/api/dictionaries").json[0]["skipped"]], [silent.peer])
 
     def test_reading_unknown_dictionaries_keeps_a_bounded_number(self) -> None:
         """A key look-up keeps none; reading the whole dictionary keeps the latest ones."""
-        self.assertEqual(self.ask("GET", "/api/dictionaries/visitor/basket").status, 404)
+        self.assertEqual(self.request("GET", "/api/dictionaries/visitor/basket").status, 404)
         self.assertEqual((self.ann.dictionaries._opened, self.ann.shell.dictionaries.names()), ({}, []))
         for number in range(BLANK_MAX + 5):
-            self.ask("GET", f"/api/dictionaries/{number:03}", wait=0.2)
+            self.request("GET", f"/api/dictionaries/{number:03}", wait=0.2)
         self.assertEqual(self.ann.shell.dictionaries.names(), [f"{n:03}" for n in range(4, BLANK_MAX + 5)])
 
     def test_removing_a_replica_leaves_the_keys_at_other_peers(self) -> None:
         """A second request finds no copy."""
-        self.ask("PUT", SCORES + "/ann", 3)
-        self.assertEqual(self.ask("DELETE", "/api/replicas/scores").json, {"removed": "scores"})
-        self.assertEqual(self.ask("DELETE", "/api/replicas/scores").status, 404)
-        self.assertEqual((self.ask("GET", "/api/dictionaries").json, dict(self.theirs)), ([], {"ann": 3}))
+        self.request("PUT", SCORES + "/ann", 3)
+        self.assertEqual(self.request("DELETE", "/api/replicas/scores").json, {"removed": "scores"})
+        self.assertEqual(self.request("DELETE", "/api/replicas/scores").status, 404)
+        self.assertEqual((self.request("GET", "/api/dictionaries").json, dict(self.theirs)), ([], {"ann": 3}))
 
     def test_client_that_does_not_read_gets_one_small_chunk(self) -> None:
         """The amount is limited in bytes, for a download and for a watch."""
         self.theirs.update({f"{number}": "x" * 60_000 for number in range(20)})
-        self.ask("GET", SCORES + "/0", wait=5)
+        self.request("GET", SCORES + "/0", wait=5)
         for path in (SCORES, SCORES + "?watch=1"):
             sizes: list[int] = []
 

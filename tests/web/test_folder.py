@@ -12,8 +12,8 @@ from twisted.web.resource import Resource, getChildForRequest
 from twisted.web.test.requesthelper import DummyRequest
 
 from tests.systems import posix_only
-from tests.web.client import Answer
-from twisted_p2p.web.guard import Guard, Guarded
+from tests.web.client import HttpResponse
+from twisted_p2p.web.guard import GuardedResource, HttpGuard
 from twisted_p2p.web.page import WebPage
 
 
@@ -29,17 +29,17 @@ class UserPagesTests(SynchronousTestCase):
             (self.folder / name).write_text(name)
         (self.folder.parent / "beside").write_text("not served")
 
-    def ask(self, path: str) -> Answer:
+    def ask(self, path: str) -> HttpResponse:
         page = WebPage(MemoryReactorClock(), Resource(), folder=str(self.folder))
         request = DummyRequest([unquote_to_bytes(part) for part in path.split("/")[1:]])
         request.requestHeaders.setRawHeaders("Host", ["localhost"])
-        body = getChildForRequest(Guarded(page.root, Guard()), request).render(request)
+        body = getChildForRequest(GuardedResource(page.root, HttpGuard()), request).render(request)
         if isinstance(body, bytes):
             request.write(body)
         # DummyRequest keeps every value that a header was given; a real request sends only the last.
-        told = request.responseHeaders.getAllRawHeaders()
-        headers = {name.decode().lower(): values[-1].decode() for name, values in told}
-        return Answer(request.responseCode or 200, headers, b"".join(request.written))
+        raw_headers = request.responseHeaders.getAllRawHeaders()
+        headers = {name.decode().lower(): values[-1].decode() for name, values in raw_headers}
+        return HttpResponse(request.responseCode or 200, headers, b"".join(request.written))
 
     def test_files_are_served_with_their_types_and_may_run_scripts(self) -> None:
         for path, kind, text in (

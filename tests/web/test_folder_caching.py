@@ -5,8 +5,8 @@ from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.web.client import Answer, connect
-from twisted_p2p.web.folder import OwnFolder
+from tests.web.client import HttpResponse, connect
+from twisted_p2p.web.folder import UserPagesFolder
 
 
 class FolderHeaderTests(SynchronousTestCase):
@@ -20,8 +20,8 @@ class FolderHeaderTests(SynchronousTestCase):
         os.utime(folder / name, (modified, modified))
         return folder
 
-    def get(self, folder: Path, name: str, **headers: str) -> Answer:
-        connection = connect(OwnFolder(str(folder)))
+    def get(self, folder: Path, name: str, **headers: str) -> HttpResponse:
+        connection = connect(UserPagesFolder(str(folder)))
         connection.send("GET", f"/{name}", **headers)
         return connection.answer
 

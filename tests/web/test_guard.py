@@ -7,9 +7,9 @@ from typing import Any
 from twisted.trial.unittest import SynchronousTestCase
 from twisted.web.resource import Resource
 
-from tests.web.client import Answer, connect
-from twisted_p2p.web.answers import Answers
-from twisted_p2p.web.guard import Guard, Guarded, host_of, is_loopback, read_origin
+from tests.web.client import HttpResponse, connect
+from twisted_p2p.web.answers import ApiEndpoint
+from twisted_p2p.web.guard import GuardedResource, HttpGuard, host_of, is_loopback, read_origin
 
 TOKEN = "a token of the page"
 
@@ -24,16 +24,16 @@ class GuardCase(SynchronousTestCase):
         self.asked = 0
         root, api = Resource(), Resource()
         root.putChild(b"api", api)
-        root.putChild(b"", Answers({"GET": lambda request: "the page"}))
-        root.putChild(b"healthz", Answers({"GET": lambda request: "well"}))
-        api.putChild(b"status", Answers({"GET": self.answer, "POST": self.answer, "DELETE": self.answer}))
-        self.root = Guarded(root, Guard(self.token, self.origins))
+        root.putChild(b"", ApiEndpoint({"GET": lambda request: "the page"}))
+        root.putChild(b"healthz", ApiEndpoint({"GET": lambda request: "well"}))
+        api.putChild(b"status", ApiEndpoint({"GET": self.answer, "POST": self.answer, "DELETE": self.answer}))
+        self.root = GuardedResource(root, HttpGuard(self.token, self.origins))
 
     def answer(self, request: Any) -> dict[str, int]:
         self.asked += 1
         return {"asked": self.asked}
 
-    def ask(self, method: str = "GET", path: str = "/api/status", value: Any = None, **headers: str) -> Answer:
+    def ask(self, method: str = "GET", path: str = "/api/status", value: Any = None, **headers: str) -> HttpResponse:
         connection = connect(self.root)
         connection.send(method, path, value, **{"host": "127.0.0.1:8080", **headers})
         return connection.answer
@@ -135,7 +135,7 @@ class WithTokenTests(GuardCase):
             self.check_refused(401, "token", p2p_token=given)
 
     def test_repr_does_not_contain_the_token(self) -> None:
-        self.assertNotIn(TOKEN, repr(Guard(TOKEN)))
+        self.assertNotIn(TOKEN, repr(HttpGuard(TOKEN)))
 
 
 OWN_SITE = "http://localhost:3000"
@@ -175,7 +175,7 @@ class AllowedOriginWithTokenTests(AllowedOriginTests):
 
     token = TOKEN
 
-    def ask(self, *arguments: Any, **headers: Any) -> Answer:
+    def ask(self, *arguments: Any, **headers: Any) -> HttpResponse:
         return super().ask(*arguments, **{"p2p_token": TOKEN, **headers})
 
     def test_unauthorised_requests_are_refused(self) -> None:

@@ -6,11 +6,11 @@ from twisted.internet.task import Clock
 from twisted.internet.testing import StringTransport
 
 from tests.logs import logged
-from tests.web.client import Connection, connect
+from tests.web.client import HttpTestConnection, connect
 from tests.web.test_api import ApiCase, StreamCase
-from twisted_p2p.nodes.outbox import WINDOW
+from twisted_p2p.nodes.outbox import SEND_WINDOW
 from twisted_p2p.web.api import make_root
-from twisted_p2p.web.connections import CONNECTIONS_MAX, EXCESS_MAX, Bounded
+from twisted_p2p.web.connections import CONNECTIONS_MAX, EXCESS_MAX, HttpConnectionLimiter
 from twisted_p2p.web.eventids import EventId
 from twisted_p2p.web.messages import PENDING_BYTES_MAX, VALUES_MAX
 from twisted_p2p.web.server import BODY_MAX, CLOSE_TIMEOUT, HEAD_MAX, QuietSite
@@ -31,12 +31,12 @@ class ConnectionLimitTests(ApiCase):
     def setUp(self) -> None:
         super().setUp()
         self.clock = Clock()
-        self.factory = Bounded(QuietSite(make_root(self.overview), self.clock))
+        self.factory = HttpConnectionLimiter(QuietSite(make_root(self.overview), self.clock))
 
-    def connect(self) -> Connection:
+    def connect(self) -> HttpTestConnection:
         protocol, transport = self.factory.buildProtocol(None), HalfCloseableTransport()
         protocol.makeConnection(transport)
-        return Connection(protocol, transport)
+        return HttpTestConnection(protocol, transport)
 
     def test_oversized_body_is_discarded_until_the_timeout(self) -> None:
         """The client can finish sending, so it reads 413 instead of a reset, and nothing follows that response."""
@@ -59,8 +59,8 @@ class ConnectionLimitTests(ApiCase):
     def test_oversized_head_gets_431(self) -> None:
         """A long URL and long headers get a status, not a closed connection."""
         half = "x" * (HEAD_MAX // 2)
-        self.assertEqual(self.ask("GET", f"/healthz?{half}{half}").status, 431)
-        self.assertEqual(self.ask("GET", "/healthz", A=half, B=half).status, 431)
+        self.assertEqual(self.request("GET", f"/healthz?{half}{half}").status, 431)
+        self.assertEqual(self.request("GET", "/healthz", A=half, B=half).status, 431)
         connection = self.connect()
         for _ in range(3):
             connection.send("GET", "/healthz", A=half)
@@ -70,7 +70,7 @@ class ConnectionLimitTests(ApiCase):
         """Open pages do not make the peer look dead."""
         for _ in range(CONNECTIONS_MAX):
             self.connect()
-        answer = self.ask("GET", "/api/status")
+        answer = self.request("GET", "/api/status")
         self.assertEqual((answer.status, answer.json["later"], answer.headers["retry-after"]), (503, True, "1"))
         for path in ("/healthz", "/readyz", "/metrics"):
             connection = self.connect()
@@ -92,7 +92,7 @@ class BatchLimitTests(ApiCase):
     def test_too_many_values_get_413(self) -> None:
         """This holds for broadcasts and direct messages."""
         for recipient in ({}, {"to": "bob"}):
-            answer = self.ask("POST", "/api/messages", {"values": [0] * (VALUES_MAX + 1), **recipient})
+            answer = self.request("POST", "/api/messages", {"values": [0] * (VALUES_MAX + 1), **recipient})
             self.assertEqual(answer.status, 413)
 
     def test_direct_batch_is_queued_in_slices(self) -> None:
@@ -101,7 +101,7 @@ class BatchLimitTests(ApiCase):
         self.bob.on_direct(lambda direct: received.append(direct.value))
         connection = self.connect()
         connection.send("POST", "/api/messages", {"values": [*range(2_100)], "to": "bob"})
-        self.assertLessEqual(len(self.ann.directs._asked), 1_000)
+        self.assertLessEqual(len(self.ann.directs._outgoing), 1_000)
         self.network.advance(5)
         self.assertEqual((connection.answer.status, received), (200, [*range(2_100)]))
 
@@ -109,17 +109,17 @@ class BatchLimitTests(ApiCase):
         """`p2p send --lines` repeats such a batch in halves, and must not deliver a line twice."""
         received: list[Any] = []
         self.bob.on_direct(received.append)
-        answer = self.ask("POST", "/api/messages", {"values": [1, "x" * 1_000_000], "to": "bob"}, wait=2)
+        answer = self.request("POST", "/api/messages", {"values": [1, "x" * 1_000_000], "to": "bob"}, wait=2)
         self.assertEqual((answer.status, received), (413, []))
 
     def test_congested_network_gets_503_even_if_clients_disconnect(self) -> None:
         """The messages of clients that gave up stay in the outbox, so they count until they are sent."""
         root = make_root(self.overview)
-        congestion = self.patch(self.ann.shell.core, "unsent", lambda: WINDOW + 1)
+        congestion = self.patch(self.ann.shell.core, "unsent", lambda: SEND_WINDOW + 1)
         self.patch(self.ann.shell, "broadcast", lambda groups: None)
         body = b'{"values":[%b]}' % b",".join([b'"%b"' % (b"x" * 100_000)] * 20)
 
-        def post(wait: float = 0.0) -> Connection:
+        def post(wait: float = 0.0) -> HttpTestConnection:
             connection = connect(root)
             connection.send("POST", "/api/messages", body)
             self.network.advance(wait)
@@ -158,7 +158,7 @@ class StreamLimitTests(StreamCase):
         events, site = logged(self), QuietSite(make_root(self.overview), Clock())
         for place in [str(EventId(1, 1)), str(1 << 40)] * 50:
             protocol: Any = site.buildProtocol(None)
-            connection = Connection(protocol, StringTransport())
+            connection = HttpTestConnection(protocol, StringTransport())
             protocol.makeConnection(connection.transport)
             connection.send("GET", "/api/events", Last_Event_ID=place)
             self.assertIn(b'"forgotten"', connection.answer.body)

@@ -28,7 +28,7 @@ class NewestTests(SynchronousTestCase):
 
     def test_cursor_is_exact_for_every_count_across_batches(self) -> None:
         """Messages of another topic lie between the wanted ones."""
-        self.patch(reader, "BATCH", 1)
+        self.patch(reader, "BATCH_BYTES", 1)
         network = MemoryNetwork()
         node = network.node()
         for first in range(0, 12, 3):

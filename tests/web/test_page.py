@@ -30,7 +30,7 @@ class PageRouteTests(ApiCase):
     """Tests for the routes and parameters that only the page uses."""
 
     def events(self, path: str, wait: float = 1.0) -> list[Any]:
-        body = self.ask("GET", path, wait=wait).body
+        body = self.request("GET", path, wait=wait).body
         return [self.read(line) for line in body.splitlines() if line.startswith(b"data: ")]
 
     def read(self, line: bytes) -> Any:
@@ -49,9 +49,9 @@ class PageRouteTests(ApiCase):
             self.network.result(self.bob.broadcast(value))
             self.network.advance(0.1)
         for count, messages in ((2, [3, 4]), (100, [0, 1, 2, 3, 4]), (0, [])):
-            told = self.events(f"/api/events?last={count}")
-            self.assertEqual([event["message"] for event in told if event["event"] == "message"], messages)
-        self.assertEqual(self.ask("GET", "/api/events?last=-1").status, 400)
+            streamed = self.events(f"/api/events?last={count}")
+            self.assertEqual([event["message"] for event in streamed if event["event"] == "message"], messages)
+        self.assertEqual(self.request("GET", "/api/events?last=-1").status, 400)
 
     def test_last_counts_only_messages_that_match_the_filter(self) -> None:
         """Other topics, own messages and dictionary updates do not count."""
@@ -73,8 +73,8 @@ class PageRouteTests(ApiCase):
             ("last=0&topic=readings", []),
             ("last=5&topic=nothing", []),
         ):
-            told = self.events(f"/api/events?{query}")
-            self.assertEqual([event["message"] for event in told if event["event"] == "message"], messages, query)
+            streamed = self.events(f"/api/events?{query}")
+            self.assertEqual([event["message"] for event in streamed if event["event"] == "message"], messages, query)
 
     def test_last_omits_messages_beyond_the_search_window(self) -> None:
         self.patch(newest, "INITIAL_WINDOW", 3)
@@ -88,14 +88,14 @@ class PageRouteTests(ApiCase):
         self.network.result(self.bob.broadcast("new", "readings"))
         self.network.advance(0.1)
         lines = connection.transport.value().splitlines()
-        told = [self.read(line).get("message") for line in lines if line.startswith(b"data: ")]
-        self.assertEqual(told, [None, "new"])
+        streamed = [self.read(line).get("message") for line in lines if line.startswith(b"data: ")]
+        self.assertEqual(streamed, [None, "new"])
 
     def test_last_can_start_in_the_middle_of_a_bundle(self) -> None:
         self.network.result(self.bob.broadcast_all([1, 2, 3, 4]))
         self.network.advance(1.0)
-        told = self.events("/api/events?last=2")
-        self.assertEqual([event.get("message") for event in told], [None, 3, 4])
+        streamed = self.events("/api/events?last=2")
+        self.assertEqual([event.get("message") for event in streamed], [None, 3, 4])
 
     def test_message_arriving_during_the_search_is_sent_once_and_last(self) -> None:
         for value in range(3):
@@ -106,8 +106,8 @@ class PageRouteTests(ApiCase):
         self.network.result(self.bob.broadcast(3))
         self.network.advance(1.0)
         lines = connection.transport.value().splitlines()
-        told = [self.read(line).get("message") for line in lines if line.startswith(b"data: ")]
-        self.assertIn(told, ([None, 1, 2, 3], [None, 2, 3]))
+        streamed = [self.read(line).get("message") for line in lines if line.startswith(b"data: ")]
+        self.assertIn(streamed, ([None, 1, 2, 3], [None, 2, 3]))
 
     def test_most_does_not_count_messages_on_other_topics(self) -> None:
         connection = self.connect()
@@ -139,7 +139,7 @@ class PageRouteTests(ApiCase):
 
     def test_receipts_stream_lists_each_peer_once_and_ends_when_complete(self) -> None:
         self.network.freeze(self.other)
-        message = self.ask("POST", "/api/messages", {"value": "hello"}, wait=0.1).json["id"]
+        message = self.request("POST", "/api/messages", {"value": "hello"}, wait=0.1).json["id"]
         connection = self.connect()
         connection.send("GET", f"/api/receipts?id={message}")
         self.network.advance(1.0)
@@ -155,7 +155,7 @@ class PageRouteTests(ApiCase):
         self.assertEqual(sorted(named), sorted(node.peer[:12] for node in (self.bob, self.other)))
 
     def test_receipts_for_a_malformed_or_unknown_id_give_an_error(self) -> None:
-        self.assertEqual(self.ask("GET", "/api/receipts?id=x").status, 400)
+        self.assertEqual(self.request("GET", "/api/receipts?id=x").status, 400)
         [event] = self.events(f"/api/receipts?id={'0' * 64}")
         self.assertIn("error", event)
 
@@ -207,7 +207,7 @@ class WebPageTests(SynchronousTestCase):
         page.start()
         page.start()
         [(port, _, _, interface)] = reactor.tcpServers
-        self.assertEqual((port, interface, page.token, page.key), (8080, "127.0.0.1", "", ""))
+        self.assertEqual((port, interface, page.token, page.token_fragment), (8080, "127.0.0.1", "", ""))
         self.assertTrue(page.address.startswith("http://127.0.0.1:"))
         self.assertEqual(reactor.getDelayedCalls(), [], "an idle page must not run timers")
 
@@ -216,7 +216,7 @@ class WebPageTests(SynchronousTestCase):
             WebPage(MemoryReactorClock(), Resource(), host) for host in ("0.0.0.0", "::", "192.0.2.1", "a.example")
         ]
         self.assertEqual(len({page.token for page in pages}), 4)
-        self.assertTrue(all(len(page.token) >= 32 and page.key == f"#{page.token}" for page in pages))
+        self.assertTrue(all(len(page.token) >= 32 and page.token_fragment == f"#{page.token}" for page in pages))
 
     def test_url_uses_a_concrete_host_for_a_wildcard_interface(self) -> None:
         page = WebPage(MemoryReactorClock(), Resource(), "0.0.0.0", 8080, find_host=lambda: "192.0.2.7")
@@ -271,7 +271,7 @@ class TokenFileTests(SynchronousTestCase):
     def test_weak_or_world_readable_token_is_rejected_without_being_quoted(self) -> None:
         for text in ("", "# nothing", "guess me", "a long line with words", "ü" * 20):
             error = self.assertRaises(AccessError, read_token, self.file(text))
-            self.assertIn(machine.MAKE_KEY, str(error))
+            self.assertIn(machine.MAKE_KEY_COMMAND, str(error))
             self.assertNotIn("guess", str(error))
         error = self.assertRaises(AccessError, read_token, self.file("0123456789abcdef", 0o644))
         self.assertIn("make it yours alone, by: ", str(error))

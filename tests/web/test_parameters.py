@@ -19,7 +19,7 @@ class RecipientTests(ApiCase):
         cases: list[tuple[str, dict[str, Any]]] = [("", {"to": ""}), ("", {"to": None}), ("?to=bob", {}), ("?to", {})]
         for route in ("messages", "questions"):
             for query, fields in cases:
-                answer = self.ask("POST", f"/api/{route}{query}", {"value": "secret", **fields}, wait=6.0)
+                answer = self.request("POST", f"/api/{route}{query}", {"value": "secret", **fields}, wait=6.0)
                 self.assertEqual(answer.status, 400, (route, query, fields))
         self.assertEqual(received, [])
 
@@ -31,7 +31,7 @@ class QueryTests(ApiCase):
         """`own=true` includes the peer's own messages, and `own=false` does not."""
         self.network.result(self.ann.broadcast("from ann"))
         for word, expected in (("1", True), ("true", True), ("True", True), ("0", False), ("false", False)):
-            answer = self.ask("GET", f"/api/events?after=0&own={word}", wait=1.0)
+            answer = self.request("GET", f"/api/events?after=0&own={word}", wait=1.0)
             self.assertEqual((answer.status, b"from ann" in answer.body), (200, expected), word)
 
     def test_ignored_parameters_are_rejected(self) -> None:
@@ -55,7 +55,7 @@ class QueryTests(ApiCase):
             ("dictionaries/scores?deleted=1", "requires watch=1"),
             ("dictionaries//ann", "name of the dictionary is empty"),
         ):
-            answer = self.ask("GET", f"/api/{target}", wait=1.0)
+            answer = self.request("GET", f"/api/{target}", wait=1.0)
             self.assertEqual(answer.status, 400, target)
             self.assertIn(expected, answer.json["error"])
 
@@ -63,16 +63,16 @@ class QueryTests(ApiCase):
         """GET requests with the parameters that clients add against caches succeed."""
         for query in ("_=1795498684", "t=17", "ts=17", "v=2", "cb=x", "nocache", "0.4711", "timestamp=17", "id=5"):
             for path in ("/api/status?", "/api/events?topic=a&topic=a&", "/api/files?", "/metrics?"):
-                self.assertEqual(self.ask("GET", path + query).status, 200, path + query)
-        self.assertEqual(self.ask("GET", "/healthz?timeout=32s").status, 200)
+                self.assertEqual(self.request("GET", path + query).status, 200, path + query)
+        self.assertEqual(self.request("GET", "/healthz?timeout=32s").status, 200)
 
     def test_ignored_body_is_rejected(self) -> None:
         """A request that takes no fields does not act on one that has some."""
         for method, route in (("GET", "events"), ("POST", "reload"), ("POST", "leave"), ("DELETE", "bans/192.0.2.7")):
-            self.assertEqual(self.ask(method, f"/api/{route}", {"dry_run": True}).status, 400, route)
+            self.assertEqual(self.request(method, f"/api/{route}", {"dry_run": True}).status, 400, route)
         self.assertTrue(self.ann.running)
 
     def test_invalid_topic_shares_nothing(self) -> None:
         """A request to share a file that fails leaves the file unshared."""
-        answer = self.ask("POST", "/api/files", {"path": __file__, "topic": "\n"}, wait=1.0)
+        answer = self.request("POST", "/api/files", {"path": __file__, "topic": "\n"}, wait=1.0)
         self.assertEqual((answer.status, self.ann.shared), (400, []))

@@ -19,11 +19,11 @@ import attrs
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
-TOGETHER = 9
+BATCH_SIZE = 9
 """Modules per process. A process takes several seconds to start."""
-LIMIT = 600.0
+PROCESS_TIMEOUT = 600.0
 """The timeout of one process, in seconds."""
-SAME = ("core", "sim", "bench", "fuzz")
+PORTABLE_PACKAGES = ("core", "sim", "bench", "fuzz")
 """The test packages that behave the same on every system."""
 
 
@@ -52,7 +52,7 @@ def run(modules: list[str]) -> Result:
             stderr=subprocess.STDOUT,
             cwd=folder,
             env=environ,
-            timeout=LIMIT,
+            timeout=PROCESS_TIMEOUT,
         )
         output = done.stdout
     except subprocess.TimeoutExpired as error:
@@ -73,12 +73,12 @@ def read(modules: list[str], output: str) -> Result:
     return Result(modules, int(end[1]), sorted(names), output)
 
 
-def portions() -> list[list[str]]:
+def batches() -> list[list[str]]:
     """Return the names of all OS-dependent test modules, in batches."""
     files = sorted(ROOT.glob("tests/**/test_*.py"))
     names = [".".join(file.relative_to(ROOT).with_suffix("").parts) for file in files]
-    names = [name for name in names if name.split(".")[1] not in SAME]
-    return [names[begin : begin + TOGETHER] for begin in range(0, len(names), TOGETHER)]
+    names = [name for name in names if name.split(".")[1] not in PORTABLE_PACKAGES]
+    return [names[begin : begin + BATCH_SIZE] for begin in range(0, len(names), BATCH_SIZE)]
 
 
 def main() -> int:
@@ -90,7 +90,7 @@ def main() -> int:
     options = parser.parse_args()
     with ThreadPoolExecutor(options.jobs) as pool:
         results = []
-        for result in pool.map(run, [options.modules] if options.modules else portions()):
+        for result in pool.map(run, [options.modules] if options.modules else batches()):
             results.append(result)
             # A process that hangs or crashes prints no report, so show its last lines.
             report = result.output.partition("=" * 79)[2] or result.output[-2_000:]

@@ -8,10 +8,10 @@ class PeerMaker(ServiceMaker):
 
     @property
     def options(self):
-        from twisted_p2p.run.interrupts import end_at_once, hold_signals
+        from twisted_p2p.run.interrupts import exit_on_interrupt, hold_signals
 
         hold_signals()
-        end_at_once()
+        exit_on_interrupt()
         return super().options
 
 

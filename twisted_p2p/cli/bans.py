@@ -14,12 +14,12 @@ from typing import Any
 
 from twisted_p2p.errors import DataDirError
 from twisted_p2p.run.redaction import redact
-from twisted_p2p.store.bans import BansFile, ban_line
+from twisted_p2p.store.bans import BansFile, format_ban
 from twisted_p2p.store.datadir import DataDir
-from twisted_p2p.store.holder import holder_of
+from twisted_p2p.store.holder import lock_holder_pid
 from twisted_p2p.store.paths import BadPath, find_data_dir
 
-_WHAT = "List or lift the bans in a peer's data directory. Equivalent to p2p bans --data-dir DIR."
+_DESCRIPTION = "List or lift the bans in a peer's data directory. Equivalent to p2p bans --data-dir DIR."
 
 
 def stored_bans(folder: Path) -> list[dict[str, Any]]:
@@ -27,19 +27,19 @@ def stored_bans(folder: Path) -> list[dict[str, Any]]:
     now = time.time()
     return [
         {"whom": ban.subject, "until": ban.until, "reason": ban.reason}
-        for ban in _file(folder).read()
+        for ban in _open_bans_file(folder).read()
         if ban.until > now
     ]
 
 
 def lift_stored(folder: Path, whom: str) -> bool:
     """Lift a ban and return whether it existed. Raises DataDirError."""
-    return _file(folder).lift(whom)
+    return _open_bans_file(folder).lift(whom)
 
 
 def main(argv: Sequence[str] | None = None) -> int:
     """Run `python -m twisted_p2p.cli.bans`, and return its exit code."""
-    parser = argparse.ArgumentParser(prog="python -m twisted_p2p.cli.bans", description=_WHAT)
+    parser = argparse.ArgumentParser(prog="python -m twisted_p2p.cli.bans", description=_DESCRIPTION)
     parser.add_argument("data_dir", help="the peer's data directory")
     parser.add_argument(
         "--lift", metavar="SUBJECT", action="append", default=[], help="lift the ban on this peer id or address"
@@ -56,27 +56,27 @@ def main(argv: Sequence[str] | None = None) -> int:
         return 1
 
 
-def _file(folder: Path) -> BansFile:
+def _open_bans_file(folder: Path) -> BansFile:
     if not (folder / "version").exists():
         raise DataDirError(f"{folder} is not a peer's data directory. Check the path.")
-    return BansFile(DataDir.bans_in(folder))
+    return BansFile(DataDir.bans_path(folder))
 
 
 def _show(folder: Path) -> int:
     now = time.time()
-    for ban in _file(folder).read():
+    for ban in _open_bans_file(folder).read():
         if ban.until > now:
-            print(ban_line(ban))
+            print(format_ban(ban))
     return 0
 
 
 def _lift(folder: Path, subjects: Sequence[str]) -> int:
-    file, missing = _file(folder), False
+    file, missing = _open_bans_file(folder), False
     for subject in subjects:
         if not file.lift(subject):
             print(redact(f"{subject} is not banned.", subjects), file=sys.stderr)
             missing = True
-    holder = holder_of(folder)
+    holder = lock_holder_pid(folder)
     if holder:
         print(f"The peer is running. To apply the change now, run: kill -HUP {holder}")
     return int(missing)

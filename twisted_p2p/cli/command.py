@@ -16,8 +16,8 @@ from difflib import get_close_matches
 from typing import Any, NoReturn
 
 from twisted_p2p.cli import dictionaries, files, sending, streams, subcommands
-from twisted_p2p.cli.client import NoPeer, Refused, find_peer
-from twisted_p2p.cli.screen import Screen, WrongUse
+from twisted_p2p.cli.client import PeerUnavailable, RequestRejected, find_peer
+from twisted_p2p.cli.screen import CommandLineError, Screen
 from twisted_p2p.cli.values import (
     NoRecipient,
     StoreOnce,
@@ -29,21 +29,21 @@ from twisted_p2p.cli.values import (
     parse_text,
     require_value,
 )
-from twisted_p2p.nodes.wording import readable
-from twisted_p2p.run.exitcodes import DONE, INTERRUPTED, NO, NO_PEER, WRONG_USE
-from twisted_p2p.run.interrupts import end_at_once
+from twisted_p2p.nodes.wording import sanitise_text
+from twisted_p2p.run.exitcodes import EXIT_FAILURE, EXIT_INTERRUPTED, EXIT_NO_PEER, EXIT_SUCCESS, EXIT_USAGE
+from twisted_p2p.run.interrupts import exit_on_interrupt
 from twisted_p2p.run.redaction import redact
 from twisted_p2p.system import machine
 
-_VALUED = ("--port", "-p", "--data-dir")
+_COMMON_VALUE_OPTIONS = ("--port", "-p", "--data-dir")
 """The options that take a value and are common to all subcommands."""
-Task = Callable[[Any, Screen, argparse.Namespace], int]
+SubcommandHandler = Callable[[Any, Screen, argparse.Namespace], int]
 
 COMMANDS = (
     *("run", "archive", "status", "peers", "send", "ask", "follow", "share", "unshare", "fetch"),
     *("get", "set", "unset", "watch", "forget", "bans", "reload", "invite", "leave", "doctor"),
 )
-_CALLED_ELSEWHERE = {
+_COMMAND_SYNONYMS = {
     "run": ("start", "join", "up", "serve", "connect", "chat"),
     "peers": ("list", "ls", "nodes", "who", "members"),
     "send": ("say", "message", "broadcast", "publish"),
@@ -56,14 +56,14 @@ _CALLED_ELSEWHERE = {
     "status": ("info", "health", "whoami"),
 }
 """Names that other tools use for these commands. They are used only for suggestions."""
-_SAY_WHAT = f"Specify a command: {', '.join(COMMANDS[:-1])} or {COMMANDS[-1]}."
+_COMMAND_REQUIRED = f"Specify a command: {', '.join(COMMANDS[:-1])} or {COMMANDS[-1]}."
 _EPILOG = (
     "If several peers are running, select one with --port or --data-dir. Exit codes: 0 success; 1 failure or "
     "negative result; 2 usage error; 3 no peer available."
 )
 
 
-class _Parser(argparse.ArgumentParser):
+class _CommandParser(argparse.ArgumentParser):
     """A parser that prints one-line errors and accepts options before or after the subcommand."""
 
     def __init__(self, **settings: Any) -> None:
@@ -93,21 +93,21 @@ class _Parser(argparse.ArgumentParser):
         typed = [*sys.argv[1:]] if args is None else [*args]
         self._words = typed
         words, option = _command_first(typed), typed[0].partition("=")[0] if typed else ""
-        if option.startswith("--") and option not in (*_VALUED, "--json", *self._option_string_actions):
+        if option.startswith("--") and option not in (*_COMMON_VALUE_OPTIONS, "--json", *self._option_string_actions):
             starts = make_parser(with_run=True)._parser_of("run")
             if option in starts._option_string_actions:
                 self.error(f"{option} is an option of p2p run and must follow it: p2p run {option}")
-        if words and words[0].partition("=")[0] in (*_VALUED, "--json"):
-            self.error(_SAY_WHAT)
+        if words and words[0].partition("=")[0] in (*_COMMON_VALUE_OPTIONS, "--json"):
+            self.error(_COMMAND_REQUIRED)
         if words and not words[0].startswith("-") and words[0] not in COMMANDS:
-            close = [command for command, others in _CALLED_ELSEWHERE.items() if words[0] in others]
+            close = [command for command, others in _COMMAND_SYNONYMS.items() if words[0] in others]
             close = close or get_close_matches(words[0], COMMANDS, 1)
-            self.error(f'Unknown command "{words[0]}". {f"Did you mean {close[0]}?" if close else _SAY_WHAT}')
+            self.error(f'Unknown command "{words[0]}". {f"Did you mean {close[0]}?" if close else _COMMAND_REQUIRED}')
         options, rest = self.parse_known_args(words, namespace)
         if rest:
             parser = self._parser_of(options.command)
             self.prog = parser.prog
-            self.error(_why_unknown(rest, options, [*parser._option_string_actions]))
+            self.error(_describe_unknown_arguments(rest, options, [*parser._option_string_actions]))
         return options
 
     def _parser_of(self, command: str | None) -> argparse.ArgumentParser:
@@ -120,18 +120,18 @@ class _Parser(argparse.ArgumentParser):
 
     def error(self, message: str) -> NoReturn:
         """Print the error and exit with code 2."""
-        self.exit(WRONG_USE, f"p2p: {readable(redact(message, self._words))} ({self.prog} --help)\n")
+        self.exit(EXIT_USAGE, f"p2p: {sanitise_text(redact(message, self._words))} ({self.prog} --help)\n")
 
 
 def _command_first(words: Sequence[str]) -> list[str]:
     """Move the subcommand to the front, because the common options may precede it on the command line."""
-    place = 0
-    while place < len(words) and words[place].startswith("-"):
-        place += 2 if words[place] in _VALUED else 1
-    return [*words[place : place + 1], *words[:place], *words[place + 1 :]]
+    index = 0
+    while index < len(words) and words[index].startswith("-"):
+        index += 2 if words[index] in _COMMON_VALUE_OPTIONS else 1
+    return [*words[index : index + 1], *words[:index], *words[index + 1 :]]
 
 
-def _why_unknown(rest: Sequence[str], options: argparse.Namespace, known: Sequence[str]) -> str:
+def _describe_unknown_arguments(rest: Sequence[str], options: argparse.Namespace, known: Sequence[str]) -> str:
     """Return the error message for unrecognised arguments.
 
     Args:
@@ -151,23 +151,23 @@ def _why_unknown(rest: Sequence[str], options: argparse.Namespace, known: Sequen
             hint = f" Put -- before text that starts with a hyphen: p2p {command} {before}-- {machine.quoted(word)}"
         return f"Unknown option {name}.{hint}"
     if takes_text and options.text is not None and options.value is None:
-        said = machine.quoted(" ".join([options.text, *rest]))
-        return f"Put quotes around text with several words: p2p {command} {before}{said}"
+        quoted_text = machine.quoted(" ".join([options.text, *rest]))
+        return f"Put quotes around text with several words: p2p {command} {before}{quoted_text}"
     return f'Unexpected argument "{word}".'
 
 
-def make_parser(with_run: bool = False) -> _Parser:
+def make_parser(with_run: bool = False) -> _CommandParser:
     """Build the parser for all subcommands.
 
     Args:
         with_run: Include the options of `run` and `archive`. These two commands parse their own options, so only tab
             completion and error hints need them here.
     """
-    parser = _Parser(
+    parser = _CommandParser(
         prog="p2p", description="Start a peer, or control a peer that is running on this machine.", epilog=_EPILOG
     )
     parser.add_argument("--version", action="store_true", help="show the version and exit")
-    commands = parser.add_subparsers(dest="command", metavar="COMMAND", parser_class=_Parser)
+    commands = parser.add_subparsers(dest="command", metavar="COMMAND", parser_class=_CommandParser)
     run = commands.add_parser("run", help="start a peer (see p2p run --help)", add_help=False)
     archive = commands.add_parser(
         "archive", help="start a peer that stores all messages permanently in a database", add_help=False
@@ -184,7 +184,7 @@ def make_parser(with_run: bool = False) -> _Parser:
             for name in (*(parameter[0] for parameter in parameters), "join", "about", "web-origin"):
                 starting.add_argument(f"--{name}", action="store")
 
-    def add(name: str, task: Task, text: str) -> argparse.ArgumentParser:
+    def add(name: str, task: SubcommandHandler, text: str) -> argparse.ArgumentParser:
         command = commands.add_parser(name, help=text, description=text[0].upper() + text[1:] + ".")
         command.set_defaults(task=task)
         command.add_argument("--json", action="store_true", help="print JSON, one object per line")
@@ -338,46 +338,48 @@ def _without_payload(words: Sequence[str], options: argparse.Namespace) -> list[
 def _peer_names(parsed_args: argparse.Namespace, **_: Any) -> list[str]:
     """Return the names of the live peers, for tab completion."""
     try:
-        peers = find_peer(parsed_args.data_dir, parsed_args.port).ask("GET", "/api/peers")
-    except (NoPeer, Refused):
+        peers = find_peer(parsed_args.data_dir, parsed_args.port).request("GET", "/api/peers")
+    except (PeerUnavailable, RequestRejected):
         return []
     return [
-        readable(peer["nick"]) or peer["peer"][:8] for peer in peers if not peer["self"] and peer["state"] == "here"
+        sanitise_text(peer["nick"]) or peer["peer"][:8]
+        for peer in peers
+        if not peer["self"] and peer["state"] == "here"
     ]
 
 
 def main(argv: Sequence[str] | None = None) -> int:
     """Run the command, and return its exit code."""
     try:
-        streams.fill_streams()
+        streams.open_missing_streams()
         try:
-            return _obey(list(sys.argv[1:] if argv is None else argv))
+            return _dispatch(list(sys.argv[1:] if argv is None else argv))
         finally:
             # The text of --help may still be in the buffer.
             streams.write(sys.stdout)
-    except (streams.Unread, BrokenPipeError):
+    except (streams.OutputClosed, BrokenPipeError):
         # The reader of the output has exited, as `head` does after a few lines.
-        streams.abandon(sys.stdout)
-        return DONE
+        streams.redirect_to_devnull(sys.stdout)
+        return EXIT_SUCCESS
     except KeyboardInterrupt:
-        return INTERRUPTED
-    except streams.Unwritable as error:
-        Screen.of(sys.stdout, sys.stderr, None, os.environ).complain(str(error))
-        return NO
+        return EXIT_INTERRUPTED
+    except streams.OutputError as error:
+        Screen.of(sys.stdout, sys.stderr, None, os.environ).print_error(str(error))
+        return EXIT_FAILURE
 
 
-def _obey(words: list[str]) -> int:
+def _dispatch(words: list[str]) -> int:
     """Run the subcommand named in `words` and return its exit code. Raises OutputClosed, OutputError."""
     if words[:1] == ["help"]:
         words = [*words[1:2], "--help"]
     starting = _command_first(words)
     if starting[:1] == ["run"] and "_ARGCOMPLETE" not in os.environ:
-        end_at_once()
+        exit_on_interrupt()
         from twisted_p2p.run.foreground import run
 
         return run(starting[1:])
     if starting[:1] == ["archive"] and "_ARGCOMPLETE" not in os.environ:
-        end_at_once()
+        exit_on_interrupt()
         from twisted_p2p.run.archive import archive
 
         return archive(starting[1:])
@@ -393,17 +395,17 @@ def _obey(words: list[str]) -> int:
     if options.version:
         return subcommands.version(screen)
     if options.command is None:
-        parser.error(_SAY_WHAT)
+        parser.error(_COMMAND_REQUIRED)
     try:
         if options.command == "doctor" and options.join is not None:
             return subcommands.try_join(screen, options)
         return int(options.task(find_peer(options.data_dir, options.port), screen, options))
-    except NoPeer as error:
-        screen.complain(str(error))
-        return NO_PEER
-    except Refused as error:
-        screen.complain(str(error))
-        return NO
-    except WrongUse as error:
+    except PeerUnavailable as error:
+        screen.print_error(str(error))
+        return EXIT_NO_PEER
+    except RequestRejected as error:
+        screen.print_error(str(error))
+        return EXIT_FAILURE
+    except CommandLineError as error:
         parser.prog = f"p2p {options.command}"
         parser.error(str(error))

@@ -11,17 +11,17 @@ from typing import TextIO
 from twisted_p2p.nodes.wording import span_text
 
 WIDTH = 24
-SETTLED = 3.0
+SPEED_WARMUP = 3.0
 """Seconds of measurement before the speed and the remaining time are shown."""
 
 
-class Bar:
+class ProgressBar:
     """A one-line progress bar. It writes nothing unless the output is a terminal."""
 
     def __init__(self, out: TextIO, clock: Callable[[], float] = time.monotonic) -> None:
         self._out, self._clock = out, clock
         self.is_shown, self._width, self._text = out.isatty(), 0, ""
-        self._began: tuple[float, int] | None = None
+        self._baseline: tuple[float, int] | None = None
 
     def show(self, done: int, size: int, of: str, speed_text: Callable[[float], str] | None = None) -> None:
         """Update the bar.
@@ -33,23 +33,23 @@ class Bar:
         if not self.is_shown:
             return
         now = self._clock()
-        if self._began is None or done < self._began[1]:
+        if self._baseline is None or done < self._baseline[1]:
             # Measure the speed from here, because the initial progress may come from an earlier run.
-            self._began = now, done
+            self._baseline = now, done
         part = done / size if size else 1.0
         text = f"[{('#' * round(WIDTH * part)).ljust(WIDTH, '.')}] {part:.0%} of {of}"
-        taken, come = now - self._began[0], done - self._began[1]
-        if taken >= SETTLED and come:
-            speed = come / taken
+        elapsed, progress = now - self._baseline[0], done - self._baseline[1]
+        if elapsed >= SPEED_WARMUP and progress:
+            speed = progress / elapsed
             text += "" if speed_text is None else f", {speed_text(speed)}/s"
             text += f", {span_text((size - done) / speed)} left"
-        self._text = text[: self._room()]
+        self._text = text[: self._max_width()]
         self._draw()
 
-    def say(self, text: str) -> None:
+    def show_text(self, text: str) -> None:
         """Show `text` instead of the bar until `show` is called."""
         if self.is_shown:
-            self._text = text[: self._room()]
+            self._text = text[: self._max_width()]
             self._draw()
 
     def _draw(self) -> None:
@@ -57,7 +57,7 @@ class Bar:
         self._out.flush()
         self._width = len(self._text)
 
-    def _room(self) -> int | None:
+    def _max_width(self) -> int | None:
         """Return the usable width of the terminal. A line that wraps could not be erased."""
         try:
             # Some terminals report 0 when their width is unknown.
@@ -66,12 +66,12 @@ class Bar:
             return None
 
     @contextlib.contextmanager
-    def aside(self) -> Iterator[None]:
+    def suspended(self) -> Iterator[None]:
         """Hide the bar for the duration of the context, so that other lines can be written above it."""
-        is_there = bool(self._width)
+        was_drawn = bool(self._width)
         self._clear()
         yield
-        if is_there:
+        if was_drawn:
             self._draw()
 
     def end(self) -> None:
@@ -82,7 +82,7 @@ class Bar:
     def _clear(self) -> None:
         if self._width:
             # After Ctrl-C the line is two characters longer, because the terminal echoes ^C.
-            width = min(self._width + 2, self._room() or self._width + 2)
+            width = min(self._width + 2, self._max_width() or self._width + 2)
             self._out.write(f"\r{' ' * width}\r")
             self._out.flush()
             self._width = 0

@@ -8,16 +8,16 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, BinaryIO, TextIO
 
 from twisted_p2p.cli import streams
-from twisted_p2p.cli.client import Refused
-from twisted_p2p.cli.progressbar import Bar
-from twisted_p2p.nodes.eventlines import Paint
-from twisted_p2p.nodes.wording import LONGEST, readable
+from twisted_p2p.cli.client import RequestRejected
+from twisted_p2p.cli.progressbar import ProgressBar
+from twisted_p2p.nodes.eventlines import TerminalColours
+from twisted_p2p.nodes.wording import MAX_SHOWN_CHARACTERS, sanitise_text
 from twisted_p2p.run.redaction import redact
 from twisted_p2p.system import machine
 from twisted_p2p.web.running import BODY_MAX
 
 
-class WrongUse(Exception):
+class CommandLineError(Exception):
     """The arguments or the data on standard input are invalid. The message gives the cause."""
 
 
@@ -25,12 +25,12 @@ class Screen:
     """Reads standard input, writes results to standard output, and writes diagnostics to standard error."""
 
     def __init__(
-        self, out: TextIO, err: TextIO, source: BinaryIO | None, paint: Paint, encoding: str = "utf-8"
+        self, out: TextIO, err: TextIO, source: BinaryIO | None, paint: TerminalColours, encoding: str = "utf-8"
     ) -> None:
         """`encoding` is the locale's encoding, used as a fallback if standard input is not UTF-8."""
         self._out, self._err, self._source, self.paint = out, err, source, paint
         self.encoding = encoding
-        self.bar = Bar(err)
+        self.bar = ProgressBar(err)
         self.arguments: Sequence[str] = ()
         """The command line. `print_error` redacts the secrets in it."""
         self._is_terminal = out.isatty()
@@ -43,21 +43,21 @@ class Screen:
                 # Replace characters that the terminal cannot encode, instead of raising an error.
                 stream.reconfigure(errors="replace")
         is_plain = environ.get("NO_COLOR") or environ.get("TERM") == "dumb"
-        paint = Paint(out.isatty() and not is_plain and machine.can_colour(out.fileno()))
+        paint = TerminalColours(out.isatty() and not is_plain and machine.can_colour(out.fileno()))
         return cls(out, err, None, paint) if source is None else cls(out, err, source.buffer, paint, source.encoding)
 
     @property
     def source(self) -> BinaryIO:
         """Standard input. Raises CommandLineError if it is closed."""
         if self._source is None:
-            raise WrongUse("Standard input is closed. Give the text as an argument.")
+            raise CommandLineError("Standard input is closed. Give the text as an argument.")
         return self._source
 
     def read(self) -> bytes:
         """Read all of standard input. Raises CommandLineError, or RequestRejected if it is too large for a message."""
         data = self.source.read(BODY_MAX + 1)
         if len(data) > BODY_MAX:
-            raise Refused(
+            raise RequestRejected(
                 f"Standard input is too large for one message (over {BODY_MAX:,} bytes). Send it in smaller parts, or "
                 "share it as a file: p2p share FILE"
             )
@@ -74,13 +74,13 @@ class Screen:
         return self._is_terminal
 
     @property
-    def longest(self) -> int | None:
+    def max_message_length(self) -> int | None:
         """The maximum number of characters to show of a message, or None for no limit."""
-        return LONGEST if self._is_terminal else None
+        return MAX_SHOWN_CHARACTERS if self._is_terminal else None
 
     def print(self, lines: Iterable[str]) -> None:
         """Write lines to standard output and flush it. Raises OutputClosed, OutputError."""
-        with self.bar.aside() if self._is_terminal else contextlib.nullcontext():
+        with self.bar.suspended() if self._is_terminal else contextlib.nullcontext():
             streams.write(self._out, "".join(f"{line}\n" for line in lines))
 
     def print_json(self, values: Iterable[Any]) -> None:
@@ -88,7 +88,7 @@ class Screen:
         # The json module escapes every terminal control character except DEL.
         self.print(json.dumps(value, separators=(",", ":")).replace("\x7f", "\\u007f") for value in values)
 
-    def complain(self, text: str) -> None:
+    def print_error(self, text: str) -> None:
         """Write a line to standard error. Write errors are ignored; the exit code still reports the failure."""
-        with self.bar.aside(), contextlib.suppress(streams.Unread, streams.Unwritable):
-            streams.write(self._err, f"p2p: {readable(redact(text, self.arguments))}\n")
+        with self.bar.suspended(), contextlib.suppress(streams.OutputClosed, streams.OutputError):
+            streams.write(self._err, f"p2p: {sanitise_text(redact(text, self.arguments))}\n")

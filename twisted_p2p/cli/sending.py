@@ -9,56 +9,58 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, NoReturn
 
 from twisted_p2p.cli import show
-from twisted_p2p.cli.client import Ended, Peer, StandsStill, TooBig
-from twisted_p2p.cli.screen import Screen, WrongUse
+from twisted_p2p.cli.client import ControlClient, PeerStalled, PeerStopped, RequestTooLarge
+from twisted_p2p.cli.screen import CommandLineError, Screen
 from twisted_p2p.nodes import wording
-from twisted_p2p.run.exitcodes import DONE, NO
-from twisted_p2p.store.textinput import Line, Lines, faults_text, whole_text
+from twisted_p2p.run.exitcodes import EXIT_FAILURE, EXIT_SUCCESS
+from twisted_p2p.store.textinput import InputLine, InputLineDecoder, decode_text, describe_faults
 from twisted_p2p.web.running import BODY_MAX
 
-_TOGETHER = 500
+_MAX_BATCH_LINES = 500
 """The maximum number of lines in one request to the peer."""
-_TOGETHER_SIZE = 500_000
+_MAX_READ_SIZE = 500_000
 """The maximum number of bytes per read. JSON encoding may triple the size, and request bodies are limited."""
-_INPUT = "-"
+_STDIN_ARGUMENT = "-"
 """The `--value` argument that selects standard input."""
-_NO_JSON = "{}. Strings need double quotes. If all lines form one value, omit --lines."
+_INVALID_JSON_MESSAGE = "{}. Strings need double quotes. If all lines form one value, omit --lines."
 """The error for lines that are not JSON. The placeholder is the parse error of the first such line."""
-_TOO_BIG = "too large for a message. Send it in smaller parts, or share it as a file: p2p share FILE"
+_TOO_LARGE_MESSAGE = "too large for a message. Send it in smaller parts, or share it as a file: p2p share FILE"
 
 
-def send(peer: Peer, screen: Screen, options: Namespace) -> int:
+def send(peer: ControlClient, screen: Screen, options: Namespace) -> int:
     """Run `p2p send`. Return 0 once another peer has the message or, with --wait-all, once all peers have it."""
-    if options.lines and (options.text is not None or options.value not in (None, _INPUT)):
-        raise WrongUse("--lines reads standard input and cannot be combined with TEXT or --value JSON.")
-    said = _request_fields(options)
-    said["wait"] = "all" if options.wait_all else "one"
-    answer, refused, began = None, 0, time.monotonic()
-    for values, faults in _lines(options, screen) if options.lines else whole(options, screen):
+    if options.lines and (options.text is not None or options.value not in (None, _STDIN_ARGUMENT)):
+        raise CommandLineError("--lines reads standard input and cannot be combined with TEXT or --value JSON.")
+    fields = _request_fields(options)
+    fields["wait"] = "all" if options.wait_all else "one"
+    answer, refused, started_at = None, 0, time.monotonic()
+    for values, faults in _read_batches(options, screen) if options.lines else read_single_message(options, screen):
         if values and options.lines:
-            answer = _post_lines(peer, screen, said, values, faults, answer)
+            answer = _post_lines(peer, screen, fields, values, faults, answer)
         elif values:
-            answer = peer.ask("POST", "/api/messages", {**said, "values": [*values.values()]}, options.timeout)
+            answer = peer.request("POST", "/api/messages", {**fields, "values": [*values.values()]}, options.timeout)
         refused += len(faults)
-        for fault in faults_text(faults):
-            screen.complain(f"Not sent: {fault}")
+        for fault in describe_faults(faults):
+            screen.print_error(f"Not sent: {fault}")
     if answer is None:
-        return NO if refused else DONE
+        return EXIT_FAILURE if refused else EXIT_SUCCESS
     if options.json:
         screen.print_json([answer])
     missing = [*answer["waiting"], *answer["silent"], *answer["lost"]]
     if answer["has"] and not (options.wait_all and missing):
         if options.wait_all and not options.json:
-            whose = f"Delivered to all {answer['of']} peers" if answer["of"] > 1 else "Delivered to 1 peer"
-            screen.print([f"{whose} in {time.monotonic() - began:.1f} s."])
-        return NO if refused else DONE
+            summary = f"Delivered to all {answer['of']} peers" if answer["of"] > 1 else "Delivered to 1 peer"
+            screen.print([f"{summary} in {time.monotonic() - started_at:.1f} s."])
+        return EXIT_FAILURE if refused else EXIT_SUCCESS
     if answer["of"]:
-        screen.complain(_why_not(answer, peer.ask("GET", "/api/peers"), options.timeout))
-    elif peer.ask("GET", "/api/status")["ready"]:
-        screen.complain("The message is in this peer's log, but there are no other peers in the network to receive it.")
+        screen.print_error(_describe_undelivered(answer, peer.request("GET", "/api/peers"), options.timeout))
+    elif peer.request("GET", "/api/status")["ready"]:
+        screen.print_error(
+            "The message is in this peer's log, but there are no other peers in the network to receive it."
+        )
     else:
-        screen.complain("This peer has not joined its network yet. The message will be sent after it joins.")
-    return NO
+        screen.print_error("This peer has not joined its network yet. The message will be sent after it joins.")
+    return EXIT_FAILURE
 
 
 def _request_fields(options: Namespace) -> dict[str, Any]:
@@ -68,7 +70,12 @@ def _request_fields(options: Namespace) -> dict[str, Any]:
 
 
 def _post_lines(
-    peer: Peer, screen: Screen, said: Mapping[str, Any], values: Mapping[int, Any], faults: list[Line], before: Any
+    peer: ControlClient,
+    screen: Screen,
+    fields: Mapping[str, Any],
+    values: Mapping[int, Any],
+    faults: list[InputLine],
+    before: Any,
 ) -> Any:
     """Send a batch of lines through the peer and return its last response.
 
@@ -79,32 +86,34 @@ def _post_lines(
         before: The response for earlier lines, or None. After a first success, a stopped peer or a full disk causes
             retries instead of an error, because this command may run for weeks.
     """
-    complaint = ""
+    last_error = ""
     while True:
         try:
-            return peer.ask("POST", "/api/messages", {**said, "values": [*values.values()]}, said["timeout"])
-        except TooBig:
+            return peer.request("POST", "/api/messages", {**fields, "values": [*values.values()]}, fields["timeout"])
+        except RequestTooLarge:
             if len(values) == 1:
-                faults += [Line(number, "", _TOO_BIG) for number in values]
+                faults += [InputLine(number, "", _TOO_LARGE_MESSAGE) for number in values]
                 return before
             # The peer rejected the whole batch. Bisect it to find the oversized lines.
             numbers = [*values]
             for half in (numbers[: len(numbers) // 2], numbers[len(numbers) // 2 :]):
-                before = _post_lines(peer, screen, said, {number: values[number] for number in half}, faults, before)
+                before = _post_lines(peer, screen, fields, {number: values[number] for number in half}, faults, before)
             return before
-        except (Ended, StandsStill) as error:
+        except (PeerStopped, PeerStalled) as error:
             if before is None:
                 raise
             why = (
-                "The peer has stopped. Waiting for it to restart." if isinstance(error, Ended) else f"{error} Waiting."
+                "The peer has stopped. Waiting for it to restart."
+                if isinstance(error, PeerStopped)
+                else f"{error} Waiting."
             )
-        if why != complaint:
-            screen.complain(why)
-            complaint = why
+        if why != last_error:
+            screen.print_error(why)
+            last_error = why
         peer.pause()
 
 
-def _why_not(answer: Mapping[str, Any], known: Iterable[Mapping[str, Any]], timeout: float) -> str:
+def _describe_undelivered(answer: Mapping[str, Any], known: Iterable[Mapping[str, Any]], timeout: float) -> str:
     """Return an error message that lists the peers without a receipt and whether they may still get the message."""
     names = {each["peer"]: show.name_of(each) for each in known}
     text = f"Delivered to {answer['has']} of {answer['of']} peers after {timeout:g} s."
@@ -118,50 +127,52 @@ def _why_not(answer: Mapping[str, Any], known: Iterable[Mapping[str, Any]], time
     return text
 
 
-Batch = tuple[dict[int, Any], list[Line]]
+Batch = tuple[dict[int, Any], list[InputLine]]
 """The messages for one request, by line number, and the lines that cannot be sent."""
 
 
-def whole(options: Namespace, screen: Screen) -> Iterator[Batch]:
+def read_single_message(options: Namespace, screen: Screen) -> Iterator[Batch]:
     """Yield the single message from the command line or, failing that, from standard input. Empty input yields nothing.
 
     Raises:
         CommandLineError
     """
-    if options.text is not None or options.value not in (None, _INPUT):
-        yield {0: _value_of(options, screen)}, []
+    if options.text is not None or options.value not in (None, _STDIN_ARGUMENT):
+        yield {0: _argument_value(options, screen)}, []
     elif data := screen.read():
-        said = _text_of(data, screen)
-        yield {0: said if options.value is None else _json_of(said)}, []
+        fields = _decode_stdin(data, screen)
+        yield {0: fields if options.value is None else _parse_value_option(fields)}, []
 
 
-def _text_of(data: bytes, screen: Screen) -> str:
+def _decode_stdin(data: bytes, screen: Screen) -> str:
     """Decode standard input and strip the final line ending. Raises CommandLineError."""
     try:
-        text = whole_text(data, screen.encoding)
+        text = decode_text(data, screen.encoding)
     except ValueError as error:
-        raise WrongUse(f"Standard input is not text (use p2p share for binary files): {error}") from None
+        raise CommandLineError(f"Standard input is not text (use p2p share for binary files): {error}") from None
     return text.removesuffix("\n").removesuffix("\r")
 
 
-def _value_of(options: Namespace, screen: Screen) -> Any:
+def _argument_value(options: Namespace, screen: Screen) -> Any:
     """Return the value given on the command line, or None. Raises CommandLineError."""
     if options.text is not None and options.value is not None:
-        raise WrongUse("Give either a text argument or --value, not both.")
+        raise CommandLineError("Give either a text argument or --value, not both.")
     if options.value is None:
         return options.text
-    return _json_of(_text_of(screen.read(), screen) if options.value == _INPUT else options.value)
+    return _parse_value_option(
+        _decode_stdin(screen.read(), screen) if options.value == _STDIN_ARGUMENT else options.value
+    )
 
 
-def _json_of(text: str) -> Any:
+def _parse_value_option(text: str) -> Any:
     """Decode the JSON of --value. Raises CommandLineError."""
     try:
-        return _parsed(text)
+        return _parse_json(text)
     except ValueError as error:
-        raise WrongUse(f"--value is {error}. Strings need double quotes: --value '\"hello\"'.") from None
+        raise CommandLineError(f"--value is {error}. Strings need double quotes: --value '\"hello\"'.") from None
 
 
-def _parsed(text: str) -> Any:
+def _parse_json(text: str) -> Any:
     """Decode a JSON value. Raises ValueError with a message that completes the sentence "The value is …"."""
     try:
         value = json.loads(text, parse_constant=_refuse_constant)
@@ -180,26 +191,26 @@ def _refuse_constant(name: str) -> NoReturn:
     raise ValueError(f"{name} is not allowed")
 
 
-def _lines(options: Namespace, screen: Screen) -> Iterator[Batch]:
+def _read_batches(options: Namespace, screen: Screen) -> Iterator[Batch]:
     """Yield the lines of standard input as they arrive, batching lines that arrive together."""
-    source, cut, is_end = screen.source, Lines(BODY_MAX, screen.encoding), False
-    is_json, is_first = options.value == _INPUT, True
+    source, splitter, is_end = screen.source, InputLineDecoder(BODY_MAX, screen.encoding), False
+    is_json, is_first = options.value == _STDIN_ARGUMENT, True
     while not is_end:
         # Unlike `read`, `read1` returns the available data immediately, so a line never waits for the next line.
-        data = source.read1(_TOGETHER_SIZE)  # type: ignore[attr-defined]  # a BufferedReader method
+        data = source.read1(_MAX_READ_SIZE)  # type: ignore[attr-defined]  # a BufferedReader method
         is_end = not data
-        lines = cut.feed(data)
+        lines = splitter.feed(data)
         if lines and is_first and is_json:
             # Stop if the first line is invalid: in multi-line JSON or a table, later lines may be valid by accident.
-            for fault in faults_text(_batch(lines[:1], is_json)[1]):
-                raise WrongUse(f"Nothing was sent: {fault}")
+            for fault in describe_faults(_batch(lines[:1], is_json)[1]):
+                raise CommandLineError(f"Nothing was sent: {fault}")
         is_first = is_first and not lines
-        for begin in range(0, len(lines), _TOGETHER):
-            yield _batch(lines[begin : begin + _TOGETHER], is_json)
+        for begin in range(0, len(lines), _MAX_BATCH_LINES):
+            yield _batch(lines[begin : begin + _MAX_BATCH_LINES], is_json)
 
 
-def _batch(lines: Iterable[Line], is_json: bool) -> Batch:
-    values, faults, why = dict[int, Any](), list[Line](), ""
+def _batch(lines: Iterable[InputLine], is_json: bool) -> Batch:
+    values, faults, why = dict[int, Any](), list[InputLine](), ""
     for line in lines:
         if line.fault:
             faults.append(line)
@@ -207,27 +218,27 @@ def _batch(lines: Iterable[Line], is_json: bool) -> Batch:
             values[line.number] = line.text
         elif not line.text.isspace():
             try:
-                values[line.number] = _parsed(line.text)
+                values[line.number] = _parse_json(line.text)
             except ValueError as error:
-                why = why or _NO_JSON.format(error)
-                faults.append(Line(line.number, "", why))
+                why = why or _INVALID_JSON_MESSAGE.format(error)
+                faults.append(InputLine(line.number, "", why))
     return values, faults
 
 
-def ask(peer: Peer, screen: Screen, options: Namespace) -> int:
+def ask(peer: ControlClient, screen: Screen, options: Namespace) -> int:
     """Run `p2p ask`. Return 0 if any peer responded."""
-    question = {"value": _value_of(options, screen), **_request_fields(options)}
-    answers = peer.ask("POST", "/api/questions", question, options.timeout)
+    request = {"value": _argument_value(options, screen), **_request_fields(options)}
+    answers = peer.request("POST", "/api/questions", request, options.timeout)
     if options.json:
         screen.print_json(answers)
     else:
         screen.print(show.answer_lines(answers, screen.paint))
-    status = peer.ask("GET", "/api/status")
+    status = peer.request("GET", "/api/status")
     others = 1 if options.to else status["peers"] - 1
     if not status["ready"]:
-        screen.complain("This peer has not joined its network yet.")
+        screen.print_error("This peer has not joined its network yet.")
     elif len(answers) < others:
-        screen.complain(f"{len(answers)} of {others} peers responded within {options.timeout:g} s.")
+        screen.print_error(f"{len(answers)} of {others} peers responded within {options.timeout:g} s.")
     elif not others:
-        screen.complain("There are no other peers in the network.")
-    return DONE if answers else NO
+        screen.print_error("There are no other peers in the network.")
+    return EXIT_SUCCESS if answers else EXIT_FAILURE

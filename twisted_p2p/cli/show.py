@@ -6,19 +6,19 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 from unicodedata import combining, east_asian_width
 
-from twisted_p2p.nodes.eventlines import Paint, text_of
+from twisted_p2p.nodes.eventlines import TerminalColours, text_of
 from twisted_p2p.nodes.names import short_name
 from twisted_p2p.nodes.wording import (
     count,
     is_local,
     names_text,
-    readable,
+    sanitise_text,
     size_text,
     span_text,
 )
 
 
-def trip_text(seconds: float | None) -> str:
+def format_rtt(seconds: float | None) -> str:
     """Format a round-trip time, such as "84 ms"."""
     return "" if seconds is None else f"{seconds * 1000:.0f} ms" if seconds >= 0.001 else "<1 ms"
 
@@ -30,7 +30,7 @@ def name_of(peer: Mapping[str, Any]) -> str:
 
 def width_of(text: str) -> int:
     """Return the width of `text` in terminal columns. East Asian wide characters take two, combining accents none."""
-    return sum(0 if combining(letter) else 1 + (east_asian_width(letter) in "WF") for letter in text)
+    return sum(0 if combining(character) else 1 + (east_asian_width(character) in "WF") for character in text)
 
 
 def padded(text: str, width: int) -> str:
@@ -41,7 +41,7 @@ def padded(text: str, width: int) -> str:
 # --- status
 
 
-def status_lines(status: Mapping[str, Any], paint: Paint) -> list[str]:
+def status_lines(status: Mapping[str, Any], paint: TerminalColours) -> list[str]:
     """Return the output of `p2p status`: a headline, details and warnings."""
     others, address = status["peers"] - 1, status["address"]
     reach = "reachable by other peers" if status["reachable"] else "not publicly reachable"
@@ -49,7 +49,7 @@ def status_lines(status: Mapping[str, Any], paint: Paint) -> list[str]:
         reach = "reachable only from this machine"
     neighbours = str(status["neighbours"])
     if status.get("trip") is not None:
-        neighbours += f", highest RTT {trip_text(status['trip'])}"
+        neighbours += f", highest RTT {format_rtt(status['trip'])}"
     lines = [
         paint(headline(status, others), 1),
         f"id          {status['peer']}",
@@ -101,36 +101,40 @@ def rate_text(rate: float) -> str:
     return f"{rate:.1f}" if 0.05 <= rate < 100 else f"{rate:.0f}"
 
 
-def warning_line(warning: Mapping[str, Any], paint: Paint) -> str:
+def warning_line(warning: Mapping[str, Any], paint: TerminalColours) -> str:
     """Format a warning and its advice."""
-    return (
-        f"{paint('!', 31)} {paint(warning['code'], 31)}  {readable(warning['text'])} {readable(warning['do'])}".rstrip()
-    )
+    return f"{paint('!', 31)} {paint(warning['code'], 31)}  {sanitise_text(warning['text'])} {sanitise_text(warning['do'])}".rstrip()
 
 
 # --- peers
 
 
-def peer_lines(peers: Sequence[Mapping[str, Any]], now: float, paint: Paint) -> list[str]:
+def peer_lines(peers: Sequence[Mapping[str, Any]], now: float, paint: TerminalColours) -> list[str]:
     """Return the output of `p2p peers`: a table and a summary line."""
-    here = [peer for peer in peers if peer["state"] == "here"]
+    live_peers = [peer for peer in peers if peer["state"] == "here"]
     rows = [("NAME", "ID", "ADDRESS", "RTT", "STATE")]
     rows += [
-        (name_of(peer), peer["peer"][:8], readable(peer["address"]), trip_text(peer.get("trip")), state_text(peer))
-        for peer in here
+        (
+            name_of(peer),
+            peer["peer"][:8],
+            sanitise_text(peer["address"]),
+            format_rtt(peer.get("trip")),
+            state_text(peer),
+        )
+        for peer in live_peers
     ]
     widths = [max(width_of(row[column]) for row in rows) for column in range(4)]
     lines = []
-    for number, (name, identity, address, trip, state) in enumerate(rows):
+    for number, (name, identity, address, rtt, state) in enumerate(rows):
         shown = padded(name, widths[0])
         if number:
-            shown = paint.name(here[number - 1]["peer"], shown)
-        cells = [shown, identity.ljust(widths[1]), address.ljust(widths[2]), trip.rjust(widths[3]), state]
+            shown = paint.name(live_peers[number - 1]["peer"], shown)
+        cells = [shown, identity.ljust(widths[1]), address.ljust(widths[2]), rtt.rjust(widths[3]), state]
         lines.append("  ".join(cells).rstrip())
     gone = [
         f"{name_of(peer)} ({peer['state']} {span_text(now - peer['gone'])} ago)" for peer in peers if "gone" in peer
     ]
-    last = f"{count(len(here), 'peer')}."
+    last = f"{count(len(live_peers), 'peer')}."
     return [*lines, f"{last} Departed in the last hour: {names_text(gone)}." if gone else last]
 
 
@@ -143,24 +147,24 @@ def state_text(peer: Mapping[str, Any]) -> str:
     words += [] if peer["reachable"] else ["behind NAT"]
     if peer.get("behind"):
         words.append(f"{peer['behind']} messages behind")
-    words += [readable(code) for code in peer.get("warnings", ()) if code not in ("behind", "unreachable")]
+    words += [sanitise_text(code) for code in peer.get("warnings", ()) if code not in ("behind", "unreachable")]
     return ", ".join(words)
 
 
 # --- responses and checks
 
 
-def answer_lines(answers: Sequence[Mapping[str, Any]], paint: Paint) -> list[str]:
+def answer_lines(answers: Sequence[Mapping[str, Any]], paint: TerminalColours) -> list[str]:
     """Return the output of `p2p ask`: one line per response."""
     width = max((width_of(name_of(answer)) for answer in answers), default=0)
     return [
-        f"{paint.name(answer['peer'], padded(name_of(answer), width))}  {readable(text_of(answer['answer']))}"
+        f"{paint.name(answer['peer'], padded(name_of(answer), width))}  {sanitise_text(text_of(answer['answer']))}"
         for answer in answers
     ]
 
 
-def check_lines(check: Mapping[str, Any], paint: Paint) -> list[str]:
+def check_lines(check: Mapping[str, Any], paint: TerminalColours) -> list[str]:
     """Format one check of `p2p doctor`, with any advice on a second line."""
     mark = paint("ok ", 32) if check["ok"] else paint("BAD", 31)
-    lines = [f"{mark}  {check['check']:<9}  {readable(check['text'])}"]
-    return [*lines, *([f"{'':16}{readable(check['do'])}"] if check["do"] else [])]
+    lines = [f"{mark}  {check['check']:<9}  {sanitise_text(check['text'])}"]
+    return [*lines, *([f"{'':16}{sanitise_text(check['do'])}"] if check["do"] else [])]

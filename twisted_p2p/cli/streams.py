@@ -11,15 +11,15 @@ from typing import Any, TextIO
 from twisted_p2p.system import machine
 
 
-class Unread(Exception):
+class OutputClosed(Exception):
     """The output is a pipe whose reader has closed it."""
 
 
-class Unwritable(Exception):
+class OutputError(Exception):
     """Writing the output failed. The message gives the cause."""
 
 
-def fill_streams() -> None:
+def open_missing_streams() -> None:
     """Open /dev/null in place of any closed standard stream. `sys.stdin` stays None if it was closed.
 
     Otherwise the next file or socket would reuse a standard descriptor and receive everything that is printed.
@@ -34,15 +34,15 @@ def fill_streams() -> None:
         sys.stderr = open(os.devnull, "w", encoding="utf-8")  # noqa: SIM115
 
 
-def abandon(stream: TextIO) -> None:
+def redirect_to_devnull(stream: TextIO) -> None:
     """Redirect a stream to /dev/null, so that Python does not print an error when it flushes the stream at exit."""
     try:
         number = stream.fileno()
     except (OSError, ValueError):
         return
-    nowhere = os.open(os.devnull, os.O_WRONLY)
-    os.dup2(nowhere, number)
-    os.close(nowhere)
+    devnull = os.open(os.devnull, os.O_WRONLY)
+    os.dup2(devnull, number)
+    os.close(devnull)
 
 
 def write(stream: TextIO, text: str = "") -> None:
@@ -51,10 +51,10 @@ def write(stream: TextIO, text: str = "") -> None:
         stream.write(text)
         stream.flush()
     except OSError as error:
-        abandon(stream)
-        if machine.is_unread(error):
-            raise Unread() from None
-        raise Unwritable(f"Cannot write the output: {error.strerror}.") from None
+        redirect_to_devnull(stream)
+        if machine.is_broken_pipe(error):
+            raise OutputClosed() from None
+        raise OutputError(f"Cannot write the output: {error.strerror}.") from None
 
 
 def wait(seconds: float | None, output: TextIO, source: socket.socket | None = None) -> None:
@@ -69,7 +69,7 @@ def wait(seconds: float | None, output: TextIO, source: socket.socket | None = N
     except (OSError, ValueError):
         number = -1
     if machine.wait_readable(seconds, source, number):
-        raise Unread()
+        raise OutputClosed()
 
 
 class WatchedSocket(socket.socket):

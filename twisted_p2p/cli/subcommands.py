@@ -13,16 +13,16 @@ from typing import Any, NoReturn
 from urllib.parse import quote, urlencode
 
 from twisted_p2p.cli import show, streams
-from twisted_p2p.cli.client import AGAIN, Ended, NoPeer, Peer, Refused
-from twisted_p2p.cli.screen import Screen, WrongUse
+from twisted_p2p.cli.client import RECONNECT_DELAY, ControlClient, PeerStopped, PeerUnavailable, RequestRejected
+from twisted_p2p.cli.screen import CommandLineError, Screen
 from twisted_p2p.nodes import wording
 from twisted_p2p.nodes.eventlines import event_line
-from twisted_p2p.run.exitcodes import DONE, NO
-from twisted_p2p.store.holder import holder_of
+from twisted_p2p.run.exitcodes import EXIT_FAILURE, EXIT_SUCCESS
+from twisted_p2p.store.holder import lock_holder_pid
 
-_MAP = 5.0
+_MAP_TIMEOUT = 5.0
 """Seconds that the peer may spend polling other peers for the round-trip times in `p2p peers`."""
-_OF_MAP = ("hops", "trip", "behind", "warnings")
+_MAP_FIELDS = ("hops", "trip", "behind", "warnings")
 
 
 def version(screen: Screen) -> int:
@@ -33,56 +33,58 @@ def version(screen: Screen) -> int:
         screen.print([importlib.metadata.version("twisted_p2p")])
     except importlib.metadata.PackageNotFoundError:
         screen.print(["unknown (not installed)"])
-    return DONE
+    return EXIT_SUCCESS
 
 
-def status(peer: Peer, screen: Screen, options: Namespace) -> int:
+def status(peer: ControlClient, screen: Screen, options: Namespace) -> int:
     """Run `p2p status`. Return 0 if the peer has joined its network."""
-    answer = peer.ask("GET", "/api/status")
+    answer = peer.request("GET", "/api/status")
     if options.json:
         screen.print_json([answer])
     else:
         screen.print(show.status_lines(answer, screen.paint))
-    return DONE if answer["ready"] else NO
+    return EXIT_SUCCESS if answer["ready"] else EXIT_FAILURE
 
 
-def peers(peer: Peer, screen: Screen, options: Namespace) -> int:
+def peers(peer: ControlClient, screen: Screen, options: Namespace) -> int:
     """Run `p2p peers`. Return 0 if any peer is listed."""
-    found = peer.ask("GET", "/api/peers")
-    _add_map(found, peer)
+    found = peer.request("GET", "/api/peers")
+    _add_map_fields(found, peer)
     if options.word:
-        found = [each for each in found if wording.composed(options.word).lower() in _searched(each)]
+        found = [each for each in found if wording.normalise_name(options.word).lower() in _search_text(each)]
     if options.json:
         screen.print_json(found)
     elif found or not options.word:
         screen.print(show.peer_lines(found, time.time(), screen.paint))
     else:
-        screen.complain(f'No peer matches "{options.word}".')
-    return DONE if found else NO
+        screen.print_error(f'No peer matches "{options.word}".')
+    return EXIT_SUCCESS if found else EXIT_FAILURE
 
 
-def _add_map(found: list[dict[str, Any]], peer: Peer) -> None:
+def _add_map_fields(found: list[dict[str, Any]], peer: ControlClient) -> None:
     """Add the fields that require polling the network, such as round-trip times and warnings, to each peer."""
     try:
-        told = {each["peer"]: each for each in peer.ask("GET", "/api/map", takes=_MAP)["peers"]}
-    except Refused:
+        map_entries = {
+            each["peer"]: each for each in peer.request("GET", "/api/map", server_timeout=_MAP_TIMEOUT)["peers"]
+        }
+    except RequestRejected:
         # The peer runs an older version or is shutting down.
         return
     for each in found:
         if each["self"]:
             continue
-        each |= {name: value for name, value in told.get(each["peer"], {}).items() if name in _OF_MAP}
+        each |= {name: value for name, value in map_entries.get(each["peer"], {}).items() if name in _MAP_FIELDS}
 
 
-def _searched(peer: Mapping[str, Any]) -> str:
+def _search_text(peer: Mapping[str, Any]) -> str:
     words = [peer["peer"], peer["address"], peer["state"], show.state_text(peer), *peer["about"].values()]
-    return wording.composed(" ".join(words)).lower()
+    return wording.normalise_name(" ".join(words)).lower()
 
 
-def follow(peer: Peer, screen: Screen, options: Namespace) -> NoReturn:
+def follow(peer: ControlClient, screen: Screen, options: Namespace) -> NoReturn:
     """Run `p2p follow` until interrupted. If the peer restarts, resume after the last message."""
     if options.history and options.after is not None:
-        raise WrongUse("--history all starts at the first message and cannot be combined with --after.")
+        raise CommandLineError("--history all starts at the first message and cannot be combined with --after.")
     peer.output = screen.out
     try:
         _follow(peer, screen, options)
@@ -90,19 +92,19 @@ def follow(peer: Peer, screen: Screen, options: Namespace) -> NoReturn:
         screen.bar.end()
 
 
-def _follow(peer: Peer, screen: Screen, options: Namespace) -> NoReturn:
-    after, is_away = options.after, False
+def _follow(peer: ControlClient, screen: Screen, options: Namespace) -> NoReturn:
+    after, is_disconnected = options.after, False
     while True:
         # Archived messages have no cursor, so the replay starts over if the peer restarts before it finishes.
         where = {"history": "all"} if options.history and not after else {"after": after}
-        wanted = {**where, "topic": options.topic, "own": 1 if options.own else None}
-        wanted["progress"] = 1 if "history" in where and screen.bar.is_shown else None
-        query = {name: value for name, value in wanted.items() if value is not None}
+        parameters = {**where, "topic": options.topic, "own": 1 if options.own else None}
+        parameters["progress"] = 1 if "history" in where and screen.bar.is_shown else None
+        query = {name: value for name, value in parameters.items() if value is not None}
         try:
             for line in peer.events(f"/api/events?{urlencode(query)}"):
-                is_away = False
+                is_disconnected = False
                 event = json.loads(line)
-                after = peer.place or after
+                after = peer.last_event_id or after
                 if options.topic and not options.json:
                     # All messages have this topic, so it is not shown.
                     event.pop("topic", None)
@@ -112,18 +114,18 @@ def _follow(peer: Peer, screen: Screen, options: Namespace) -> NoReturn:
                     _show_progress(screen, event)
                     continue
                 if event["event"] == "error":
-                    raise Refused(event["error"])
+                    raise RequestRejected(event["error"])
                 if options.json:
                     screen.print_json([event])
-                elif (shown := event_line(event, screen.paint, screen.longest)) is not None:
+                elif (shown := event_line(event, screen.paint, screen.max_message_length)) is not None:
                     screen.print([shown])
-        except NoPeer:
+        except PeerUnavailable:
             if after is None:
                 raise
-        if not is_away:
-            screen.complain("The peer has stopped. Waiting for it to restart.")
-            is_away = True
-        streams.wait(AGAIN, screen.out)
+        if not is_disconnected:
+            screen.print_error("The peer has stopped. Waiting for it to restart.")
+            is_disconnected = True
+        streams.wait(RECONNECT_DELAY, screen.out)
 
 
 def _show_progress(screen: Screen, event: Mapping[str, Any]) -> None:
@@ -137,32 +139,32 @@ def _show_progress(screen: Screen, event: Mapping[str, Any]) -> None:
 # --- administration
 
 
-def bans(peer: Peer, screen: Screen, options: Namespace) -> int:
+def bans(peer: ControlClient, screen: Screen, options: Namespace) -> int:
     """Run `p2p bans`. Return 0 on success."""
     try:
         if options.lift is not None:
-            peer.ask("DELETE", f"/api/bans/{quote(options.lift, safe='')}")
-            return DONE
-        found = peer.ask("GET", "/api/bans")
-    except Ended:
+            peer.request("DELETE", f"/api/bans/{quote(options.lift, safe='')}")
+            return EXIT_SUCCESS
+        found = peer.request("GET", "/api/bans")
+    except PeerStopped:
         # Fall back to the bans file, unless a Python program holds the data directory: it would miss the change.
-        if not (peer.folder / "version").exists() or holder_of(peer.folder):
+        if not (peer.folder / "version").exists() or lock_holder_pid(peer.folder):
             raise
         found = _stored_bans(peer.folder, options.lift)
         if options.lift is not None:
-            return DONE
+            return EXIT_SUCCESS
     if options.json:
         screen.print_json(found)
-        return DONE
+        return EXIT_SUCCESS
     if not found:
-        screen.complain("There are no bans.")
+        screen.print_error("There are no bans.")
     width = max((len(ban["whom"]) for ban in found), default=0)
     now = time.time()
     screen.print(
         f"{ban['whom'].ljust(width)}  expires in {wording.span_text(ban['until'] - now)}  {ban['reason']}"
         for ban in found
     )
-    return DONE
+    return EXIT_SUCCESS
 
 
 def _stored_bans(folder: Path, lift: str | None) -> list[dict[str, Any]]:
@@ -172,18 +174,18 @@ def _stored_bans(folder: Path, lift: str | None) -> list[dict[str, Any]]:
 
     try:
         if lift is not None and not lift_stored(folder, lift):
-            raise Refused(f"{lift} is not banned. Run p2p bans to list the bans.")
+            raise RequestRejected(f"{lift} is not banned. Run p2p bans to list the bans.")
         return stored_bans(folder)
     except DataDirError as error:
-        raise Refused(str(error)) from None
+        raise RequestRejected(str(error)) from None
 
 
-def reload(peer: Peer, screen: Screen, options: Namespace) -> int:
+def reload(peer: ControlClient, screen: Screen, options: Namespace) -> int:
     """Run `p2p reload`. Return 0 if the peer could read all the files."""
-    answer = peer.ask("POST", "/api/reload", {})
+    answer = peer.request("POST", "/api/reload", {})
     if options.json:
         screen.print_json([answer])
-        return DONE
+        return EXIT_SUCCESS
     parts = [f"{answer['keys']} network key{'s' * (answer['keys'] != 1)}", f"{answer['denied']} denied"]
     if answer["allowed"] is not None:
         parts.append(f"{answer['allowed']} allowed")
@@ -192,15 +194,15 @@ def reload(peer: Peer, screen: Screen, options: Namespace) -> int:
     rest = f" Closed {links}: {wording.names_text(ended)}." if ended else ""
     same = "" if answer.get("changed", True) else ", unchanged"  # older peers omit this field
     screen.print([f"Reloaded{same}: {', '.join(parts)}.{rest}"])
-    return DONE
+    return EXIT_SUCCESS
 
 
-def invite(peer: Peer, screen: Screen, options: Namespace) -> int:
+def invite(peer: ControlClient, screen: Screen, options: Namespace) -> int:
     """Run `p2p invite`. Print the invitation to standard output, and notes about it to standard error."""
-    answer = peer.ask("POST", "/api/invitations", {"days": options.days})
+    answer = peer.request("POST", "/api/invitations", {"days": options.days})
     if options.json:
         screen.print_json([answer])
-        return DONE
+        return EXIT_SUCCESS
     screen.print([answer["line"]])
     if screen.is_terminal:
         screen.print(
@@ -210,8 +212,8 @@ def invite(peer: Peer, screen: Screen, options: Namespace) -> int:
                 "To join, run p2p run --join - and paste the invitation. In Python, call join_network(INVITATION).",
             ]
         )
-    screen.complain(wording.who_can_use(answer["addresses"]))
-    return DONE
+    screen.print_error(wording.invitation_notice(answer["addresses"]))
+    return EXIT_SUCCESS
 
 
 def qr_lines(text: str) -> list[str]:
@@ -221,24 +223,26 @@ def qr_lines(text: str) -> list[str]:
     return shown.getvalue().splitlines()
 
 
-def leave(peer: Peer, screen: Screen, options: Namespace) -> int:
+def leave(peer: ControlClient, screen: Screen, options: Namespace) -> int:
     """Run `p2p leave`. Return 0 if other peers have received all of this peer's messages."""
-    answer = peer.ask("POST", "/api/leave", {}, takes=30.0)
+    answer = peer.request("POST", "/api/leave", {}, server_timeout=30.0)
     if options.json:
         screen.print_json([answer])
     elif answer["heard"] or not answer["others"]:
         rest = "Other peers have received all its messages." if answer["heard"] else "There were no other peers."
         screen.print([f"{show.name_of(answer)} has left. {rest}"])
     else:
-        screen.complain(f"{show.name_of(answer)} has left, but its last messages may not have reached any other peer.")
-    return DONE if answer["heard"] or not answer["others"] else NO
+        screen.print_error(
+            f"{show.name_of(answer)} has left, but its last messages may not have reached any other peer."
+        )
+    return EXIT_SUCCESS if answer["heard"] or not answer["others"] else EXIT_FAILURE
 
 
-def doctor(peer: Peer, screen: Screen, options: Namespace) -> int:
+def doctor(peer: ControlClient, screen: Screen, options: Namespace) -> int:
     """Run `p2p doctor`. Return 0 if all checks pass."""
     if options.network is not None or options.network_key_file is not None or options.plaintext:
-        raise WrongUse("--network, --network-key-file and --plaintext require --join HOST:PORT.")
-    return _judge(peer.ask("GET", "/api/doctor", takes=30.0), screen, options)
+        raise CommandLineError("--network, --network-key-file and --plaintext require --join HOST:PORT.")
+    return _report_checks(peer.request("GET", "/api/doctor", server_timeout=30.0), screen, options)
 
 
 def try_join(screen: Screen, options: Namespace) -> int:
@@ -249,21 +253,23 @@ def try_join(screen: Screen, options: Namespace) -> int:
     from twisted_p2p.run.pasting import read_join
 
     if options.port is not None or options.data_dir is not None:
-        raise WrongUse("--port and --data-dir select a running peer, but --join starts its own: use --join HOST:PORT.")
+        raise CommandLineError(
+            "--port and --data-dir select a running peer, but --join starts its own: use --join HOST:PORT."
+        )
     settings = {"network_key_file": options.network_key_file, "plaintext": options.plaintext}
     try:
         address = read_join(options.join)
         if is_invitation(address) and options.network not in (None, read_invitation(address).network):
-            raise WrongUse("--network differs from the network of the invitation: omit it.")
+            raise CommandLineError("--network differs from the network of the invitation: omit it.")
         checks = tryjoin.try_join(address, options.network or "p2p", **settings)
     except (P2PError, ValueError) as error:
-        raise WrongUse(str(error)) from None
-    return _judge(checks, screen, options)
+        raise CommandLineError(str(error)) from None
+    return _report_checks(checks, screen, options)
 
 
-def _judge(checks: list[dict[str, Any]], screen: Screen, options: Namespace) -> int:
+def _report_checks(checks: list[dict[str, Any]], screen: Screen, options: Namespace) -> int:
     if options.json:
         screen.print_json(checks)
     else:
         screen.print(line for check in checks for line in show.check_lines(check, screen.paint))
-    return DONE if all(check["ok"] for check in checks) else NO
+    return EXIT_SUCCESS if all(check["ok"] for check in checks) else EXIT_FAILURE

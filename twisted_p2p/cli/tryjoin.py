@@ -19,9 +19,9 @@ from twisted_p2p.errors import JoinError, NotRunning
 from twisted_p2p.net.ownaddress import address_towards
 from twisted_p2p.networks.network import Network
 from twisted_p2p.nodes import wording
-from twisted_p2p.nodes.wording import why_not_joined
+from twisted_p2p.nodes.wording import explain_join_failure
 
-PATIENCE = 15.0
+JOIN_TIMEOUT = 15.0
 """Seconds to wait for the result, per address."""
 DISCOVERY_WAIT = 3.0
 """Seconds to wait after all addresses of an invitation have failed: LAN discovery may still find the inviter."""
@@ -88,10 +88,10 @@ def try_join(address: str, network: str, **settings: Any) -> list[dict[str, Any]
         peer.stop()
     if has_joined:
         contact = min(contacts, key=lambda each: (each in failures, each not in members))
-        return [*findings_of(address_text(*contact), network, None, count)]
+        return [*check_steps(address_text(*contact), network, None, count)]
     timed_out = Changed(Kind.RETRY, "", *contacts[0], Reason.HANDSHAKE_TIMEOUT.value)
     reports = [
-        [*findings_of(address_text(why.ip_addr, why.port), network, why, count, is_invited)]
+        [*check_steps(address_text(why.ip_addr, why.port), network, why, count, is_invited)]
         for why in [*failures.values()] or [timed_out]
     ]
     return max(reports, key=len)
@@ -104,7 +104,7 @@ def _wait(
     grace: float,
 ) -> bool:
     """Collect failures until the join succeeds (True), or until `grace` seconds after all addresses have failed."""
-    deadline = time.monotonic() + PATIENCE * len(contacts)
+    deadline = time.monotonic() + JOIN_TIMEOUT * len(contacts)
     with contextlib.suppress(queue.Empty):
         while (why := reasons.get(timeout=max(0.0, deadline - time.monotonic()))) is not None:
             failures[why.ip_addr, why.port] = why
@@ -121,7 +121,7 @@ def _join(peer: Network, to: str, reasons: queue.Queue[Changed | None]) -> None:
         reasons.put(None)
 
 
-def findings_of(
+def check_steps(
     address: str, network: str, why: Changed | None, count: int, is_invited: bool = False
 ) -> Iterator[dict[str, Any]]:
     """Yield the result of each step.
@@ -132,8 +132,8 @@ def findings_of(
     """
     for step, (text, fails) in STEPS.items():
         if why is not None and (why.reason in fails or not fails):
-            said = why_not_joined(address, why.reason, network, why.met, is_invited)
-            yield {"check": step, "ok": False, "text": said, "do": ""}
+            message = explain_join_failure(address, why.reason, network, why.met, is_invited)
+            yield {"check": step, "ok": False, "text": message, "do": ""}
             return
         shown = text.format(address=address, network=network, peers=wording.count(count, "peer"))
         yield {"check": step, "ok": True, "text": shown, "do": ""}

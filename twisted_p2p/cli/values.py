@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 from typing import Any
 
-from twisted_p2p.store.textinput import as_typed
+from twisted_p2p.store.textinput import decode_argument
 
 
 class StoreOnce(argparse.Action):
@@ -53,7 +53,7 @@ def parse_recipient(word: str) -> str:
 def parse_text(word: str) -> str:
     """Decode an argument as UTF-8 even in a minimal locale, such as cron's, where Python would garble "é"."""
     try:
-        return as_typed(word)
+        return decode_argument(word)
     except UnicodeDecodeError:
         raise argparse.ArgumentTypeError("not valid UTF-8; convert the text with iconv") from None
 

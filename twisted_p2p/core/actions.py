@@ -14,7 +14,7 @@ ENTRY_END = (1 << CURSOR_BITS) - 1
 """The index that marks the end of an entry. No bundle holds this many messages."""
 
 
-def cursor_behind(number: int) -> int:
+def cursor_after(number: int) -> int:
     """Return the cursor that points after the last message of log entry `number`."""
     return (number << CURSOR_BITS) + ENTRY_END
 
@@ -62,7 +62,7 @@ class Reason(str, enum.Enum):
         return cls(word) if word in {reason.value for reason in cls} else cls.CLOSED
 
 
-class Met(str, enum.Enum):
+class DialFailure(str, enum.Enum):
     """The cause of an `UNREACHABLE` dial, as reported by the operating system."""
 
     REFUSED = "refused"  # the host is up, but nothing listens on the port
@@ -71,7 +71,7 @@ class Met(str, enum.Enum):
     NO_NETWORK = "no-network"  # this machine has no route to the destination network
 
 
-class Objection(str, enum.Enum):
+class RefusalReason(str, enum.Enum):
     """Why two peers were not linked, as shown in the local log. The refused peer is not sent this detail."""
 
     NO_KEY = "it has no network key, but this peer requires one"
@@ -98,7 +98,7 @@ class Objection(str, enum.Enum):
 
 
 @attrs.frozen
-class Write:
+class WriteLines:
     """Write `lines` to the link, each followed by a newline.
 
     Attributes:
@@ -108,7 +108,7 @@ class Write:
 
     link: int
     lines: list[bytes]
-    passed_on: bool = False
+    forwarded: bool = False
 
 
 @attrs.frozen
@@ -127,9 +127,9 @@ class Dial:
     host: str
     port: int
     timeout: float
-    besides: tuple[str, ...] = ()
+    excluded: tuple[str, ...] = ()
     source: int | None = None
-    answers: bool = False
+    as_server: bool = False
 
 
 @attrs.frozen
@@ -142,7 +142,7 @@ class Hangup:
 
 
 @attrs.frozen
-class Pause:
+class PauseReading:
     """Pause reading from the link for `seconds`, to apply backpressure."""
 
     link: int
@@ -150,7 +150,7 @@ class Pause:
 
 
 @attrs.frozen
-class Relay:
+class JoinCircuit:
     """Join two links into a relay circuit, forwarding all bytes between them. The core no longer writes to either."""
 
     link: int
@@ -158,7 +158,7 @@ class Relay:
 
 
 @attrs.frozen
-class Within:
+class OpenTunnel:
     """Tunnel a new link through an existing link, then call `link_up` or `dial_failed` with this `dial`.
 
     Attributes:
@@ -168,7 +168,7 @@ class Within:
 
     link: int
     dial: int
-    answers: bool
+    as_server: bool
 
 
 @attrs.frozen
@@ -229,7 +229,7 @@ class Gap:
     @property
     def cursor(self) -> int:
         """The position of the gap in this peer's log. `messages(after=gap.cursor)` resumes after the gap."""
-        return cursor_behind(self.number)
+        return cursor_after(self.number)
 
 
 @attrs.frozen
@@ -296,7 +296,7 @@ class Changed:
     met: str = ""
 
 
-class Fault(enum.Enum):
+class RequestFault(enum.Enum):
     """Why a request or a direct message failed."""
 
     AWAY = enum.auto()  # the peer is unreachable, and nothing was sent
@@ -306,7 +306,7 @@ class Fault(enum.Enum):
 
 
 @attrs.frozen
-class Answered:
+class RequestOutcome:
     """The outcome of a request or a direct message: its response, its acknowledgement or its failure.
 
     Attributes:
@@ -317,12 +317,12 @@ class Answered:
 
     key: int
     value: bytes = b"null"
-    fault: Fault | None = None
+    fault: RequestFault | None = None
     why: str = ""
 
 
 @attrs.frozen
-class Asked:
+class RequestReceived:
     """An incoming request if `answer` is true, or else a direct message that only needs an acknowledgement."""
 
     peer: str
@@ -333,7 +333,7 @@ class Asked:
 
 
 @attrs.frozen
-class Withdrawn:
+class RequestCancelled:
     """The sender has cancelled a request and no longer awaits the response."""
 
     peer: str
@@ -384,7 +384,7 @@ class Receipt:
 
 
 @attrs.frozen
-class Seen:
+class ReceiptUpdate:
     """The current receipt for the query `caller`. `receipt` is None if this peer did not send the message."""
 
     caller: int
@@ -403,7 +403,7 @@ class PollState(enum.Enum):
 
 
 @attrs.frozen
-class Polled:
+class PollUpdate:
     """The responses to the scatter-gather poll `caller`, as encoded JSON by peer id.
 
     While the state is RUNNING, `answers` holds only the new responses. The final `PollUpdate` holds all of them.
@@ -430,7 +430,7 @@ class Banned:
 
 
 @attrs.frozen
-class Refused:
+class AdmissionRefused:
     """Admission was refused by either end of a link. The shell logs this, and must expect frequent repeats.
 
     Attributes:
@@ -440,7 +440,7 @@ class Refused:
 
     peer: str
     host: str
-    why: Objection
+    why: RefusalReason
 
 
 @attrs.frozen
@@ -449,24 +449,36 @@ class Finished:
 
 
 @attrs.frozen
-class Renew:
+class ReplaceCore:
     """Replace this core and all its connections with a new core on the same log. Always the last action."""
 
 
-Talked = Answered | Asked | Withdrawn
-Last = Deliver | Gap | Fork | Changed | Seen | Polled | Talked | Banned | Refused | Finished | Renew
+DirectEvent = RequestOutcome | RequestReceived | RequestCancelled
+Notification = (
+    Deliver
+    | Gap
+    | Fork
+    | Changed
+    | ReceiptUpdate
+    | PollUpdate
+    | DirectEvent
+    | Banned
+    | AdmissionRefused
+    | Finished
+    | ReplaceCore
+)
 """The actions that are performed last in a turn."""
-Connect = Dial | Hangup | Pause | HandOver | Relay | Within
+ConnectionAction = Dial | Hangup | PauseReading | HandOver | JoinCircuit | OpenTunnel
 """The actions that are performed after a turn's writes."""
-Action = Write | Connect | Last
+Action = WriteLines | ConnectionAction | Notification
 Actions = Sequence[Action]
 
 
-def around_commit(actions: Actions) -> tuple[Actions, Actions]:
+def split_at_commit(actions: Actions) -> tuple[Actions, Actions]:
     """Split a turn's actions into those that precede the commit of the log and those that follow it."""
     before = 0
     for action in actions:
-        if not (isinstance(action, Write) and action.passed_on):
+        if not (isinstance(action, WriteLines) and action.forwarded):
             break
         before += 1
     return (actions[:before], actions[before:]) if before else ([], actions)

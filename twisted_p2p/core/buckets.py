@@ -30,7 +30,7 @@ class TokenBuckets:
             self.take(key, now)
         return has
 
-    def give_back(self, key: Hashable) -> None:
+    def refund(self, key: Hashable) -> None:
         """Refund a token."""
         if key in self._full_at:
             self._full_at[key] -= self.interval
@@ -41,29 +41,29 @@ class TokenBuckets:
 
 
 @attrs.define(eq=False, repr=False)
-class Bucket:
+class OverdraftBucket:
     """A token bucket that can be overdrawn. It holds up to `burst` tokens, starts full and gains `rate` per second."""
 
     burst: float
     rate: float
     tokens: float = attrs.field(init=False)
-    _at: float = attrs.field(init=False, default=0.0)
+    _updated_at: float = attrs.field(init=False, default=0.0)
 
     def __attrs_post_init__(self) -> None:
         self.tokens = self.burst
 
     def spend(self, tokens: float, now: float) -> float:
         """Take `tokens`, and return the seconds until any overdraft is repaid (0.0 if there is none)."""
-        self.tokens, self._at = self._now(now) - tokens, now
+        self.tokens, self._updated_at = self._tokens_at(now) - tokens, now
         return -self.tokens / self.rate if self.tokens < 0 else 0.0
 
-    def missing(self, now: float) -> float:
+    def seconds_overdrawn(self, now: float) -> float:
         """Return the seconds until any overdraft is repaid."""
-        return max(0.0, -self._now(now) / self.rate)
+        return max(0.0, -self._tokens_at(now) / self.rate)
 
     def is_full(self, now: float) -> bool:
-        return self._now(now) >= self.burst
+        return self._tokens_at(now) >= self.burst
 
-    def _now(self, now: float) -> float:
-        tokens = self.tokens + (now - self._at) * self.rate if now > self._at else self.tokens
+    def _tokens_at(self, now: float) -> float:
+        tokens = self.tokens + (now - self._updated_at) * self.rate if now > self._updated_at else self.tokens
         return tokens if tokens < self.burst else self.burst

@@ -18,22 +18,22 @@ from collections.abc import Mapping
 import attrs
 
 from twisted_p2p.core.interfaces import IMessageLog
-from twisted_p2p.core.turn import Turn
+from twisted_p2p.core.turn import TurnContext
 
-_SEEN = "seen"
+_LAST_UP_KEY = "seen"
 """Log key: when the peer was last up, in monotonic seconds that continue across restarts."""
-_DATED = "dated"
+_DATE_KEY = "dated"
 """Log key: the wall-clock date of that moment, in ms since 1970. If absent, it equals the monotonic time."""
-_MET = "met"
+_CONFIRMED_DATE_KEY = "met"
 """Log key: the date of that moment by a clock that a link to another peer has confirmed."""
-_BOOT, _UPTIME = "boot", "uptime"
+_BOOT_KEY, _UPTIME_KEY = "boot", "uptime"
 """Log keys: the id of the boot from which the shell's clock counts, and its reading at that moment in ms."""
 _TOLERANCE = 60.0
 """The clock error to ignore, in seconds. Old streams expire with about this precision."""
 
 
 @attrs.define(eq=False, repr=False)
-class Absence:
+class DowntimeEstimator:
     """Continues monotonic time from the end of the previous run, adding the estimated downtime.
 
     Attributes:
@@ -42,49 +42,53 @@ class Absence:
         has_linked: Whether a link to another peer has opened in this run.
     """
 
-    turn: Turn
+    turn: TurnContext
     log: IMessageLog
-    is_believed: bool = True
-    has_begun: bool = False
-    has_met: bool = False
+    is_confirmed: bool = True
+    has_started: bool = False
+    has_linked: bool = False
     _boot: int = 0
-    _up: float = 0.0
+    _heartbeat_at: float = 0.0
     """When the last heartbeat was written to the log."""
-    _away: float = 0.0
+    _downtime: float = 0.0
     """The estimated downtime in seconds, while it is unconfirmed."""
-    _was_ahead: float = 0.0
+    _previous_offset: float = 0.0
     """The offset of the wall clock from monotonic time in the previous run."""
-    _met_ahead: float | None = None
+    _confirmed_offset: float | None = None
     """The highest wall-clock offset that a link to another peer has confirmed, over all runs."""
-    _began_ahead: float = 0.0
+    _initial_offset: float = 0.0
     """The wall-clock offset at the start of this run."""
 
-    def begin(self, values: Mapping[str, int], boot: int = 0) -> float:
+    def start(self, values: Mapping[str, int], boot: int = 0) -> float:
         """Start a run from the values in the log, and return the downtime in seconds.
 
         Args:
             boot: Identifies the boot from which the shell's clock counts; 0 if unknown.
         """
         seconds, date = self.turn.now, self.turn.date
-        seen, uptime = values.get(_SEEN, 0), values.get(_UPTIME, 0) / 1000
-        if _MET in values:
-            self._met_ahead = values[_MET] / 1000 - seen
+        seen, uptime = values.get(_LAST_UP_KEY, 0), values.get(_UPTIME_KEY, 0) / 1000
+        if _CONFIRMED_DATE_KEY in values:
+            self._confirmed_offset = values[_CONFIRMED_DATE_KEY] / 1000 - seen
         if not seen:
             now = max(date, seconds)
-        elif boot and values.get(_BOOT) == boot and uptime <= seconds:
+        elif boot and values.get(_BOOT_KEY) == boot and uptime <= seconds:
             now = seen + seconds - uptime
         else:
-            self._was_ahead = values.get(_DATED, seen * 1000) / 1000 - seen
-            self._away, self.is_believed = self._measure(date - seen), False
-            now = seen + self._away
-        self.turn.timers.go_on(now)
+            self._previous_offset = values.get(_DATE_KEY, seen * 1000) / 1000 - seen
+            self._downtime, self.is_confirmed = self._measure(date - seen), False
+            now = seen + self._downtime
+        self.turn.timers.continue_from(now)
         self.turn.set_ahead(date - now)
-        self._boot, self._up, self._began_ahead, self.has_begun = boot, now, self.turn.ahead, True
+        self._boot, self._heartbeat_at, self._initial_offset, self.has_started = boot, now, self.turn.ahead, True
         return now - seen if seen else 0.0
 
     def _measure(self, ahead: float) -> float:
         """Return the downtime in seconds, given how far the date is `ahead` of the last heartbeat's monotonic time."""
-        clocks = [self._was_ahead] if self._met_ahead is None else [self._was_ahead, self._met_ahead]
+        clocks = (
+            [self._previous_offset]
+            if self._confirmed_offset is None
+            else [self._previous_offset, self._confirmed_offset]
+        )
         # A clock that was set back gives no information about the downtime.
         found = [ahead - clock for clock in clocks if ahead - clock > -_TOLERANCE]
         return max(0.0, min(found, default=0.0))
@@ -96,27 +100,29 @@ class Absence:
     @property
     def is_misjudged(self) -> bool:
         """Whether the wall clock has been set since the start, which invalidates the unconfirmed estimate."""
-        return not self.is_believed and abs(self.turn.ahead - self._began_ahead) > _TOLERANCE
+        return not self.is_confirmed and abs(self.turn.ahead - self._initial_offset) > _TOLERANCE
 
-    def stands_still(self, now: float) -> float:
+    def seconds_since_heartbeat(self, now: float) -> float:
         """Return the seconds since the last heartbeat. `now` is the shell's monotonic time."""
-        return self.has_begun * (now + self.turn.timers.offset - self._up)
+        return self.has_started * (now + self.turn.timers.offset - self._heartbeat_at)
 
-    def believe(self) -> None:
+    def confirm(self) -> None:
         """Accept the wall clock as correct, because a link to another peer has opened."""
-        self.is_believed, self.has_met, self._away = True, True, 0.0
-        self._met_ahead = self.turn.ahead if self._met_ahead is None else max(self._met_ahead, self.turn.ahead)
-        self.note_up()
+        self.is_confirmed, self.has_linked, self._downtime = True, True, 0.0
+        self._confirmed_offset = (
+            self.turn.ahead if self._confirmed_offset is None else max(self._confirmed_offset, self.turn.ahead)
+        )
+        self.write_heartbeat()
 
-    def note_up(self) -> None:
+    def write_heartbeat(self) -> None:
         """Record in the log that the peer is still up."""
-        self._up = self.turn.now
-        seen = int(self._up - self._away)
-        ahead = self.turn.ahead if self.is_believed else self._was_ahead
-        self.log.keep(_SEEN, seen)
-        self.log.keep(_DATED, max(0, round((seen + ahead) * 1000)))
-        if self._met_ahead is not None:
-            self.log.keep(_MET, max(0, round((seen + self._met_ahead) * 1000)))
-        if self.is_believed:
-            self.log.keep(_BOOT, self._boot)
-            self.log.keep(_UPTIME, max(0, round((seen - self.turn.timers.offset) * 1000)))
+        self._heartbeat_at = self.turn.now
+        seen = int(self._heartbeat_at - self._downtime)
+        ahead = self.turn.ahead if self.is_confirmed else self._previous_offset
+        self.log.keep(_LAST_UP_KEY, seen)
+        self.log.keep(_DATE_KEY, max(0, round((seen + ahead) * 1000)))
+        if self._confirmed_offset is not None:
+            self.log.keep(_CONFIRMED_DATE_KEY, max(0, round((seen + self._confirmed_offset) * 1000)))
+        if self.is_confirmed:
+            self.log.keep(_BOOT_KEY, self._boot)
+            self.log.keep(_UPTIME_KEY, max(0, round((seen - self.turn.timers.offset) * 1000)))

@@ -14,12 +14,12 @@ import math
 
 import attrs
 
-_FADES = 1.0
+_LAG_HALF_LIFE = 1.0
 """The half-life of the measured lag, in seconds."""
 
 
 @attrs.define(eq=False, repr=False)
-class Health:
+class LocalHealth:
     """Tracks whether the local process is slow.
 
     Attributes:
@@ -27,12 +27,12 @@ class Health:
         score: Lifeguard's local health score; 0 means healthy.
     """
 
-    most: int = 0
+    max_score: int = 0
     score: int = 0
-    _went_on: float = -math.inf
+    _stall_ended_at: float = -math.inf
     """When the most recent stall ended."""
     _lag: float = 0.0
-    _lagged: float = 0.0
+    _lag_measured_at: float = 0.0
     """The most recent peak lag, and when it was measured."""
 
     @property
@@ -40,28 +40,28 @@ class Health:
         """The multiplier for failure timeouts."""
         return 1 + self.score
 
-    def woke(self, late: float, now: float) -> None:
+    def record_lag(self, late: float, now: float) -> None:
         """Record that a timer fired `late` seconds after its deadline."""
         if late > self.lag(now):
-            self._lag, self._lagged = late, now
+            self._lag, self._lag_measured_at = late, now
 
     def lag(self, now: float) -> float:
         """Return the recent timer lag in seconds, which approximates the duration of a turn when CPU is scarce."""
-        return self._lag * 0.5 ** ((now - self._lagged) / _FADES) if self._lag else 0.0
+        return self._lag * 0.5 ** ((now - self._lag_measured_at) / _LAG_HALF_LIFE) if self._lag else 0.0
 
-    def worse(self) -> None:
+    def degrade(self) -> None:
         """Raise the score after evidence that the local process is slow."""
-        self.score = min(self.score + 1, self.most)
+        self.score = min(self.score + 1, self.max_score)
 
-    def better(self) -> None:
+    def improve(self) -> None:
         """Lower the score after a peer has been reached in time."""
         self.score = max(self.score - 1, 0)
 
-    def stood_still(self, now: float) -> None:
+    def record_stall(self, now: float) -> None:
         """Record a stall of the local process that ended at `now`."""
-        self._went_on = now
-        self.worse()
+        self._stall_ended_at = now
+        self.degrade()
 
-    def stood_still_since(self, when: float) -> bool:
+    def has_stalled_since(self, when: float) -> bool:
         """Return whether the process has stalled since `when`, which could explain a failed or late operation."""
-        return self._went_on > when
+        return self._stall_ended_at > when

@@ -9,7 +9,7 @@ import ipaddress
 import re
 from collections.abc import Iterable
 
-from twisted_p2p.core.groups import NUMBERS, is_nobodys
+from twisted_p2p.core.groups import NUMERIC_HOST, is_unusable_address
 from twisted_p2p.core.redaction import redact
 from twisted_p2p.errors import BadAddress
 
@@ -57,7 +57,7 @@ def read_host(value: object) -> str:
     if not isinstance(value, str):
         raise BadAddress(f"{redact(value)} is not a valid host: use a string, such as '192.0.2.7' or 'peer.example'.")
     try:
-        return _plain(value)
+        return _canonical_host(value)
     except ValueError as error:
         raise BadAddress(f"{redact(value)} is not a valid host: {error}.") from None
 
@@ -76,7 +76,7 @@ def read_address(text: str, port_needed: bool = True) -> tuple[str, int | None]:
     if not host or (":" in host) != (host.startswith("[") and host.endswith("]")):
         raise BadAddress(f"{redact(text)} is not a valid address: {BadAddress()}")
     try:
-        return _plain(host), int(port) if port else None
+        return _canonical_host(host), int(port) if port else None
     except ValueError as error:
         raise BadAddress(f"{redact(text)} is not a valid address: {error}.") from None
 
@@ -139,7 +139,7 @@ def read_contacts(addresses: object) -> list[tuple[str, int]]:
     return contacts
 
 
-def plain_subject(text: str) -> str:
+def canonical_ban_subject(text: str) -> str:
     """Return the canonical form of a ban's subject, a peer id or an address. Other text is returned unchanged."""
     if _PEER.fullmatch(text):
         return text.lower()
@@ -151,23 +151,23 @@ def plain_subject(text: str) -> str:
 
 def check_reachable(host: str) -> None:
     """Raise BadAddress if other peers cannot connect to `host`, which must be in canonical form."""
-    if is_nobodys(host):
+    if is_unusable_address(host):
         raise BadAddress(f"{host} is not an address at which other peers can reach this peer.")
 
 
-def _plain(host: str) -> str:
+def _canonical_host(host: str) -> str:
     """Return the canonical form of a host, or raise a ValueError that describes the valid syntax."""
     if ":" in host or host.startswith("["):
-        plain = _ipv6(host.removeprefix("[").removesuffix("]") if host.endswith("]") else host)
+        plain = _canonical_ipv6(host.removeprefix("[").removesuffix("]") if host.endswith("]") else host)
     else:
-        written = host if host.isascii() else _ascii(host)
-        plain = _ipv4(written) if NUMBERS.fullmatch(written) else _name(written)
+        written = host if host.isascii() else _encode_idna(host)
+        plain = _canonical_ipv4(written) if NUMERIC_HOST.fullmatch(written) else _validate_name(written)
     if not re.match(HOST_PATTERN, plain):
         raise ValueError("a host must consist of at most 253 letters, digits, dots, hyphens and underscores")
     return plain
 
 
-def _ipv6(host: str) -> str:
+def _canonical_ipv6(host: str) -> str:
     try:
         address = ipaddress.IPv6Address(host)
     except ValueError:
@@ -177,7 +177,7 @@ def _ipv6(host: str) -> str:
     return str(address.ipv4_mapped or address)
 
 
-def _ipv4(host: str) -> str:
+def _canonical_ipv4(host: str) -> str:
     """Parse an IPv4 address, accepting only unambiguous legacy notations: 127.1 is 127.0.0.1, and 0 is 0.0.0.0."""
     parts = host.split(".")
     is_plain = all(part.isdigit() and len(part) <= 10 and str(int(part)) == part for part in parts)
@@ -188,7 +188,7 @@ def _ipv4(host: str) -> str:
     raise ValueError("an IPv4 address must have four numbers from 0 to 255, without leading zeros")
 
 
-def _name(host: str) -> str:
+def _validate_name(host: str) -> str:
     if not all(_LABEL.fullmatch(label) for label in host.removesuffix(".").split(".")):
         raise ValueError(
             "a host name must consist of labels of letters, digits, hyphens and underscores, separated by dots"
@@ -196,7 +196,7 @@ def _name(host: str) -> str:
     return host
 
 
-def _ascii(name: str) -> str:
+def _encode_idna(name: str) -> str:
     """Encode a name for DNS with IDNA 2008. ASCII labels may contain underscores, which IDNA forbids."""
     import idna  # imported lazily, because it takes a few milliseconds and is rarely needed
 

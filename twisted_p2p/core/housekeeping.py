@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from twisted_p2p.core.restart import HOUSEKEEPING
+from twisted_p2p.core.restart import HOUSEKEEPING_INTERVAL
 
 if TYPE_CHECKING:
     from twisted_p2p.core.peer import PeerCore
@@ -24,32 +24,32 @@ class Housekeeping:
     def run(self) -> None:
         """Expire old state now, and schedule the next run."""
         core = self._core
-        core.turn.timers.after(HOUSEKEEPING, self.run)
+        core.turn.timers.after(HOUSEKEEPING_INTERVAL, self.run)
         if self._expiring is None:
             self._expire()
-        core.lives.absence.note_up()
+        core.restart_state.downtime.write_heartbeat()
         core.links.dials.expire()
-        core.links.hints.own.clear()
-        core.links.arrivals.expire()
-        core.conduct.expire()
-        core.doorkeeper.expire()
+        core.links.seeds.own.clear()
+        core.links.inbound.expire()
+        core.penalties.expire()
+        core.relay_server.expire()
         core.punching.expire()
         core.serving.expire()
         core.receipts.expire()
         core.polls.expire()
-        core.spread.new_streams.expire()
+        core.eager_push.new_streams.expire()
         gone = core.membership.expire()
         core.turn.counts["forgotten"] += len(gone)
         if not core.membership.is_sample:
             known, age, epochs = core.membership.entries, core.config.retention_age, core.config.max_epochs // 2
             # Announcements of a stream may stop one run late. A neighbour that received the last one requests the
             # proof of its gap only after the gap timeout.
-            grace = HOUSEKEEPING + 2 * core.config.gap_patience
+            grace = HOUSEKEEPING_INTERVAL + 2 * core.config.gap_patience
             for stream in core.positions.expire(known, core.turn.now, age, gone, epochs, core.peer, grace):
-                core.lives.forget(stream)
+                core.restart_state.forget(stream)
 
     def _expire(self) -> None:
         """Expire one batch of log entries. Small batches keep the event loop responsive."""
         core, self._expiring = self._core, None
-        if core.lives.absence.is_believed and core.log.expire(core.turn.now):
+        if core.restart_state.downtime.is_confirmed and core.log.expire(core.turn.now):
             self._expiring = core.turn.timers.after(_EXPIRE_PAUSE, self._expire)

@@ -55,7 +55,7 @@ class LogEntry:
 
 
 @attrs.define
-class Saved:
+class SavedState:
     """The state that a log has persisted from earlier runs.
 
     Attributes:
@@ -86,7 +86,7 @@ class IMessageLog(Interface):
         "Where `last` jumped ahead after a lost end or a restore: its value before and after each jump, in order."
     )
 
-    def load() -> Saved:
+    def load() -> SavedState:
         """Open the log, and return the state from earlier runs. Raises LogError."""
 
     def append(stream: Stream, seq: int, line: bytes, now: float, replayed: bool = False) -> int:

@@ -32,9 +32,9 @@ NETWORK = "p2p"
 """The default network name, which invitations omit."""
 _HASH_BYTES, _KEY_BYTES, FOUNDER_BYTES, MEMBER_BYTES = 4, 32, 16, 8
 _DAY = 86_400
-_LONGEST = 16_384
+_MAX_SEARCH_LENGTH = 16_384
 """Maximum number of characters to search."""
-_LONGEST_CODE = 4_000
+_MAX_CODE_LENGTH = 4_000
 """Maximum number of Base32 characters in an invitation."""
 _MAX_MARKERS = 4
 """How many occurrences of the marker are tried, for example in a mail thread with a damaged copy."""
@@ -72,7 +72,7 @@ class Invitation:
     def line(self) -> str:
         """Encode the invitation as a line of text."""
         sections = [(_KEY, self.key)] if self.key else []
-        sections += [(_ADDRESS, _packed(*address)) for address in self.addresses]
+        sections += [(_ADDRESS, _pack_address(*address)) for address in self.addresses]
         sections += [(_NAMED, self.network.encode("ascii"))] if self.network != NETWORK else []
         sections += [(_FOUNDER, self.founder)] if self.founder else []
         sections += [(_LAST_DAY, self.last_day.to_bytes(2, "big"))] if self.last_day else []
@@ -80,7 +80,7 @@ class Invitation:
         data = bytes([_VERSION]) + b"".join(bytes([kind, len(content)]) + content for kind, content in sections)
         return MARK + base64.b32encode(data + _hash(data)).decode("ascii").rstrip("=").lower()
 
-    def check_day(self, now: float) -> None:
+    def check_expiry(self, now: float) -> None:
         """Raise BadAddress if the invitation has expired. One extra day allows for time zones."""
         if self.last_day and now >= (self.last_day + 2) * _DAY:
             raise BadAddress("This invitation has expired. Ask for a new one.")
@@ -108,7 +108,7 @@ def is_invitation(text: object) -> bool:
     marker = _MARKER.search(plain)
     if marker is not None:
         return len("".join(_WORD.findall(plain, marker.end()))) >= _MIN_CODE
-    return _verified(plain) is not None
+    return _decode_verified(plain) is not None
 
 
 def read_invitation(text: str) -> Invitation:
@@ -121,7 +121,7 @@ def read_invitation(text: str) -> Invitation:
     starts = [marker.end() for marker in islice(_MARKER.finditer(plain), _MAX_MARKERS)]
     # A double click selects the code without its marker.
     for start in starts or [plain.find(":") + 1]:
-        data = _verified(plain[start:])
+        data = _decode_verified(plain[start:])
         if data is not None:
             try:
                 return _read(data)
@@ -134,17 +134,17 @@ def read_invitation(text: str) -> Invitation:
 
 
 def _normalize(text: str) -> str:
-    return _QUOTED_PRINTABLE.sub("", unicodedata.normalize("NFKC", text[:_LONGEST]).lower())
+    return _QUOTED_PRINTABLE.sub("", unicodedata.normalize("NFKC", text[:_MAX_SEARCH_LENGTH]).lower())
 
 
-def _verified(text: str) -> bytes | None:
+def _decode_verified(text: str) -> bytes | None:
     """Decode the leading words of a text, up to the first word after which the checksum matches.
 
     Returns:
         The data without the checksum, or None if it matches nowhere.
     """
     words = _WORD.findall(text)
-    match = _BASE32.match("".join(words)[:_LONGEST_CODE])
+    match = _BASE32.match("".join(words)[:_MAX_CODE_LENGTH])
     code = match[0] if match else ""
     decoded = base64.b32decode(code + "a" * (-len(code) % 8), casefold=True)
     for end in accumulate(map(len, words)):
@@ -164,7 +164,7 @@ def _read(data: bytes) -> Invitation:
     addresses, found = list[tuple[str, int]](), dict[int, bytes]()
     for kind, content in _sections(data[1:]):
         if kind == _ADDRESS:
-            addresses.append(_unpacked(content))
+            addresses.append(_unpack_address(content))
         elif kind >= 128 or kind == _KEY:
             found.setdefault(kind, content)
         else:
@@ -189,7 +189,7 @@ def _sections(data: bytes) -> Iterator[tuple[int, bytes]]:
         data = data[2 + length :]
 
 
-def _packed(host: str, port: int) -> bytes:
+def _pack_address(host: str, port: int) -> bytes:
     """Encode an address as its port, a tag for the type of host, and the host."""
     try:
         address = ipaddress.ip_address(host)
@@ -198,7 +198,7 @@ def _packed(host: str, port: int) -> bytes:
     return port.to_bytes(2, "big") + bytes([address.version]) + address.packed
 
 
-def _unpacked(content: bytes) -> tuple[str, int]:
+def _unpack_address(content: bytes) -> tuple[str, int]:
     port, kind, host = int.from_bytes(content[:2], "big"), content[2], content[3:]
     if kind not in (_NAME, 4, 6):
         raise ValueError("Unknown host type.")

@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from twisted_p2p.core.actions import Changed, Kind, Renew
+from twisted_p2p.core.actions import Changed, Kind, ReplaceCore
 from twisted_p2p.core.links.link import Address
 
 if TYPE_CHECKING:
     from twisted_p2p.core.peer import PeerCore
 
 
-class Belonging:
+class JoinState:
     """Starts the join procedure, and notifies the application when the peer has become a member."""
 
     def __init__(self, core: PeerCore) -> None:
@@ -26,24 +26,26 @@ class Belonging:
         A joining peer that has found no network may become a genesis, unless a member is already admitting it.
         """
         core = self._core
-        core.detection.look_for(addresses)
+        core.detection.set_genesis_addresses(addresses)
         if genesis:
-            if not core.baseline.is_there and core.join_steps.is_let_in:
+            if not core.baseline.is_ready and core.join_steps.is_being_admitted:
                 return
-            self.be_alone(wanted=True)
+            self.create_network(wanted=True)
             self._become_ready()
-            core.detection.meet_genesis()
+            core.detection.probe_vacant_genesis()
         elif not core.baseline.is_member:
-            core.baseline.give_up()
+            core.baseline.discard()
             self.member_since = None
             core.membership.withdraw()
-            core.join_steps.start([*addresses, *core.lives.former])
+            core.join_steps.start([*addresses, *core.restart_state.former])
         elif self.member_since is None:
             core.join_steps.start([*addresses])
         else:
             # A new key has to be proven by a known member, so its address is dialled, too.
             dials_all = bool(core.screening.unverified_keys)
-            core.meeting.start([each for each in addresses if dials_all or not core.membership.where.at(*each)])
+            core.network_merge.start(
+                [each for each in addresses if dials_all or not core.membership.live_peers.at(*each)]
+            )
 
     def withdraw(self, address: Address) -> None:
         """Stop joining through `address`. A peer that is still joining starts over with a new core."""
@@ -51,12 +53,12 @@ class Belonging:
         core.screening.withdraw(address)
         if core.join_steps.joining and not core.baseline.is_member:
             self._forget_others()
-            core.turn.tell(Renew())
+            core.turn.notify(ReplaceCore())
             return
         core.detection.withdraw(address)
         core.links.withdraw(address)
         core.join_steps.withdraw(address)
-        core.meeting.withdraw(address)
+        core.network_merge.withdraw(address)
 
     def _forget_others(self) -> None:
         """Remove all other peers from the log and from the application's view of the directory."""
@@ -66,14 +68,14 @@ class Belonging:
             if peer != core.peer:
                 core.log.forget_peer(peer)
             if peer != core.peer and core.membership.is_alive(peer):
-                core.turn.tell(Changed(Kind.FORGOTTEN, peer))
+                core.turn.notify(Changed(Kind.FORGOTTEN, peer))
 
-    def be_alone(self, wanted: bool) -> None:
+    def create_network(self, wanted: bool) -> None:
         """Create a single-peer network, unless already in a network. Become ready now if the user `wanted` this."""
         core = self._core
-        if not core.baseline.is_there:
+        if not core.baseline.is_ready:
             core.membership.enter()
-            core.baseline.be_alone()
+            core.baseline.start_alone()
             if wanted:
                 self._become_ready()
 
@@ -81,35 +83,35 @@ class Belonging:
 
     def has_baseline(self) -> bool:
         """Return whether this peer can provide the directory and all stream positions to a joining peer."""
-        return self._core.baseline.is_there
+        return self._core.baseline.is_ready
 
-    def baseline_there(self) -> None:
+    def on_baseline_available(self) -> None:
         """Start anti-entropy, now that this peer has created or adopted a baseline."""
         self._core.antientropy.compare_all()
 
-    def met(self) -> None:
+    def on_merged(self) -> None:
         """Report READY for a member that was asked to join another network and has reached it, or has neighbours."""
-        self._core.turn.tell(Changed(Kind.READY, self._core.peer))
+        self._core.turn.notify(Changed(Kind.READY, self._core.peer))
 
-    def baseline_adopted(self) -> None:
+    def on_baseline_adopted(self) -> None:
         """Enter the network, after adopting a neighbour's complete directory and stream positions."""
         core = self._core
         if core.peer not in core.membership.entries:
             core.reach.renew()
             core.membership.enter()
-        core.join_steps.done()
+        core.join_steps.finish()
 
-    def live(self) -> None:
+    def on_synchronised(self) -> None:
         """Become ready, if possible, after an anti-entropy exchange with a neighbour has completed."""
         core = self._core
-        if core.baseline.is_there and core.peer in core.membership.entries:
+        if core.baseline.is_ready and core.peer in core.membership.entries:
             self._become_ready()
-            core.meeting.joined()
+            core.network_merge.on_neighbour_up()
 
     def _become_ready(self) -> None:
         core = self._core
-        core.join_steps.done()
+        core.join_steps.finish()
         if self.member_since is None:
             self.member_since = core.turn.now
-            core.turn.tell(Changed(Kind.READY, core.peer))
-            core.shuffles.enter()
+            core.turn.notify(Changed(Kind.READY, core.peer))
+            core.shuffles.start_join_walks()

@@ -9,16 +9,16 @@ from twisted_p2p.core.broadcast.push import EagerPush
 from twisted_p2p.core.directory.entry import LEFT
 from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.links.link import Link
-from twisted_p2p.core.links.links import Links
-from twisted_p2p.core.overlay.flood import Flood
+from twisted_p2p.core.links.links import LinkManager
+from twisted_p2p.core.overlay.flood import MembershipFlood
 from twisted_p2p.core.overlay.overlay import Overlay
-from twisted_p2p.core.turn import Turn
+from twisted_p2p.core.turn import TurnContext
 
-_POLL = 0.05
+_POLL_INTERVAL = 0.05
 
 
 @attrs.define(eq=False, repr=False)
-class Leaving:
+class GracefulLeave:
     """The state of a graceful departure.
 
     Attributes:
@@ -27,68 +27,68 @@ class Leaving:
         is_acknowledged: Whether a neighbour has confirmed receipt of all our broadcasts.
     """
 
-    turn: Turn
+    turn: TurnContext
     membership: Membership
-    links: Links
+    links: LinkManager
     overlay: Overlay
     spread: EagerPush
-    flood: Flood
-    has_begun: bool = False
-    is_over: bool = False
-    is_heard: bool = False
-    _asked: dict[Link, None] = attrs.field(factory=dict)
+    flood: MembershipFlood
+    has_started: bool = False
+    is_finished: bool = False
+    is_acknowledged: bool = False
+    _pinged: dict[Link, None] = attrs.field(factory=dict)
     """The neighbours that have been pinged to confirm receipt of all our bundles."""
 
-    def begin(self) -> None:
+    def start(self) -> None:
         """Start leaving. The departure finishes within `leave_timeout`."""
-        self.has_begun = True
+        self.has_started = True
         self.turn.timers.after(self.turn.config.leave_timeout, self._finish)
-        self._settle()
+        self._request_acknowledgement()
 
-    def lost(self) -> None:
+    def on_link_lost(self) -> None:
         """Finish if the departure has been announced and no neighbour remains to acknowledge it."""
-        if self.has_begun and not self.overlay.active and self.membership.own.state == LEFT:
+        if self.has_started and not self.overlay.active and self.membership.own.state == LEFT:
             self._finish()
 
-    def _settle(self) -> None:
+    def _request_acknowledgement(self) -> None:
         """Ping each neighbour that has been sent all our bundles, and check again shortly.
 
         Without neighbours, look for one first: a member whose departure goes unnoticed is declared failed.
         """
-        if self.is_over or self.membership.own.state == LEFT:
+        if self.is_finished or self.membership.own.state == LEFT:
             return
-        self.overlay.stand_still(bool(self.overlay.active))
+        self.overlay.set_leaving(bool(self.overlay.active))
         if not self.overlay.active and not (self.overlay.own in self.membership.entries and self.overlay.search()):
             self._finish()
             return
         for flow in self.spread.flows.values():
-            if flow.live and flow.eager and self.spread.own not in flow.cursor and flow.link not in self._asked:
-                self._asked[flow.link] = None
-                self.links.pings.ask(flow.link, self._heard)
-        self.turn.timers.after(_POLL, self._settle)
+            if flow.live and flow.eager and self.spread.own not in flow.cursor and flow.link not in self._pinged:
+                self._pinged[flow.link] = None
+                self.links.pings.ping(flow.link, self._on_acknowledged)
+        self.turn.timers.after(_POLL_INTERVAL, self._request_acknowledgement)
 
-    def _heard(self) -> None:
+    def _on_acknowledged(self) -> None:
         """Announce the departure, now that a neighbour has all our broadcasts."""
-        self.is_heard = True
-        self._say_left()
+        self.is_acknowledged = True
+        self._announce_departure()
 
-    def _say_left(self) -> None:
+    def _announce_departure(self) -> None:
         """Announce the departure, and wait for a neighbour to acknowledge it."""
         if self.membership.own.state != LEFT:
-            self.overlay.stand_still(True)
+            self.overlay.set_leaving(True)
             self.membership.leave()
-            self.flood.pass_on(None)
+            self.flood.forward(None)
             for link in self.overlay.active.values():
-                self.links.pings.ask(link, self._linger)
+                self.links.pings.ping(link, self._linger)
 
     def _linger(self) -> None:
         """Keep accepting dials while the announcement spreads, so that probing peers do not suspect us."""
         self.turn.timers.after(self.turn.config.leave_linger, self._finish)
 
     def _finish(self) -> None:
-        if not self.is_over:
-            self.is_over = True
-            self._say_left()
+        if not self.is_finished:
+            self.is_finished = True
+            self._announce_departure()
             for link in list(self.links.by_id.values()):
                 self.links.hang_up(link, Reason.LEAVING)
-            self.turn.tell(Finished())
+            self.turn.notify(Finished())

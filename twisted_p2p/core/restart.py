@@ -11,41 +11,41 @@ import attrs
 import msgspec
 
 from twisted_p2p.core.broadcast.baseline import Baseline
-from twisted_p2p.core.broadcast.positions import Positions
+from twisted_p2p.core.broadcast.positions import StreamPositions
 from twisted_p2p.core.broadcast.push import EagerPush
 from twisted_p2p.core.directory.membership import Membership
-from twisted_p2p.core.downtime import Absence
-from twisted_p2p.core.interfaces import IMessageLog, Saved, Stream
+from twisted_p2p.core.downtime import DowntimeEstimator
+from twisted_p2p.core.interfaces import IMessageLog, SavedState, Stream
 from twisted_p2p.core.links.link import Address
-from twisted_p2p.core.turn import Turn
+from twisted_p2p.core.turn import TurnContext
 from twisted_p2p.core.wire import Number, Position
 from twisted_p2p.errors import LogError
 
-HOUSEKEEPING = 60.0
+HOUSEKEEPING_INTERVAL = 60.0
 """The interval between expiry passes, in seconds."""
-_KEPT = ("epoch", "unproven", "member")
-_FORMER = 8
+_OWN_STATE_KEYS = ("epoch", "unproven", "member")
+_MAX_FORMER_PEERS = 8
 """How many addresses of former peers to try after a long downtime, in addition to those given by the user."""
-_RESTS = "rests "
+_IDLE_PREFIX = "rests "
 """Log key prefix: since when a stream has been idle. The origin and the epoch follow."""
-_ANCHOR = "anchor "
+_ANCHOR_PREFIX = "anchor "
 """Log key prefix: a former neighbour, whose id follows. The most recent neighbour has the highest value."""
 _HAD_KEY = "had a key"
 """Log key: whether the network has had a key. The network key itself is not stored in the log."""
-_BEGUN = "begun"
+_CREATED_KEY = "begun"
 """Log key: when the log was created."""
 _NETWORK = "network "
 """Log key prefix: the network to which the log belongs. The network's name follows."""
 
 
-def _check(saved: Saved) -> None:
+def _validate(saved: SavedState) -> None:
     """Raise msgspec.ValidationError if other peers would reject the stored values."""
     msgspec.convert([(*stream, position) for stream, position in saved.positions.items()], list[Position])
     msgspec.convert(saved.values, dict[str, Number])
 
 
 @attrs.define(eq=False, repr=False)
-class Lives:
+class RestartState:
     """Restores state from the log at the start of a run, and persists what the next run needs.
 
     Attributes:
@@ -55,22 +55,24 @@ class Lives:
         created_at: When the log was created, in ms since 1970; 1 if the log predates this value.
     """
 
-    turn: Turn
+    turn: TurnContext
     network: str
     log: IMessageLog
     membership: Membership
-    positions: Positions
+    positions: StreamPositions
     spread: EagerPush
     baseline: Baseline
     former: list[Address] = attrs.field(factory=list)
     anchors: dict[str, None] = attrs.field(factory=dict)
     had_key: bool = False
-    begun: int = 0
-    _kept: tuple[int, int, int] = (0, 0, 0)
+    created_at: int = 0
+    _persisted: tuple[int, int, int] = (0, 0, 0)
     """The persisted values of our epoch, `unproven`, and the membership flag."""
     _outdated: dict[Stream, None] = attrs.field(factory=dict)
     """Streams to drop from the log once the wall clock is confirmed."""
-    absence: Absence = attrs.field(default=attrs.Factory(lambda self: Absence(self.turn, self.log), takes_self=True))
+    downtime: DowntimeEstimator = attrs.field(
+        default=attrs.Factory(lambda self: DowntimeEstimator(self.turn, self.log), takes_self=True)
+    )
 
     def resume(self, address: Address, boot: int = 0) -> bool:
         """Restore state from the log. Return whether the peer is still a member and only needs to reconnect.
@@ -83,7 +85,7 @@ class Lives:
         """
         saved = self.log.load()
         try:
-            _check(saved)
+            _validate(saved)
             return self._resume(saved, address, boot)
         except (ValueError, msgspec.MsgspecError) as error:
             raise LogError(
@@ -91,55 +93,59 @@ class Lives:
                 "directory to start with an empty log."
             ) from error
 
-    def _resume(self, saved: Saved, address: Address, boot: int) -> bool:
+    def _resume(self, saved: SavedState, address: Address, boot: int) -> bool:
         self._claim_log(saved)
         self.had_key = bool(saved.values.get(_HAD_KEY))
-        self._kept = (saved.values.get("epoch", 0), saved.values.get("unproven", 0), saved.values.get("member", 0))
-        places = {name: place for name, place in saved.values.items() if name.startswith(_ANCHOR)}
-        self.anchors = dict.fromkeys(name.removeprefix(_ANCHOR) for name in sorted(places, key=places.__getitem__))
-        is_forgotten = self._is_too_long(self.absence.begin(saved.values, boot))
+        self._persisted = (saved.values.get("epoch", 0), saved.values.get("unproven", 0), saved.values.get("member", 0))
+        places = {name: place for name, place in saved.values.items() if name.startswith(_ANCHOR_PREFIX)}
+        self.anchors = dict.fromkeys(
+            name.removeprefix(_ANCHOR_PREFIX) for name in sorted(places, key=places.__getitem__)
+        )
+        is_forgotten = self._is_too_long(self.downtime.start(saved.values, boot))
         had_company = bool(saved.values.get("member"))
         was_member = had_company and not is_forgotten
         if not was_member:
             # If we have never had peers, our broadcasts cannot have been forgotten: they have yet to be sent.
             self._drop_positions(saved.positions, own=is_forgotten and had_company)
         self.positions.tombstones.load(saved.values)
-        self.spread.events.log_loaded(saved.values)
-        self.positions.restore(saved.positions, self._resting(saved.values))
+        self.spread.events.on_log_loaded(saved.values)
+        self.positions.restore(saved.positions, self._idle_streams(saved.values))
         if is_forgotten:
-            incarnation, addresses = self.membership.give_up(saved.peers)
+            incarnation, addresses = self.membership.discard_persisted(saved.peers)
             anchors = [addresses.pop(peer) for peer in reversed(self.anchors) if peer in addresses]
             others = list(addresses.values())
-            self.former = [*anchors, *self.turn.rng.sample(others, min(_FORMER, len(others)))][:_FORMER]
+            self.former = [*anchors, *self.turn.rng.sample(others, min(_MAX_FORMER_PEERS, len(others)))][
+                :_MAX_FORMER_PEERS
+            ]
         else:
             incarnation = self.membership.restore(saved.peers)
-        self.membership.introduce(*address, above=incarnation)
+        self.membership.sign_own_record(*address, above=incarnation)
         is_whole = saved.is_whole and not is_forgotten
         self.spread.resume(saved.values.get("epoch", 0), is_whole, saved.values.get("unproven", 0))
-        self.begun = saved.values.get(_BEGUN, 0)
-        if not self.begun:
-            self.begun = 1 if self.log.last else int(self.turn.date * 1000)
-            self.log.keep(_BEGUN, self.begun)
+        self.created_at = saved.values.get(_CREATED_KEY, 0)
+        if not self.created_at:
+            self.created_at = 1 if self.log.last else int(self.turn.date * 1000)
+            self.log.keep(_CREATED_KEY, self.created_at)
         if was_member:
             self.spread.resume_replay(saved.values)
             self.membership.enter()
             self.baseline.resume()
         return was_member
 
-    def _resting(self, values: Mapping[str, int]) -> dict[Stream, float]:
+    def _idle_streams(self, values: Mapping[str, int]) -> dict[Stream, float]:
         """Return the time since which each idle stream has been idle."""
         found = dict[Stream, float]()
         for name, since in values.items():
-            if name.startswith(_RESTS):
-                origin, epoch = name.removeprefix(_RESTS).split()
+            if name.startswith(_IDLE_PREFIX):
+                origin, epoch = name.removeprefix(_IDLE_PREFIX).split()
                 found[origin, int(epoch)] = since / 1000
         return found
 
     def clock_set(self, ahead: float) -> None:
         """Record that the wall clock is now `ahead` seconds ahead of the shell's monotonic clock."""
-        self.absence.clock_set(ahead)
-        if self.absence.has_begun:
-            self.absence.note_up()
+        self.downtime.clock_set(ahead)
+        if self.downtime.has_started:
+            self.downtime.write_heartbeat()
             self.membership.renew()
 
     def is_outdated(self, now: float) -> bool:
@@ -151,7 +157,7 @@ class Lives:
         Args:
             now: The shell's monotonic time.
         """
-        return self.absence.is_misjudged or self._is_too_long(self.absence.stands_still(now))
+        return self.downtime.is_misjudged or self._is_too_long(self.downtime.seconds_since_heartbeat(now))
 
     def _is_too_long(self, absence: float) -> bool:
         """Return whether, after `absence` seconds, other peers may have forgotten our streams or streams that we know.
@@ -160,10 +166,10 @@ class Lives:
         and may do so through the peers that it knew.
         """
         # Other peers expire streams only once a minute, so allow a margin.
-        spare = 2 * HOUSEKEEPING
-        if absence <= spare:
+        margin = 2 * HOUSEKEEPING_INTERVAL
+        if absence <= margin:
             return False
-        kept = max(self.turn.config.departed_keep + 2 * self.turn.config.retention_age - spare, spare)
+        kept = max(self.turn.config.departed_keep + 2 * self.turn.config.retention_age - margin, margin)
         return not self.membership.is_sample and absence > kept
 
     def _drop_positions(self, positions: dict[Stream, int], own: bool) -> None:
@@ -178,7 +184,7 @@ class Lives:
 
     def forget(self, stream: Stream) -> None:
         """Drop an old stream from the log, deferring this while the wall clock is unconfirmed."""
-        if self.absence.is_believed:
+        if self.downtime.is_confirmed:
             self._forget(stream)
         else:
             self._outdated[stream] = None
@@ -187,15 +193,15 @@ class Lives:
         self.spread.forget(stream)
         self.log.forget(stream)
 
-    def meet(self) -> None:
+    def confirm_clock(self) -> None:
         """Confirm the wall clock and the downtime, because a link opens only between peers with similar clocks."""
-        if not self.absence.has_met:
-            self.absence.believe()
+        if not self.downtime.has_linked:
+            self.downtime.confirm()
             outdated, self._outdated = self._outdated, {}
             for stream in outdated:
                 self._forget(stream)
 
-    def _claim_log(self, saved: Saved) -> None:
+    def _claim_log(self, saved: SavedState) -> None:
         """Bind the log to the network's name, which all signatures in it cover.
 
         A log without messages and members can still move to another network, as after a failed invitation.
@@ -218,41 +224,41 @@ class Lives:
             self.had_key = True
             self.log.keep(_HAD_KEY, 1)
 
-    def keep(self) -> None:
+    def persist(self) -> None:
         """Write this turn's changes to the log."""
         for stream in self.positions.take_moved():
             self.log.move(stream, self.positions.of(stream))
         is_member = self.baseline.is_member
-        if self.absence.is_believed:
-            self._keep_rest()
+        if self.downtime.is_confirmed:
+            self._persist_dated_state()
         else:
             # The next run may find that this run's wall clock was wrong.
-            is_member = bool(self._kept[-1])
+            is_member = bool(self._persisted[-1])
         values = (self.spread.epoch, self.spread.unproven, int(is_member))
-        if values != self._kept:
-            self._kept = values
-            for name, value in zip(_KEPT, values, strict=True):
+        if values != self._persisted:
+            self._persisted = values
+            for name, value in zip(_OWN_STATE_KEYS, values, strict=True):
                 self.log.keep(name, value)
 
-    def _keep_rest(self) -> None:
+    def _persist_dated_state(self) -> None:
         """Write the state that depends on the wall clock. Call this only once the clock is confirmed."""
         self.positions.tombstones.save(self.log)
-        for stream in self.positions.take_rested():
-            since = self.positions.rests_since(stream)
-            self.log.keep(f"{_RESTS}{stream[0]} {stream[1]}", None if since is None else int(since * 1000))
+        for stream in self.positions.take_idle_changed():
+            since = self.positions.idle_since(stream)
+            self.log.keep(f"{_IDLE_PREFIX}{stream[0]} {stream[1]}", None if since is None else int(since * 1000))
         for peer in self.membership.take_changed():
-            kept = self.membership.kept(peer)
+            kept = self.membership.stored_entry(peer)
             if kept is None:
                 self.log.forget_peer(peer)
             else:
                 self.log.keep_peer(peer, *kept)
 
-    def keep_anchors(self, anchors: dict[str, None]) -> None:
+    def persist_anchors(self, anchors: dict[str, None]) -> None:
         """Persist the peers that the next run should contact first."""
         if anchors is not self.anchors:
             for peer in self.anchors:
                 if peer not in anchors:
-                    self.log.keep(f"{_ANCHOR}{peer}", None)
+                    self.log.keep(f"{_ANCHOR_PREFIX}{peer}", None)
             for place, peer in enumerate(anchors, 1):
-                self.log.keep(f"{_ANCHOR}{peer}", place)
+                self.log.keep(f"{_ANCHOR_PREFIX}{peer}", place)
             self.anchors = anchors

@@ -9,18 +9,18 @@ from typing import TYPE_CHECKING, Any
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Reason
 from twisted_p2p.core.files.frames import Pieces
-from twisted_p2p.core.links.link import Link, Purpose
+from twisted_p2p.core.links.link import Link, LinkPurpose
 
 if TYPE_CHECKING:
     from twisted_p2p.core.peer import PeerCore
 
 
-class Routes:
+class FrameDispatcher:
     """Maps each frame type to the component that handles it."""
 
     def __init__(self, core: PeerCore) -> None:
         self._core, self._turn, self._links = core, core.turn, core.links
-        self._membership, self._spread = core.membership, core.spread
+        self._membership, self._spread = core.membership, core.eager_push
         self.by_kind: dict[type, Callable[[Link, Any], None]] = {
             wire.Hello: core.links.on_hello,
             wire.Proof: core.links.on_proof,
@@ -38,10 +38,12 @@ class Routes:
             wire.Shuffle: core.shuffles.on_shuffle,
             wire.Shuffled: core.shuffles.on_shuffled,
             wire.GiveNodesInNetwork: core.baseline.on_give_nodes_in_network,
-            wire.NodesInNetwork: self._facts(core.antientropy.on_nodes_in_network),
-            wire.JoinedInNetwork: self._facts(self._record),
-            wire.Disconnect: self._facts(self._record),
-            wire.FailedInNetwork: self._facts(lambda link, frame: self._membership.merge(claims=[frame.claim])),
+            wire.NodesInNetwork: self._membership_handler(core.antientropy.on_nodes_in_network),
+            wire.JoinedInNetwork: self._membership_handler(self._merge_record),
+            wire.Disconnect: self._membership_handler(self._merge_record),
+            wire.FailedInNetwork: self._membership_handler(
+                lambda link, frame: self._membership.merge(claims=[frame.claim])
+            ),
             wire.Suspect: core.detection.on_suspect,
             wire.Verdict: core.detection.on_verdict,
             wire.Roots: core.antientropy.on_roots,
@@ -51,18 +53,18 @@ class Routes:
             wire.Graft: core.serving.on_graft,
             wire.Prune: core.tree.on_prune,
             wire.Floor: core.catchup.on_floor,
-            wire.Ask: core.answering.on_ask,
-            wire.Answer: core.asking.on_answer,
-            wire.Cancel: core.answering.on_cancel,
-            wire.Letter: core.letters.on_letter,
-            wire.Returned: core.letters.on_returned,
+            wire.Ask: core.responder.on_ask,
+            wire.Answer: core.requester.on_answer,
+            wire.Cancel: core.responder.on_cancel,
+            wire.Letter: core.relayed_messages.on_letter,
+            wire.Returned: core.relayed_messages.on_returned,
             wire.Wave: core.receipts.waves.on_wave,
             wire.Echo: core.receipts.waves.on_echo,
             Pieces: core.transfers.on_pieces,
             wire.Broadcast: lambda link, frame: self._links.hang_up(link, Reason.BAD_FRAME),
         }
 
-    def line(self, link: Link, line: bytes) -> None:
+    def dispatch_line(self, link: Link, line: bytes) -> None:
         """Decode and dispatch a complete line, given without its newline."""
         if line.endswith(b"\r"):
             line = line[:-1]
@@ -75,7 +77,7 @@ class Routes:
             return
         if isinstance(frame, wire.Broadcast) and link.is_open:
             self._spread.receive(link, frame, line)
-        elif self._links.is_too_much(link, frame):
+        elif self._links.close_if_flooding(link, frame):
             return
         elif frame is None:
             self._turn.counts["unknown_title"] += 1
@@ -84,14 +86,14 @@ class Routes:
         else:
             self._links.hang_up(link, Reason.BAD_FRAME)
 
-    def frame(self, link: Link, frame: wire.Frame) -> None:
+    def dispatch_frame(self, link: Link, frame: wire.Frame) -> None:
         """Dispatch a decoded frame. For a relayed message, `link` represents the route through the relay."""
         self.by_kind[type(frame)](link, frame)
 
-    def _record(self, link: Link, frame: wire.JoinedInNetwork | wire.Disconnect) -> bool:
+    def _merge_record(self, link: Link, frame: wire.JoinedInNetwork | wire.Disconnect) -> bool:
         return self._membership.merge([frame.record], source=link.peer)
 
-    def _facts(self, merge: Callable[[Link, Any], bool]) -> Callable[[Link, Any], None]:
+    def _membership_handler(self, merge: Callable[[Link, Any], bool]) -> Callable[[Link, Any], None]:
         def route(link: Link, frame: Any) -> None:
             if not merge(link, frame):
                 self._links.hang_up(link, Reason.BAD_SIGNATURE)
@@ -104,21 +106,21 @@ class Routes:
 
     def _on_punch(self, link: Link, frame: wire.Punch) -> None:
         """Dispatch a #PUNCH. A relay is asked on a dedicated link, and signals on that link or a neighbour link."""
-        if link.purpose is Purpose.DOOR:
-            self._core.punching.answered(link, frame)
+        if link.purpose is LinkPurpose.DOOR:
+            self._core.punching.on_relay_response(link, frame)
         elif link.is_neighbour:
-            if self._core.overlay.is_guest(link):
-                self._core.doorkeeper.declined(link, frame)
+            if self._core.overlay.is_nat_neighbour(link):
+                self._core.relay_server.on_declined(link, frame)
             else:
-                self._core.punching.called(link, frame)
-        elif link.purpose is Purpose.INBOUND:
-            self._core.doorkeeper.asked(link, frame)
+                self._core.punching.on_punch_request(link, frame)
+        elif link.purpose is LinkPurpose.INBOUND:
+            self._core.relay_server.on_punch_request(link, frame)
 
     def _on_ask_random_node(self, link: Link, frame: wire.AskRandomNode) -> None:
-        others = (record for record in self._membership.where.drawn_by_range() if record.peer != link.peer)
+        others = (record for record in self._membership.live_peers.draw_by_range() if record.peer != link.peer)
         self._links.send(link, wire.ResponseRandomNode(next(others, None)))
 
     def _on_ask_nodes_to_connect(self, link: Link, frame: wire.AskNodesToConnect) -> None:
-        others = (record for record in self._membership.where.mixed() if record.peer != link.peer)
+        others = (record for record in self._membership.live_peers.draw_mixed() if record.peer != link.peer)
         some = islice(others, 0 if self._membership.is_sample else 2 * self._core.overlay.target)
         self._links.send(link, wire.ConnectableNodes([self._membership.own, *some]))

@@ -9,19 +9,30 @@ from typing import TYPE_CHECKING
 import attrs
 from zope.interface import Attribute, Interface
 
-from twisted_p2p.core.actions import Actions, Banned, Changed, Deliver, Fork, Gap, Objection, Polled, Seen, Talked
+from twisted_p2p.core.actions import (
+    Actions,
+    Banned,
+    Changed,
+    Deliver,
+    DirectEvent,
+    Fork,
+    Gap,
+    PollUpdate,
+    ReceiptUpdate,
+    RefusalReason,
+)
 from twisted_p2p.core.invitation import Invitation
 from twisted_p2p.core.peer import PeerCore
 
 if TYPE_CHECKING:
     from twisted.internet.defer import Deferred
 
-Told = Deliver | Gap | Fork | Changed | Seen | Polled | Talked
+ApplicationEvent = Deliver | Gap | Fork | Changed | ReceiptUpdate | PollUpdate | DirectEvent
 """The events that a shell passes to the application."""
 
 
 @attrs.define
-class Tally:
+class ShellCounters:
     """A shell's counters since its creation.
 
     Attributes:
@@ -34,11 +45,11 @@ class Tally:
     bytes_in: int = 0
     bytes_out: int = 0
     relayed: int = 0
-    refused: Counter[Objection] = attrs.field(factory=Counter)
+    refused: Counter[RefusalReason] = attrs.field(factory=Counter)
     commits: int = 0
     commit_time: float = 0.0
 
-    def committed(self, seconds: float) -> None:
+    def count_commit(self, seconds: float) -> None:
         """Count a log commit that took `seconds`."""
         self.commits += 1
         self.commit_time += seconds

@@ -8,13 +8,13 @@ from math import isfinite
 import attrs
 
 from twisted_p2p.core.directory.entry import LEFT
-from twisted_p2p.core.links.access import Access
-from twisted_p2p.core.links.link import Purpose
+from twisted_p2p.core.links.access import AccessRules
+from twisted_p2p.core.links.link import LinkPurpose
 from twisted_p2p.core.peer import PeerCore
 
 BEHIND_MAX = 10**9
 """The cap on the reported number of missing bundles, because other peers can announce invented positions."""
-_ENDED = "link_end_"
+_LINK_END_PREFIX = "link_end_"
 """The prefix of the counters for closed links. The reason follows."""
 
 
@@ -38,7 +38,7 @@ class Neighbour:
 
 
 @attrs.frozen
-class State:
+class PeerSnapshot:
     """A snapshot of one peer.
 
     Attributes:
@@ -63,62 +63,66 @@ class State:
     unreached: int
     behind: int
     behind_for: float
-    is_told: bool
+    is_synchronised: bool
     is_hidden: bool
-    in_vain: tuple[str, ...]
-    access: Access
+    failed_dial_backs: tuple[str, ...]
+    access: AccessRules
     lacks_key: bool
     links_ended: Mapping[str, int]
     streams_refused: int
 
 
-def state_of(core: PeerCore) -> State:
+def state_of(core: PeerCore) -> PeerSnapshot:
     """Return a snapshot of the peer's current state."""
     neighbours = _neighbours(core)
     counts = core.turn.counts.items()
-    return State(
+    return PeerSnapshot(
         network=core.network,
         is_member=core.member_since is not None,
         neighbours=neighbours,
-        unreached=0 if neighbours else _others(core),
-        behind=_behind(core),
+        unreached=0 if neighbours else _count_other_peers(core),
+        behind=_count_missing_bundles(core),
         behind_for=max((core.turn.now - want.since for want in core.catchup.wants.values()), default=0.0),
-        is_told=is_told(core),
-        is_hidden=core.membership.standing.is_hidden,
-        in_vain=tuple(core.reach.in_vain),
+        is_synchronised=is_synchronised(core),
+        is_hidden=core.membership.reachability.is_hidden,
+        failed_dial_backs=tuple(core.reach.failed_diallers),
         access=core.links.access,
         lacks_key=core.lacks_key,
-        links_ended={name.removeprefix(_ENDED): count for name, count in sorted(counts) if name.startswith(_ENDED)},
+        links_ended={
+            name.removeprefix(_LINK_END_PREFIX): count
+            for name, count in sorted(counts)
+            if name.startswith(_LINK_END_PREFIX)
+        },
         streams_refused=core.turn.counts["streams_full"],
     )
 
 
-def is_told(core: PeerCore) -> bool:
+def is_synchronised(core: PeerCore) -> bool:
     """Return whether the peer knows what it has missed; see `PeerSnapshot`."""
-    return any(flow.live for flow in core.sender.flows.values()) or not _others(core)
+    return any(flow.live for flow in core.sender.flows.values()) or not _count_other_peers(core)
 
 
 def _neighbours(core: PeerCore) -> dict[str, Neighbour]:
     found = dict[str, Neighbour]()
     for peer, link in core.overlay.active.items():
-        flow, trip = core.sender.flows.get(link.id), link.timing.trip
+        flow, trip = core.sender.flows.get(link.id), link.timing.rtt
         found[peer] = Neighbour(
             peer,
             round(trip, 3) if isfinite(trip) else None,
             link.timing.ahead,
-            link.purpose is Purpose.INBOUND,
+            link.purpose is LinkPurpose.INBOUND,
             flow is not None and flow.eager,
         )
     return found
 
 
-def _behind(core: PeerCore) -> int:
+def _count_missing_bundles(core: PeerCore) -> int:
     missing = 0
     for stream, want in core.catchup.wants.items():
         missing += max(0, max(want.ahead.values(), default=0) - core.positions.of(stream))
     return min(missing, BEHIND_MAX)
 
 
-def _others(core: PeerCore) -> int:
+def _count_other_peers(core: PeerCore) -> int:
     """Count the other known peers that have not left. This scans the whole directory."""
     return sum(entry.status != LEFT for peer, entry in core.membership.entries.items() if peer != core.peer)

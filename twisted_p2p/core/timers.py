@@ -8,7 +8,7 @@ from itertools import count
 
 import attrs
 
-from twisted_p2p.core.health import Health
+from twisted_p2p.core.health import LocalHealth
 
 _ROUNDING = 1e-6
 """The rounding error of applying the offset, in seconds. A float of seconds since 1970 is no more precise."""
@@ -20,7 +20,7 @@ class Timer:
 
     when: float
     call: Callable[[], None] | None
-    judges: bool
+    detects_failure: bool
 
     def cancel(self) -> None:
         """Cancel the timer. This is harmless if it has already fired."""
@@ -28,7 +28,7 @@ class Timer:
 
 
 @attrs.define(eq=False, repr=False)
-class Timers:
+class TimerHeap:
     """The timer heap of one core.
 
     Attributes:
@@ -38,22 +38,22 @@ class Timers:
 
     now: float = 0.0
     offset: float = 0.0
-    health: Health = attrs.field(factory=Health)
+    health: LocalHealth = attrs.field(factory=LocalHealth)
     _heap: list[tuple[float, int, Timer]] = attrs.field(factory=list)
     _flexible: list[tuple[float, int, Timer]] = attrs.field(factory=list)
     """The earliest firing time of each timer created by `between`. These timers are also in `_heap`."""
     _order: count[int] = attrs.field(factory=count)
 
-    def after(self, delay: float, call: Callable[[], None], judges: bool = False) -> Timer:
+    def after(self, delay: float, call: Callable[[], None], detects_failure: bool = False) -> Timer:
         """Schedule `call` in `delay` seconds, scaled by the local health multiplier if it `detects_failure`."""
-        timer = Timer(self.now + delay * (self.health.factor if judges else 1), call, judges)
+        timer = Timer(self.now + delay * (self.health.factor if detects_failure else 1), call, detects_failure)
         heapq.heappush(self._heap, (timer.when, next(self._order), timer))
         return timer
 
-    def between(self, least: float, most: float, call: Callable[[], None]) -> Timer:
+    def between(self, earliest: float, latest: float, call: Callable[[], None]) -> Timer:
         """Schedule `call` for the first turn after `earliest` seconds, and at most `latest` seconds from now."""
-        timer = self.after(most, call)
-        heapq.heappush(self._flexible, (self.now + least, next(self._order), timer))
+        timer = self.after(latest, call)
+        heapq.heappush(self._flexible, (self.now + earliest, next(self._order), timer))
         return timer
 
     @property
@@ -68,7 +68,7 @@ class Timers:
             heapq.heappop(self._heap)
         return self._heap[0][0] if self._heap else None
 
-    def go_on(self, now: float) -> None:
+    def continue_from(self, now: float) -> None:
         """Make time continue from `now`. Call this before scheduling any timer."""
         self.offset += now - self.now
         self.now = now
@@ -84,15 +84,15 @@ class Timers:
         if due is not None:
             gap = now - max(due, self.now)
             if gap > stall:
-                self._put_off(gap + stall)
-                self.health.stood_still(now)
+                self._postpone_failure_timers(gap + stall)
+                self.health.record_stall(now)
             elif gap > 0:
-                self.health.woke(gap, now)
+                self.health.record_lag(gap, now)
         self.now = max(self.now, now)
 
-    def _put_off(self, gap: float) -> None:
+    def _postpone_failure_timers(self, gap: float) -> None:
         for _, _, timer in self._heap:
-            if timer.judges:
+            if timer.detects_failure:
                 timer.when += gap
         self._heap = [(timer.when, order, timer) for _, order, timer in self._heap if timer.call]
         heapq.heapify(self._heap)
@@ -107,7 +107,7 @@ class Timers:
             if call is not None:
                 call()
 
-    def use_wake(self) -> None:
+    def fire_flexible(self) -> None:
         """Run the flexible timers whose window has opened, so that they need no wake-up of their own."""
         due: list[Timer] = []
         while self._flexible and (self._flexible[0][0] <= self.now or self._flexible[0][2].call is None):

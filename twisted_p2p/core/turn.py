@@ -12,19 +12,19 @@ from twisted_p2p.core.actions import (
     Action,
     Actions,
     Bundle,
-    Connect,
+    ConnectionAction,
     Deliver,
     Finished,
-    Last,
-    Write,
+    Notification,
+    WriteLines,
 )
 from twisted_p2p.core.config import Config
-from twisted_p2p.core.health import Health
-from twisted_p2p.core.timers import Timer, Timers
+from twisted_p2p.core.health import LocalHealth
+from twisted_p2p.core.timers import Timer, TimerHeap
 
 
 @attrs.define(eq=False, repr=False)
-class Turn:
+class TurnContext:
     """Collects the actions of one turn, which lasts from a call into the core until its return.
 
     Actions are returned in this order: forwarded bundles, other writes in order, connection actions, and notifications.
@@ -36,21 +36,21 @@ class Turn:
 
     config: Config
     rng: random.Random
-    timers: Timers = attrs.field(init=False)
+    timers: TimerHeap = attrs.field(init=False)
     counts: Counter[str] = attrs.field(factory=Counter)
     ahead: float = 0.0
     """Seconds by which `date` is ahead of `now`."""
-    _passed: dict[int, list[bytes]] = attrs.field(factory=dict)
+    _forwarded: dict[int, list[bytes]] = attrs.field(factory=dict)
     _writes: dict[int, list[bytes]] = attrs.field(factory=dict)
     _bytes: dict[int, int] = attrs.field(factory=dict)
-    _connections: list[Connect] = attrs.field(factory=list)
-    _told: list[Last] = attrs.field(factory=list)
+    _connections: list[ConnectionAction] = attrs.field(factory=list)
+    _notifications: list[Notification] = attrs.field(factory=list)
 
     def __attrs_post_init__(self) -> None:
-        self.timers = Timers(health=Health(self.config.health_max))
+        self.timers = TimerHeap(health=LocalHealth(self.config.health_max))
 
     @property
-    def health(self) -> Health:
+    def health(self) -> LocalHealth:
         """The health of the local process."""
         return self.timers.health
 
@@ -80,44 +80,44 @@ class Turn:
         self.write(link, line)
         self._bytes[link] = self._bytes.get(link, 0) + len(line)
 
-    def pass_on(self, link: int, line: bytes) -> None:
+    def forward(self, link: int, line: bytes) -> None:
         """Forward another origin's bundle. It is sent before the commit, unless other lines for the link precede it."""
         if link in self._writes:
             self.write_payload(link, line)
             return
-        self._passed.setdefault(link, []).append(line)
+        self._forwarded.setdefault(link, []).append(line)
         self._bytes[link] = self._bytes.get(link, 0) + len(line)
 
-    def room(self, link: int) -> int:
+    def payload_budget(self, link: int) -> int:
         """Return how many bytes of payload may still be written to the link in this turn."""
         return self.config.burst - self._bytes.get(link, 0)
 
-    def connect(self, action: Connect) -> None:
+    def connect(self, action: ConnectionAction) -> None:
         """Queue a connection action, which is performed after the writes."""
         self._connections.append(action)
 
-    def tell(self, action: Last) -> None:
+    def notify(self, action: Notification) -> None:
         """Queue a notification, which is performed last. Notifications after `Finished` are dropped."""
-        if not (self._told and isinstance(self._told[-1], Finished)):
-            self._told.append(action)
+        if not (self._notifications and isinstance(self._notifications[-1], Finished)):
+            self._notifications.append(action)
 
     def deliver(self, bundle: Bundle) -> None:
         """Queue a bundle for the application, batched with preceding bundles unless another notification intervenes."""
-        if self._told and isinstance(self._told[-1], Deliver):
-            self._told[-1].bundles.append(bundle)
+        if self._notifications and isinstance(self._notifications[-1], Deliver):
+            self._notifications[-1].bundles.append(bundle)
         else:
-            self._told.append(Deliver([bundle]))
+            self._notifications.append(Deliver([bundle]))
 
     def take(self) -> Actions:
         """Return the turn's actions, and start the next turn."""
-        actions: list[Action] = [Write(link, lines, passed_on=True) for link, lines in self._passed.items()]
-        actions += [Write(link, lines) for link, lines in self._writes.items()]
+        actions: list[Action] = [WriteLines(link, lines, forwarded=True) for link, lines in self._forwarded.items()]
+        actions += [WriteLines(link, lines) for link, lines in self._writes.items()]
         actions += self._connections
-        actions += self._told
-        self._passed, self._writes, self._bytes, self._connections, self._told = {}, {}, {}, [], []
+        actions += self._notifications
+        self._forwarded, self._writes, self._bytes, self._connections, self._notifications = {}, {}, {}, [], []
         return actions
 
-    def now_and_then(self, interval: float, call: Callable[[], None]) -> Timer:
+    def after_about(self, interval: float, call: Callable[[], None]) -> Timer:
         """Schedule `call` in about `interval` seconds, sharing another wake-up if possible."""
         return self.timers.between(0.9 * interval, interval * self.rng.uniform(1.0, 1.2), call)
 

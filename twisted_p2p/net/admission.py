@@ -14,13 +14,13 @@ import attrs
 from twisted.logger import Logger
 
 from twisted_p2p.core.invitation import NETWORK, Invitation, member_prefix
-from twisted_p2p.core.links.access import Access
+from twisted_p2p.core.links.access import AccessRules
 from twisted_p2p.core.links.screening import Screening
 from twisted_p2p.core.peer import PeerCore
 from twisted_p2p.errors import JoinError
 from twisted_p2p.settings import Settings
 from twisted_p2p.store.accessfiles import AccessFiles
-from twisted_p2p.store.invited import Invited
+from twisted_p2p.store.invited import InvitationStore
 from twisted_p2p.store.networkstate import NetworkStateFile, fingerprint
 
 MAX_FINGERPRINTS = 32
@@ -39,7 +39,7 @@ _log = Logger(namespace="p2p")
 
 
 @attrs.define
-class _Pending:
+class _PendingInvitation:
     """An invitation that is accepted but not yet stored.
 
     Attributes:
@@ -54,7 +54,7 @@ class _Pending:
     was_unused: bool = True
 
 
-class Admission:
+class NetworkAdmission:
     """The network of one peer, and the rules for joining it.
 
     Attributes:
@@ -75,8 +75,8 @@ class Admission:
         self.screening = Screening()
         self.state = NetworkStateFile(None)
         self.is_unsettled = False
-        self._invited = Invited(None)
-        self._pending: _Pending | None = None
+        self._invited = InvitationStore(None)
+        self._pending: _PendingInvitation | None = None
 
     def open(self, folder: Path) -> None:
         """Load the state of a data directory, and continue in the network of its stored invitation.
@@ -84,7 +84,7 @@ class Admission:
         Raises:
             AccessError, DataDirError
         """
-        self._invited, self.state = Invited(folder), NetworkStateFile(folder)
+        self._invited, self.state = InvitationStore(folder), NetworkStateFile(folder)
         stored = self._invited.invitation
         if stored is not None and self.network in (NETWORK, stored.network):
             self.network, self.screening.inviters = stored.network, stored.members
@@ -93,7 +93,7 @@ class Admission:
                 # Release 1.1.0 kept no key history, and a crash can come between the two writes of `settle`.
                 self.state.update(keys=(*self.state.state.keys, fingerprint(stored.key)))
 
-    def read(self) -> Access:
+    def read(self) -> AccessRules:
         """Read the access rules again. A key file takes precedence over an invitation. Raises AccessError."""
         access, stored = self._files.read(self.network, known=self.access.keys), self._invited.invitation
         if access.keys:
@@ -104,7 +104,7 @@ class Admission:
             return attrs.evolve(access, keys=(stored.key,))
         return access
 
-    def use(self, access: Access) -> None:
+    def use(self, access: AccessRules) -> None:
         """Apply rules that `read` has returned. A key that changes in the key file of a running peer is a rotation."""
         self.access = access
         if self._pending is None and self.screening.unverified_keys:
@@ -153,7 +153,9 @@ class Admission:
         Raises:
             JoinError: The invitation is for another network. Nothing has changed.
         """
-        before = self._pending or _Pending(invitation, self.network, self.access.keys, self.screening.unverified_keys)
+        before = self._pending or _PendingInvitation(
+            invitation, self.network, self.access.keys, self.screening.unverified_keys
+        )
         has_key = invitation.key in before.keys if before.keys else not invitation.key
         is_unused = core is None or core.is_unused
         is_retired = not (has_key or is_unused) and self._is_retired(invitation.key, before.keys)
@@ -235,7 +237,7 @@ class Admission:
             self.access = attrs.evolve(self.access, keys=(invitation.key,))
         self.screening.inviters = invitation.members
         # The next start can add the stored invitation's key to the history, but not the reverse.
-        self._invited.keep(invitation)
+        self._invited.save(invitation)
         self._record_keys(is_new_network=pending.was_unused)
         return True
 
@@ -247,7 +249,7 @@ class Admission:
             self.screening.unverified_keys = pending.unverified_keys
             self._set_pending(None)
 
-    def _set_pending(self, pending: _Pending | None) -> None:
+    def _set_pending(self, pending: _PendingInvitation | None) -> None:
         self._pending = pending
         self.screening.is_provisional = pending is not None
         self.is_unsettled = pending is not None or bool(self.screening.unverified_keys)

@@ -10,7 +10,7 @@ from twisted.logger import Logger
 from twisted_p2p.core.actions import Banned
 from twisted_p2p.errors import DataDirError
 from twisted_p2p.net.boundedlog import BoundedLog
-from twisted_p2p.store.bans import BansFile, ban_line
+from twisted_p2p.store.bans import BansFile, format_ban
 
 _log = Logger(namespace="p2p")
 
@@ -26,19 +26,19 @@ class BanList:
         DataDirError: The file cannot be read.
     """
 
-    def __init__(self, file: BansFile | None, most: int) -> None:
-        self._file, self._most = file, most
+    def __init__(self, file: BansFile | None, max_bans: int) -> None:
+        self._file, self._max_bans = file, max_bans
         self._bans: dict[str, Banned] = {}
-        self._made: dict[str, None] = {}
+        self._issued_this_run: dict[str, None] = {}
         """The subjects banned in this run. Their expiry times depend on a wall clock that may still be corrected."""
-        self._told = BoundedLog("Further bans", "more peers or addresses were banned.")
-        self.use(self.read())
+        self._ban_log = BoundedLog("Further bans", "more peers or addresses were banned.")
+        self.replace_all(self.read())
 
-    def standing(self, date: float) -> list[Banned]:
+    def active_bans(self, date: float) -> list[Banned]:
         """Return the bans that have not expired."""
         return [ban for ban in self._bans.copy().values() if ban.until > date]
 
-    def times(self) -> dict[str, float]:
+    def expiry_times(self) -> dict[str, float]:
         """Return the expiry time of each ban, in seconds since 1970."""
         return {ban.subject: ban.until for ban in self._bans.values()}
 
@@ -46,16 +46,16 @@ class BanList:
         """Read the bans from the file, which the user may have edited. Raises DataDirError."""
         return [*self._bans.values()] if self._file is None else self._file.read()
 
-    def use(self, bans: list[Banned]) -> None:
+    def replace_all(self, bans: list[Banned]) -> None:
         """Replace all bans."""
         self._bans = {ban.subject: ban for ban in bans}
 
-    def clock_set(self, by: float) -> None:
+    def on_clock_step(self, by: float) -> None:
         """Shift the bans of this run after a wall clock step of `by` seconds, so that they keep their duration."""
         moved = {
             subject: attrs.evolve(ban, until=ban.until + by)
             for subject, ban in self._bans.items()
-            if subject in self._made
+            if subject in self._issued_this_run
         }
         self._bans.update(moved)
         if self._file is not None and moved:
@@ -73,15 +73,15 @@ class BanList:
         del self._bans[subject]
         return True
 
-    def add(self, ban: Banned, held: Container[str], now: float, date: float) -> None:
+    def add(self, ban: Banned, still_banned: Container[str], now: float, date: float) -> None:
         """Add a ban, and drop those whose subject is not in `still_banned`. `now` is monotonic time in seconds."""
         self._bans[ban.subject] = ban
-        self._made[ban.subject] = None
-        self._bans = {subject: each for subject, each in self._bans.items() if subject in held}
-        self._made = {subject: None for subject in self._made if subject in self._bans}
-        self._told.say(now, "Banned (subject, expiry, reason): {ban}", ban=ban_line(ban))
+        self._issued_this_run[ban.subject] = None
+        self._bans = {subject: each for subject, each in self._bans.items() if subject in still_banned}
+        self._issued_this_run = {subject: None for subject in self._issued_this_run if subject in self._bans}
+        self._ban_log.emit(now, "Banned (subject, expiry, reason): {ban}", ban=format_ban(ban))
         if self._file is not None:
             try:
-                self._file.add(ban, date, self._most)
+                self._file.add(ban, date, self._max_bans)
             except DataDirError as error:
                 _log.error("Cannot store the ban, so it ends when this process exits. {error}", error=error)

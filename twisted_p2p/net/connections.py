@@ -5,22 +5,33 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from twisted_p2p.core.actions import Actions, Changed, Dial, HandOver, Hangup, Pause, Reason, Relay, Within, Write
+from twisted_p2p.core.actions import (
+    Actions,
+    Changed,
+    Dial,
+    HandOver,
+    Hangup,
+    JoinCircuit,
+    OpenTunnel,
+    PauseReading,
+    Reason,
+    WriteLines,
+)
 from twisted_p2p.core.config import Config
 from twisted_p2p.core.peer import PeerCore
-from twisted_p2p.core.shell import Tally
+from twisted_p2p.core.shell import ShellCounters
 from twisted_p2p.net.dialer import Dialer
-from twisted_p2p.net.dialerrors import Misses
+from twisted_p2p.net.dialerrors import DialErrorHistory
 from twisted_p2p.net.link import LinkFactory, LinkProtocol
 from twisted_p2p.net.pieces import PieceLinks
-from twisted_p2p.net.relay import Pace, Tunnel, splice
+from twisted_p2p.net.relay import CircuitRateLimiter, Tunnel, splice
 from twisted_p2p.net.resolver import Resolver
-from twisted_p2p.net.tls import Credentials, TLSFactory
-from twisted_p2p.net.turns import Turns
-from twisted_p2p.net.wrongprotocol import StrangerLog
+from twisted_p2p.net.tls import TLSCredentials, TLSFactory
+from twisted_p2p.net.turns import TurnRunner
+from twisted_p2p.net.wrongprotocol import WrongProtocolLog
 
 
-class Connections:
+class ConnectionManager:
     """The connections of one peer, indexed by the link ids that the core uses.
 
     Args:
@@ -42,29 +53,31 @@ class Connections:
         self,
         clock: Any,
         config: Config,
-        credentials: Credentials | None,
-        turns: Turns,
-        tally: Tally,
+        credentials: TLSCredentials | None,
+        turns: TurnRunner,
+        tally: ShellCounters,
         pieces: PieceLinks,
         *,
         may_connect: Callable[[str], bool],
-        made: Callable[[], object],
+        on_connection: Callable[[], object],
     ) -> None:
         self.clock, self.config, self.may_connect = clock, config, may_connect
         self._credentials, self._turns, self._tally = credentials, turns, tally
-        self._pieces, self._made = pieces, made
+        self._pieces, self._on_connection = pieces, on_connection
         self.links: dict[int, LinkProtocol] = {}
-        self._numbers = 0
-        self._strangers, self._misses = StrangerLog(), Misses()
-        self._relays = Pace(clock, config.relay_rate, tally)
+        self._last_link_id = 0
+        self._wrong_protocol_log, self._dial_errors = WrongProtocolLog(), DialErrorHistory()
+        self._relay_limiter = CircuitRateLimiter(clock, config.relay_rate, tally)
         self._resolver = Resolver(clock)
         self._dialer = self._make_dialer()
         self.listener = self._make_factory(None)
-        self._ended: Callable[[], object] | None = None
+        self._on_closed: Callable[[], object] | None = None
         """Called when the last connection has closed. None while new connections are accepted."""
 
     def _make_dialer(self) -> Dialer:
-        return Dialer(self.clock, self._make_factory, self._dial_failed, self._resolver, self._misses.missed)
+        return Dialer(
+            self.clock, self._make_factory, self._on_dial_failed, self._resolver, self._dial_errors.record_failure
+        )
 
     def _make_factory(self, dial: int | None, answers: bool = False) -> Any:
         """Return a factory for inbound connections, or for one outbound dial.
@@ -75,7 +88,9 @@ class Connections:
         factory = LinkFactory(self, dial)
         if self._credentials is None:
             return factory
-        return TLSFactory(self.clock, self._credentials, dial is not None and not answers, factory, self.stranger)
+        return TLSFactory(
+            self.clock, self._credentials, dial is not None and not answers, factory, self.on_wrong_protocol
+        )
 
     def transports(self) -> list[Any]:
         """Return the transports of all connections."""
@@ -83,10 +98,10 @@ class Connections:
 
     # --- actions of the core
 
-    def write(self, action: Write) -> None:
+    def write(self, action: WriteLines) -> None:
         """Send lines."""
         link = self.links.get(action.link)
-        if link is not None and link.taker is None:
+        if link is not None and link.handler is None:
             self._tally.bytes_out += link.write(action.lines)
 
     def dial(self, action: Dial) -> None:
@@ -99,61 +114,61 @@ class Connections:
         if link is not None:
             link.hang_up(action.abort)
 
-    def pause(self, action: Pause) -> None:
+    def pause(self, action: PauseReading) -> None:
         """Pause reading from a connection, to apply backpressure."""
         link = self.links.get(action.link)
         if link is not None and not link.hung_up:
-            link.rest(action.seconds)
+            link.pause_reading(action.seconds)
 
     def hand_over(self, action: HandOver) -> None:
         """Turn a connection into a piece link, or report that the piece link could not be opened."""
         link = self.links.get(action.link)
-        taken = self._pieces.handed(action, None if link is None else link.transport)
+        piece_link = self._pieces.on_handover(action, None if link is None else link.transport)
         if link is None:
             return
-        link.hand_over(taken)
+        link.hand_over(piece_link)
         known = self._turns.core.links.by_id.get(action.link)
-        if taken is not None and known is not None and known.congested:
-            taken.pause()
+        if piece_link is not None and known is not None and known.congested:
+            piece_link.on_congested()
 
-    def relay(self, action: Relay) -> None:
+    def relay(self, action: JoinCircuit) -> None:
         """Join two connections into a relay circuit.
 
         If one has already closed, the core is about to be notified, and closes the other.
         """
         one, two = self.links.get(action.link), self.links.get(action.other)
         if one is not None and two is not None:
-            splice(one, two, self._relays)
+            splice(one, two, self._relay_limiter)
 
-    def go_on_within(self, action: Within) -> None:
+    def open_tunnel(self, action: OpenTunnel) -> None:
         """Start a tunnelled connection inside a connection to a relay."""
         link = self.links.get(action.link)
         if link is None or link.hung_up:
-            self._dial_failed(action.dial, Reason.CLOSED)
+            self._on_dial_failed(action.dial, Reason.CLOSED)
             return
         tunnel = Tunnel(link)
         link.hand_over(tunnel)
-        tunnel.begin(self._make_factory(action.dial, action.answers).buildProtocol(None))
+        tunnel.connect_protocol(self._make_factory(action.dial, action.as_server).buildProtocol(None))
 
     # --- events from `LinkProtocol`
 
-    def link_made(self, link: LinkProtocol) -> None:
+    def on_link_made(self, link: LinkProtocol) -> None:
         """Register a new connection and notify the core."""
-        if self._ended is not None or self._turns.failure is not None:
+        if self._on_closed is not None or self._turns.failure is not None:
             link.transport.abortConnection()
             return
-        self._numbers += 1
-        link.begin(self._numbers)
-        self.links[self._numbers] = link
-        self._made()
+        self._last_link_id += 1
+        link.assign_id(self._last_link_id)
+        self.links[self._last_link_id] = link
+        self._on_connection()
         # Relayed messages and relay circuits share one rate limit. Recovery may have replaced the core.
-        self._turns.core.letters.throttle.charge = self._relays.carried
-        here, there = link.transport.getHost(), link.transport.getPeer()
-        host, ports = getattr(there, "host", ""), (getattr(here, "port", 0), getattr(there, "port", 0))
-        proves = self._credentials is not None
-        self._turns.run(lambda core, now: core.link_up(link.number, link.dial, now, host, proves, ports))
+        self._turns.core.relayed_messages.throttle.charge = self._relay_limiter.charge
+        local, remote = link.transport.getHost(), link.transport.getPeer()
+        host, ports = getattr(remote, "host", ""), (getattr(local, "port", 0), getattr(remote, "port", 0))
+        uses_tls = self._credentials is not None
+        self._turns.run(lambda core, now: core.link_up(link.number, link.dial, now, host, uses_tls, ports))
 
-    def link_secured(self, link: LinkProtocol, peer: str, binding: bytes) -> None:
+    def on_link_secured(self, link: LinkProtocol, peer: str, binding: bytes) -> None:
         """Report the peer id that TLS has authenticated. `binding` is the connection's unique channel binding."""
         self._turns.run(lambda core, now: core.link_secured(link.number, peer, now, binding))
 
@@ -162,59 +177,59 @@ class Connections:
         known = self._turns.core.links.by_id.get(link.number)
         return known is not None and known.is_open
 
-    def lines_received(self, link: LinkProtocol, lines: list[bytes]) -> None:
+    def on_lines_received(self, link: LinkProtocol, lines: list[bytes]) -> None:
         """Pass complete lines to the core."""
         self._tally.bytes_in += len(lines) + sum(map(len, lines))
         self._turns.run(lambda core, now: core.lines_received(link.number, lines, now))
 
-    def stranger(self, link: LinkProtocol, spoke: str) -> None:
+    def on_wrong_protocol(self, link: LinkProtocol, protocol_name: str) -> None:
         """Reject a connection whose first bytes belong to another protocol."""
         if link.dial is None:
             client = link.transport.getPeer()
-            self._strangers.met(client.host, client.port, spoke, self.clock.seconds())
+            self._wrong_protocol_log.record(client.host, client.port, protocol_name, self.clock.seconds())
         self._turns.run(lambda core, now: core.link_fault(link.number, Reason.BAD_FRAME, now))
 
-    def line_too_long(self, link: LinkProtocol) -> None:
+    def on_line_too_long(self, link: LinkProtocol) -> None:
         """Report a line that exceeds the limit as a protocol violation."""
         self._turns.run(lambda core, now: core.link_fault(link.number, Reason.LINE_TOO_LONG, now))
 
-    def congested(self, link: LinkProtocol) -> None:
+    def on_congested(self, link: LinkProtocol) -> None:
         """Report a full write buffer. The last frames before a handover to a piece link may have filled it."""
 
-        def tell(core: PeerCore, now: float) -> Actions:
-            if link.taker is not None:
-                link.taker.pause()
+        def notify_core(core: PeerCore, now: float) -> Actions:
+            if link.handler is not None:
+                link.handler.on_congested()
             return core.congested(link.number, now)
 
-        self._turns.run(tell)
+        self._turns.run(notify_core)
 
-    def drained(self, link: LinkProtocol) -> None:
+    def on_drained(self, link: LinkProtocol) -> None:
         """Report that the write buffer has drained."""
         self._turns.run(lambda core, now: core.drained(link.number, now))
 
-    def link_lost(self, link: LinkProtocol, reason: Reason) -> None:
+    def on_link_lost(self, link: LinkProtocol, reason: Reason) -> None:
         """Unregister a closed connection and notify the core."""
         was_known = self.links.pop(link.number, None) is not None
-        if self._ended is None:
+        if self._on_closed is None:
             if was_known:
                 self._turns.run(lambda core, now: core.link_down(link.number, reason, now))
         elif not self.links:
-            self._ended()
+            self._on_closed()
 
-    def _dial_failed(self, dial: int, reason: Reason) -> None:
+    def _on_dial_failed(self, dial: int, reason: Reason) -> None:
         self._turns.run(lambda core, now: core.dial_failed(dial, now, reason))
 
-    def explain(self, changed: Changed) -> Changed:
+    def add_dial_error(self, changed: Changed) -> Changed:
         """Add the last dial error to a change that reports an unreachable address."""
-        return self._misses.explain(changed)
+        return self._dial_errors.add_dial_error(changed)
 
     def was_refused(self, address: tuple[str, int]) -> bool:
         """Return whether the last failed dial to this address was refused: the host is up, but no peer listens."""
-        return self._misses.was_refused(address)
+        return self._dial_errors.was_refused(address)
 
     # --- shutdown
 
-    def cut(self) -> None:
+    def abort_all(self) -> None:
         """Abort all connections and dials, because the core that owns them is being discarded."""
         links = [*self.links.values()]
         self.links.clear()
@@ -223,18 +238,18 @@ class Connections:
         for link in links:
             link.transport.abortConnection()
 
-    def close(self, ended: Callable[[], object]) -> None:
+    def close(self, on_closed: Callable[[], object]) -> None:
         """Stop dialling and accepting connections. Call `on_closed` once all existing connections have closed."""
-        self._ended = ended
+        self._on_closed = on_closed
         self._dialer.stop()
         if not self.links:
-            ended()
+            on_closed()
 
     def stop(self) -> None:
         """Stop the DNS resolver."""
         self._resolver.stop()
 
-    def forsake(self) -> None:
+    def close_after_fork(self) -> None:
         """Close a forked child's copies of the sockets. The peer continues in the parent process.
 
         Otherwise, remote peers would not see the connections close when the parent is killed.

@@ -8,41 +8,43 @@ import attrs
 from twisted.internet.defer import CancelledError
 from twisted.python.failure import Failure
 
-from twisted_p2p.core.actions import Changed, Dial, Met, Reason
+from twisted_p2p.core.actions import Changed, Dial, DialFailure, Reason
 
 ADDRESSES_MAX = 64
 """The maximum number of addresses whose last error is kept. The oldest is evicted first."""
-_TOLD = {
-    errno.ECONNREFUSED: Met.REFUSED,
-    errno.EHOSTUNREACH: Met.NO_WAY,
-    getattr(errno, "EHOSTDOWN", errno.EHOSTUNREACH): Met.NO_WAY,
-    errno.ENETUNREACH: Met.NO_NETWORK,
-    errno.ENETDOWN: Met.NO_NETWORK,
+_ERRORS_BY_ERRNO = {
+    errno.ECONNREFUSED: DialFailure.REFUSED,
+    errno.EHOSTUNREACH: DialFailure.NO_WAY,
+    getattr(errno, "EHOSTDOWN", errno.EHOSTUNREACH): DialFailure.NO_WAY,
+    errno.ENETUNREACH: DialFailure.NO_NETWORK,
+    errno.ENETDOWN: DialFailure.NO_NETWORK,
 }
 
 
 @attrs.define
-class Misses:
+class DialErrorHistory:
     """The last dial error for each address. It outlives the `Dialer`, which is sometimes replaced."""
 
-    _met: dict[tuple[str, int], Met] = attrs.field(factory=dict)
+    _last_errors: dict[tuple[str, int], DialFailure] = attrs.field(factory=dict)
 
-    def missed(self, failure: Failure, dial: Dial) -> Failure:
+    def record_failure(self, failure: Failure, dial: Dial) -> Failure:
         """Record a failed connection attempt. Return the failure, for use as an errback."""
         if not failure.check(CancelledError):
             address = dial.host, dial.port
-            self._met.pop(address, None)
-            self._met[address] = _TOLD.get(getattr(failure.value, "osError", None), Met.SILENCE)
-            if len(self._met) > ADDRESSES_MAX:
-                del self._met[next(iter(self._met))]
+            self._last_errors.pop(address, None)
+            self._last_errors[address] = _ERRORS_BY_ERRNO.get(
+                getattr(failure.value, "osError", None), DialFailure.SILENCE
+            )
+            if len(self._last_errors) > ADDRESSES_MAX:
+                del self._last_errors[next(iter(self._last_errors))]
         return failure
 
     def was_refused(self, address: tuple[str, int]) -> bool:
         """Return whether the last failed dial to this address was refused: the host is up, but the port is closed."""
-        return self._met.get(address) is Met.REFUSED
+        return self._last_errors.get(address) is DialFailure.REFUSED
 
-    def explain(self, changed: Changed) -> Changed:
+    def add_dial_error(self, changed: Changed) -> Changed:
         """Add the last dial error to a change that reports an unreachable address."""
-        met = self._met.get((changed.ip_addr, changed.port))
-        is_known = met is not None and changed.reason == Reason.UNREACHABLE.value
-        return attrs.evolve(changed, met=met.value) if met is not None and is_known else changed
+        dial_error = self._last_errors.get((changed.ip_addr, changed.port))
+        is_known = dial_error is not None and changed.reason == Reason.UNREACHABLE.value
+        return attrs.evolve(changed, met=dial_error.value) if dial_error is not None and is_known else changed

@@ -24,35 +24,35 @@ from twisted_p2p.core.buckets import TokenBuckets
 from twisted_p2p.core.groups import is_public
 from twisted_p2p.core.hosts import PORT
 from twisted_p2p.net.multicast import GroupMemberships
-from twisted_p2p.net.ownaddress import GROUP
+from twisted_p2p.net.ownaddress import DISCOVERY_GROUP
 
-PAUSE, TIMES = 0.1, 10
+POLL_INTERVAL, MAX_POLLS = 0.1, 10
 """Seconds between checks for replies, and the number of checks. Wi-Fi delays multicast by up to a third of a second."""
-AGAIN = 4
+RESEND_AT_POLL = 4
 """The check at which the query is repeated. Wi-Fi loses some multicast packets and never retransmits them."""
-MOST = 16
+MAX_REPLIES = 16
 """The maximum number of replies accepted per query."""
-LONGEST = 512
+MAX_DATAGRAM_BYTES = 512
 """The maximum size of a query or reply, in bytes."""
 RECONCILE_INTERVAL = 5.0
 """Seconds between two checks of the multicast memberships."""
-_NONCE = 32
-_ANSWERS, _INTERVAL = 80, 0.05
+_NONCE_LENGTH = 32
+_REPLY_BURST, _REPLY_INTERVAL = 80, 0.05
 """The rate limit for replies: the burst size, and the seconds per further reply. Each search sends two queries."""
 _log = Logger()
 
 
-def proof(key: bytes, *said: str) -> str:
+def discovery_mac(key: bytes, *fields: str) -> str:
     """Return the HMAC of the fields, which proves that the sender has the network key."""
-    return hmac.digest(key, "\n".join(("p2p nearby", *said)).encode(), "sha256").hex()
+    return hmac.digest(key, "\n".join(("p2p nearby", *fields)).encode(), "sha256").hex()
 
 
-def read(data: bytes) -> tuple[Any, str]:
+def parse_datagram(data: bytes) -> tuple[Any, str]:
     """Return the first two items of a query or reply; newer versions may send more. Raises ValueError."""
-    said = json.loads(data[:LONGEST]) if len(data) <= LONGEST else None
-    if not (isinstance(said, list) and len(said) > 1 and isinstance(said[1], str) and said[1].isascii()):
+    fields = json.loads(data[:MAX_DATAGRAM_BYTES]) if len(data) <= MAX_DATAGRAM_BYTES else None
+    if not (isinstance(fields, list) and len(fields) > 1 and isinstance(fields[1], str) and fields[1].isascii()):
         raise ValueError("The datagram is not a discovery query or reply.")
-    return said[0], said[1]
+    return fields[0], fields[1]
 
 
 def _multicast(transport: Any, data: bytes, hosts: Sequence[str]) -> None:
@@ -62,10 +62,10 @@ def _multicast(transport: Any, data: bytes, hosts: Sequence[str]) -> None:
         with contextlib.suppress(OSError):
             transport.setTTL(1)
             transport.setOutgoingInterface(host).addErrback(lambda _: None)
-            transport.write(data, (GROUP, PORT))
+            transport.write(data, (DISCOVERY_GROUP, PORT))
 
 
-class _Listener(DatagramProtocol):
+class _DiscoveryResponder(DatagramProtocol):
     """Receives on the discovery port: replies to queries, and passes replies to `on_reply`.
 
     Attributes:
@@ -83,7 +83,7 @@ class _Listener(DatagramProtocol):
         on_reply: Callable[[bytes, tuple[str, int]], object],
     ) -> None:
         self._keys, self._port, self._seconds, self._on_reply = keys, port, seconds, on_reply
-        self._answers = TokenBuckets(_ANSWERS, _INTERVAL)
+        self._reply_limiter = TokenBuckets(_REPLY_BURST, _REPLY_INTERVAL)
         self.hosts: Sequence[str] = ()
 
     def logPrefix(self) -> str:
@@ -94,19 +94,19 @@ class _Listener(DatagramProtocol):
         if is_public(addr[0]):
             return
         with contextlib.suppress(ValueError, RecursionError, OSError):
-            nonce, proven = read(data)
+            nonce, received_mac = parse_datagram(data)
             if not isinstance(nonce, str):
                 self._on_reply(data, addr)
-            elif len(nonce) == _NONCE:
+            elif len(nonce) == _NONCE_LENGTH:
                 for key in self._keys():
-                    if hmac.compare_digest(proof(key, "who", nonce), proven):
+                    if hmac.compare_digest(discovery_mac(key, "who", nonce), received_mac):
                         self._reply(key, nonce, addr)
                         return
 
     def _reply(self, key: bytes, nonce: str, addr: tuple[str, int]) -> None:
-        if not self._answers.try_take("", self._seconds()):
+        if not self._reply_limiter.try_take("", self._seconds()):
             return
-        reply = json.dumps([self._port, proof(key, "here", nonce, str(self._port))]).encode()
+        reply = json.dumps([self._port, discovery_mac(key, "here", nonce, str(self._port))]).encode()
         if addr[1] == PORT and self.hosts and addr[0] not in self.hosts:
             # All peers on the sender's machine share that port, and a unicast datagram reaches only one of them.
             # The local address with the longest common prefix is the one in the sender's subnet.
@@ -115,7 +115,7 @@ class _Listener(DatagramProtocol):
         self.transport.write(reply, addr)
 
 
-class _Asker(DatagramProtocol):
+class _DiscoveryClient(DatagramProtocol):
     """Collects the replies to queries. One socket serves all queries, since Twisted logs each new one.
 
     Attributes:
@@ -127,7 +127,7 @@ class _Asker(DatagramProtocol):
 
     def __init__(self, keys: Callable[[], Sequence[bytes]]) -> None:
         self._keys = keys
-        self.open: dict[str, dict[tuple[str, int], None]] = {}
+        self.pending: dict[str, dict[tuple[str, int], None]] = {}
 
     def logPrefix(self) -> str:
         """Name this socket in Twisted's "starting on" log line."""
@@ -135,16 +135,16 @@ class _Asker(DatagramProtocol):
 
     def datagramReceived(self, data: bytes, addr: tuple[str, int]) -> None:
         with contextlib.suppress(ValueError, RecursionError):
-            port, proven = read(data)
+            port, received_mac = parse_datagram(data)
             if not isinstance(port, int) or not 0 < port < 65_536:
                 return
-            for nonce, found in self.open.items():
-                expected = (proof(key, "here", nonce, str(port)) for key in self._keys())
-                if len(found) < MOST and any(hmac.compare_digest(each, proven) for each in expected):
+            for nonce, found in self.pending.items():
+                expected = (discovery_mac(key, "here", nonce, str(port)) for key in self._keys())
+                if len(found) < MAX_REPLIES and any(hmac.compare_digest(each, received_mac) for each in expected):
                     found[addr[0], port] = None
 
 
-class Nearby:
+class LanDiscovery:
     """Sends and answers LAN discovery queries for one peer.
 
     Args:
@@ -156,32 +156,32 @@ class Nearby:
     def __init__(self, reactor: Any, keys: Callable[[], Sequence[bytes]], port: int | None) -> None:
         self._reactor, self._keys, self._port = reactor, keys, port
         self._hosts: Sequence[str] = ()
-        self._asker = _Asker(keys)
-        self._asking: Any = None
-        self._listener = _Listener(keys, port or 0, reactor.seconds, self._asker.datagramReceived)
-        self._listening: Any = None
+        self._client = _DiscoveryClient(keys)
+        self._client_port: Any = None
+        self._responder = _DiscoveryResponder(keys, port or 0, reactor.seconds, self._client.datagramReceived)
+        self._responder_port: Any = None
         self._memberships: GroupMemberships | None = None
         self._has_warned = False
         self._timer: IDelayedCall | None = None
         if port is not None:
             self._reconcile()
 
-    def be_at(self, hosts: Sequence[str]) -> None:
+    def set_hosts(self, hosts: Sequence[str]) -> None:
         """Update the addresses of this machine, and the multicast memberships."""
-        self._hosts = self._listener.hosts = [*hosts]
+        self._hosts = self._responder.hosts = [*hosts]
         if self._memberships is not None:
             self._memberships.reconcile(self._hosts)
 
     def _reconcile(self) -> None:
         """Open the discovery port if that has failed so far, and renew the multicast memberships."""
         self._timer = self._reactor.callLater(RECONCILE_INTERVAL, self._reconcile)
-        if self._listening is None:
+        if self._responder_port is None:
             self._listen()
-        self.be_at(self._hosts)
+        self.set_hosts(self._hosts)
 
     def _listen(self) -> None:
         try:
-            self._listening = self._reactor.listenMulticast(PORT, self._listener, listenMultiple=True)
+            self._responder_port = self._reactor.listenMulticast(PORT, self._responder, listenMultiple=True)
         except CannotListenError as error:
             if not self._has_warned:
                 self._has_warned = True
@@ -192,7 +192,7 @@ class Nearby:
                     error=error.socketError,
                 )
         else:
-            self._memberships = GroupMemberships(self._listening, GROUP)
+            self._memberships = GroupMemberships(self._responder_port, DISCOVERY_GROUP)
 
     def _query(self, nonce: str) -> None:
         """Send a query on each interface, from both sockets.
@@ -201,8 +201,8 @@ class Nearby:
         client's own port is the only one at which replies of version 1.1.0 surely reach this peer, if several peers
         share the machine.
         """
-        query = json.dumps([nonce, proof(self._keys()[0], "who", nonce)]).encode()
-        for socket in (self._asking, self._listening):
+        query = json.dumps([nonce, discovery_mac(self._keys()[0], "who", nonce)]).encode()
+        for socket in (self._client_port, self._responder_port):
             if socket is not None:
                 _multicast(socket, query, self._hosts)
 
@@ -212,25 +212,25 @@ class Nearby:
         Raises:
             CannotListenError: No socket is available for the query.
         """
-        if self._asking is None:
-            self._asking = self._reactor.listenMulticast(0, self._asker)
-        nonce = secrets.token_hex(_NONCE // 2)
-        found = self._asker.open[nonce] = {}
+        if self._client_port is None:
+            self._client_port = self._reactor.listenMulticast(0, self._client)
+        nonce = secrets.token_hex(_NONCE_LENGTH // 2)
+        found = self._client.pending[nonce] = {}
         done: Deferred[list[tuple[str, int]]] = Deferred()
 
-        def look(times: int, is_answered: bool) -> None:
+        def poll(polls: int, is_answered: bool) -> None:
             """Check for replies. After the first reply, wait one more interval for further peers."""
             others = [each for each in found if each[0] not in self._hosts or each[1] != self._port]
-            if is_answered or times == TIMES or self._asking is None:
-                del self._asker.open[nonce]
+            if is_answered or polls == MAX_POLLS or self._client_port is None:
+                del self._client.pending[nonce]
                 done.callback(others)
                 return
-            if times == AGAIN:
+            if polls == RESEND_AT_POLL:
                 self._query(nonce)
-            self._reactor.callLater(PAUSE, look, times + 1, bool(others))
+            self._reactor.callLater(POLL_INTERVAL, poll, polls + 1, bool(others))
 
         self._query(nonce)
-        self._reactor.callLater(PAUSE, look, 1, False)
+        self._reactor.callLater(POLL_INTERVAL, poll, 1, False)
         return done
 
     def stop(self) -> None:
@@ -240,7 +240,7 @@ class Nearby:
         if self._memberships is not None:
             self._memberships.close()
         self._timer = self._memberships = None
-        for socket in (self._listening, self._asking):
+        for socket in (self._responder_port, self._client_port):
             if socket is not None:
                 socket.stopListening()
-        self._listening = self._asking = None
+        self._responder_port = self._client_port = None

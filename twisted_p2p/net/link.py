@@ -16,35 +16,35 @@ from twisted.internet.protocol import Factory, connectionDone
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from twisted_p2p.net.buffer import Buffer
-from twisted_p2p.net.tls import WholeReads, binding, proven_peer, why_lost
-from twisted_p2p.net.wrongprotocol import what_it_spoke
+from twisted_p2p.net.buffer import AdaptiveBuffer
+from twisted_p2p.net.tls import WholeReadProtocol, authenticated_peer, binding, loss_reason
+from twisted_p2p.net.wrongprotocol import detect_protocol
 
 if TYPE_CHECKING:
-    from twisted_p2p.net.connections import Connections
+    from twisted_p2p.net.connections import ConnectionManager
 
 
-LONG = 4_096
+LONG_LINE_BYTES = 4_096
 """The length in bytes from which `find` locates line ends faster than `split`."""
 CLOSE_TIMEOUT = 2.0
 """Seconds that a closing connection may take to flush its writes before it is aborted."""
-IGNORED_MAX = 4 * 2**20
+MAX_DISCARDED_BYTES = 4 * 2**20
 """Bytes discarded from a closing link, so that the peer can receive the reason: a few seconds of honest traffic."""
 
 
-class Taker(Protocol):
+class RawLinkHandler(Protocol):
     """Takes over a connection from the core, for file pieces, a relay circuit or a tunnel."""
 
-    def received(self, data: bytes) -> None:
+    def on_data(self, data: bytes) -> None:
         """Handle received bytes."""
 
-    def pause(self) -> None:
+    def on_congested(self) -> None:
         """Stop writing, because the write buffer is full."""
 
-    def go_on(self) -> None:
+    def on_drained(self) -> None:
         """Resume writing, because the write buffer has drained."""
 
-    def lost(self) -> None:
+    def on_connection_lost(self) -> None:
         """Clean up after the connection has closed."""
 
 
@@ -62,7 +62,7 @@ class LineSplitter:
         self._tail = bytearray()
 
     @property
-    def waiting(self) -> int:
+    def buffered(self) -> int:
         """The length in bytes of the incomplete line."""
         return len(self._tail)
 
@@ -70,11 +70,11 @@ class LineSplitter:
         """Return the lines that `data` completes, without their newlines."""
         if self.overflowed:
             return []
-        lines, tail = _cut(data)
+        lines, tail = _split_lines(data)
         if not lines:
-            self._keep(tail)
+            self._append(tail)
             return []
-        longest = self.waiting + len(data)
+        longest = self.buffered + len(data)
         if self._tail:
             self._tail += lines[0]
             lines[0] = bytes(self._tail)
@@ -84,14 +84,14 @@ class LineSplitter:
                 if self._is_too_long(line):
                     self._overflow()
                     return lines[:number]
-        self._keep(tail)
+        self._append(tail)
         return lines
 
     def clear(self) -> None:
         """Discard the incomplete line."""
         self._tail = bytearray()
 
-    def _keep(self, data: bytes) -> None:
+    def _append(self, data: bytes) -> None:
         """Append to the incomplete line."""
         self._tail += data
         if self._is_too_long(self._tail):
@@ -105,7 +105,7 @@ class LineSplitter:
         self.clear()
 
 
-def _cut(data: bytes) -> tuple[list[bytes], bytes]:
+def _split_lines(data: bytes) -> tuple[list[bytes], bytes]:
     """Return the complete lines in `data`, and the remainder.
 
     `split` examines each byte, so it is ten times slower than `find` for long lines, but faster for short ones.
@@ -113,7 +113,7 @@ def _cut(data: bytes) -> tuple[list[bytes], bytes]:
     lines, begin = list[bytes](), 0
     while (end := data.find(b"\n", begin)) >= 0:
         lines.append(data[begin:end])
-        is_short, begin = end - begin < LONG, end + 1
+        is_short, begin = end - begin < LONG_LINE_BYTES, end + 1
         if is_short:
             lines += data[begin:].split(b"\n")
             return lines, lines.pop()
@@ -121,34 +121,34 @@ def _cut(data: bytes) -> tuple[list[bytes], bytes]:
 
 
 @implementer(IPushProducer, IHandshakeListener)
-class LinkProtocol(WholeReads):
+class LinkProtocol(WholeReadProtocol):
     """One connection. It makes no decisions, and reports all events to the `ConnectionManager`."""
 
     transport: ITCPTransport
-    _buffer: Buffer
+    _buffer: AdaptiveBuffer
 
-    def __init__(self, connections: Connections, dial: int | None) -> None:
+    def __init__(self, connections: ConnectionManager, dial: int | None) -> None:
         self.connections, self.dial = connections, dial
         self.number = 0
         self.hung_up = False
-        self.taker: Taker | None = None
+        self.handler: RawLinkHandler | None = None
         """Receives the connection's data once it no longer carries frames for the core."""
-        self._aborting: IDelayedCall | None = None
+        self._abort_timer: IDelayedCall | None = None
         """Aborts a connection that takes too long to close."""
         self._splitter = LineSplitter(connections.config.line_max)
-        self._has_spoken = self._is_open = False
-        self._ignored = 0
-        self._resting: IDelayedCall | None = None
+        self._has_received = self._is_open = False
+        self._discarded = 0
+        self._resume_timer: IDelayedCall | None = None
 
     def connectionMade(self) -> None:
         """Disable Nagle's algorithm, enable TCP keepalive, and register for backpressure notifications."""
         self.transport.setTcpNoDelay(True)
         self.transport.setTcpKeepAlive(True)
         IConsumer(self.transport).registerProducer(self, True)
-        self._buffer = Buffer.of(self.transport, self.connections.clock)
-        self.connections.link_made(self)
+        self._buffer = AdaptiveBuffer.for_transport(self.transport, self.connections.clock)
+        self.connections.on_link_made(self)
 
-    def begin(self, number: int) -> None:
+    def assign_id(self, number: int) -> None:
         """Set the id by which the core refers to this connection."""
         self.number = number
 
@@ -159,9 +159,9 @@ class LinkProtocol(WholeReads):
         self.transport.write(data)
         return len(data)
 
-    def hand_over(self, taker: Taker | None) -> None:
+    def hand_over(self, handler: RawLinkHandler | None) -> None:
         """Pass all further data and events of the connection to `handler`."""
-        self.taker = taker
+        self.handler = handler
 
     def hang_up(self, abort: bool) -> None:
         """Close the connection after flushing pending writes, or immediately if `abort` is true."""
@@ -173,60 +173,60 @@ class LinkProtocol(WholeReads):
             return
         IConsumer(self.transport).unregisterProducer()
         self.transport.loseConnection()
-        self._aborting = self.connections.clock.callLater(CLOSE_TIMEOUT, self._abort)
+        self._abort_timer = self.connections.clock.callLater(CLOSE_TIMEOUT, self._abort)
 
     def _abort(self) -> None:
-        self._aborting = None
+        self._abort_timer = None
         self.transport.abortConnection()
 
     def handshakeCompleted(self) -> None:
         """Report the peer that TLS has authenticated."""
-        peer = proven_peer(self.transport)
+        peer = authenticated_peer(self.transport)
         if self.dial is not None and not peer:
-            self.connections.stranger(self, "TLS, not p2p")
+            self.connections.on_wrong_protocol(self, "TLS, not p2p")
             return
-        self.connections.link_secured(self, peer, binding(self.transport))
+        self.connections.on_link_secured(self, peer, binding(self.transport))
 
     def readReceived(self, data: bytes) -> None:
         """Pass the complete lines to the core, or the raw data to the handler."""
         if self.hung_up:
-            self._ignored += len(data)
-            if self._ignored > IGNORED_MAX:
+            self._discarded += len(data)
+            if self._discarded > MAX_DISCARDED_BYTES:
                 self.transport.abortConnection()
             return
-        if self.taker is not None:
-            self.taker.received(data)
+        if self.handler is not None:
+            self.handler.on_data(data)
             return
-        if not self._has_spoken:
-            self._has_spoken = True
-            spoke = what_it_spoke(data)
-            if spoke:
-                self.connections.stranger(self, spoke)
+        if not self._has_received:
+            self._has_received = True
+            protocol_name = detect_protocol(data)
+            if protocol_name:
+                self.connections.on_wrong_protocol(self, protocol_name)
                 return
         lines = self._splitter.feed(data)
-        self._buffer.read(len(data), len(lines))
+        self._buffer.on_read(len(data), len(lines))
         if lines:
-            self.connections.lines_received(self, lines)
-        if self._splitter.overflowed or self._is_long_for_a_stranger():
-            self.connections.line_too_long(self)
+            self.connections.on_lines_received(self, lines)
+        if self._splitter.overflowed or self._exceeds_handshake_limit():
+            self.connections.on_line_too_long(self)
 
-    def _is_long_for_a_stranger(self) -> bool:
+    def _exceeds_handshake_limit(self) -> bool:
         """Return whether a client that has not yet authenticated is sending a line longer than `hello_max`."""
-        if self._is_open or self._splitter.waiting <= self.connections.config.hello_max:
+        if self._is_open or self._splitter.buffered <= self.connections.config.hello_max:
             return False
         self._is_open = self.connections.is_open(self)
         return not self._is_open
 
-    def rest(self, seconds: float) -> None:
+    def pause_reading(self, seconds: float) -> None:
         """Pause reading for `seconds`. Once the kernel's buffers are full, this applies backpressure to the sender."""
-        if self._resting is not None:
-            self._resting.reset(seconds)
+        if self._resume_timer is not None:
+            self._resume_timer.reset(seconds)
             return
         IPushProducer(self.transport).pauseProducing()
-        self._resting = self.connections.clock.callLater(seconds, self._read_on)
+        self._resume_timer = self.connections.clock.callLater(seconds, self._resume_reading)
 
-    def _read_on(self) -> None:
-        self._resting = None
+    def _resume_reading(self) -> None:
+        self._resume_timer = None
         IPushProducer(self.transport).resumeProducing()
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
@@ -235,32 +235,32 @@ class LinkProtocol(WholeReads):
         A client could otherwise leave megabytes in each of hundreds of connections between two collections.
         """
         self.end_read()
-        if self.taker is not None:
-            self.taker.lost()
-        if self._resting is not None:
-            self._resting.cancel()
-            self._resting = None
-        if self._aborting is not None:
-            self._aborting.cancel()
-        self.connections.link_lost(self, why_lost(self.transport, reason))
+        if self.handler is not None:
+            self.handler.on_connection_lost()
+        if self._resume_timer is not None:
+            self._resume_timer.cancel()
+            self._resume_timer = None
+        if self._abort_timer is not None:
+            self._abort_timer.cancel()
+        self.connections.on_link_lost(self, loss_reason(self.transport, reason))
         self._splitter.clear()
         del self.transport, self._buffer
 
     def pauseProducing(self) -> None:
         """Report that the write buffer is full, because the remote end reads slowly."""
-        if self.taker is not None:
-            self.taker.pause()
+        if self.handler is not None:
+            self.handler.on_congested()
         else:
-            self._buffer.filled()
-            self.connections.congested(self)
+            self._buffer.on_full()
+            self.connections.on_congested(self)
 
     def resumeProducing(self) -> None:
         """Report that the write buffer has drained."""
-        if self.taker is not None:
-            self.taker.go_on()
+        if self.handler is not None:
+            self.handler.on_drained()
         else:
-            self._buffer.emptied()
-            self.connections.drained(self)
+            self._buffer.on_drained()
+            self.connections.on_drained(self)
 
     def stopProducing(self) -> None:
         """Do nothing: `connectionLost` follows, and reports the loss."""
@@ -271,7 +271,7 @@ class LinkFactory(Factory):
 
     noisy = False
 
-    def __init__(self, connections: Connections, dial: int | None = None) -> None:
+    def __init__(self, connections: ConnectionManager, dial: int | None = None) -> None:
         self.connections, self.dial = connections, dial
 
     def buildProtocol(self, addr: IAddress | None) -> LinkProtocol | None:

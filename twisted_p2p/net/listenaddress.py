@@ -10,20 +10,20 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IListeningPort
 from twisted.logger import Logger
 
-from twisted_p2p.core.groups import address_in, is_this_machine
+from twisted_p2p.core.groups import is_this_machine, parse_ip_address
 from twisted_p2p.errors import CannotListen
-from twisted_p2p.net.discovery import Address, Surroundings
+from twisted_p2p.net.discovery import Address, PeerDiscovery
 from twisted_p2p.net.listening import listen
-from twisted_p2p.net.ownaddress import NOWHERE, OwnAddress
+from twisted_p2p.net.ownaddress import OFFLINE_ADDRESS, AddressMonitor
 from twisted_p2p.net.trustedlans import TrustedLans
-from twisted_p2p.settings import ALL, Settings
+from twisted_p2p.settings import ALL_INTERFACES, Settings
 from twisted_p2p.store.networkstate import NetworkStateFile
 
 MAX_LAN_ADDRESSES = 3
 """How many of the machine's addresses an invitation has. A newcomer may wait a dial timeout for each."""
 
 
-class Place:
+class ListenAddress:
     """The listening port, advertised address and local discovery of one peer.
 
     Args:
@@ -47,20 +47,20 @@ class Place:
         reactor: Any,
         clock: Any,
         settings: Settings,
-        surroundings: Surroundings,
+        discovery: PeerDiscovery,
         links: Callable[[], Iterable[Any]],
-        moved: Callable[[], object],
+        on_address_changed: Callable[[], object],
         state: NetworkStateFile | None = None,
     ) -> None:
         self._state = state or NetworkStateFile(None)
-        self.lans = TrustedLans(self._state, surroundings.find_lans, lambda: clock.seconds())
-        self._reactor, self._clock, self._settings, self._surroundings = reactor, clock, settings, surroundings
-        self._links, self._tell_moved = links, moved
+        self.lans = TrustedLans(self._state, discovery.find_lans, lambda: clock.seconds())
+        self._reactor, self._clock, self._settings, self._discovery = reactor, clock, settings, discovery
+        self._links, self._on_address_changed = links, on_address_changed
         self.address = (settings.interface, settings.port)
         self.port = settings.port
         self._bound_host = ""
         self._listening: IListeningPort | None = None
-        self._own: OwnAddress | None = None
+        self._address_monitor: AddressMonitor | None = None
         """Follows the addresses of this machine, if the peer listens on all of them and uses LAN discovery."""
 
     @property
@@ -81,10 +81,12 @@ class Place:
         if not settings.port:
             self._state.update(port=self.port)
         host, advertised = settings.advertise or (settings.interface, None)
-        if settings.discovers and settings.interface in ("", ALL):
-            self._own = OwnAddress(self._clock, self._links, self._moved, self._surroundings.find_own)
-            self._own.start()
-            host = self._own.host if settings.finds_address else host
+        if settings.discovers and settings.interface in ("", ALL_INTERFACES):
+            self._address_monitor = AddressMonitor(
+                self._clock, self._links, self._on_hosts_changed, self._discovery.find_own
+            )
+            self._address_monitor.start()
+            host = self._address_monitor.host if settings.finds_address else host
         elif settings.discovers and not self._lan_hosts():
             self.log.warn("LAN discovery is off: --lan needs an IPv4 --interface, not {host}.", host=settings.interface)
         self.address = (host, advertised or self.port)
@@ -101,9 +103,9 @@ class Place:
 
     def _lan_hosts(self) -> list[str]:
         """Return the addresses at which the peer takes part in LAN discovery."""
-        if self._own is not None:
-            return self._own.all
-        address = address_in(self._bound_host)
+        if self._address_monitor is not None:
+            return self._address_monitor.all
+        address = parse_ip_address(self._bound_host)
         is_usable = address is not None and address.version == 4 and not is_this_machine(self._bound_host)
         return [self._bound_host] if self._settings.discovers and is_usable else []
 
@@ -123,39 +125,39 @@ class Place:
         """Return whether the host is another machine on an attached LAN that is not trusted."""
         return host not in self._lan_hosts() and self.lans.is_foreign(host)
 
-    def _moved(self) -> None:
+    def _on_hosts_changed(self) -> None:
         """Update discovery and the advertised address after the machine's addresses have changed."""
-        if self._own is None:
+        if self._address_monitor is None:
             return
         self.lans.invalidate()
-        self._surroundings.be_at(self._own.all)
-        if self._settings.finds_address and self.address != (self._own.host, self.port):
-            self.address = self._own.host, self.port
-            self.log.info("This peer's advertised address is now {host}.", host=self._own.host)
-            self._tell_moved()
+        self._discovery.set_hosts(self._address_monitor.all)
+        if self._settings.finds_address and self.address != (self._address_monitor.host, self.port):
+            self.address = self._address_monitor.host, self.port
+            self.log.info("This peer's advertised address is now {host}.", host=self._address_monitor.host)
+            self._on_address_changed()
 
-    def look(self) -> None:
+    def refresh_if_offline(self) -> None:
         """Detect the address now if the machine had none: a new connection shows that a network has come up."""
-        if self._own is not None and self._own.host == NOWHERE:
-            self._own.look()
+        if self._address_monitor is not None and self._address_monitor.host == OFFLINE_ADDRESS:
+            self._address_monitor.refresh()
 
-    def appear(self, network: str, keys: Callable[[], Sequence[bytes]]) -> None:
+    def advertise(self, network: str, keys: Callable[[], Sequence[bytes]]) -> None:
         """Make the peer discoverable on this machine, and with `lan` on the LAN. Call again if the name or key changes.
 
         Args:
             keys: Returns the network keys; none for an open network.
         """
-        host = NOWHERE if self._own is not None else self._settings.interface or NOWHERE
-        self._surroundings.enter(network, keys, (host, self.port))
+        host = OFFLINE_ADDRESS if self._address_monitor is not None else self._settings.interface or OFFLINE_ADDRESS
+        self._discovery.register(network, keys, (host, self.port))
         if self._is_on_lan:
-            self._surroundings.open(self._reactor, self.port)
-            self._surroundings.be_at(self._lan_hosts())
+            self._discovery.start_lan_discovery(self._reactor, self.port)
+            self._discovery.set_hosts(self._lan_hosts())
 
     @property
     def _is_on_lan(self) -> bool:
-        return self._own is not None or bool(self._lan_hosts())
+        return self._address_monitor is not None or bool(self._lan_hosts())
 
-    def look_around(self, queries_lan: bool = False) -> Deferred[list[Address]]:
+    def discover(self, queries_lan: bool = False) -> Deferred[list[Address]]:
         """Discover addresses at which peers of the network may listen, on this machine and with `lan` on the LAN.
 
         Args:
@@ -164,25 +166,25 @@ class Place:
         self.lans.complete()
         if not self._is_on_lan:
             if queries_lan:
-                self._surroundings.open(self._reactor, None)
-            self._surroundings.be_at(self._surroundings.find_own() if queries_lan else ())
-        return self._surroundings.look_around()
+                self._discovery.start_lan_discovery(self._reactor, None)
+            self._discovery.set_hosts(self._discovery.find_own() if queries_lan else ())
+        return self._discovery.discover()
 
-    def disappear(self) -> None:
+    def stop_advertising(self) -> None:
         """Stop being discoverable on this machine and on the LAN."""
-        self._surroundings.leave()
+        self._discovery.stop()
 
     def close(self) -> Deferred[None] | None:
         """Stop listening. Return a Deferred if the port closes asynchronously."""
-        self._surroundings.leave()
-        if self._own is not None:
-            self._own.stop()
+        self._discovery.stop()
+        if self._address_monitor is not None:
+            self._address_monitor.stop()
         port, self._listening = self._listening, None
         return None if port is None else port.stopListening()
 
-    def forsake(self) -> None:
+    def close_after_fork(self) -> None:
         """Close a forked child's copy of the port. The peer continues in the parent process."""
         port: Any = self._listening
         if hasattr(port, "socket"):
             port.socket.close()
-        self._surroundings.forsake()
+        self._discovery.close_after_fork()

@@ -8,7 +8,7 @@ import threading
 from collections import deque
 from collections.abc import Callable
 
-from twisted_p2p.net.children import in_children, notice
+from twisted_p2p.net.children import check_for_fork, register_fork_hook
 
 MAX_QUEUED = 10_000
 """Log records that may wait for a blocked output."""
@@ -31,7 +31,7 @@ class LogQueue:
     def __init__(self, write_notice: Callable[[str], object]) -> None:
         self._write_notice = write_notice
         self._reset()
-        in_children(self, LogQueue._reset)
+        register_fork_hook(self, LogQueue._reset)
         atexit.register(self.flush)
 
     def _reset(self) -> None:
@@ -45,7 +45,7 @@ class LogQueue:
 
     def put(self, write: Write, characters: int) -> None:
         """Queue the write of a record of this size, or drop it if the queue is full."""
-        notice()
+        check_for_fork()
         with self._lock:
             if self._dropped or len(self._pending) >= MAX_QUEUED or self._characters >= MAX_QUEUED_CHARACTERS:
                 self._dropped += 1
@@ -63,7 +63,7 @@ class LogQueue:
 
     def flush(self, timeout: float = FLUSH_TIMEOUT) -> None:
         """Wait until the queue is empty. After one timeout, further calls return at once until it has emptied."""
-        notice()
+        check_for_fork()
         thread = self._thread
         if thread is None or thread is threading.current_thread() or self._is_stalled:
             return

@@ -15,13 +15,13 @@ from twisted.internet.interfaces import IDelayedCall
 from twisted_p2p.core.groups import is_this_machine
 from twisted_p2p.net.interfaces import DISCARD_PORT, interface_addresses, source_address
 
-NOWHERE = "127.0.0.1"
+OFFLINE_ADDRESS = "127.0.0.1"
 """The address used while the machine has no network."""
-GROUP = "239.255.50.50"
+DISCOVERY_GROUP = "239.255.50.50"
 """The multicast group for LAN discovery, in the organisation-local scope (RFC 2365)."""
-_FAR = "192.0.2.1"
+_ROUTE_PROBE_ADDRESS = "192.0.2.1"
 """An address that is never assigned (RFC 5737), used to look up the default route."""
-EVERY = 5.0
+CHECK_INTERVAL = 5.0
 """Seconds between checks of the machine's addresses."""
 
 
@@ -32,12 +32,12 @@ def address_towards(host: str) -> str:
         host: An address or a host name. Resolving a name may block for several seconds.
     """
     with contextlib.suppress(OSError, UnicodeError):
-        family, kind, _, _, place = socket.getaddrinfo(host, DISCARD_PORT, type=socket.SOCK_DGRAM)[0]
+        family, kind, _, _, destination = socket.getaddrinfo(host, DISCARD_PORT, type=socket.SOCK_DGRAM)[0]
         with socket.socket(family, kind) as probe:
-            probe.connect(place)
+            probe.connect(destination)
             # Remove the zone that follows a link-local address.
             return str(probe.getsockname()[0]).partition("%")[0]
-    return NOWHERE
+    return OFFLINE_ADDRESS
 
 
 def own_addresses() -> list[str]:
@@ -45,7 +45,7 @@ def own_addresses() -> list[str]:
 
     The source address of the default route comes first, then those of physical interfaces, tunnels and bridges.
     """
-    found = [source_address(_FAR), *(each.host for each in interface_addresses())]
+    found = [source_address(_ROUTE_PROBE_ADDRESS), *(each.host for each in interface_addresses())]
     return [*dict.fromkeys(host for host in found if not is_this_machine(host))]
 
 
@@ -59,7 +59,7 @@ def is_assigned(host: str) -> bool:
     return True
 
 
-class OwnAddress:
+class AddressMonitor:
     """Tracks this machine's address, which changes when a laptop moves between networks.
 
     Attributes:
@@ -71,7 +71,7 @@ class OwnAddress:
         self,
         clock: Any,
         links: Callable[[], Iterable[Any]],
-        moved: Callable[[], object],
+        on_changed: Callable[[], object],
         find: Callable[[], list[str]] = own_addresses,
         is_assigned: Callable[[str], bool] = is_assigned,
     ) -> None:
@@ -83,15 +83,15 @@ class OwnAddress:
             find: Returns the addresses to announce.
             is_assigned: Returns whether the machine has an address that `find` does not list.
         """
-        self._clock, self._links, self._moved, self._find = clock, links, moved, find
+        self._clock, self._links, self._on_changed, self._find = clock, links, on_changed, find
         self._is_assigned = is_assigned
-        self.host, self.all = NOWHERE, list[str]()
+        self.host, self.all = OFFLINE_ADDRESS, list[str]()
         self._timer: IDelayedCall | None = None
         self._choose()
 
     def start(self) -> None:
         """Start checking the addresses periodically."""
-        self._timer = self._clock.callLater(EVERY, self._follow)
+        self._timer = self._clock.callLater(CHECK_INTERVAL, self._on_timer)
 
     def stop(self) -> None:
         """Stop the periodic checks."""
@@ -99,17 +99,17 @@ class OwnAddress:
             self._timer.cancel()
         self._timer = None
 
-    def _follow(self) -> None:
+    def _on_timer(self) -> None:
         self.start()
-        self.look()
+        self.refresh()
 
-    def look(self) -> None:
+    def refresh(self) -> None:
         """Check the addresses now, and abort the connections whose local address no longer exists."""
         before = self.host, self.all
-        gone = self._choose()
+        stale = self._choose()
         if (self.host, self.all) != before:
-            self._moved()
-        for link in gone:
+            self._on_changed()
+        for link in stale:
             link.abortConnection()
 
     def _choose(self) -> list[Any]:
@@ -119,7 +119,7 @@ class OwnAddress:
         """
         # An empty listing may be a brief loss of the carrier, or a lack of descriptors: keep what is still assigned.
         self.all = self._find() or [host for host in self.all if self._is_assigned(host)]
-        used, gone = Counter[str](), []
+        used, stale = Counter[str](), []
         # An unlisted address may still work: its interface has lost the carrier briefly, or the listing is incomplete.
         is_assigned = functools.cache(self._is_assigned)
         for link in self._links():
@@ -127,8 +127,8 @@ class OwnAddress:
             if host in self.all:
                 used[host] += link.getPeer().host != host
             elif ":" not in host and not is_this_machine(host) and not is_assigned(host):
-                gone.append(link)
+                stale.append(link)
         used = +used  # drop the addresses that only local connections use
         if self.host not in used:
-            self.host = next((host for host, _ in used.most_common(1)), (self.all or [NOWHERE])[0])
-        return gone
+            self.host = next((host for host, _ in used.most_common(1)), (self.all or [OFFLINE_ADDRESS])[0])
+        return stale

@@ -8,33 +8,33 @@ from typing import Any, NamedTuple
 import msgspec
 from twisted.internet.defer import Deferred
 
-from twisted_p2p.core.files.manifest import PIECES_MAX
+from twisted_p2p.core.files.manifest import MAX_PIECE_COUNT
 
 Bytes = bytes | bytearray
-Read = Callable[[int, int], Deferred[bytes | None]]
+ReadPartFunction = Callable[[int, int], Deferred[bytes | None]]
 """Reads from a file, given the offset and the length. The result is None if the file has changed."""
 
 
-class Part(NamedTuple):
+class ServedPart(NamedTuple):
     """A file part that this peer can serve: its length, its reader, and the piece that the peer proposes next."""
 
     size: int
-    read: Read
+    read: ReadPartFunction
     next: int | None = None
 
 
-Find = Callable[[str, int | str], Part | None]
+FindPartFunction = Callable[[str, int | str], ServedPart | None]
 """Looks up a part by file id and piece number or part name. Returns None if this peer does not have it."""
 
 
-class Question(msgspec.Struct, frozen=True, tag_field="title", tag="#PIECE"):
+class PieceLinkRequest(msgspec.Struct, frozen=True, tag_field="title", tag="#PIECE"):
     """Requests a part of a file: a piece by its number, or "list" or "held"."""
 
     file: str
     part: int | str
 
 
-class Given(msgspec.Struct, frozen=True, tag_field="title", tag="#GIVEN", omit_defaults=True):
+class PieceResponseHeader(msgspec.Struct, frozen=True, tag_field="title", tag="#GIVEN", omit_defaults=True):
     """The line that precedes the bytes of a response.
 
     `next` and `room` are only hints, so they are untyped: an invalid value is dropped, and the response stays readable.
@@ -52,4 +52,4 @@ class Given(msgspec.Struct, frozen=True, tag_field="title", tag="#GIVEN", omit_d
 
 def read_hint(hint: Any) -> int | None:
     """Return a piece number or a count that a peer has sent as a hint, or None if it is invalid."""
-    return hint if type(hint) is int and 0 <= hint < PIECES_MAX else None
+    return hint if type(hint) is int and 0 <= hint < MAX_PIECE_COUNT else None

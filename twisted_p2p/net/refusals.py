@@ -5,10 +5,10 @@ from __future__ import annotations
 import attrs
 from twisted.logger import Logger
 
-from twisted_p2p.core.actions import Refused
-from twisted_p2p.net.boundedlog import Budget, Recent
+from twisted_p2p.core.actions import AdmissionRefused
+from twisted_p2p.net.boundedlog import LogBudget, RepeatFilter
 
-AGAIN = 600.0
+REPEAT_INTERVAL = 600.0
 """Seconds until the same peer or address is logged again for the same reason."""
 
 _log = Logger(namespace="p2p")
@@ -18,15 +18,15 @@ _log = Logger(namespace="p2p")
 class RefusalLog:
     """Logs one line per refusal, up to the rate limit."""
 
-    _budget: Budget = attrs.field(factory=lambda: Budget("{n} more links were refused for similar reasons."))
-    _recent: Recent = attrs.field(factory=lambda: Recent(AGAIN))
+    _budget: LogBudget = attrs.field(factory=lambda: LogBudget("{n} more links were refused for similar reasons."))
+    _recent: RepeatFilter = attrs.field(factory=lambda: RepeatFilter(REPEAT_INTERVAL))
 
-    def refused(self, refused: Refused, now: float) -> None:
+    def record(self, refused: AdmissionRefused, now: float) -> None:
         """Log a refusal, unless it is a repetition or exceeds the rate limit."""
-        self._budget.look(now)
-        whom, why = refused.peer or refused.host, refused.why.value
-        if self._recent.has(whom, why, now) or not self._budget.take(now):
+        self._budget.advance_period(now)
+        subject, why = refused.peer or refused.host, refused.why.value
+        if self._recent.is_recent(subject, why, now) or not self._budget.take(now):
             return
-        self._recent.add(whom, why, now)
+        self._recent.add(subject, why, now)
         peer, host = refused.peer or "an unidentified peer", refused.host or "an unknown address"
         _log.warn("No link with {peer} at {host}: {why}.", peer=peer, host=host, why=why)

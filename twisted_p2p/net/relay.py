@@ -14,88 +14,90 @@ from twisted.internet.interfaces import IConsumer, IDelayedCall, IPushProducer, 
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from twisted_p2p.core.buckets import Bucket
-from twisted_p2p.core.shell import Tally
-from twisted_p2p.net.tlswrites import MUCH
+from twisted_p2p.core.buckets import OverdraftBucket
+from twisted_p2p.core.shell import ShellCounters
+from twisted_p2p.net.tlswrites import MAX_BUFFER_SIZE
 
 if TYPE_CHECKING:
     from twisted_p2p.net.link import LinkProtocol
 
-_LITTLE = 2**14
-_TURN = 0.25
+_MIN_READ_SIZE = 2**14
+_READ_DURATION = 0.25
 """The duration in seconds of one read at the total relay rate. It is short, so that all circuits get a fair share."""
-IDLE = 120.0
+CIRCUIT_IDLE_TIMEOUT = 120.0
 """Seconds without traffic after which the relay closes a circuit. A peer that is still alive times out earlier."""
-_BEHIND_DOOR = IPv4Address("TCP", "", 0)
+_RELAYED_ADDRESS = IPv4Address("TCP", "", 0)
 """The placeholder address of a relayed peer, whose real address is unknown."""
 
 
-def _below(transport: Any) -> Any:
+def _tcp_transport(transport: Any) -> Any:
     """Return the transport below TLS, or the transport itself if it has no TLS."""
     return getattr(transport, "transport", None) or transport
 
 
-class Pace:
+class CircuitRateLimiter:
     """A token bucket that limits the total bandwidth of all relay circuits of one peer.
 
     Args:
         rate: The limit in bytes per second; 0 means unlimited.
     """
 
-    def __init__(self, clock: Any, rate: int, tally: Tally) -> None:
+    def __init__(self, clock: Any, rate: int, tally: ShellCounters) -> None:
         self.clock, self._tally = clock, tally
-        self.read_size = round(min(MUCH, max(_LITTLE, _TURN * rate))) if rate else MUCH
-        self._bucket = Bucket(self.read_size, rate) if rate else None
+        self.read_size = (
+            round(min(MAX_BUFFER_SIZE, max(_MIN_READ_SIZE, _READ_DURATION * rate))) if rate else MAX_BUFFER_SIZE
+        )
+        self._bucket = OverdraftBucket(self.read_size, rate) if rate else None
 
-    def carried(self, size: int) -> float:
+    def charge(self, size: int) -> float:
         """Account for `size` forwarded bytes, and return the seconds to wait before reading more from their source."""
         self._tally.relayed += size
         return 0.0 if self._bucket is None else self._bucket.spend(size, self.clock.seconds())
 
 
-def splice(one: LinkProtocol, two: LinkProtocol, pace: Pace) -> None:
+def splice(one: LinkProtocol, two: LinkProtocol, rate_limiter: CircuitRateLimiter) -> None:
     """Forward bytes between two links in both directions, until one of them closes."""
-    first, second = Splice(one, pace), Splice(two, pace)
+    first, second = CircuitEnd(one, rate_limiter), CircuitEnd(two, rate_limiter)
     first.other, second.other = second, first
-    first.watch()
+    first.start_idle_timer()
     one.hand_over(first)
     two.hand_over(second)
 
 
-class Splice:
+class CircuitEnd:
     """One of the two links of a relay circuit. `other` is the opposite end."""
 
-    other: Splice
+    other: CircuitEnd
 
-    def __init__(self, link: LinkProtocol, pace: Pace) -> None:
+    def __init__(self, link: LinkProtocol, rate_limiter: CircuitRateLimiter) -> None:
         self._link: LinkProtocol | None = link
-        self._pace = pace
-        self._rests = self._is_held = False
+        self._rate_limiter = rate_limiter
+        self._is_throttled = self._is_blocked = False
         """`_is_throttled`: this end has exceeded the rate limit. `_is_blocked`: the other end's write buffer is full.
         """
-        self._has_come = False
-        self._watching: IDelayedCall | None = None
-        _below(link.transport).bufferSize = pace.read_size
+        self._has_traffic = False
+        self._idle_timer: IDelayedCall | None = None
+        _tcp_transport(link.transport).bufferSize = rate_limiter.read_size
 
-    def received(self, data: bytes) -> None:
+    def on_data(self, data: bytes) -> None:
         """Forward received bytes, and pause reading if they exceed the rate limit."""
-        self._has_come = True
+        self._has_traffic = True
         self.other.write(data)
-        rest = self._pace.carried(len(data))
-        if rest and not self._rests:
-            self._rests = True
-            self._pace.clock.callLater(rest, self._rested)
-            self._read_or_not()
+        delay = self._rate_limiter.charge(len(data))
+        if delay and not self._is_throttled:
+            self._is_throttled = True
+            self._rate_limiter.clock.callLater(delay, self._on_throttle_end)
+            self._update_reading()
 
-    def watch(self) -> None:
+    def start_idle_timer(self) -> None:
         """Start the timer that closes both links once the circuit is idle."""
-        self._watching = self._pace.clock.callLater(IDLE, self._look)
+        self._idle_timer = self._rate_limiter.clock.callLater(CIRCUIT_IDLE_TIMEOUT, self._check_idle)
 
-    def _look(self) -> None:
-        self._watching = None
-        if self._has_come or self.other._has_come:
-            self._has_come = self.other._has_come = False
-            self.watch()
+    def _check_idle(self) -> None:
+        self._idle_timer = None
+        if self._has_traffic or self.other._has_traffic:
+            self._has_traffic = self.other._has_traffic = False
+            self.start_idle_timer()
         else:
             self.end()
             self.other.end()
@@ -105,38 +107,38 @@ class Splice:
         if self._link is not None:
             self._link.transport.write(data)
 
-    def _rested(self) -> None:
-        self._rests = False
-        self._read_or_not()
+    def _on_throttle_end(self) -> None:
+        self._is_throttled = False
+        self._update_reading()
 
-    def hold(self, is_held: bool) -> None:
+    def set_blocked(self, is_blocked: bool) -> None:
         """Pause or resume reading, as the other end's write buffer fills or drains."""
-        self._is_held = is_held
-        self._read_or_not()
+        self._is_blocked = is_blocked
+        self._update_reading()
 
-    def _read_or_not(self) -> None:
+    def _update_reading(self) -> None:
         if self._link is None:
             return
-        if self._rests or self._is_held:
+        if self._is_throttled or self._is_blocked:
             IPushProducer(self._link.transport).pauseProducing()
         else:
             IPushProducer(self._link.transport).resumeProducing()
 
-    def pause(self) -> None:
+    def on_congested(self) -> None:
         """Stop reading from the other end, because this link's write buffer is full."""
-        self.other.hold(True)
+        self.other.set_blocked(True)
 
-    def go_on(self) -> None:
+    def on_drained(self) -> None:
         """Resume reading from the other end."""
-        self.other.hold(False)
+        self.other.set_blocked(False)
 
-    def lost(self) -> None:
+    def on_connection_lost(self) -> None:
         """Close the other end once its pending writes are flushed."""
         self._link = None
         for each in (self, self.other):
-            if each._watching is not None:
-                each._watching.cancel()
-                each._watching = None
+            if each._idle_timer is not None:
+                each._idle_timer.cancel()
+                each._idle_timer = None
         self.other.end()
 
     def end(self) -> None:
@@ -151,37 +153,37 @@ class Tunnel:
 
     def __init__(self, link: LinkProtocol) -> None:
         self._link: LinkProtocol | None = link
-        self._inside: Any = None
+        self._inner_protocol: Any = None
         self._producer: Any = None
         self._write = link.transport.write
-        self._connection = _below(link.transport)
+        self._connection = _tcp_transport(link.transport)
         self.disconnecting = False
 
-    def begin(self, inside: Any) -> None:
+    def connect_protocol(self, inner_protocol: Any) -> None:
         """Connect the protocol that communicates with the remote peer."""
-        self._inside = inside
-        inside.makeConnection(self)
+        self._inner_protocol = inner_protocol
+        inner_protocol.makeConnection(self)
 
     # --- events from the link to the relay
 
-    def received(self, data: bytes) -> None:
+    def on_data(self, data: bytes) -> None:
         """Pass bytes from the remote peer to the inner protocol."""
-        self._inside.dataReceived(data)
+        self._inner_protocol.dataReceived(data)
 
-    def pause(self) -> None:
+    def on_congested(self) -> None:
         """Pause the inner producer, because the link's write buffer is full."""
         if self._producer is not None:
             self._producer.pauseProducing()
 
-    def go_on(self) -> None:
+    def on_drained(self) -> None:
         """Resume the inner producer."""
         if self._producer is not None:
             self._producer.resumeProducing()
 
-    def lost(self) -> None:
+    def on_connection_lost(self) -> None:
         """Notify the inner protocol that the link to the relay has closed."""
         self._link = None
-        self._inside.connectionLost(Failure(ConnectionDone()))
+        self._inner_protocol.connectionLost(Failure(ConnectionDone()))
 
     # --- the transport interface for the inner protocol
 
@@ -258,8 +260,8 @@ class Tunnel:
 
     def getPeer(self) -> IPv4Address:
         """Return a placeholder, because the remote peer's address is unknown."""
-        return _BEHIND_DOOR
+        return _RELAYED_ADDRESS
 
     def getHost(self) -> IPv4Address:
         """Return a placeholder, because a tunnel has no local address."""
-        return _BEHIND_DOOR
+        return _RELAYED_ADDRESS

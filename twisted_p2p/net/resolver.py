@@ -11,9 +11,9 @@ from typing import Any
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-AT_ONCE = 8
+MAX_CONCURRENT_LOOKUPS = 8
 """The maximum number of concurrent lookups. Further lookups are queued."""
-PATIENCE = 30.0
+LOOKUP_TIMEOUT = 30.0
 """Seconds after which no DNS response can be expected: glibc queries three servers twice, for 5 s each."""
 
 
@@ -24,10 +24,10 @@ def addresses_of(name: str) -> list[str]:
         OSError, UnicodeError
     """
     found = socket.getaddrinfo(name, None, type=socket.SOCK_STREAM)
-    return list(dict.fromkeys(_text(address) for _, _, _, _, address in found))
+    return list(dict.fromkeys(_format_address(address) for _, _, _, _, address in found))
 
 
-def _text(address: tuple[Any, ...]) -> str:
+def _format_address(address: tuple[Any, ...]) -> str:
     """Format a socket address. A link-local address needs its zone, which some Python versions return separately."""
     host, scope = str(address[0]), address[3] if len(address) > 3 else 0
     return f"{host}%{scope}" if scope and "%" not in host else host
@@ -48,7 +48,7 @@ class Resolver:
         start: Callable[[Callable[[], None]], object] | None = None,
     ) -> None:
         self._reactor, self._look_up, self._start = reactor, look_up, start or _start_thread
-        self._asking: dict[str, list[Deferred[list[str]]]] = {}
+        self._waiters: dict[str, list[Deferred[list[str]]]] = {}
         """The Deferreds that wait for each running or queued lookup. Dials to the same name share one lookup."""
         self._lock = threading.Lock()
         self._queue: deque[str] = deque()
@@ -62,13 +62,13 @@ class Resolver:
             OSError, UnicodeError: Through the Deferred, as for `addresses_of`, or if no thread can be started.
             TimeoutError: Through the Deferred, if the lookup times out.
         """
-        asks = name not in self._asking
-        waiting = self._asking.setdefault(name, [])
+        is_new = name not in self._waiters
+        waiting = self._waiters.setdefault(name, [])
         found: Deferred[list[str]] = Deferred(waiting.remove)
         waiting.append(found)
-        found.addTimeout(PATIENCE, self._reactor)
-        if asks:
-            self._ask(name)
+        found.addTimeout(LOOKUP_TIMEOUT, self._reactor)
+        if is_new:
+            self._enqueue(name)
         return found
 
     def stop(self) -> None:
@@ -77,19 +77,19 @@ class Resolver:
             self._stopped = True
             self._queue.clear()
 
-    def _ask(self, name: str) -> None:
+    def _enqueue(self, name: str) -> None:
         with self._lock:
             self._queue.append(name)
-            starts = self._threads < AT_ONCE
-            self._threads += starts
-        if not starts:
+            needs_thread = self._threads < MAX_CONCURRENT_LOOKUPS
+            self._threads += needs_thread
+        if not needs_thread:
             return
         try:
             self._start(self._work)
         except (RuntimeError, MemoryError):
-            self._not_started()
+            self._on_thread_refused()
 
-    def _not_started(self) -> None:
+    def _on_thread_refused(self) -> None:
         """Handle a failure to start a thread. If no thread is running, fail the queued lookups, which would hang."""
         with self._lock:
             self._threads -= 1
@@ -97,7 +97,9 @@ class Resolver:
             if names:
                 self._queue.clear()
         for name in names:
-            self._found(name, Failure(socket.gaierror(socket.EAI_MEMORY, "Cannot start a thread for the DNS lookup.")))
+            self._on_result(
+                name, Failure(socket.gaierror(socket.EAI_MEMORY, "Cannot start a thread for the DNS lookup."))
+            )
 
     def _work(self) -> None:
         while (name := self._next()) is not None:
@@ -108,7 +110,7 @@ class Resolver:
             # After `stop`, the reactor may be gone and its descriptors may have been reused.
             with self._lock:
                 if not self._stopped:
-                    self._reactor.callFromThread(self._found, name, result)
+                    self._reactor.callFromThread(self._on_result, name, result)
 
     def _next(self) -> str | None:
         with self._lock:
@@ -117,9 +119,9 @@ class Resolver:
             self._threads -= 1
             return None
 
-    def _found(self, name: str, result: list[str] | Failure) -> None:
+    def _on_result(self, name: str, result: list[str] | Failure) -> None:
         """Fire all Deferreds that wait for a name. A callback may cancel another waiter, which then leaves the list."""
-        for waiter in self._asking.pop(name):
+        for waiter in self._waiters.pop(name):
             waiter.callback(list(result) if isinstance(result, list) else result)
 
 

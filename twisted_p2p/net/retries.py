@@ -5,16 +5,16 @@ from __future__ import annotations
 import attrs
 from twisted.logger import Logger
 
-FIRST = 5
+UNTHROTTLED_FAILURES = 5
 """The number of failures that are logged individually. By then the retry backoff has nearly reached its maximum."""
-PERIOD = 3_600.0
+REPEAT_INTERVAL = 3_600.0
 """Seconds until the same failure is logged again. A peer may retry a dead seed address for months."""
 
 _log = Logger(namespace="p2p")
 
 
 @attrs.define
-class _Told:
+class _FailureLogState:
     """The logging state of one repeated failure.
 
     Attributes:
@@ -23,43 +23,43 @@ class _Told:
         logged_at: The time of the last log line.
     """
 
-    times: int = 0
-    untold: int = 0
-    at: float = 0.0
+    failures: int = 0
+    unlogged: int = 0
+    logged_at: float = 0.0
 
 
 @attrs.define
-class Repeats:
+class RepeatedFailures:
     """Counts repeated failures by their text, and decides which to log."""
 
-    _told: dict[str, _Told] = attrs.field(factory=dict)
+    _states: dict[str, _FailureLogState] = attrs.field(factory=dict)
 
     def count(self, text: str, now: float) -> int:
         """Count a failure. Return the number of failures that its log line represents, or 0 to suppress the line."""
-        told = self._told.setdefault(text, _Told())
-        told.times += 1
-        told.untold += 1
-        if told.times > FIRST and now < told.at + PERIOD:
+        state = self._states.setdefault(text, _FailureLogState())
+        state.failures += 1
+        state.unlogged += 1
+        if state.failures > UNTHROTTLED_FAILURES and now < state.logged_at + REPEAT_INTERVAL:
             return 0
-        times, told.untold, told.at = told.untold, 0, now
+        times, state.unlogged, state.logged_at = state.unlogged, 0, now
         return times
 
-    def is_last_single(self, text: str) -> bool:
+    def is_last_unthrottled(self, text: str) -> bool:
         """Return whether this was the last failure to be logged individually."""
-        return self._told[text].times == FIRST
+        return self._states[text].failures == UNTHROTTLED_FAILURES
 
     def clear(self) -> None:
         """Reset the counts after a success, so that the next failure is logged at once."""
-        self._told.clear()
+        self._states.clear()
 
 
 @attrs.define
 class RetryLog:
     """Logs the failed attempts to join a network."""
 
-    _repeats: Repeats = attrs.field(factory=Repeats)
+    _repeats: RepeatedFailures = attrs.field(factory=RepeatedFailures)
 
-    def failed(self, why: str, after: float, now: float) -> None:
+    def on_failure(self, why: str, after: float, now: float) -> None:
         """Log a failed attempt, subject to the rate limit.
 
         Args:
@@ -71,9 +71,9 @@ class RetryLog:
             _log.warn("{why} Failed {n} more times; still retrying.", why=why, n=times)
         elif times:
             when = f"in {after:.1f} s" if after else "with the next address"
-            end = "; further failures are logged once an hour" if self._repeats.is_last_single(why) else ""
+            end = "; further failures are logged once an hour" if self._repeats.is_last_unthrottled(why) else ""
             _log.warn("{why} Trying again {when}{end}.", why=why, when=when, end=end)
 
-    def joined(self) -> None:
+    def on_joined(self) -> None:
         """Reset the rate limit after a successful join."""
         self._repeats.clear()

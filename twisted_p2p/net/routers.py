@@ -12,17 +12,17 @@ def _default_gateway(routes: Iterable[Route]) -> str | None:
     return next((route.gateway for route in routes if route.gateway and not route.prefix), None)
 
 
-def router_in(routes: str) -> str | None:
+def parse_linux_gateway(routes: str) -> str | None:
     """Return the default gateway from the text of Linux's /proc/net/route, or None if there is none."""
     return _default_gateway(parse_linux_routes(routes))
 
 
-def router_said(output: str) -> str | None:
+def parse_bsd_gateway(output: str) -> str | None:
     """Return the default gateway from the output of `netstat -rn` on macOS and BSD, or None if there is none."""
     return _default_gateway(parse_bsd_routes(output))
 
 
-def router_printed(output: str) -> str | None:
+def parse_windows_gateway(output: str) -> str | None:
     """Return the default gateway from the output of `route print` on Windows, or None if there is none.
 
     The columns are destination, netmask and gateway in every locale.

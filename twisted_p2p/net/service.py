@@ -14,47 +14,47 @@ from zope.interface import implementer
 from twisted_p2p.core.actions import (
     Action,
     Actions,
+    AdmissionRefused,
     Banned,
     Changed,
     Dial,
     Finished,
     HandOver,
     Hangup,
+    JoinCircuit,
     Kind,
-    Objection,
-    Pause,
+    OpenTunnel,
+    PauseReading,
     Reason,
-    Refused,
-    Relay,
-    Renew,
-    Within,
-    Write,
+    RefusalReason,
+    ReplaceCore,
+    WriteLines,
 )
 from twisted_p2p.core.invitation import Invitation
 from twisted_p2p.core.links.screening import is_on_lan
 from twisted_p2p.core.peer import PeerCore
-from twisted_p2p.core.shell import IPeerShell, Tally, Told
+from twisted_p2p.core.shell import ApplicationEvent, IPeerShell, ShellCounters
 from twisted_p2p.errors import DataDirError, JoinError, LogError, P2PError
-from twisted_p2p.net.admission import Admission
+from twisted_p2p.net.admission import NetworkAdmission
 from twisted_p2p.net.banlist import BanList
-from twisted_p2p.net.children import in_children, is_left_behind, keep_for_ever
+from twisted_p2p.net.children import leak_object, register_fork_hook, stays_with_parent
 from twisted_p2p.net.clocks import PeerClock
-from twisted_p2p.net.connections import Connections
-from twisted_p2p.net.discovery import Surroundings
-from twisted_p2p.net.listenaddress import Place
+from twisted_p2p.net.connections import ConnectionManager
+from twisted_p2p.net.discovery import PeerDiscovery
+from twisted_p2p.net.listenaddress import ListenAddress
 from twisted_p2p.net.pieces import PieceLinks
-from twisted_p2p.net.recovery import Recovery
+from twisted_p2p.net.recovery import LogRecovery
 from twisted_p2p.net.refusals import RefusalLog
 from twisted_p2p.net.sharedports import can_share
-from twisted_p2p.net.storage import Kept
-from twisted_p2p.net.tls import Credentials
-from twisted_p2p.net.turns import Turns
+from twisted_p2p.net.storage import PeerStorage
+from twisted_p2p.net.tls import TLSCredentials
+from twisted_p2p.net.turns import TurnRunner
 from twisted_p2p.settings import Settings
 from twisted_p2p.store.identity import Ed25519Verifier
 
-OTHERS_NAMED = 2
+INVITATION_PEERS = 2
 """How many other peers' addresses an invitation includes, in case the inviter is offline."""
-OTHER_IDS = 3
+INVITATION_MEMBER_IDS = 3
 """How many ids of other members an invitation has. A returning member needs to know one to accept a new key."""
 
 
@@ -79,85 +79,91 @@ class PeerService(MultiService):
         reactor: Any,
         settings: Settings,
         date: Callable[[], float] | None = None,
-        surroundings: Surroundings | None = None,
+        surroundings: PeerDiscovery | None = None,
     ) -> None:
         super().__init__()
         self._reactor, self._time = reactor, PeerClock(reactor, date)
         self.clock, self.settings, self.config = self._time.timers, settings, settings.config
-        self._admission = Admission(settings)
-        self._kept = Kept(settings)
+        self._admission = NetworkAdmission(settings)
+        self._storage = PeerStorage(settings)
         try:
-            if self._kept.path is not None:
-                self._admission.open(self._kept.path)
-            self._bans = BanList(self._kept.bans, self.config.bans_max)
+            if self._storage.path is not None:
+                self._admission.open(self._storage.path)
+            self._bans = BanList(self._storage.bans, self.config.bans_max)
         except P2PError:
-            self._kept.close()
+            self._storage.close()
             raise
-        self.offers = self._kept.offers
+        self.offers = self._storage.offers
         """The files that this peer shares, persisted across restarts."""
-        self.dictionaries = self._kept.dictionaries
+        self.dictionaries = self._storage.dictionaries
         """The persisted entries of its dictionaries."""
-        self.message_log = self._kept.log
-        self._signer, self._verifier = self._kept.signer, Ed25519Verifier()
+        self.message_log = self._storage.log
+        self._signer, self._verifier = self._storage.signer, Ed25519Verifier()
         self.peer = self._signer.peer
         self._about = ""
         """The application's metadata for this peer."""
         self._mapped: tuple[str, int] | None = None
         """The public address of the router's port mapping."""
-        self.tally = Tally()
-        self._turns = Turns(
+        self.tally = ShellCounters()
+        self._turns = TurnRunner(
             self._make_core(),
             self.message_log,
             self._time,
             self.tally,
             prepare=self._prepare,
             perform=self._perform,
-            failed=self._fail,
+            on_failed=self._fail,
         )
         self._joins: dict[tuple[str, int], bool] = {}
         """The seed addresses, each with whether this peer also acts as a genesis when it joins through that address."""
         self._genesis = False
         self._joins_before: tuple[dict[tuple[str, int], bool], bool] | None = None
         """The previous values of `_joins` and `_genesis`, while a new peer tries an invitation to another network."""
-        self._recovery = Recovery(self.clock, self._recover)
-        self.listeners: list[Callable[[Told], object]] = []
+        self._recovery = LogRecovery(self.clock, self._recover)
+        self.listeners: list[Callable[[ApplicationEvent], object]] = []
         self.pieces = PieceLinks(self.run, self.clock, self.config.pieces_rate)
         """The dedicated links for file pieces."""
-        self.connections = Connections(
+        self.connections = ConnectionManager(
             self.clock,
             self.config,
-            None if settings.plaintext else Credentials(self._signer),
+            None if settings.plaintext else TLSCredentials(self._signer),
             self._turns,
             self.tally,
             self.pieces,
             may_connect=self._may_connect,
-            made=lambda: self._place.look(),
+            on_connection=lambda: self._listen_address.refresh_if_offline(),
         )
-        around = surroundings or Surroundings()
-        self._place = Place(
-            reactor, self.clock, settings, around, self.connections.transports, self._moved, self._admission.state
+        discovery = surroundings or PeerDiscovery()
+        self._listen_address = ListenAddress(
+            reactor,
+            self.clock,
+            settings,
+            discovery,
+            self.connections.transports,
+            self._on_address_changed,
+            self._admission.state,
         )
-        self._admission.screening.is_on_link = self._place.is_on_link
+        self._admission.screening.is_on_link = self._listen_address.is_on_link
         if settings.discovers:
-            self._admission.screening.is_foreign_lan = self._place.is_foreign
-            self._admission.screening.on_link_open = self._place.on_link_open
-        self._performers: dict[type[Action], Callable[[Any], object]] = {
-            Write: self.connections.write,
+            self._admission.screening.is_foreign_lan = self._listen_address.is_foreign
+            self._admission.screening.on_link_open = self._listen_address.on_link_open
+        self._action_handlers: dict[type[Action], Callable[[Any], object]] = {
+            WriteLines: self.connections.write,
             Dial: self.connections.dial,
             Hangup: self.connections.hang_up,
-            Pause: self.connections.pause,
+            PauseReading: self.connections.pause,
             HandOver: self.connections.hand_over,
-            Relay: self.connections.relay,
-            Within: self.connections.go_on_within,
+            JoinCircuit: self.connections.relay,
+            OpenTunnel: self.connections.open_tunnel,
             Banned: self._ban,
-            Refused: self._refuse,
-            Renew: self._renew,
+            AdmissionRefused: self._refuse,
+            ReplaceCore: self._renew,
             Finished: self._close,
         }
         """The handler for each type of action. All other actions go to the listeners."""
         self._refusals = RefusalLog()
         self._leaving: Deferred[None] | None = None
-        in_children(self, PeerService._forsake)
+        register_fork_hook(self, PeerService._close_after_fork)
 
     @property
     def core(self) -> PeerCore:
@@ -167,12 +173,12 @@ class PeerService(MultiService):
     @property
     def address(self) -> tuple[str, int]:
         """The advertised (host, port) of this peer."""
-        return self._place.address
+        return self._listen_address.address
 
     @property
     def port(self) -> int:
         """The listening port."""
-        return self._place.port
+        return self._listen_address.port
 
     @property
     def failure(self) -> LogError | None:
@@ -191,14 +197,14 @@ class PeerService(MultiService):
             JoinError: An invitation that was accepted before the start is for a different network than the log.
         """
         try:
-            self._place.open(self.connections.listener)
-            self._time.begin()
-            self._kept.say_pid()
+            self._listen_address.open(self.connections.listener)
+            self._time.start()
+            self._storage.write_pid()
             self._start_core(is_first=True)
         except P2PError:
-            self._let_go()
+            self._release_resources()
             raise
-        self._appear()
+        self._advertise()
         if self.core.lacks_key:
             self.log.warn(
                 "OPEN TO EVERYBODY: this data directory's network had a key, but the peer was started without one. "
@@ -206,7 +212,7 @@ class PeerService(MultiService):
                 "network_key_file), or use a new --data-dir if the network should be open."
             )
 
-    def _moved(self) -> None:
+    def _on_address_changed(self) -> None:
         """Notify the core that the advertised address has changed."""
         self._turns.run(lambda core, now: core.moved(self.address, now))
 
@@ -229,23 +235,25 @@ class PeerService(MultiService):
 
     def _start_core(self, is_first: bool = False) -> None:
         """Start the core from the state in the log. Raises LogError."""
-        self.core.clock_set(self._time.ahead)
+        self.core.clock_set(self._time.wall_offset)
         actions = self.core.start(self.address, self._time.seconds(), self._time.boot)
         self.message_log.commit()
         if is_first:
             self._admission.check_start(self.core)
             self.core.links.access = self._admission.access
         self._turns.run(lambda core, now: actions)
-        self._tell_bans()
+        self._update_core_bans()
 
-    def _appear(self) -> None:
-        self._place.appear(self._admission.network, lambda: self._admission.access.keys)
+    def _advertise(self) -> None:
+        self._listen_address.advertise(self._admission.network, lambda: self._admission.access.keys)
 
     def invitation(self, last_day: int, is_founder: bool) -> Invitation:
         """Create an invitation to this peer's network. Raises DataDirError."""
-        own, *others = self.core.reachable(OTHERS_NAMED)
-        addresses = [*dict.fromkeys([own, *self._place.lan_addresses(), *others])]
-        return self._admission.invitation(addresses, last_day, is_founder, self.core.some_members(OTHER_IDS))
+        own, *others = self.core.reachable(INVITATION_PEERS)
+        addresses = [*dict.fromkeys([own, *self._listen_address.lan_addresses(), *others])]
+        return self._admission.invitation(
+            addresses, last_day, is_founder, self.core.some_members(INVITATION_MEMBER_IDS)
+        )
 
     def has_joined(self, invitation: Invitation) -> bool:
         """Return whether this peer has already had the name and key of an invitation."""
@@ -257,7 +265,7 @@ class PeerService(MultiService):
         Raises:
             JoinError: this peer belongs to another network, or is joining one.
         """
-        admission, is_running = self._admission, self._place.is_open
+        admission, is_running = self._admission, self._listen_address.is_open
         before, pending = (admission.network, admission.access.keys), admission.pending
         is_joining = pending is not None and not self._joins.keys().isdisjoint(pending.addresses)
         if is_joining and pending and (pending.network, pending.key) != (invitation.network, invitation.key):
@@ -291,15 +299,15 @@ class PeerService(MultiService):
 
     def _apply_admission(self, renews: bool = False) -> None:
         """Pass a changed name, key or list on to the core and to discovery. `renews`: continue with a new core."""
-        self._turns.run(lambda core, now: [Renew()] if renews else core.admit(self._admission.access, now))
-        if self._place.is_open:
-            self._appear()
+        self._turns.run(lambda core, now: [ReplaceCore()] if renews else core.admit(self._admission.access, now))
+        if self._listen_address.is_open:
+            self._advertise()
 
     def look_around(self) -> Deferred[list[tuple[str, int]]]:
         """Discover addresses at which peers of the network may listen, on this machine and on the LAN."""
         # The inviter may have a new address, so a peer that is not on the LAN itself still queries it for that.
         pending = self._admission.pending
-        return self._place.look_around(queries_lan=pending is not None and is_on_lan(pending))
+        return self._listen_address.discover(queries_lan=pending is not None and is_on_lan(pending))
 
     def join(self, addresses: Sequence[tuple[str, int]], genesis: bool = False) -> None:
         """Join through any of `addresses`, retrying until the join succeeds."""
@@ -337,7 +345,7 @@ class PeerService(MultiService):
     def describe(self, about: str) -> None:
         """Publish the application's metadata for this peer."""
         self._about = about
-        if not self._place.is_open:
+        if not self._listen_address.is_open:
             self.core.membership.describe(about)
         else:
             self._turns.run(lambda core, now: core.describe(about, now))
@@ -361,13 +369,13 @@ class PeerService(MultiService):
         access = self._admission.read()
         bans = self._bans.read()
         self._admission.use(access)
-        self._bans.use(bans)
+        self._bans.replace_all(bans)
         self._apply_admission()
-        self._tell_bans()
+        self._update_core_bans()
 
     def leave(self) -> Deferred[None]:
         """Leave gracefully and close everything, within the leave timeout plus the close timeout."""
-        if not self._place.is_open:
+        if not self._listen_address.is_open:
             return succeed(None)
         if self._leaving is None:
             self._leaving = Deferred()
@@ -377,16 +385,16 @@ class PeerService(MultiService):
                 self._close()
         return self._leaving
 
-    def _forsake(self) -> None:
+    def _close_after_fork(self) -> None:
         """Release a forked child's copies of the sockets and files, if the reactor runs in the parent process.
 
         Otherwise, remote peers would not see the links close when the parent is killed.
         """
-        if is_left_behind(self._reactor):
-            self.connections.forsake()
-            self._place.forsake()
-            self._kept.forsake()
-            keep_for_ever(self)
+        if stays_with_parent(self._reactor):
+            self.connections.close_after_fork()
+            self._listen_address.close_after_fork()
+            self._storage.close_after_fork()
+            leak_object(self)
 
     def was_refused(self, address: tuple[str, int]) -> bool:
         """Return whether the last failed dial to this address was refused: the host is up, but no peer listens."""
@@ -398,37 +406,37 @@ class PeerService(MultiService):
         if self._admission.is_unsettled:
             self._settle()
         for action in actions:
-            self._performers.get(type(action), self._tell)(action)
+            self._action_handlers.get(type(action), self._notify_listeners)(action)
 
-    def _tell(self, told: Told) -> None:
-        if isinstance(told, Changed) and told.kind is Kind.RETRY:
-            told = self.connections.explain(told)
+    def _notify_listeners(self, event: ApplicationEvent) -> None:
+        if isinstance(event, Changed) and event.kind is Kind.RETRY:
+            event = self.connections.add_dial_error(event)
         for listener in self.listeners:
-            listener(told)
+            listener(event)
 
     def _ban(self, ban: Banned) -> None:
-        self._bans.add(ban, self.core.conduct.banned, self._time.seconds(), self._time.date())
+        self._bans.add(ban, self.core.penalties.banned, self._time.seconds(), self._time.date())
 
-    def _refuse(self, refused: Refused) -> None:
+    def _refuse(self, refused: AdmissionRefused) -> None:
         self.tally.refused[refused.why] += 1
-        self._refusals.refused(refused, self._time.seconds())
+        self._refusals.record(refused, self._time.seconds())
 
     # --- replacing the core
 
     def _prepare(self, now: float) -> bool:
         """Before a turn, handle clock steps and an outdated core. Return False if the peer stops. Raises LogError."""
-        was_set = self._time.was_set(now)
-        if was_set:
-            self._clock_set(was_set)
-        return not self.core.is_outdated(now) or self._begin_anew()
+        step = self._time.detect_step(now)
+        if step:
+            self._on_clock_step(step)
+        return not self.core.is_outdated(now) or self._replace_outdated_core()
 
-    def _clock_set(self, by: float) -> None:
+    def _on_clock_step(self, by: float) -> None:
         """Handle a wall clock step of `by` seconds, which is negative for a backward step."""
         how = "forward" if by > 0 else "back"
         self.log.info("The clock was set {how} by {by:.1f} s.", how=how, by=abs(by))
-        self.core.clock_set(self._time.ahead)
-        self._bans.clock_set(by)
-        self._tell_bans()
+        self.core.clock_set(self._time.wall_offset)
+        self._bans.on_clock_step(by)
+        self._update_core_bans()
 
     def _fail(self, error: LogError, undone: Actions = ()) -> None:
         """Discard the core after a log failure, and start a new one once the log recovers.
@@ -437,11 +445,11 @@ class PeerService(MultiService):
             undone: The actions of the failed turn.
         """
         self._turns.failure = error
-        undone = [*undone, *self._turns.last_words()]
+        undone = [*undone, *self._turns.drain_awaited_calls()]
         self.message_log.rollback()
         self._drop_core(Reason.LOG_FAILED, undone)
         if self._leaving is None:
-            self._recovery.failed(error, self._time.seconds())
+            self._recovery.on_failure(error, self._time.seconds())
         else:
             self.log.critical("{error} This peer is stopping without a graceful leave.", error=error)
             self._close()
@@ -451,13 +459,13 @@ class PeerService(MultiService):
         neighbours = [*self.core.overlay.active]
         self._recovery.stop()
         self._turns.stop_timer()
-        self.connections.cut()
+        self.connections.abort_all()
         for peer in neighbours:
-            self._tell(Changed(Kind.LINK_DOWN, peer, reason=reason.value))
+            self._notify_listeners(Changed(Kind.LINK_DOWN, peer, reason=reason.value))
         for lost in self.core.abandon(undone):
-            self._tell(lost)
+            self._notify_listeners(lost)
 
-    def _begin_anew(self) -> bool:
+    def _replace_outdated_core(self) -> bool:
         """Replace an outdated core. Return False if the peer is leaving and closes instead."""
         self.log.info(
             "Rejoining: this peer was suspended for so long that other peers forgot it, or it started with a wrong "
@@ -467,18 +475,18 @@ class PeerService(MultiService):
         if self._leaving is not None:
             self._close()
             return False
-        self._make_running()
+        self._restart_core()
         return True
 
-    def _renew(self, action: Renew) -> None:
+    def _renew(self, action: ReplaceCore) -> None:
         """Replace the core after an abandoned first join, to restore the state before that join."""
         self._drop_core(Reason.CLOSED)
         try:
-            self._make_running()
+            self._restart_core()
         except LogError as error:
             self._fail(error)
 
-    def _make_running(self) -> None:
+    def _restart_core(self) -> None:
         """Start a new core from the log, and restore the port mapping and the joins. Raises LogError."""
         self._turns.core = self._make_core()
         self._start_core()
@@ -490,11 +498,11 @@ class PeerService(MultiService):
     def _recover(self) -> None:
         self._turns.failure = None
         try:
-            self._make_running()
+            self._restart_core()
         except LogError as error:
             self._fail(error)
         if self.failure is None:
-            self._recovery.works(self._time.seconds())
+            self._recovery.on_recovered(self._time.seconds())
 
     # --- connections
 
@@ -502,42 +510,44 @@ class PeerService(MultiService):
         """Return whether connections from a host are allowed. A refusal costs only an accept and a close."""
         if self._admission.access.may_connect("", host):
             return True
-        self._refuse(Refused("", host, self._admission.access.listed_against("", host) or Objection.NOT_ALLOWED))
+        self._refuse(
+            AdmissionRefused("", host, self._admission.access.list_refusal("", host) or RefusalReason.NOT_ALLOWED)
+        )
         return False
 
     # --- bans
 
     def bans(self) -> list[Banned]:
         """Return the peers and addresses that are temporarily banned for repeated protocol violations."""
-        return self._bans.standing(self._time.date())
+        return self._bans.active_bans(self._time.date())
 
     def lift(self, subject: str) -> bool:
         """Lift the ban of a peer or an address, and return whether it existed. Raises DataDirError."""
         is_lifted = self._bans.lift(subject)
         if is_lifted:
-            self._tell_bans()
+            self._update_core_bans()
         return is_lifted
 
-    def _tell_bans(self) -> None:
+    def _update_core_bans(self) -> None:
         # Read the bans inside the call, because a turn in progress may still add one.
-        self._turns.run(lambda core, now: core.set_bans(self._bans.times(), now))
+        self._turns.run(lambda core, now: core.set_bans(self._bans.expiry_times(), now))
 
     # --- shutdown
 
     def _close(self, action: Finished | None = None) -> None:
         """Wait for the connections to flush and close, after the core has left and hung up."""
         self._recovery.stop()
-        self._turns.end()
-        self.connections.close(self._closed)
+        self._turns.stop()
+        self.connections.close(self._on_connections_closed)
 
-    def _closed(self) -> None:
-        if self._place.is_open and self._leaving is not None:
+    def _on_connections_closed(self) -> None:
+        if self._listen_address.is_open and self._leaving is not None:
             leaving = self._leaving
-            maybeDeferred(self._let_go).addBoth(lambda result: leaving.callback(None))
+            maybeDeferred(self._release_resources).addBoth(lambda result: leaving.callback(None))
 
-    def _let_go(self) -> Deferred[None] | None:
+    def _release_resources(self) -> Deferred[None] | None:
         """Release the port, the log and the data directory."""
         self.connections.stop()
-        self._time.end()
-        self._kept.close()
-        return self._place.close()
+        self._time.stop()
+        self._storage.close()
+        return self._listen_address.close()

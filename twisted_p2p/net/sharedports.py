@@ -21,7 +21,7 @@ def can_share(reactor: Any) -> bool:
     return isinstance(reactor, PosixReactorBase)
 
 
-class _Client(tcp.Client):
+class _SharedPortClient(tcp.Client):
     def createInternetSocket(self) -> socket.socket:
         """Create a socket whose port can be bound again. From Twisted 26.10, `makeBinding` can do this."""
         made: socket.socket = super().createInternetSocket()
@@ -29,9 +29,9 @@ class _Client(tcp.Client):
         return made
 
 
-class _Connector(tcp.Connector):
+class _SharedPortConnector(tcp.Connector):
     def _makeTransport(self) -> tcp.Client:
-        return _Client(self.host, self.port, self.bindAddress, self, self.reactor)
+        return _SharedPortClient(self.host, self.port, self.bindAddress, self, self.reactor)
 
 
 class SharedPort:
@@ -48,6 +48,6 @@ class SharedPort:
         if port == self._port and not machine.is_shareable(port):
             raise ConnectBindError(string=f"Another program is listening on port {port}.")
         local = "::" if ":" in host else ""
-        connector = _Connector(host, port, factory, timeout, (local, self._port), self._reactor)
+        connector = _SharedPortConnector(host, port, factory, timeout, (local, self._port), self._reactor)
         connector.connect()
         return connector

@@ -10,16 +10,16 @@ from twisted_p2p.core.interfaces import IMessageLog
 from twisted_p2p.settings import Settings
 from twisted_p2p.store.bans import BansFile
 from twisted_p2p.store.datadir import DataDir
-from twisted_p2p.store.dictionarydb import KeptEntries
+from twisted_p2p.store.dictionarydb import DictionaryDatabase
 from twisted_p2p.store.identity import Ed25519Signer
 from twisted_p2p.store.log.streamlog import MemoryLog
-from twisted_p2p.store.sharedfilesdb import KeptOffers
+from twisted_p2p.store.sharedfilesdb import SharedFilesDatabase
 
-MEMORY_COUNT = 100_000
+MAX_MEMORY_BUNDLES = 100_000
 """The maximum number of bundles in an in-memory log. Each takes a few hundred bytes more than on disk."""
 
 
-class Kept:
+class PeerStorage:
     """The storage of one peer. Without a data directory, only `signer` and `log` exist, and are not persisted.
 
     Attributes:
@@ -36,25 +36,25 @@ class Kept:
     def __init__(self, settings: Settings) -> None:
         """Open the data directory, if the settings name one. Raises DataDirError."""
         self.path: Path | None = None
-        self.offers: KeptOffers | None = None
-        self.dictionaries: KeptEntries | None = None
+        self.offers: SharedFilesDatabase | None = None
+        self.dictionaries: DictionaryDatabase | None = None
         self.bans: BansFile | None = None
         config = settings.config
         self._folder = None if settings.data_dir is None else DataDir.open(settings.data_dir)
         if self._folder is None:
             self.signer = Ed25519Signer()
-            self.log = MemoryLog(attrs.evolve(config, retention_count=min(config.retention_count, MEMORY_COUNT)))
+            self.log = MemoryLog(attrs.evolve(config, retention_count=min(config.retention_count, MAX_MEMORY_BUNDLES)))
         else:
             self.signer, self.path = self._folder.signer, self._folder.path
             self.log = self._folder.log(config, settings.synchronous)
             self.offers = self._folder.offers(settings.synchronous)
             self.dictionaries = self._folder.dictionaries(settings.synchronous)
-            self.bans = BansFile(DataDir.bans_in(self.path))
+            self.bans = BansFile(DataDir.bans_path(self.path))
 
-    def say_pid(self) -> None:
+    def write_pid(self) -> None:
         """Record this process's id in the data directory. Raises DataDirError."""
         if self._folder is not None:
-            self._folder.say_pid()
+            self._folder.write_pid()
 
     def close(self) -> None:
         """Close all stores, and unlock the data directory."""
@@ -66,7 +66,7 @@ class Kept:
         if self._folder is not None:
             self._folder.close()
 
-    def forsake(self) -> None:
+    def close_after_fork(self) -> None:
         """Release a forked child's copy of the data directory lock, which the parent process keeps."""
         if self._folder is not None:
-            self._folder.forsake()
+            self._folder.close_after_fork()

@@ -26,8 +26,8 @@ from zope.interface import implementer
 
 from twisted_p2p.core.actions import Reason
 from twisted_p2p.core.wire import Bye, encode
-from twisted_p2p.net.tlswrites import Writes
-from twisted_p2p.net.wrongprotocol import what_it_spoke
+from twisted_p2p.net.tlswrites import CoalescedWritesMixin
+from twisted_p2p.net.wrongprotocol import detect_protocol
 from twisted_p2p.store.identity import Ed25519Signer
 
 ALPN = b"p2p/1"
@@ -35,14 +35,14 @@ ALPN = b"p2p/1"
 EXPORTER = b"EXPORTER-p2p-admission"
 """The exporter label for the channel binding of network key proofs (RFC 8446, section 7.5)."""
 _CLIENT_HELLO = b"\x16"
-_RECORDS = (b"\x14", b"\x15", b"\x16", b"\x17")
+_RECORD_TYPES = (b"\x14", b"\x15", b"\x16", b"\x17")
 """The content types with which a TLS record can start (RFC 8446, section 5.1)."""
-_FRAME = b"{"
-_BEGIN, _END = datetime(2000, 1, 1), datetime(9999, 12, 31)  # like the key, it never expires
+_FRAME_START = b"{"
+_NOT_BEFORE, _NOT_AFTER = datetime(2000, 1, 1), datetime(9999, 12, 31)  # like the key, it never expires
 
 
 @implementer(IOpenSSLClientConnectionCreator, IOpenSSLServerConnectionCreator)
-class Credentials:
+class TLSCredentials:
     """The TLS context and certificate of one peer, for both the client and the server role."""
 
     def __init__(self, signer: Ed25519Signer) -> None:
@@ -70,7 +70,7 @@ class Credentials:
 def _certificate(key: Ed25519PrivateKey, peer: str) -> x509.Certificate:
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, peer)])
     builder = x509.CertificateBuilder().subject_name(name).issuer_name(name).public_key(key.public_key())
-    return builder.serial_number(1).not_valid_before(_BEGIN).not_valid_after(_END).sign(key, None)
+    return builder.serial_number(1).not_valid_before(_NOT_BEFORE).not_valid_after(_NOT_AFTER).sign(key, None)
 
 
 # `cryptography` caches Python's datetime class when it makes its first certificate. Test libraries that freeze time
@@ -78,7 +78,7 @@ def _certificate(key: Ed25519PrivateKey, peer: str) -> x509.Certificate:
 _certificate(Ed25519PrivateKey.generate(), "nobody")
 
 
-def proven_peer(transport: Any) -> str:
+def authenticated_peer(transport: Any) -> str:
     """Return the id of the peer that the completed handshake has authenticated; "" for another ALPN or key type."""
     if transport.negotiatedProtocol != ALPN:
         return ""
@@ -92,7 +92,7 @@ def binding(transport: Any) -> bytes:
     return bytes(transport.getHandle().export_keying_material(EXPORTER, 32))
 
 
-class WholeReads(Protocol):
+class WholeReadProtocol(Protocol):
     """A protocol that receives each socket read as a whole, rather than one TLS record (up to 16 KiB) at a time."""
 
     _parts: list[bytes] | None = None
@@ -120,7 +120,7 @@ class WholeReads(Protocol):
         raise NotImplementedError
 
 
-class _Freed:
+class _CycleBreakerMixin:
     """Frees a failed connection and its buffers immediately, without waiting for the garbage collector."""
 
     def _tlsShutdownFinished(self, reason: Failure | None) -> None:
@@ -130,12 +130,12 @@ class _Freed:
             reason.cleanFailure()
 
 
-class _Reads:
+class _ReadBoundaryMixin:
     """Marks the start and end of each read, and checks whether the first byte is TLS."""
 
     transport: Any
     wrappedProtocol: Any
-    first = b""
+    first_byte = b""
     """The first byte received; empty until then."""
 
     def is_expected(self) -> bool:
@@ -144,43 +144,43 @@ class _Reads:
 
     def dataReceived(self, data: bytes) -> None:
         """Handle bytes from the underlying connection."""
-        inside = self.wrappedProtocol
-        if not self.first and data:
-            self.first = data[:1]
+        inner_protocol = self.wrappedProtocol
+        if not self.first_byte and data:
+            self.first_byte = data[:1]
             if not self.is_expected():
                 factory = self.factory  # type: ignore[attr-defined]  # provided by the host class
-                factory.on_stranger(inside, what_it_spoke(data) or "no TLS")
+                factory.on_wrong_protocol(inner_protocol, detect_protocol(data) or "no TLS")
                 self.transport.loseConnection()
                 return
-        if isinstance(inside, WholeReads):
-            inside.begin_read()
+        if isinstance(inner_protocol, WholeReadProtocol):
+            inner_protocol.begin_read()
         super().dataReceived(data)  # type: ignore[misc]  # provided by the host class
-        if isinstance(inside, WholeReads):
-            inside.end_read()
+        if isinstance(inner_protocol, WholeReadProtocol):
+            inner_protocol.end_read()
 
 
-class _Dialler(_Reads, Writes, _Freed, TLSMemoryBIOProtocol):
+class _TLSClientProtocol(_ReadBoundaryMixin, CoalescedWritesMixin, _CycleBreakerMixin, TLSMemoryBIOProtocol):
     """The client end of a TLS connection."""
 
     def is_expected(self) -> bool:
         """Accept TLS, and also a plaintext frame, which identifies a peer without TLS rather than another protocol."""
-        return self.first in _RECORDS or self.first == _FRAME
+        return self.first_byte in _RECORD_TYPES or self.first_byte == _FRAME_START
 
-    def why_lost(self) -> Reason:
+    def loss_reason(self) -> Reason:
         """Return the reason for a connection on which TLS has failed."""
-        if self._handshakeDone or self.first == _FRAME:
+        if self._handshakeDone or self.first_byte == _FRAME_START:
             return Reason.NO_TLS
-        return Reason.BAD_FRAME if self.first else Reason.CLOSED
+        return Reason.BAD_FRAME if self.first_byte else Reason.CLOSED
 
 
-class _Listener(_Reads, Writes, _Freed, TLSMemoryBIOProtocol):
+class _TLSServerProtocol(_ReadBoundaryMixin, CoalescedWritesMixin, _CycleBreakerMixin, TLSMemoryBIOProtocol):
     """The server end of a TLS connection."""
 
     def is_expected(self) -> bool:
         """Accept only a TLS handshake. Send a plaintext peer a BYE frame with the reason."""
-        if self.first == _FRAME:
+        if self.first_byte == _FRAME_START:
             self.transport.write(encode(Bye(Reason.NO_TLS.value)) + b"\n")
-        return self.first == _CLIENT_HELLO
+        return self.first_byte == _CLIENT_HELLO
 
 
 class TLSFactory(TLSMemoryBIOFactory):
@@ -196,15 +196,15 @@ class TLSFactory(TLSMemoryBIOFactory):
     def __init__(
         self,
         clock: Any,
-        credentials: Credentials,
+        credentials: TLSCredentials,
         is_client: bool,
         wrapped: Factory,
-        on_stranger: Callable[[Any, str], object],
+        on_wrong_protocol: Callable[[Any, str], object],
     ) -> None:
         super().__init__(credentials, is_client, wrapped, clock)
         self.clock = clock
-        self.on_stranger = on_stranger
-        self.protocol = _Dialler if is_client else _Listener
+        self.on_wrong_protocol = on_wrong_protocol
+        self.protocol = _TLSClientProtocol if is_client else _TLSServerProtocol
 
     def buildProtocol(  # type: ignore[override]  # matches IFactory
         self, addr: IAddress | None
@@ -214,7 +214,7 @@ class TLSFactory(TLSMemoryBIOFactory):
         return None if wrapped is None else self.protocol(self, wrapped)
 
 
-def why_lost(transport: Any, failure: Failure) -> Reason:
+def loss_reason(transport: Any, failure: Failure) -> Reason:
     """Return the reason for a connection that has closed without a BYE frame.
 
     A server that uses another protocol, or closes without sending anything, may not be a peer at all. NO_TLS is
@@ -222,4 +222,4 @@ def why_lost(transport: Any, failure: Failure) -> Reason:
     """
     if not failure.check(SSL.Error):
         return Reason.CLOSED
-    return transport.why_lost() if isinstance(transport, _Dialler) else Reason.NO_TLS
+    return transport.loss_reason() if isinstance(transport, _TLSClientProtocol) else Reason.NO_TLS

@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 
 import attrs
 
-from twisted_p2p.core.groups import address_in
+from twisted_p2p.core.groups import parse_ip_address
 from twisted_p2p.net.lans import Lan
 from twisted_p2p.store.networkstate import NetworkStateFile
 
@@ -75,7 +75,7 @@ class TrustedLans:
 
     def containing(self, host: str) -> list[Lan]:
         """Return the attached LANs whose subnet contains the host."""
-        address = address_in(host)
+        address = parse_ip_address(host)
         return [lan for lan in self._attached() if address is not None and address in ipaddress.ip_network(lan.subnet)]
 
     def is_foreign(self, host: str) -> bool:

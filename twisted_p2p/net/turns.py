@@ -10,18 +10,18 @@ from time import perf_counter
 from twisted.internet.interfaces import IDelayedCall
 from twisted.logger import Logger
 
-from twisted_p2p.core.actions import Action, Actions, around_commit
+from twisted_p2p.core.actions import Action, Actions, split_at_commit
 from twisted_p2p.core.interfaces import IMessageLog
 from twisted_p2p.core.peer import PeerCore
-from twisted_p2p.core.shell import Tally
+from twisted_p2p.core.shell import ShellCounters
 from twisted_p2p.errors import LogError
 from twisted_p2p.net.clocks import PeerClock
 
-Call = Callable[[PeerCore, float], Actions]
+CoreCall = Callable[[PeerCore, float], Actions]
 """A call into the core. Its second argument is monotonic time in seconds."""
 
 
-class Turns:
+class TurnRunner:
     """Runs the turns of one peer. A turn calls the core, commits the log, and performs the core's actions.
 
     A turn whose commit fails is rolled back, and its results are never published.
@@ -43,21 +43,21 @@ class Turns:
         core: PeerCore,
         message_log: IMessageLog,
         time: PeerClock,
-        tally: Tally,
+        tally: ShellCounters,
         *,
         prepare: Callable[[float], bool],
         perform: Callable[[Actions], None],
-        failed: Callable[[LogError, Actions], None],
+        on_failed: Callable[[LogError, Actions], None],
     ) -> None:
         self.core, self._message_log, self._time, self._tally = core, message_log, time, tally
-        self._prepare, self._perform, self._failed = prepare, perform, failed
+        self._prepare, self._perform, self._on_failed = prepare, perform, on_failed
         self.failure: LogError | None = None
-        self._calls: deque[tuple[Call, bool]] = deque()
+        self._calls: deque[tuple[CoreCall, bool]] = deque()
         """The calls queued behind the current turn, each with whether the application awaits its result."""
         self._is_busy = self._has_ended = False
         self._timer: IDelayedCall | None = None
 
-    def run(self, call: Call, is_awaited: bool = False) -> None:
+    def run(self, call: CoreCall, is_awaited: bool = False) -> None:
         """Run the call as a turn. A reentrant call is queued until the current turn has finished.
 
         Args:
@@ -74,7 +74,7 @@ class Turns:
             self._is_busy = False
             self._set_timer()
 
-    def _turn(self, call: Call) -> None:
+    def _turn(self, call: CoreCall) -> None:
         """Run one turn.
 
         An unexpected exception is treated as a log failure: a partial turn must not be committed, and the core's state
@@ -88,23 +88,23 @@ class Turns:
             if not self._prepare(now):
                 return
             actions = call(self.core, now)
-            before, after = around_commit(actions)
+            before, after = split_at_commit(actions)
             self._perform(before)
             began = perf_counter()
             self._message_log.commit()
-            self._tally.committed(perf_counter() - began)
+            self._tally.count_commit(perf_counter() - began)
         except LogError as error:
-            self._failed(error, actions)
+            self._on_failed(error, actions)
         except Exception:  # noqa: BLE001  # a partial turn must not be committed, whatever the cause
             self.log.failure("Internal error in twisted_p2p. The current operation was rolled back.")
-            self._failed(
+            self._on_failed(
                 LogError("An internal error in twisted_p2p has stopped this peer. See the log output for details."),
                 actions,
             )
         else:
             self._perform(after)
 
-    def last_words(self) -> Actions:
+    def drain_awaited_calls(self) -> Actions:
         """Run the queued calls that the application awaits, drop the rest, and return the resulting actions.
 
         This is for a core that is being discarded. Nothing is committed, but the core can still fail those requests.
@@ -139,7 +139,7 @@ class Turns:
             self._timer.cancel()
             self._timer = None
 
-    def end(self) -> None:
+    def stop(self) -> None:
         """Cancel the timer permanently, because the peer has left."""
         self._has_ended = True
         self.stop_timer()

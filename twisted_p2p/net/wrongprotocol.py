@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import re
 
-from twisted_p2p.net.boundedlog import BoundedLog, Recent
+from twisted_p2p.net.boundedlog import BoundedLog, RepeatFilter
 
-AGAIN = 3_600.0
+REPEAT_INTERVAL = 3_600.0
 """Seconds until the same address is logged again for the same protocol."""
 
 # No pattern can match a frame, which starts with optional whitespace and a brace.
@@ -19,22 +19,22 @@ _PROTOCOLS = (
 )
 
 
-def what_it_spoke(first: bytes) -> str:
+def detect_protocol(first: bytes) -> str:
     """Return a description of the protocol that starts with these bytes, or "" if it is not recognised."""
-    return next((words for words, beginning in _PROTOCOLS if beginning.match(first)), "")
+    return next((description for description, pattern in _PROTOCOLS if pattern.match(first)), "")
 
 
-class StrangerLog:
+class WrongProtocolLog:
     """Logs wrong-protocol clients with a rate limit. A recurring client, such as a health check, is logged hourly."""
 
     def __init__(self) -> None:
-        self._recent = Recent(AGAIN)
+        self._recent = RepeatFilter(REPEAT_INTERVAL)
         self._lines = BoundedLog("Further such clients", "more connections from non-p2p clients were closed.")
 
-    def met(self, host: str, port: int, spoke: str, now: float) -> None:
+    def record(self, host: str, port: int, spoke: str, now: float) -> None:
         """Log that a client used another protocol and was disconnected."""
-        if self._recent.has(host, spoke, now):
+        if self._recent.is_recent(host, spoke, now):
             return
-        said = "Closed the connection from {host} port {port}: the client used {spoke}."
-        if self._lines.say(now, said, host=host, port=port, spoke=spoke):
+        text = "Closed the connection from {host} port {port}: the client used {spoke}."
+        if self._lines.emit(now, text, host=host, port=port, spoke=spoke):
             self._recent.add(host, spoke, now)

@@ -16,16 +16,16 @@ from twisted_p2p.networks.loopcaller import AT_ONCE as AT_ONCE  # re-exported fo
 from twisted_p2p.networks.loopcaller import LoopCaller
 from twisted_p2p.networks.nodethread import DELIVER_TIMEOUT
 from twisted_p2p.networks.page import page_server
-from twisted_p2p.networks.reading import AsyncMessages, Reading
+from twisted_p2p.networks.reading import AsyncMessages, ThreadSafeReader
 from twisted_p2p.networks.threadedpeer import ThreadedPeer
 from twisted_p2p.nodes.arguments import (
     check_callback,
     check_progress,
     read_cursor,
     read_seconds,
-    read_wanted_topic,
+    read_topic_filter,
 )
-from twisted_p2p.nodes.files.progress import read_sent
+from twisted_p2p.nodes.files.progress import parse_receipt_id
 from twisted_p2p.nodes.messages import Message
 from twisted_p2p.settings import PeerSettings, read_flag, takes_settings
 
@@ -66,17 +66,17 @@ class AsyncNetwork:
         self.__caller = LoopCaller(reactor, is_over)
         return self.__caller
 
-    def __move(self) -> None:
+    def __adopt_current_loop(self) -> None:
         """Move the callbacks to the current event loop, if their previous loop is no longer running."""
         if self.__caller is not None:
             with contextlib.suppress(RuntimeError):  # `messages` may be called before a loop runs
-                self.__caller.move()
+                self.__caller.adopt_current_loop()
 
-    def __life(self) -> NodeThread:
+    def __node_thread(self) -> NodeThread:
         """Return the thread of the running peer. Raises NotRunning."""
-        life = self.__peer.current()
-        self.__move()
-        return life
+        node_thread = self.__peer.current()
+        self.__adopt_current_loop()
+        return node_thread
 
     # --- lifecycle
 
@@ -90,16 +90,16 @@ class AsyncNetwork:
             await asyncio.wait([starting])
             await in_thread(self.__peer.stop)
             raise
-        self.__move()
+        self.__adopt_current_loop()
 
     async def stop(self) -> None:
         """Leave the network, wait for pending callbacks, and stop the peer. See `Network.stop`."""
-        self.__move()
-        refusal = await asyncio.shield(in_thread(self.__peer.stop))
+        self.__adopt_current_loop()
+        log_error = await asyncio.shield(in_thread(self.__peer.stop))
         if self.__caller is not None:
             await self.__caller.finish(DELIVER_TIMEOUT)
-        if refusal is not None:
-            raise refusal
+        if log_error is not None:
+            raise log_error
 
     async def __aenter__(self) -> AsyncNetwork:
         await self.start()
@@ -122,39 +122,39 @@ class AsyncNetwork:
 
         The arguments and exceptions are the same as for `Network.join_network`.
         """
-        contacts, patience = self.__peer.contacts_of(ip, port), read_seconds("timeout", timeout)
-        life = self.__life()
-        life.end_setup()
-        joins = life.joins
+        contacts, timeout_seconds = self.__peer.contacts_of(ip, port), read_seconds("timeout", timeout)
+        node_thread = self.__node_thread()
+        node_thread.end_setup()
+        joins = node_thread.joins
         joining = joins.begin(contacts)
         try:
-            await asyncio.wait_for(asyncio.wrap_future(joining.future), patience)
+            await asyncio.wait_for(asyncio.wrap_future(joining.future), timeout_seconds)
         except asyncio.TimeoutError:  # distinct from the built-in TimeoutError up to Python 3.10
-            await asyncio.wrap_future(joins.give_up(joining, patience))
+            await asyncio.wrap_future(joins.give_up(joining, timeout_seconds))
         except asyncio.CancelledError:
-            joins.give_up(joining, patience)
+            joins.give_up(joining, timeout_seconds)
             raise
 
     async def invite(self, days: int = 7) -> str:
         """Return an invitation: a line of text with which new peers can join. See `Network.invite`."""
-        return await outcome(self.__life().do(lambda node: node.invite(days)))
+        return await outcome(self.__node_thread().call_sync(lambda node: node.invite(days)))
 
     async def when_caught_up(self, timeout: float | None = 30.0) -> None:
         """Wait until this peer has received the messages that the other members have. See `Network.when_caught_up`.
 
         When the call returns, the callbacks for all of these messages have finished.
         """
-        patience = read_seconds("timeout", timeout)
-        await outcome(self.__life().when_caught_up(patience))
+        timeout_seconds = read_seconds("timeout", timeout)
+        await outcome(self.__node_thread().when_caught_up(timeout_seconds))
 
     @property
     def catch_up_skipped(self) -> dict[str, str]:
         """The members that the latest successful `when_caught_up` skipped: see `Network.catch_up_skipped`."""
-        return self.__life().node.catch_up_skipped
+        return self.__node_thread().node.catch_up_skipped
 
     async def reload(self) -> None:
         """Reload the network key file, the allow and deny files, and the bans. See `Network.reload`."""
-        await outcome(self.__life().do(lambda node: node.reload()))
+        await outcome(self.__node_thread().call_sync(lambda node: node.reload()))
 
     # --- identity and membership
 
@@ -196,44 +196,44 @@ class AsyncNetwork:
         origins: Iterable[str] = (),
     ) -> str:
         """Serve the web UI and the HTTP API until this peer stops, and return the URL. See `Network.open_page`."""
-        life = self.__life()
-        return await outcome(life.do(page_server(life, port, host, folder, origins)))
+        node_thread = self.__node_thread()
+        return await outcome(node_thread.call_sync(page_server(node_thread, port, host, folder, origins)))
 
     async def set_about(self, about: Mapping[str, str]) -> None:
         """Publish metadata about this peer, replacing the previous metadata. See `Network.set_about`."""
         self.__peer.settings = attrs.evolve(self.__peer.settings, about=about)
-        if self.__peer.life is not None:
-            await outcome(self.__life().do(lambda node: node.set_about(about)))
+        if self.__peer.node_thread is not None:
+            await outcome(self.__node_thread().call_sync(lambda node: node.set_about(about)))
 
     async def lift(self, subject: str) -> bool:
         """Lift the ban on a peer or an IP address. See `Network.lift`."""
-        return await outcome(self.__life().do(lambda node: node.lift(subject)))
+        return await outcome(self.__node_thread().call_sync(lambda node: node.lift(subject)))
 
     # --- messages
 
     async def broadcast(self, value: Any, topic: str = "") -> str:
         """Publish a JSON value to all other peers (pub/sub), and return the message id. See `Network.broadcast`."""
-        life = self.__life()
-        prepared = life.node.prepare(value, topic)
-        begun = life.publishing.begin(prepared)
+        node_thread = self.__node_thread()
+        prepared = node_thread.node.prepare(value, topic)
+        begun = node_thread.publishing.begin(prepared)
         if begun is not None:
             await outcome(begun)
         return prepared.id
 
     async def send(self, peer: str, value: Any, topic: str = "") -> None:
         """Send a JSON value to one peer, and wait until it reaches that peer's handler. See `Network.send`."""
-        await outcome(self.__life().ask(lambda node: node.send(peer, value, topic)))
+        await outcome(self.__node_thread().call_async(lambda node: node.send(peer, value, topic)))
 
     async def ask(self, peer: str, value: Any, topic: str = "", timeout: float | None = 30.0) -> Any:
         """Send a request to one peer, and return its response (RPC). See `Network.ask`.
 
         Cancelling the call cancels the request.
         """
-        return await outcome(self.__life().ask(lambda node: node.ask(peer, value, topic, timeout)))
+        return await outcome(self.__node_thread().call_async(lambda node: node.ask(peer, value, topic, timeout)))
 
     async def ask_all(self, value: Any, topic: str = "", timeout: float = 5.0) -> dict[str, Any]:
         """Send a request to all peers, and return the responses by peer id (scatter-gather). See `Network.ask_all`."""
-        return await outcome(self.__life().ask(lambda node: node.ask_all(value, topic, timeout)))
+        return await outcome(self.__node_thread().call_async(lambda node: node.ask_all(value, topic, timeout)))
 
     def on_direct(self, callback: Callable[[Direct], Any], topic: str | None = None) -> None:
         """Register `callback` as the handler for direct messages and RPC requests.
@@ -243,8 +243,8 @@ class AsyncNetwork:
         coroutine is cancelled. See `Network.on_direct` for the rest.
         """
         check_callback("on_direct", callback, may_wait=True)
-        self.__peer.callbacks.answer_by(callback, read_wanted_topic(topic))
-        self.__move()
+        self.__peer.callbacks.set_handler(callback, read_topic_filter(topic))
+        self.__adopt_current_loop()
 
     async def who_has(
         self,
@@ -256,28 +256,30 @@ class AsyncNetwork:
 
         `progress` may be a coroutine function.
         """
-        patience = read_seconds("timeout", timeout)
-        read_sent(message)
+        timeout_seconds = read_seconds("timeout", timeout)
+        parse_receipt_id(message)
         check_progress("who_has", progress, may_wait=True)
-        life = self.__life()
-        return await follow(lambda tell: life.ask(lambda node: node.who_has(message, patience, tell)), progress)
+        node_thread = self.__node_thread()
+        return await follow(
+            lambda report: node_thread.call_async(lambda node: node.who_has(message, timeout_seconds, report)), progress
+        )
 
     async def share(self, file: AnyPath | bytes, name: str | None = None) -> dict[str, Any]:
         """Offer a file of any size, or bytes, for download by all peers. See `Network.share`."""
-        return await outcome(self.__life().ask(lambda node: node.share(file, name)))
+        return await outcome(self.__node_thread().call_async(lambda node: node.share(file, name)))
 
     @property
     def shared(self) -> list[dict[str, Any]]:
         """The shared and fetched files that this peer offers, each as the result of `share` plus its local `path`."""
         # Checking the files on disk would block the event loop, so return the cached list and refresh it for the next
         # call.
-        life = self.__peer.current()
-        life.do(lambda node: node.shared)
-        return life.node.shared_lately
+        node_thread = self.__peer.current()
+        node_thread.call_sync(lambda node: node.shared)
+        return node_thread.node.shared_lately
 
     async def unshare(self, file: Any) -> bool:
         """Stop offering a shared or fetched file. See `Network.unshare`."""
-        return await outcome(self.__life().do(lambda node: node.unshare(file)))
+        return await outcome(self.__node_thread().call_sync(lambda node: node.unshare(file)))
 
     async def fetch(
         self,
@@ -293,9 +295,10 @@ class AsyncNetwork:
         can resume the download.
         """
         check_progress("fetch", progress, may_wait=True)
-        life = self.__life()
+        node_thread = self.__node_thread()
         return await follow(
-            lambda tell: life.ask(lambda node: node.fetch(file, path, timeout, tell, overwrite)), progress
+            lambda report: node_thread.call_async(lambda node: node.fetch(file, path, timeout, report, overwrite)),
+            progress,
         )
 
     async def dictionary(self, name: str) -> AsyncDictionary:
@@ -303,7 +306,7 @@ class AsyncNetwork:
         # Imported lazily: many programs use no dictionary
         from twisted_p2p.networks.dictionaries import AsyncDictionary, open_dictionary
 
-        return await outcome(open_dictionary(self.__life(), name, AsyncDictionary))
+        return await outcome(open_dictionary(self.__node_thread(), name, AsyncDictionary))
 
     def messages(
         self, after: int | None = None, own: bool = False, timeout: float | None = None, topic: str | None = None
@@ -317,12 +320,14 @@ class AsyncNetwork:
 
         Cancelling a wait loses no item: the next wait returns it. See `Network.messages` for the rest.
         """
-        cursor, with_own, patience = read_cursor(after), read_flag("own", own), read_seconds("timeout", timeout)
-        about = read_wanted_topic(topic)
-        life = self.__life()
+        cursor, with_own, timeout_seconds = read_cursor(after), read_flag("own", own), read_seconds("timeout", timeout)
+        about = read_topic_filter(topic)
+        node_thread = self.__node_thread()
         # Read the cursor now, so that messages that arrive before the reactor thread creates the reader are included.
-        begin = life.cursor if cursor is None else cursor
-        return AsyncMessages(Reading(life, lambda node: node.messages(begin, with_own, about), patience))
+        begin = node_thread.cursor if cursor is None else cursor
+        return AsyncMessages(
+            ThreadSafeReader(node_thread, lambda node: node.messages(begin, with_own, about), timeout_seconds)
+        )
 
     def all_messages(
         self,
@@ -335,11 +340,13 @@ class AsyncNetwork:
 
         `progress` is called in the event loop. See `Network.all_messages` for the rest.
         """
-        with_own, patience = read_flag("own", own), read_seconds("timeout", timeout)
-        about = read_wanted_topic(topic)
+        with_own, timeout_seconds = read_flag("own", own), read_seconds("timeout", timeout)
+        about = read_topic_filter(topic)
         check_progress("all_messages", progress)
-        life, tell = self.__life(), None if progress is None else in_loop(progress)
-        return AsyncMessages(Reading(life, lambda node: node.all_messages(with_own, about, tell), patience))
+        node_thread, report = self.__node_thread(), None if progress is None else in_loop(progress)
+        return AsyncMessages(
+            ThreadSafeReader(node_thread, lambda node: node.all_messages(with_own, about, report), timeout_seconds)
+        )
 
     def on_message(self, callback: Callable[[Message], object], topic: str | None = None) -> None:
         """Subscribe `callback` to the broadcasts of other peers (pub/sub), on all topics or on one.
@@ -348,26 +355,26 @@ class AsyncNetwork:
         is logged and delivery continues. Early messages are held as described in `Network.on_message`.
         """
         check_callback("on_message", callback, may_wait=True)
-        self.__peer.add_callback(Message, callback, read_wanted_topic(topic))
-        self.__move()
+        self.__peer.add_callback(Message, callback, read_topic_filter(topic))
+        self.__adopt_current_loop()
 
     def on_change(self, callback: Callable[[Changed], object]) -> None:
         """Call `callback`, which may be a coroutine function, for each membership change. See `Network.on_change`."""
         check_callback("on_change", callback, may_wait=True)
         self.__peer.add_callback(Changed, callback)
-        self.__move()
+        self.__adopt_current_loop()
 
     def on_gap(self, callback: Callable[[Gap], object]) -> None:
         """Call `callback`, which may be a coroutine function, when messages are lost. See `Network.on_gap`."""
         check_callback("on_gap", callback, may_wait=True)
         self.__peer.add_callback(Gap, callback)
-        self.__move()
+        self.__adopt_current_loop()
 
     def on_fork(self, callback: Callable[[Fork], object]) -> None:
         """Call `callback`, which may be a coroutine function, when a stream forks. See `Network.on_fork`."""
         check_callback("on_fork", callback, may_wait=True)
         self.__peer.add_callback(Fork, callback)
-        self.__move()
+        self.__adopt_current_loop()
 
     def remove_callback(self, callback: Callable[[Any], Any]) -> bool:
         """Unregister `callback` from every `on_...` method, and return whether it was registered.

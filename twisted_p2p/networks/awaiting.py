@@ -10,24 +10,24 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from typing import TypeVar
 
-from twisted_p2p.networks.reactorthread import Begun
+from twisted_p2p.networks.reactorthread import PendingCall
 
 P = TypeVar("P")
 T = TypeVar("T")
 
 
-async def outcome(begun: Begun[T]) -> T:
+async def outcome(begun: PendingCall[T]) -> T:
     """Await the result of a call. Cancelling this coroutine cancels the call."""
-    asked, cancel = begun
+    future, cancel = begun
     try:
-        return await asyncio.wrap_future(asked)
+        return await asyncio.wrap_future(future)
     except asyncio.CancelledError:
         cancel()
         raise
 
 
 async def follow(
-    begin: Callable[[Callable[[P], object]], Begun[T]], progress: Callable[[P], object] | None = None
+    begin: Callable[[Callable[[P], object]], PendingCall[T]], progress: Callable[[P], object] | None = None
 ) -> T:
     """Await the result of a call that reports its progress.
 
@@ -37,8 +37,8 @@ async def follow(
             is cancelled.
     """
     reports: asyncio.Queue[P | None] = asyncio.Queue()
-    asked, cancel = begin(in_loop(reports.put_nowait))
-    last = asyncio.wrap_future(asked)
+    future, cancel = begin(in_loop(reports.put_nowait))
+    last = asyncio.wrap_future(future)
     last.add_done_callback(lambda _: reports.put_nowait(None))
     try:
         while (report := await reports.get()) is not None:
@@ -56,11 +56,11 @@ def in_loop(function: Callable[[P], object]) -> Callable[[P], None]:
     """Return a thread-safe wrapper that schedules `function` in the current event loop."""
     loop = asyncio.get_running_loop()
 
-    def hand_over(argument: P) -> None:
+    def schedule(argument: P) -> None:
         with contextlib.suppress(RuntimeError):  # the loop is closed, so the result has no consumer
             loop.call_soon_threadsafe(function, argument)
 
-    return hand_over
+    return schedule
 
 
 def in_thread(function: Callable[[], T]) -> asyncio.Future[T]:

@@ -8,12 +8,12 @@ from typing import Any
 
 from twisted_p2p.store.datadir import folder_name
 from twisted_p2p.web.control import ControlSocket
-from twisted_p2p.web.monitor.overview import Overview
-from twisted_p2p.web.owner import Owner
+from twisted_p2p.web.monitor.overview import NodeOverview
+from twisted_p2p.web.owner import AdminHandlers
 from twisted_p2p.web.running import programs_folder
 
 
-def take_commands(overview: Overview, reactor: Any, end: Callable[[], object]) -> ControlSocket:
+def open_control_socket(overview: NodeOverview, reactor: Any, end: Callable[[], object]) -> ControlSocket:
     """Open the control socket of a started node. Must be called in the reactor thread.
 
     Args:
@@ -26,6 +26,6 @@ def take_commands(overview: Overview, reactor: Any, end: Callable[[], object]) -
     node, programs = overview.node, None
     with contextlib.suppress(RuntimeError):  # no home directory, so `p2p` will need --data-dir
         programs = programs_folder()
-    control = ControlSocket(reactor, Owner(overview, node.reload, end), programs)
+    control = ControlSocket(reactor, AdminHandlers(overview, node.reload, end), programs)
     control.start(folder_name(node.network, node.port))
     return control

@@ -14,9 +14,9 @@ from twisted_p2p.nodes.dictionary.mapping import SharedMapping
 if TYPE_CHECKING:
     from twisted_p2p.core.actions import Receipt
     from twisted_p2p.networks.nodethread import NodeThread
-    from twisted_p2p.networks.reactorthread import Begun
+    from twisted_p2p.networks.reactorthread import PendingCall
     from twisted_p2p.nodes.dictionary.changes import Change
-    from twisted_p2p.nodes.dictionary.opened import Opened
+    from twisted_p2p.nodes.dictionary.opened import LoadedDictionary
     from twisted_p2p.nodes.messages import Prepared
     from twisted_p2p.nodes.node import Node
 
@@ -24,16 +24,16 @@ if TYPE_CHECKING:
 class _ThreadedDictionary(SharedMapping):
     """The common base of `Dictionary` and `AsyncDictionary`."""
 
-    def __init__(self, life: NodeThread, opened: Opened, publish: Callable[[Prepared], object]) -> None:
+    def __init__(self, life: NodeThread, opened: LoadedDictionary, publish: Callable[[Prepared], object]) -> None:
         super().__init__(opened.replica, publish)
-        self._life, self._opened = life, opened
+        self._node_thread, self._opened = life, opened
 
     def _write(
         self, key: object, value: Any, is_deleted: bool = False, only: bool | None = None
     ) -> tuple[Prepared | None, bytes]:
         """Write as `Replica.write` does, but raise NotRunning in a forked child of the peer's process."""
-        if self._life.thread.is_inherited:
-            raise self._life.thread.over()
+        if self._node_thread.thread.is_inherited:
+            raise self._node_thread.thread.make_stopped_error()
         return super()._write(key, value, is_deleted, only)
 
     @property
@@ -42,21 +42,21 @@ class _ThreadedDictionary(SharedMapping):
 
         It is empty if the local copy includes the copies of all members.
         """
-        return {**self._opened.comparing.skipped}
+        return {**self._opened.rounds.skipped}
 
-    def _close(self) -> Begun[None]:
-        return self._life.do(lambda node: node.dictionaries.close(self._opened))
+    def _close(self) -> PendingCall[None]:
+        return self._node_thread.call_sync(lambda node: node.dictionaries.close(self._opened))
 
-    def _remove(self) -> Begun[bool]:
-        return self._life.do(lambda node: node.dictionaries.remove(self.name))
+    def _remove(self) -> PendingCall[bool]:
+        return self._node_thread.call_sync(lambda node: node.dictionaries.remove(self.name))
 
-    def _when_complete(self, timeout: float | None) -> Begun[None]:
-        patience = read_seconds("timeout", timeout)
-        return self._life.ask(lambda node: self._opened.when_complete(patience))
+    def _when_complete(self, timeout: float | None) -> PendingCall[None]:
+        timeout_seconds = read_seconds("timeout", timeout)
+        return self._node_thread.call_async(lambda node: self._opened.when_complete(timeout_seconds))
 
-    def _who_has(self, key: str, timeout: float | None) -> Begun[Receipt]:
-        message, patience = self._replica.sent(key), read_seconds("timeout", timeout)
-        return self._life.ask(lambda node: node.who_has(message, patience))
+    def _who_has(self, key: str, timeout: float | None) -> PendingCall[Receipt]:
+        message, timeout_seconds = self._replica.sent(key), read_seconds("timeout", timeout)
+        return self._node_thread.call_async(lambda node: node.who_has(message, timeout_seconds))
 
 
 class Dictionary(_ThreadedDictionary):
@@ -76,7 +76,7 @@ class Dictionary(_ThreadedDictionary):
     `on_change` notifies the peer whose value lost.
     """
 
-    def __init__(self, life: NodeThread, opened: Opened) -> None:
+    def __init__(self, life: NodeThread, opened: LoadedDictionary) -> None:
         super().__init__(life, opened, life.publishing.publish)
 
     def set(self, key: str, value: Any) -> str:
@@ -137,7 +137,7 @@ class Dictionary(_ThreadedDictionary):
         Rapid changes to one key may be coalesced into the last Change. Use `remove_callback(callback)` to unsubscribe.
         """
         check_callback("on_change", callback)
-        self._replica.listen(callback, self._life.call_back)
+        self._replica.listen(callback, self._node_thread.call_after_callbacks)
 
 
 class AsyncDictionary(_ThreadedDictionary):
@@ -151,7 +151,7 @@ class AsyncDictionary(_ThreadedDictionary):
     In all other respects it behaves like a `Dictionary`.
     """
 
-    def __init__(self, life: NodeThread, opened: Opened) -> None:
+    def __init__(self, life: NodeThread, opened: LoadedDictionary) -> None:
         super().__init__(life, opened, life.publishing.begin)
 
     async def set(self, key: str, value: Any) -> str:
@@ -159,7 +159,7 @@ class AsyncDictionary(_ThreadedDictionary):
         message, _ = self._write(key, value)
         assert message is not None  # an unconditional write always produces a message
         with self._rolling_back(message):
-            begun = self._life.publishing.begin(message)
+            begun = self._node_thread.publishing.begin(message)
             if begun is not None:
                 await awaiting.outcome(begun)
         return message.id
@@ -184,17 +184,17 @@ class AsyncDictionary(_ThreadedDictionary):
     def on_change(self, callback: Callable[[Change], object]) -> None:
         """Call `callback`, which may be a coroutine function, in the event loop with each Change by another peer."""
         check_callback("on_change", callback, may_wait=True)
-        self._replica.listen(callback, self._life.call_back)
+        self._replica.listen(callback, self._node_thread.call_after_callbacks)
 
 
-Face = TypeVar("Face", Dictionary, AsyncDictionary)
+DictionaryT = TypeVar("DictionaryT", Dictionary, AsyncDictionary)
 
 
-def open_dictionary(life: NodeThread, name: str, kind: type[Face]) -> Begun[Face]:
+def open_dictionary(life: NodeThread, name: str, kind: type[DictionaryT]) -> PendingCall[DictionaryT]:
     """Open the named dictionary, and return its single facade of class `kind`."""
 
-    async def find(node: Node) -> Face:
+    async def find(node: Node) -> DictionaryT:
         opened = await node.dictionaries.open_slowly(name)
-        return opened.face(kind, lambda: kind(life, opened))
+        return opened.facade(kind, lambda: kind(life, opened))
 
     return life.ask(lambda node: Deferred.fromCoroutine(find(node)))

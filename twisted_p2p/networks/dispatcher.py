@@ -10,7 +10,7 @@ import msgspec
 from twisted.logger import Logger
 
 from twisted_p2p.core.actions import Fork, Gap
-from twisted_p2p.nodes.callbacks import Callback, Callbacks
+from twisted_p2p.nodes.callbacks import Callback, CallbackRegistry
 from twisted_p2p.nodes.messages import Message
 
 MAX_HELD = 10_000
@@ -42,7 +42,7 @@ class Dispatcher:
 
     def __init__(
         self,
-        callbacks: Callbacks,
+        callbacks: CallbackRegistry,
         call: Callable[[Callback, object], None],
         is_holding: bool,
         sleep: Callable[[float], object] = time.sleep,

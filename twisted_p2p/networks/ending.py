@@ -9,21 +9,21 @@ import weakref
 from collections.abc import Callable
 
 
-class _Process:
+class _ProcessSentinel:
     """An object that lives as long as the process, to which finalizers can be attached."""
 
 
-_process = _Process()
+_process = _ProcessSentinel()
 # Finalizers run at exit, newest first, so a peer's temporary data directory is removed after the peer has stopped. They
 # all run in one exit handler, which the first finalizer registers. Exit handlers also run in reverse order, so handlers
 # that the program registers after this line can still use its peers.
 weakref.finalize(_process, bool)
 
-_is_hurried = False
+_was_interrupted = False
 """Whether Ctrl-C was pressed while a peer was being stopped at exit."""
 
 
-def at_end(stop: Callable[[], object]) -> Callable[[], object]:
+def call_at_exit(stop: Callable[[], object]) -> Callable[[], object]:
     """Register `stop` to be called when the process exits.
 
     It is not called if the process is killed or calls `os._exit`. Children of `multiprocessing` always end with
@@ -40,11 +40,11 @@ def at_end(stop: Callable[[], object]) -> Callable[[], object]:
             # Run after the child's queues are flushed (priority -5), because other processes may be waiting for them.
             job = util.Finalize(None, after_threads, (finalizer,), exitpriority=-10)
 
-            def forget() -> None:
+            def unregister() -> None:
                 finalizer.detach()
                 job.cancel()
 
-            return forget
+            return unregister
     return finalizer.detach
 
 
@@ -72,9 +72,9 @@ def after_threads(stop: Callable[[], object]) -> None:
 
 def _stop(stop: Callable[[], object]) -> None:
     """Call `stop`, unless the user has pressed Ctrl-C during an earlier stop and so does not want to wait."""
-    global _is_hurried  # process-wide, since a process exits only once
-    if not _is_hurried:
+    global _was_interrupted  # process-wide, since a process exits only once
+    if not _was_interrupted:
         try:
             stop()
         except KeyboardInterrupt:
-            _is_hurried = True
+            _was_interrupted = True

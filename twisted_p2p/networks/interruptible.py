@@ -16,7 +16,7 @@ from typing import TypeVar
 
 T = TypeVar("T")
 
-SLICE = 0.2
+SIGNAL_CHECK_INTERVAL = 0.2
 """Seconds between a waiting thread's checks for pending signals."""
 
 
@@ -47,13 +47,13 @@ class Future(concurrent.futures.Future[T]):
         """Set the result, and wake all waiting threads."""
         self._settled_by = threading.get_ident()
         super().set_result(result)
-        self._open()
+        self._wake_waiters()
 
     def set_exception(self, exception: BaseException | None) -> None:
         """Set the exception, and wake all waiting threads."""
         self._settled_by = threading.get_ident()
         super().set_exception(exception)
-        self._open()
+        self._wake_waiters()
 
     def cancel(self) -> bool:
         """Cancel the Future, and wake all waiting threads. Return False if it cannot be cancelled any more."""
@@ -61,10 +61,10 @@ class Future(concurrent.futures.Future[T]):
             self._settled_by = threading.get_ident()
         is_cancelled = super().cancel()
         if is_cancelled:
-            self._open()
+            self._wake_waiters()
         return is_cancelled
 
-    def _open(self) -> None:
+    def _wake_waiters(self) -> None:
         self._is_settled = True
         while self._gates:
             self._gates.pop().release()
@@ -74,7 +74,7 @@ def acquire(lock: threading.Lock, timeout: float | None = None) -> bool:
     """Wait at most `timeout` seconds for a lock, and return whether it was acquired."""
     end = None if timeout is None else time.monotonic() + timeout
     while True:
-        left = SLICE if end is None else min(SLICE, max(0.0, end - time.monotonic()))
+        left = SIGNAL_CHECK_INTERVAL if end is None else min(SIGNAL_CHECK_INTERVAL, max(0.0, end - time.monotonic()))
         if lock.acquire(timeout=left):
             return True
         if end is not None and time.monotonic() >= end:
@@ -85,6 +85,6 @@ def next_of(items: queue.SimpleQueue[T]) -> T:
     """Wait for the next item of a queue."""
     while True:
         try:
-            return items.get(timeout=SLICE)
+            return items.get(timeout=SIGNAL_CHECK_INTERVAL)
         except queue.Empty:
             continue

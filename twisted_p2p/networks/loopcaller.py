@@ -24,14 +24,14 @@ from twisted_p2p.nodes.wireerrors import NO_HANDLER
 
 AT_ONCE = 1_000
 """Maximum callbacks queued for the loop. Beyond that the peer's backlog fills, drops messages, and reports a gap."""
-LOOK = 0.5
+LOOP_CHECK_INTERVAL = 0.5
 """Seconds between checks for a closed event loop, of which asyncio gives no notification."""
-PAUSE = 0.1
+RESUME_DELAY = 0.1
 """Seconds before callbacks resume after their task was cancelled. A loop that was shutting down is closed by then."""
 
 
 @attrs.define(eq=False, repr=False)
-class _Call:
+class _QueuedCallback:
     """A callback and the event to call it with."""
 
     callback: Callback
@@ -39,7 +39,7 @@ class _Call:
 
 
 @attrs.define(eq=False, repr=False)
-class _Question:
+class _LoopRequest:
     """A direct message or request that is being handled in the event loop.
 
     Attributes:
@@ -74,24 +74,24 @@ class LoopCaller:
         self._reactor, self._is_over = reactor, is_over
         self._lock = threading.RLock()
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._is_told = False
+        self._has_warned = False
         """Whether the warning that the current loop is closed has been logged."""
-        self._calls: deque[_Call] = deque()
-        self._room = threading.Semaphore(AT_ONCE)
+        self._calls: deque[_QueuedCallback] = deque()
+        self._free_slots = threading.Semaphore(AT_ONCE)
         self._calling: asyncio.Task[None] | None = None
         """The task that runs the queued callbacks in `_loop`."""
-        self._begun: dict[asyncio.Task[None], _Call] = {}
+        self._running: dict[asyncio.Task[None], _QueuedCallback] = {}
         """Callbacks that have started but not finished, including those in loops that are not running."""
-        self._cut: _Call | None = None
+        self._interrupted: _QueuedCallback | None = None
         """The last callback whose task was cancelled in this loop."""
-        self._questions: deque[_Question] = deque()
+        self._requests: deque[_LoopRequest] = deque()
         """Requests that have not reached the loop yet."""
-        self._open: set[_Question] = set()
+        self._open: set[_LoopRequest] = set()
         """All requests that have no response yet. Only the reactor thread uses this set."""
 
     # --- the event loop
 
-    def move(self) -> None:
+    def adopt_current_loop(self) -> None:
         """Switch to the current event loop, if the previous loop is closed or not running.
 
         Raises:
@@ -103,17 +103,17 @@ class LoopCaller:
         with self._lock:
             if self._loop is not None and self._loop.is_running():
                 return
-            self._loop, self._cut, self._is_told = here, None, False
-            for task, call in [*self._begun.items()]:
+            self._loop, self._interrupted, self._has_warned = here, None, False
+            for task, call in [*self._running.items()]:
                 if task.get_loop().is_closed():
-                    del self._begun[task]
+                    del self._running[task]
                     self._calls.appendleft(call)
                     _drop(task)
             if self._calling is not None and self._calling.get_loop().is_closed():
                 _drop(self._calling)
             # The program may have returned to a loop in which a callback is still suspended.
-            self._calling = next((task for task in self._begun if task.get_loop() is here), None)
-        self._go_on()
+            self._calling = next((task for task in self._running if task.get_loop() is here), None)
+        self._resume()
         self._answer_all()
 
     def _in_loop(self, function: Callable[[], object]) -> bool:
@@ -124,8 +124,8 @@ class LoopCaller:
         try:
             loop.call_soon_threadsafe(function)
         except RuntimeError:
-            if not (self._is_told or self._is_over()):
-                self._is_told = True
+            if not (self._has_warned or self._is_over()):
+                self._has_warned = True
                 self.log.warn(
                     "The asyncio loop of this peer is closed, but the peer is still running. Its callbacks wait until"
                     " you call the peer in another loop. Call `await peer.stop()` before a loop ends, or use"
@@ -141,15 +141,15 @@ class LoopCaller:
 
         Blocks while the queue is full, which happens if the loop is far behind or closed.
         """
-        while not (self._is_gone() or self._room.acquire(timeout=LOOK)):
+        while not (self._has_lost_loop() or self._free_slots.acquire(timeout=LOOP_CHECK_INTERVAL)):
             pass
-        if self._is_gone():
+        if self._has_lost_loop():
             return
-        self._calls.append(_Call(callback, item))
+        self._calls.append(_QueuedCallback(callback, item))
         if len(self._calls) == 1:
-            self._in_loop(self._go_on)
+            self._in_loop(self._resume)
 
-    def _is_gone(self) -> bool:
+    def _has_lost_loop(self) -> bool:
         """Return whether there is no event loop for the callbacks, and never will be."""
         return self._is_over() and (self._loop is None or self._loop.is_closed())
 
@@ -164,12 +164,12 @@ class LoopCaller:
 
     async def finish(self, timeout: float) -> None:
         """Wait for all queued callbacks, unless the caller is itself a callback. Drop the rest after `timeout`."""
-        if self.is_calling or not (self._calls or self._begun):
+        if self.is_calling or not (self._calls or self._running):
             return
         finished: Future[None] = Future()
         finished.set_running_or_notify_cancel()
-        self._calls.append(_Call(Callback(lambda _: finished.set_result(None)), None))
-        self._in_loop(self._go_on)
+        self._calls.append(_QueuedCallback(Callback(lambda _: finished.set_result(None)), None))
+        self._in_loop(self._resume)
         try:
             await asyncio.wait_for(asyncio.wrap_future(finished), timeout)
         except asyncio.TimeoutError:  # distinct from the built-in TimeoutError up to Python 3.10
@@ -179,13 +179,13 @@ class LoopCaller:
                 "{n} callbacks were not called, because an earlier callback did not return in time.", n=left
             )
 
-    def _go_on(self) -> None:
+    def _resume(self) -> None:
         """Start the task that runs the queued callbacks, if the current loop is the callbacks' loop."""
         with self._lock:
             if self._calling is None and self._calls and self._loop is asyncio.get_running_loop():
                 self._calling = self._loop.create_task(self._call_all())
                 # A task that is cancelled before it starts never enters its coroutine, so `finally` is not enough.
-                self._calling.add_done_callback(self._pause)
+                self._calling.add_done_callback(self._on_task_done)
 
     async def _call_all(self) -> None:
         task = asyncio.current_task()
@@ -193,29 +193,29 @@ class LoopCaller:
         try:
             # While a callback is suspended here, the program may switch to another loop and back.
             while self._calls and self._calling is task:
-                call = self._begun[task] = self._calls.popleft()
+                call = self._running[task] = self._calls.popleft()
                 cancellations = _cancellations(task)
                 try:
                     await self._call(call, task)
                 finally:
                     # A callback that will be retried has already left `_running`, and keeps its queue slot.
-                    if self._begun.pop(task, None) is not None:
-                        self._room.release()
+                    if self._running.pop(task, None) is not None:
+                        self._free_slots.release()
                 if _cancellations(task) != cancellations:
                     return  # the task was cancelled, but the callback suppressed the cancellation
                 await asyncio.sleep(0)
         finally:
-            self._pause(task)
+            self._on_task_done(task)
 
-    def _pause(self, task: asyncio.Task[None]) -> None:
+    def _on_task_done(self, task: asyncio.Task[None]) -> None:
         """Handle the end of the callback task. If callbacks remain, resume after a delay."""
         if self._calling is task:
             self._calling = None
             loop = task.get_loop()
             if self._calls and not loop.is_closed():
-                loop.call_later(PAUSE, self._go_on)
+                loop.call_later(RESUME_DELAY, self._resume)
 
-    async def _call(self, call: _Call, task: asyncio.Task[None]) -> None:
+    async def _call(self, call: _QueuedCallback, task: asyncio.Task[None]) -> None:
         """Run one callback to completion."""
         cancellations = _cancellations(task)
         try:
@@ -224,11 +224,13 @@ class LoopCaller:
                 if inspect.isawaitable(result):
                     await result
         except asyncio.CancelledError:
-            if call is not self._cut and (_cancellations(task) is None or _cancellations(task) != cancellations):
+            if call is not self._interrupted and (
+                _cancellations(task) is None or _cancellations(task) != cancellations
+            ):
                 # The task itself was cancelled, most likely because the loop is shutting down. Retry the callback
                 # later.
-                self._cut = call
-                del self._begun[task]
+                self._interrupted = call
+                del self._running[task]
                 self._calls.appendleft(call)
                 raise
             call.callback.log.failure("An application callback was cancelled")
@@ -247,70 +249,70 @@ class LoopCaller:
         Raises:
             AskError: the event loop is closed.
         """
-        question = _Question(callback, direct, Deferred(lambda _: self._withdraw(question)))
-        self._questions.append(question)
+        request = _LoopRequest(callback, direct, Deferred(lambda _: self._withdraw(request)))
+        self._requests.append(request)
         if not self._in_loop(self._answer_all):
             with contextlib.suppress(ValueError):  # the program has just taken the request to another loop
-                self._questions.remove(question)
+                self._requests.remove(request)
                 raise AskError("The peer's application has stopped: its event loop is closed.")
         if not self._open:
-            self._reactor.callLater(LOOK, self._look)
-        self._open.add(question)
-        return question.done
+            self._reactor.callLater(LOOP_CHECK_INTERVAL, self._fail_orphaned_requests)
+        self._open.add(request)
+        return request.done
 
     def _answer_all(self) -> None:
         """Start a task for each queued request, if the current loop is the callbacks' loop."""
         loop = asyncio.get_running_loop()
         while self._loop is loop:
             try:
-                question = self._questions.popleft()
+                request = self._requests.popleft()
             except IndexError:
                 return
-            question.task = loop.create_task(self._answer(question))
-            question.task.add_done_callback(functools.partial(self._answered, question))
+            request.task = loop.create_task(self._answer(request))
+            request.task.add_done_callback(functools.partial(self._on_handler_done, request))
 
-    async def _answer(self, question: _Question) -> Any:
-        if not question.is_wanted:
+    async def _answer(self, request: _LoopRequest) -> Any:
+        if not request.is_wanted:
             return None
-        if question.callback.is_removed:
+        if request.callback.is_removed:
             raise AskError(NO_HANDLER)
-        answer = question.callback.function(question.direct)
+        answer = request.callback.function(request.direct)
         return await answer if inspect.isawaitable(answer) else answer
 
-    def _answered(self, question: _Question, task: asyncio.Task[Any]) -> None:
+    def _on_handler_done(self, request: _LoopRequest, task: asyncio.Task[Any]) -> None:
         result: Any
         try:
             result = task.result()
         except BaseException:  # noqa: BLE001  # logged later, or sent to the requesting peer
             result = Failure()
-        self._reactor.callFromThread(self._settle, question, result)
+        self._reactor.callFromThread(self._settle, request, result)
 
     # --- direct messages and requests, in the reactor thread
 
-    def _settle(self, question: _Question, result: Any) -> None:
-        self._open.discard(question)
-        if not question.done.called:
-            question.done.callback(result)
+    def _settle(self, request: _LoopRequest, result: Any) -> None:
+        self._open.discard(request)
+        if not request.done.called:
+            request.done.callback(result)
 
-    def _withdraw(self, question: _Question) -> None:
+    def _withdraw(self, request: _LoopRequest) -> None:
         """Cancel a request for which the sender is no longer waiting."""
-        self._open.discard(question)
-        question.is_wanted = False
-        if question.task is not None:
+        self._open.discard(request)
+        request.is_wanted = False
+        if request.task is not None:
             with contextlib.suppress(RuntimeError):  # the loop is closed, so the task will never run again
-                question.task.get_loop().call_soon_threadsafe(question.task.cancel)
+                request.task.get_loop().call_soon_threadsafe(request.task.cancel)
 
-    def _look(self) -> None:
+    def _fail_orphaned_requests(self) -> None:
         """Fail the requests whose event loop has been closed, because their handlers will never return."""
-        for question in [*self._open]:
-            loop = self._loop if question.task is None else question.task.get_loop()
+        for request in [*self._open]:
+            loop = self._loop if request.task is None else request.task.get_loop()
             if loop is not None and loop.is_closed():
-                if question.task is not None:
-                    _drop(question.task)
-                question.is_wanted = False
-                self._settle(question, Failure(RuntimeError("The asyncio loop was closed while the callback ran.")))
+                if request.task is not None:
+                    _drop(request.task)
+                request.is_wanted = False
+                self._settle(request, Failure(RuntimeError("The asyncio loop was closed while the callback ran.")))
         if self._open:
-            self._reactor.callLater(LOOK, self._look)
+            self._reactor.callLater(LOOP_CHECK_INTERVAL, self._fail_orphaned_requests)
 
 
 def _drop(task: asyncio.Task[Any]) -> None:

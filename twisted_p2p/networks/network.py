@@ -10,9 +10,9 @@ import attrs
 from twisted.logger import Logger
 
 from twisted_p2p.core.actions import Changed, Fork, Gap
-from twisted_p2p.net.children import notice
+from twisted_p2p.net.children import check_for_fork
 from twisted_p2p.networks.page import page_server
-from twisted_p2p.networks.reading import Messages, Reading
+from twisted_p2p.networks.reading import Messages, ThreadSafeReader
 from twisted_p2p.networks.threadcaller import ThreadCaller
 from twisted_p2p.networks.threadedpeer import ThreadedPeer, running
 from twisted_p2p.networks.waiting import follow, outcome, wait_to_join
@@ -21,10 +21,10 @@ from twisted_p2p.nodes.arguments import (
     check_progress,
     read_cursor,
     read_seconds,
-    read_wanted_topic,
+    read_topic_filter,
 )
 from twisted_p2p.nodes.direct import Direct
-from twisted_p2p.nodes.files.progress import read_sent
+from twisted_p2p.nodes.files.progress import parse_receipt_id
 from twisted_p2p.nodes.messages import Message
 from twisted_p2p.settings import PeerSettings, read_flag, takes_settings
 
@@ -77,7 +77,7 @@ class Network:
             TypeError, ValueError: another argument is invalid.
         """
         self.__peer = ThreadedPeer(host, settings, ThreadCaller)
-        self.__peer.face = self
+        self.__peer.facade = self
 
     # --- lifecycle
 
@@ -105,9 +105,9 @@ class Network:
             LogError: the log could not be written, so the last messages were not sent. The error message gives their
                 number. The peer has stopped nevertheless.
         """
-        refusal = self.__peer.stop()
-        if refusal is not None:
-            raise refusal
+        log_error = self.__peer.stop()
+        if log_error is not None:
+            raise log_error
 
     def __reduce__(self) -> NoReturn:
         raise TypeError(
@@ -123,25 +123,25 @@ class Network:
             for peer in Network.running():
                 peer.stop()
         """
-        return [Network.__face_of(peer) for peer in [*running]]
+        return [Network.__facade_of(peer) for peer in [*running]]
 
     @staticmethod
-    def __face_of(peer: ThreadedPeer) -> Network:
-        if peer.face is None:  # the peer belongs to an `AsyncNetwork`
-            peer.face = Network.__new__(Network)
-            peer.face.__peer = peer
-        return peer.face
+    def __facade_of(peer: ThreadedPeer) -> Network:
+        if peer.facade is None:  # the peer belongs to an `AsyncNetwork`
+            peer.facade = Network.__new__(Network)
+            peer.facade.__peer = peer
+        return peer.facade
 
     def __enter__(self) -> Network:
-        notice()
-        if self.__peer.life is None:
+        check_for_fork()
+        if self.__peer.node_thread is None:
             self.start()
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        refusal = self.__peer.stop(is_interrupted=kind is KeyboardInterrupt)
-        if refusal is not None and kind is None:
-            raise refusal
+        log_error = self.__peer.stop(is_interrupted=kind is KeyboardInterrupt)
+        if log_error is not None and kind is None:
+            raise log_error
 
     def join_network(
         self,
@@ -169,10 +169,10 @@ class Network:
                 to an incompatible protocol version, or to this peer. The peer keeps its previous state, as a member or
                 as a single-peer network that other peers can join.
         """
-        contacts, patience = self.__peer.contacts_of(ip, port), read_seconds("timeout", timeout)
-        life = self.__peer.current()
-        life.end_setup()
-        wait_to_join(life.joins, contacts, patience)
+        contacts, timeout_seconds = self.__peer.contacts_of(ip, port), read_seconds("timeout", timeout)
+        node_thread = self.__peer.current()
+        node_thread.end_setup()
+        wait_to_join(node_thread.joins, contacts, timeout_seconds)
 
     def invite(self, days: int = 7) -> str:
         """Return an invitation: a line of text for `join_network(line)` or `p2p run --join -`.
@@ -188,7 +188,7 @@ class Network:
             ValueError: `days` is invalid.
             NotRunning
         """
-        return outcome(self.__peer.current().do(lambda node: node.invite(days)))
+        return outcome(self.__peer.current().call_sync(lambda node: node.invite(days)))
 
     def when_caught_up(self, timeout: float | None = 30.0) -> None:
         """Wait until this peer has the messages that the other members had when it joined, or have at this call.
@@ -214,8 +214,8 @@ class Network:
                 members in the error's `unknown` is not known. This is also a TimeoutError.
             NotRunning
         """
-        patience = read_seconds("timeout", timeout)
-        outcome(self.__peer.current().when_caught_up(patience))
+        timeout_seconds = read_seconds("timeout", timeout)
+        outcome(self.__peer.current().when_caught_up(timeout_seconds))
 
     @property
     def catch_up_skipped(self) -> dict[str, str]:
@@ -233,7 +233,7 @@ class Network:
         Raises:
             AccessError, DataDirError: one of the files cannot be read. The previous settings stay in effect.
         """
-        outcome(self.__peer.current().do(lambda node: node.reload()))
+        outcome(self.__peer.current().call_sync(lambda node: node.reload()))
 
     def open_page(
         self,
@@ -263,8 +263,8 @@ class Network:
             ValueError: the directory does not exist.
             CannotListen: the port is in use, or the address does not belong to this machine.
         """
-        life = self.__peer.current()
-        return outcome(life.do(page_server(life, port, host, folder, origins)))
+        node_thread = self.__peer.current()
+        return outcome(node_thread.call_sync(page_server(node_thread, port, host, folder, origins)))
 
     # --- identity and membership
 
@@ -299,7 +299,7 @@ class Network:
         Raises:
             DataDirError: the ban file cannot be written.
         """
-        return outcome(self.__peer.current().do(lambda node: node.lift(subject)))
+        return outcome(self.__peer.current().call_sync(lambda node: node.lift(subject)))
 
     def about(self, peer: str) -> dict[str, str]:
         """Return the metadata that a peer has published about itself, or {} if it has none or is unknown.
@@ -324,8 +324,8 @@ class Network:
             TypeError, ValueError: `about` is invalid.
         """
         self.__peer.settings = attrs.evolve(self.__peer.settings, about=about)
-        if self.__peer.life is not None:
-            outcome(self.__peer.current().do(lambda node: node.set_about(about)))
+        if self.__peer.node_thread is not None:
+            outcome(self.__peer.current().call_sync(lambda node: node.set_about(about)))
 
     # --- pub/sub
 
@@ -347,9 +347,9 @@ class Network:
             LogError: the log cannot be written. Earlier messages may also be affected; the error message gives their
                 number.
         """
-        life = self.__peer.current()
-        prepared = life.node.prepare(value, topic)
-        life.publishing.publish(prepared)
+        node_thread = self.__peer.current()
+        prepared = node_thread.node.prepare(value, topic)
+        node_thread.publishing.publish(prepared)
         return prepared.id
 
     # --- direct messages and RPC
@@ -372,7 +372,7 @@ class Network:
             MessageTooBig, NotJSON, NotRunning
             TypeError, ValueError: `peer` is not the id of another peer, or the topic is invalid.
         """
-        outcome(self.__peer.current().ask(lambda node: node.send(peer, value, topic)))
+        outcome(self.__peer.current().call_async(lambda node: node.send(peer, value, topic)))
 
     def ask(self, peer: str, value: Any, topic: str = "", timeout: float | None = 30.0) -> Any:
         """Send a request to one peer, and return the response of its `on_direct` handler (RPC).
@@ -390,7 +390,7 @@ class Network:
                 peer accepts 64 outstanding requests per sender, and 1,000 in total.
             PeerAway, PeerLost, MessageTooBig, NotJSON, NotRunning, LogError, TypeError, ValueError: as for `send`.
         """
-        return outcome(self.__peer.current().ask(lambda node: node.ask(peer, value, topic, timeout)))
+        return outcome(self.__peer.current().call_async(lambda node: node.ask(peer, value, topic, timeout)))
 
     def ask_all(self, value: Any, topic: str = "", timeout: float = 5.0) -> dict[str, Any]:
         """Send a request to all peers, and return their `on_direct` responses as {peer id: response} (scatter-gather).
@@ -405,7 +405,7 @@ class Network:
         Raises:
             MessageTooBig, NotJSON, NotRunning, LogError, TypeError, ValueError: as for `send`.
         """
-        return outcome(self.__peer.current().ask(lambda node: node.ask_all(value, topic, timeout)))
+        return outcome(self.__peer.current().call_async(lambda node: node.ask_all(value, topic, timeout)))
 
     def on_direct(self, callback: Callable[[Direct], Any], topic: str | None = None) -> None:
         """Register `callback` as the handler for direct messages (`send`) and RPC requests (`ask`, `ask_all`).
@@ -425,7 +425,7 @@ class Network:
             TypeError, ValueError: `callback` is not a function, or the topic is invalid.
         """
         check_callback("on_direct", callback)
-        self.__peer.callbacks.answer_by(callback, read_wanted_topic(topic))
+        self.__peer.callbacks.set_handler(callback, read_topic_filter(topic))
 
     # --- files
 
@@ -448,12 +448,12 @@ class Network:
             FileError: the file cannot be shared; the error message gives the cause.
             NotRunning
         """
-        return outcome(self.__peer.current().ask(lambda node: node.share(file, name)))
+        return outcome(self.__peer.current().call_async(lambda node: node.share(file, name)))
 
     @property
     def shared(self) -> list[dict[str, Any]]:
         """The shared and fetched files that this peer offers, each as the result of `share` plus its local `path`."""
-        return outcome(self.__peer.current().do(lambda node: node.shared))
+        return outcome(self.__peer.current().call_sync(lambda node: node.shared))
 
     def unshare(self, file: Any) -> bool:
         """Stop offering a shared or fetched file, and return whether it was offered.
@@ -461,7 +461,7 @@ class Network:
         Args:
             file: the result of `share`, or the file id in it.
         """
-        return outcome(self.__peer.current().do(lambda node: node.unshare(file)))
+        return outcome(self.__peer.current().call_sync(lambda node: node.unshare(file)))
 
     def fetch(
         self,
@@ -495,8 +495,11 @@ class Network:
             NotRunning, TypeError, ValueError
         """
         check_progress("fetch", progress)
-        life = self.__peer.current()
-        return follow(lambda tell: life.ask(lambda node: node.fetch(file, path, timeout, tell, overwrite)), progress)
+        node_thread = self.__peer.current()
+        return follow(
+            lambda report: node_thread.call_async(lambda node: node.fetch(file, path, timeout, report, overwrite)),
+            progress,
+        )
 
     # --- dictionaries
 
@@ -547,11 +550,13 @@ class Network:
                 message. Only the last 10,000 messages are tracked.
             NotRunning
         """
-        patience = read_seconds("timeout", timeout)
-        read_sent(message)
+        timeout_seconds = read_seconds("timeout", timeout)
+        parse_receipt_id(message)
         check_progress("who_has", progress)
-        life = self.__peer.current()
-        return follow(lambda tell: life.ask(lambda node: node.who_has(message, patience, tell)), progress)
+        node_thread = self.__peer.current()
+        return follow(
+            lambda report: node_thread.call_async(lambda node: node.who_has(message, timeout_seconds, report)), progress
+        )
 
     def messages(
         self, after: int | None = None, own: bool = False, timeout: float | None = None, topic: str | None = None
@@ -581,10 +586,12 @@ class Network:
             TypeError, ValueError: an argument is invalid.
             NotRunning
         """
-        cursor, with_own, patience = read_cursor(after), read_flag("own", own), read_seconds("timeout", timeout)
-        about, life = read_wanted_topic(topic), self.__peer.current()
-        begin = life.cursor if cursor is None else cursor
-        return Messages(Reading(life, lambda node: node.messages(begin, with_own, about), patience))
+        cursor, with_own, timeout_seconds = read_cursor(after), read_flag("own", own), read_seconds("timeout", timeout)
+        about, node_thread = read_topic_filter(topic), self.__peer.current()
+        begin = node_thread.cursor if cursor is None else cursor
+        return Messages(
+            ThreadSafeReader(node_thread, lambda node: node.messages(begin, with_own, about), timeout_seconds)
+        )
 
     def all_messages(
         self,
@@ -614,11 +621,13 @@ class Network:
             P2PError: no archive responds.
             NotRunning, TypeError, ValueError
         """
-        with_own, patience = read_flag("own", own), read_seconds("timeout", timeout)
+        with_own, timeout_seconds = read_flag("own", own), read_seconds("timeout", timeout)
         check_progress("all_messages", progress)
-        about, life = read_wanted_topic(topic), self.__peer.current()
+        about, node_thread = read_topic_filter(topic), self.__peer.current()
         reports: deque[HistoryProgress] = deque(maxlen=1)
-        reading = Reading(life, lambda node: node.all_messages(with_own, about, reports.append), patience)
+        reading = ThreadSafeReader(
+            node_thread, lambda node: node.all_messages(with_own, about, reports.append), timeout_seconds
+        )
         return Messages(reading, reports, progress)
 
     def on_message(self, callback: Callable[[Message], object], topic: str | None = None) -> None:
@@ -632,7 +641,7 @@ class Network:
         and delivers them when you add one. If more arrive, a warning is logged at that time.
         """
         check_callback("on_message", callback)
-        self.__peer.add_callback(Message, callback, read_wanted_topic(topic))
+        self.__peer.add_callback(Message, callback, read_topic_filter(topic))
 
     def on_change(self, callback: Callable[[Changed], object]) -> None:
         """Call `callback` with a `Changed` for each membership change.

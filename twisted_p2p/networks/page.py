@@ -11,7 +11,7 @@ from twisted_p2p.store.paths import AnyPath
 
 
 def page_server(
-    life: NodeThread, port: int | str, host: str, folder: AnyPath | None, origins: Iterable[str]
+    node_thread: NodeThread, port: int | str, host: str, folder: AnyPath | None, origins: Iterable[str]
 ) -> Callable[[Node], str]:
     """Validate the arguments of `Network.open_page`, where they are documented.
 
@@ -25,4 +25,4 @@ def page_server(
 
     interface, number = read_host(host), read_port(port, least=0)
     sites, own = read_origins(origins), None if folder is None else read_folder(folder)
-    return lambda _: serve_page(life.overview(), life.thread.reactor, interface, number, sites, own)
+    return lambda _: serve_page(node_thread.overview(), node_thread.thread.reactor, interface, number, sites, own)

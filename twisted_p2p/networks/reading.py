@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 from twisted.internet.defer import Deferred
 
 from twisted_p2p.errors import NotRunning
-from twisted_p2p.net.children import ELSEWHERE, notice
+from twisted_p2p.net.children import FORKED_CHILD_ERROR, check_for_fork
 from twisted_p2p.networks.nodethread import NodeThread
 from twisted_p2p.nodes.node import Node
 
@@ -24,11 +24,11 @@ if TYPE_CHECKING:
 Batch = Future["list[Item]"]
 
 
-class Reading:
+class ThreadSafeReader:
     """Wraps a reader that runs in the reactor thread, and hands each of its items to exactly one consumer."""
 
     def __init__(
-        self, life: NodeThread, make: Callable[[Node], MessageReader | HistoryReader], timeout: float | None
+        self, node_thread: NodeThread, make: Callable[[Node], MessageReader | HistoryReader], timeout: float | None
     ) -> None:
         """Start reading.
 
@@ -36,11 +36,11 @@ class Reading:
             make: creates the reader, in the reactor thread.
             timeout: seconds without an item after which the iteration ends; None means no limit.
         """
-        self.life, self._timeout = life, timeout
-        self._reader: Future[Any] = life.do(make)[0]
+        self.node_thread, self._timeout = node_thread, timeout
+        self._reader: Future[Any] = node_thread.call_sync(make)[0]
         self._lock = threading.RLock()
         self._items: deque[Item] = deque()
-        self._coming: Batch | None = None
+        self._pending_batch: Batch | None = None
         """The batch that has been requested from the reader, if any."""
 
     def next(self, waited: Batch | None = None) -> Item | Batch | None:
@@ -51,12 +51,12 @@ class Reading:
         Raises:
             LogError, P2PError: the reader failed. Only one of the waiting consumers gets the error.
         """
-        notice()
-        if self.life.thread.is_inherited:
-            raise NotRunning(ELSEWHERE)
+        check_for_fork()
+        if self.node_thread.thread.is_inherited:
+            raise NotRunning(FORKED_CHILD_ERROR)
         with self._lock:
-            if self._coming is not None and self._coming.done():
-                coming, self._coming = self._coming, None
+            if self._pending_batch is not None and self._pending_batch.done():
+                coming, self._pending_batch = self._pending_batch, None
                 self._items.extend(_items_of(coming))
                 if not self._items:
                     return None
@@ -64,19 +64,19 @@ class Reading:
                 return None
             if self._items:
                 return self._items.popleft()
-            if self._coming is None:
-                self._coming = self._ask()
-            return self._coming
+            if self._pending_batch is None:
+                self._pending_batch = self._request_batch()
+            return self._pending_batch
 
-    def _ask(self) -> Batch:
+    def _request_batch(self) -> Batch:
         try:
-            return self.life.thread.call(
+            return self.node_thread.thread.call(
                 lambda: Deferred.fromCoroutine(self._reader.result().next_batch(self._timeout))
             )
         except (NotRunning, SystemExit) as error:
-            over: Batch = Future()
-            over.set_exception(error)
-            return over
+            failed: Batch = Future()
+            failed.set_exception(error)
+            return failed
 
     def close(self) -> None:
         """Close the reader, which ends the iteration for all waiting consumers."""
@@ -85,7 +85,7 @@ class Reading:
     def _close(self, reader: Future[Any]) -> None:
         if reader.exception() is None:
             with contextlib.suppress(NotRunning, SystemExit):
-                self.life.thread.do(reader.result().close)
+                self.node_thread.thread.call_sync(reader.result().close)
 
 
 def _items_of(batch: Batch) -> list[Item]:
@@ -103,7 +103,7 @@ class Messages:
 
     def __init__(
         self,
-        reading: Reading,
+        reading: ThreadSafeReader,
         reports: deque[HistoryProgress] | None = None,
         progress: Callable[[HistoryProgress], object] | None = None,
     ) -> None:
@@ -120,7 +120,7 @@ class Messages:
 
     def __next__(self) -> Item:
         """Block until the next message or gap is available, and return it."""
-        self._reading.life.check_thread()
+        self._reading.node_thread.check_thread()
         found = self._reading.next()
         while isinstance(found, Future):
             try:
@@ -149,7 +149,7 @@ class AsyncMessages:
     Cancelling a wait loses no item. Several tasks can share the iterator. Each item then goes to only one of them.
     """
 
-    def __init__(self, reading: Reading) -> None:
+    def __init__(self, reading: ThreadSafeReader) -> None:
         """Create the iterator. Only `AsyncNetwork` should call this."""
         self._reading = reading
 

@@ -15,9 +15,9 @@ from twisted_p2p.net import boundedlog
 from twisted_p2p.net.logqueue import LogQueue, Write
 from twisted_p2p.networks.reactorthread import is_reactor_thread
 
-NAME = "twisted_p2p"
+LOGGER_NAME = "twisted_p2p"
 """The name of the `logging` logger."""
-_OURS = NAME, "p2p"
+_OWN_NAMESPACES = LOGGER_NAME, "p2p"
 """The first components of this package's log namespaces."""
 _LEVELS = {
     LogLevel.debug: logging.DEBUG,
@@ -29,12 +29,12 @@ _LEVELS = {
 _FRAMES = 5
 """Stack depth of the logging call, seen from `_LoggingBridge`: two logger methods and two publishers lie in between."""
 
-_queue = LogQueue(lambda notice: logging.getLogger(NAME).warning(notice))
+_queue = LogQueue(lambda notice: logging.getLogger(LOGGER_NAME).warning(notice))
 """Buffers the records of reactor threads, because a handler may block, for example on a terminal after Ctrl-S."""
 
 
 @implementer(ILogObserver)
-class _Bridge:
+class _LoggingBridge:
     """Replaces the temporary observers that Twisted uses until a program sets up logging.
 
     Args:
@@ -44,10 +44,10 @@ class _Bridge:
 
     def __init__(self, others: Sequence[ILogObserver]) -> None:
         self._others = others
-        self._logger = logging.getLogger(NAME)
+        self._logger = logging.getLogger(LOGGER_NAME)
 
     def __call__(self, event: dict[str, Any]) -> None:
-        is_ours = str(event.get("log_namespace", "")).partition(".")[0] in _OURS
+        is_ours = str(event.get("log_namespace", "")).partition(".")[0] in _OWN_NAMESPACES
         if not is_ours or len(_observers_of(globalLogPublisher)) > 1:
             for other in self._others:
                 if event.get("log_level") is LogLevel.critical:
@@ -65,7 +65,7 @@ class _Bridge:
                 caller = caller.f_back
             code = caller.f_code
             record = self._logger.makeRecord(
-                NAME, level, code.co_filename, caller.f_lineno, text, (), cause, code.co_name
+                LOGGER_NAME, level, code.co_filename, caller.f_lineno, text, (), cause, code.co_name
             )
             _emit(functools.partial(self._logger.handle, record), len(text))
 
@@ -93,7 +93,7 @@ def use_standard_log() -> None:
     """
     temporary: Any = getattr(globalLogBeginner, "_temporaryObserver", None)
     others = [*_observers_of(temporary)]
-    if others and not isinstance(others[0], _Bridge):
-        temporary.addObserver(_Bridge(others))
+    if others and not isinstance(others[0], _LoggingBridge):
+        temporary.addObserver(_LoggingBridge(others))
         for other in others:
             temporary.removeObserver(other)

@@ -16,11 +16,11 @@ from twisted_p2p.nodes.callbacks import Callback
 from twisted_p2p.nodes.direct import Direct
 from twisted_p2p.nodes.wireerrors import NO_HANDLER
 
-THREADS = 64
+MAX_HANDLER_THREADS = 64
 """The maximum number of `on_direct` handlers that run concurrently."""
-FOR_EACH = 8
+MAX_THREADS_PER_PEER = 8
 """The maximum number of concurrent handlers for one peer, so that no peer can occupy all threads."""
-AGAIN = 0.5
+THREAD_RETRY_DELAY = 0.5
 """Seconds before retrying after the system failed to start a thread."""
 
 Key = tuple[str, str]
@@ -28,7 +28,7 @@ Key = tuple[str, str]
 
 
 @attrs.define(eq=False, repr=False)
-class _Job:
+class _HandlerJob:
     """A direct message or request, with its handler and the Deferred for the response."""
 
     callback: Callback
@@ -52,7 +52,7 @@ class ThreadCaller:
                 peer is not logged.
         """
         self._reactor, self._is_over = reactor, is_over
-        self._jobs: dict[Key, deque[_Job]] = {}
+        self._jobs: dict[Key, deque[_HandlerJob]] = {}
         """The jobs of each key in order, starting with the running job, if any."""
         self._ready: deque[Key] = deque()
         """The keys that have jobs, none of which is running."""
@@ -85,7 +85,7 @@ class ThreadCaller:
 
         If the Deferred is cancelled before the handler starts, the handler is not called.
         """
-        job = _Job(callback, direct, Deferred(lambda _: self._drop(job)))
+        job = _HandlerJob(callback, direct, Deferred(lambda _: self._drop(job)))
         key = direct.origin, direct.topic
         with self._lock:
             if key in self._jobs:
@@ -96,12 +96,12 @@ class ThreadCaller:
         self._add_thread()
         return job.done
 
-    def _drop(self, job: _Job) -> None:
+    def _drop(self, job: _HandlerJob) -> None:
         job.is_wanted = False
 
     def _add_thread(self) -> None:
         with self._lock:
-            if self._threads == THREADS or not self._ready:
+            if self._threads == MAX_HANDLER_THREADS or not self._ready:
                 return
             self._threads += 1
         try:
@@ -109,7 +109,7 @@ class ThreadCaller:
         except RuntimeError:
             with self._lock:
                 self._threads -= 1
-            self._reactor.callLater(AGAIN, self._add_thread)
+            self._reactor.callLater(THREAD_RETRY_DELAY, self._add_thread)
 
     def _run(self) -> None:
         while (key := self._next()) is not None:
@@ -130,14 +130,14 @@ class ThreadCaller:
         """Return the key of the next job to run, or None if there is no runnable job and the thread must end."""
         with self._lock:
             for key in self._ready:
-                if self._running[key[0]] < FOR_EACH:
+                if self._running[key[0]] < MAX_THREADS_PER_PEER:
                     self._ready.remove(key)
                     self._running[key[0]] += 1
                     return key
             self._threads -= 1
             return None
 
-    def _answer(self, job: _Job) -> None:
+    def _answer(self, job: _HandlerJob) -> None:
         result: Any
         try:
             if job.callback.is_removed:

@@ -12,11 +12,11 @@ import attrs
 from twisted_p2p.core.hosts import read_contact, read_contacts, read_host, read_port
 from twisted_p2p.core.invitation import Invitation, is_invitation, read_invitation
 from twisted_p2p.errors import LogError, NotRunning, P2PError
-from twisted_p2p.net.children import ELSEWHERE, in_children, notice
-from twisted_p2p.networks.ending import at_end
-from twisted_p2p.networks.nodethread import Caller, NodeThread
+from twisted_p2p.net.children import FORKED_CHILD_ERROR, check_for_fork, register_fork_hook
+from twisted_p2p.networks.ending import call_at_exit
+from twisted_p2p.networks.nodethread import CallbackRunner, NodeThread
 from twisted_p2p.networks.standardlog import use_standard_log
-from twisted_p2p.nodes.callbacks import Callbacks
+from twisted_p2p.nodes.callbacks import CallbackRegistry
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.settings import PeerSettings, Settings
 
@@ -25,11 +25,11 @@ if TYPE_CHECKING:
 
 running: dict[ThreadedPeer, None] = {}
 """The peers that are running in this process, in start order."""
-_LEFT = (
+_STOPPED_AT_EXIT = (
     "The peer has left the network because the program is exiting. Send final messages from an atexit handler that "
     "is registered after twisted_p2p was imported."
 )
-_TOLD = "The peer was stopped by the command `p2p leave`."
+_STOPPED_BY_COMMAND = "The peer was stopped by the command `p2p leave`."
 
 
 class ThreadedPeer:
@@ -46,7 +46,7 @@ class ThreadedPeer:
         self,
         host: str,
         settings: PeerSettings,
-        make_caller: Callable[[Any, Callable[[], bool]], Caller],
+        make_caller: Callable[[Any, Callable[[], bool]], CallbackRunner],
     ) -> None:
         """Create a peer without starting it.
 
@@ -57,41 +57,41 @@ class ThreadedPeer:
         use_standard_log()  # reading the settings may log a warning
         interface = read_host(host)
         self.settings = Settings.read(settings, interface="127.0.0.1" if interface == "localhost" else interface)
-        self.callbacks = Callbacks()
-        self.life: NodeThread | None = None
-        self.face: Network | None = None
+        self.callbacks = CallbackRegistry()
+        self.node_thread: NodeThread | None = None
+        self.facade: Network | None = None
         self._make_caller = make_caller
         self._last: NodeThread | None = None
         """The most recent run, until it has stopped completely."""
         self._lock = threading.RLock()  # reentrant, because a signal handler may stop the peer during a call
-        self._why_not = ""
+        self._stop_reason = ""
         """The message for NotRunning, if there is a specific reason why the peer is not running."""
         self._is_interrupted = False
         """Whether the peer was stopped because the program is exiting."""
-        in_children(self, ThreadedPeer._forsake)
+        register_fork_hook(self, ThreadedPeer._close_after_fork)
 
     def start(self, port: int | str) -> None:
         """Start the peer. `Network.start` describes the arguments and exceptions."""
         port = read_port(port, least=0)
-        notice()
+        check_for_fork()
         self._check_thread()
         with self._lock:
-            if self.life is not None:
+            if self.node_thread is not None:
                 raise P2PError("This peer is already running. Call stop() first.")
             settings = attrs.asdict(attrs.evolve(self.settings, port=port), recurse=False)
             make_node = functools.partial(self.make_node, **settings)
             data_dir = self.settings.data_dir
             joins_at_start = data_dir is not None or bool(self.settings.join)
-            life = NodeThread(make_node, self.callbacks, self._make_caller, data_dir, joins_at_start)
-            life.start()
+            node_thread = NodeThread(make_node, self.callbacks, self._make_caller, data_dir, joins_at_start)
+            node_thread.start()
             # From here on a signal handler may stop the peer at any point.
-            life.forget_exit = at_end(lambda: self._end(life))
+            node_thread.unregister_exit_hook = call_at_exit(lambda: self._stop_at_exit(node_thread))
             running[self] = None
-            self._why_not, self._is_interrupted = "", False
-            self.life = self._last = life
-            life.take_commands(self._leave_soon)
+            self._stop_reason, self._is_interrupted = "", False
+            self.node_thread = self._last = node_thread
+            node_thread.open_control_socket(self._leave_soon)
             # Callbacks may use the peer as soon as they are called.
-            life.deliver()
+            node_thread.start_delivery()
 
     def stop(self, is_interrupted: bool = False, why_not: str = "") -> LogError | None:
         """Stop the peer, or wait for another thread that is already stopping it.
@@ -103,39 +103,39 @@ class ThreadedPeer:
         Returns:
             The error to raise to the application, if the log has rejected the last messages.
         """
-        notice()
+        check_for_fork()
         self._check_thread()
         with self._lock:
-            life = self._last
-            if self.life is not None:
-                self.life, self._is_interrupted, self._why_not = None, is_interrupted, why_not
+            node_thread = self._last
+            if self.node_thread is not None:
+                self.node_thread, self._is_interrupted, self._stop_reason = None, is_interrupted, why_not
                 running.pop(self, None)
-        if life is not None:
-            life.stop(is_interrupted)
+        if node_thread is not None:
+            node_thread.stop(is_interrupted)
             with self._lock:
-                if self._last is life:
+                if self._last is node_thread:
                     self._last = None
-        return None if life is None else life.publishing.last_refusal()
+        return None if node_thread is None else node_thread.publishing.last_refusal()
 
     def _leave_soon(self) -> None:
         """Stop the peer for `p2p leave`. This needs a new thread, because the reactor thread cannot wait for itself."""
-        threading.Thread(target=lambda: self.stop(why_not=_TOLD), name="p2p leave", daemon=True).start()
+        threading.Thread(target=lambda: self.stop(why_not=_STOPPED_BY_COMMAND), name="p2p leave", daemon=True).start()
 
-    def _end(self, life: NodeThread) -> None:
+    def _stop_at_exit(self, node_thread: NodeThread) -> None:
         """Stop one run of the peer at process exit, or complete a stop that another thread has started."""
-        if life is self.life:
-            self.stop(is_interrupted=True, why_not=_LEFT)
+        if node_thread is self.node_thread:
+            self.stop(is_interrupted=True, why_not=_STOPPED_AT_EXIT)
         else:
-            life.stop(is_interrupted=True)
+            node_thread.stop(is_interrupted=True)
 
-    def _forsake(self) -> None:
+    def _close_after_fork(self) -> None:
         """Mark the peer as not running in a forked child process. It keeps running in the parent."""
         self._lock = threading.RLock()  # another thread of the parent may have held the old lock
-        life, self.life, self._last = self._last, None, None
+        node_thread, self.node_thread, self._last = self._last, None, None
         running.pop(self, None)
-        if life is not None:
-            self._why_not, self._is_interrupted = ELSEWHERE, False
-            life.thread.forsake()
+        if node_thread is not None:
+            self._stop_reason, self._is_interrupted = FORKED_CHILD_ERROR, False
+            node_thread.thread.close_after_fork()
 
     # --- helpers for the public methods
 
@@ -146,27 +146,27 @@ class ThreadedPeer:
             NotRunning, WrongThread
             SystemExit: the program is exiting. This ends the calling thread without a useless traceback.
         """
-        notice()
-        life = self.life
-        if life is None:
+        check_for_fork()
+        node_thread = self.node_thread
+        if node_thread is None:
             if self._is_interrupted and threading.current_thread() is not threading.main_thread():
                 raise SystemExit
-            raise NotRunning(self._why_not)
-        life.check_thread()
-        return life
+            raise NotRunning(self._stop_reason)
+        node_thread.check_thread()
+        return node_thread
 
     def add_callback(self, kind: type, function: Callable[[Any], object], topic: str | None = None) -> None:
-        """Add a callback as `Callbacks.add` does, and deliver the messages that are held for it."""
-        notice()
+        """Add a callback as `CallbackRegistry.add` does, and deliver the messages that are held for it."""
+        check_for_fork()
         self.callbacks.add(kind, function, topic)
-        life = self.life
-        if life is not None:
-            life.on_callback_added()
+        node_thread = self.node_thread
+        if node_thread is not None:
+            node_thread.on_callback_added()
 
     def entries(self, function: Callable[[Node], list[dict[str, str | int]]]) -> list[dict[str, str | int]]:
         """Return the directory entries that `function` selects, or an empty list if the peer is not running."""
-        notice()
-        if self.life is None and self._why_not != ELSEWHERE:
+        check_for_fork()
+        if self.node_thread is None and self._stop_reason != FORKED_CHILD_ERROR:
             return []
         return function(self.current().node)
 
@@ -188,6 +188,6 @@ class ThreadedPeer:
         return read_contacts(ip)
 
     def _check_thread(self) -> None:
-        life = self.life
-        if life is not None:
-            life.check_thread()
+        node_thread = self.node_thread
+        if node_thread is not None:
+            node_thread.check_thread()

@@ -13,45 +13,45 @@ from typing import Any, TypeVar
 from twisted_p2p.core.invitation import Invitation
 from twisted_p2p.errors import NotRunning
 from twisted_p2p.networks import interruptible
-from twisted_p2p.networks.joining import Joins
-from twisted_p2p.networks.reactorthread import Begun
+from twisted_p2p.networks.joining import JoinTracker
+from twisted_p2p.networks.reactorthread import PendingCall
 from twisted_p2p.system import machine
 
 P = TypeVar("P")
 T = TypeVar("T")
 
 
-def outcome(begun: Begun[T]) -> T:
+def outcome(begun: PendingCall[T]) -> T:
     """Wait for the result of a call.
 
     If a signal handler interrupts the wait with an exception, as on Ctrl-C or `signal.alarm`, the call is cancelled.
     """
-    asked, cancel = begun
+    future, cancel = begun
     try:
-        return asked.result()
+        return future.result()
     except BaseException:
-        if not asked.done():
+        if not future.done():
             cancel()
         raise
 
 
-def is_done_within(asked: Future[Any], timeout: float | None) -> bool:
+def is_done_within(future: Future[Any], timeout: float | None) -> bool:
     """Wait at most `timeout` seconds for a call, and return whether it is done.
 
     An exception from a signal handler interrupts the wait and propagates, even if it is a TimeoutError.
     """
-    until = inf if timeout is None else machine.steady() + timeout
+    until = inf if timeout is None else machine.monotonic_time() + timeout
     try:
-        asked.result(timeout)
+        future.result(timeout)
     except BaseException as error:
-        is_result = asked.done() and asked.exception() is error
-        is_late = isinstance(error, concurrent.futures.TimeoutError) and machine.steady() >= until
-        if not (is_result or is_late):
+        is_result = future.done() and future.exception() is error
+        is_timeout = isinstance(error, concurrent.futures.TimeoutError) and machine.monotonic_time() >= until
+        if not (is_result or is_timeout):
             raise
-    return asked.done()
+    return future.done()
 
 
-def follow(begin: Callable[[Callable[[P], object]], Begun[T]], progress: Callable[[P], object] | None) -> T:
+def follow(begin: Callable[[Callable[[P], object]], PendingCall[T]], progress: Callable[[P], object] | None) -> T:
     """Wait for the result of a call that reports its progress.
 
     Args:
@@ -59,8 +59,8 @@ def follow(begin: Callable[[Callable[[P], object]], Begun[T]], progress: Callabl
         progress: called in this thread with each report. If it raises an exception, the call is cancelled.
     """
     reports: queue.SimpleQueue[P | None] = queue.SimpleQueue()
-    asked, cancel = begin(reports.put)
-    asked.add_done_callback(lambda _: reports.put(None))
+    future, cancel = begin(reports.put)
+    future.add_done_callback(lambda _: reports.put(None))
     try:
         while (report := interruptible.next_of(reports)) is not None:
             if progress is not None:
@@ -68,10 +68,10 @@ def follow(begin: Callable[[Callable[[P], object]], Begun[T]], progress: Callabl
     except BaseException:
         cancel()
         raise
-    return asked.result()
+    return future.result()
 
 
-def wait_to_join(joins: Joins, contacts: Sequence[tuple[str, int]] | Invitation, timeout: float | None) -> None:
+def wait_to_join(joins: JoinTracker, contacts: Sequence[tuple[str, int]] | Invitation, timeout: float | None) -> None:
     """Join a network through any of `contacts`, and block until the join ends. Raises JoinError."""
     joining = joins.begin(contacts)
     try:

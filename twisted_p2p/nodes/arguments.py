@@ -38,7 +38,7 @@ def _read_number(name: str, value: object) -> float | None:
     return min(float(number), threading.TIMEOUT_MAX)
 
 
-def read_patience(timeout: object) -> float:
+def read_poll_timeout(timeout: object) -> float:
     """Parse the timeout of `ask_all`, which is at most 60 seconds. Raises TypeError, ValueError."""
     seconds = _read_number("timeout", timeout)
     if seconds is None or not 0 <= seconds <= 60:
@@ -86,7 +86,7 @@ def read_topic(value: object) -> str:
     return topic
 
 
-def read_wanted_topic(value: object) -> str | None:
+def read_topic_filter(value: object) -> str | None:
     """Validate a subscription's topic filter, where None means all topics. Raises TypeError, ValueError."""
     return None if value is None else read_topic(value)
 

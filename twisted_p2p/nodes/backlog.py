@@ -22,30 +22,30 @@ QUEUED_MAX = 100_000
 """The maximum number of messages queued for a slow listener: about 15 seconds of traffic in a busy network."""
 QUEUED_BYTES = 64 * 1024 * 1024
 """The maximum size of the queued messages, in bytes of JSON."""
-_NEWS_MAX = 100_000
+_MAX_OTHER_EVENTS = 100_000
 """The maximum number of queued events other than messages: several for each peer of a very large network."""
 
 
 @attrs.frozen
-class Place:
+class CursorCheckpoint:
     """A queue entry which indicates that all messages up to `cursor` have been passed on."""
 
     cursor: int
 
 
 @attrs.frozen
-class Mark:
+class QueueBarrier:
     """A barrier in the queue. The consumer calls `reached` when it has processed all earlier entries."""
 
     reached: Callable[[], object]
 
 
 if TYPE_CHECKING:
-    Item = list[Message] | Direct | Gap | Fork | Changed | Place | Mark | str
+    Item = list[Message] | Direct | Gap | Fork | Changed | CursorCheckpoint | QueueBarrier | str
     TimedItem = tuple[float, Item]
 
 
-class Backlog:
+class EventBacklog:
     """Passes a node's events to a listener in another thread.
 
     A node cannot wait for its listeners, so messages are dropped while the queue is full. The listener receives one Gap
@@ -82,7 +82,7 @@ class Backlog:
         self._batch = batch
         self._limit, self._limit_bytes = limit, limit_bytes
         self._entries: collections.deque[tuple[TimedItem, int, int]] = collections.deque()
-        self._held = self._bytes = self._news = 0
+        self._held = self._bytes = self._other_events = 0
         self._lost: dict[tuple[str, int], Gap] = {}
         """The dropped ranges that have not been reported yet, by stream."""
         self._changed = threading.Condition()
@@ -105,7 +105,7 @@ class Backlog:
             self._thread = None
             raise
 
-    def messages(self, messages: list[Message]) -> None:
+    def put_messages(self, messages: list[Message]) -> None:
         """Enqueue a batch of messages, or record them as lost if the queue is full."""
         size = len(msgspec.json.encode([message.message for message in messages]))
         with self._changed:
@@ -114,7 +114,7 @@ class Backlog:
             else:
                 self._append(messages, len(messages), size)
 
-    def direct(self, direct: Direct) -> bool:
+    def put_direct(self, direct: Direct) -> bool:
         """Enqueue a direct message. Return False if the queue is full."""
         size = len(msgspec.json.encode(direct.message))
         with self._changed:
@@ -127,27 +127,27 @@ class Backlog:
     def is_full(self) -> bool:
         """Whether an item that is enqueued now would be dropped."""
         with self._changed:
-            return bool(self._lost) or self._is_full() or self._news >= _NEWS_MAX
+            return bool(self._lost) or self._is_full() or self._other_events >= _MAX_OTHER_EVENTS
 
     def _is_full(self) -> bool:
         return self._held >= self._limit or self._bytes >= self._limit_bytes
 
-    def put(self, item: Gap | Fork | Changed | Place | str) -> None:
+    def put(self, item: Gap | Fork | Changed | CursorCheckpoint | str) -> None:
         """Enqueue an event other than a message."""
         with self._changed:
-            is_full = self._news >= _NEWS_MAX
+            is_full = self._other_events >= _MAX_OTHER_EVENTS
             if isinstance(item, Gap) and (is_full or (item.origin, item.epoch) in self._lost):
                 # Merge it into the stream's single gap, which the listener receives after the queued messages.
-                self._lose(item.origin, item.epoch, item.first, item.last)
+                self._record_loss(item.origin, item.epoch, item.first, item.last)
             elif is_full:
                 self.dropped += 1
             else:
                 self._append(item, 0, 0)
 
-    def mark(self, reached: Callable[[], object]) -> None:
+    def put_barrier(self, reached: Callable[[], object]) -> None:
         """Enqueue a barrier. It is never dropped, because a caller is waiting for it."""
         with self._changed:
-            self._append(Mark(reached), 0, 0)
+            self._append(QueueBarrier(reached), 0, 0)
 
     @property
     def is_own_thread(self) -> bool:
@@ -180,7 +180,7 @@ class Backlog:
         self._entries.append(((self._seconds(), item), count, size))
         self._held += count
         self._bytes += size
-        self._news += not count
+        self._other_events += not count
         self._changed.notify()
 
     def _drop(self, messages: list[Message]) -> None:
@@ -188,9 +188,9 @@ class Backlog:
             self._limited_log.critical("Output to the {name} is too slow: messages are being dropped.", name=self._name)
         self.dropped += len(messages)
         for message in messages:
-            self._lose(message.origin, message.epoch, message.seq, message.seq)
+            self._record_loss(message.origin, message.epoch, message.seq, message.seq)
 
-    def _lose(self, origin: str, epoch: int, first: int, last: int) -> None:
+    def _record_loss(self, origin: str, epoch: int, first: int, last: int) -> None:
         """Record that the bundles from `first` to `last` of a stream are lost."""
         known = self._lost.get((origin, epoch))
         self._lost[origin, epoch] = Gap(origin, epoch, first if known is None else known.first, last)
@@ -208,7 +208,7 @@ class Backlog:
                 for _, count, size in taken:
                     self._held -= count
                     self._bytes -= size
-                    self._news -= not count
+                    self._other_events -= not count
 
     def _take(self) -> list[tuple[TimedItem, int, int]]:
         """Block until entries are available, and return a batch. Return [] once the queue is closed and empty."""

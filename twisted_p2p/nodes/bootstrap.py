@@ -13,22 +13,22 @@ from twisted_p2p.core.directory.entry import FAILED, LEFT, PeerEntry
 from twisted_p2p.core.hosts import PORT, address_text
 from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.errors import LogError
-from twisted_p2p.nodes.wording import nobody_here
+from twisted_p2p.nodes.wording import explain_alone
 
 Address = tuple[str, int]
-USUAL = ("127.0.0.1", PORT)
+DEFAULT_ADDRESS = ("127.0.0.1", PORT)
 """The default address of a genesis on this machine. It is tried first."""
-GRACE = 3.0
+GRACE_PERIOD = 3.0
 """Seconds to wait for discovered or previously known peers before continuing alone."""
-SOON = 0.5
+REDIAL_DELAY = 0.5
 """Seconds before discovered peers are dialled again."""
-AGAIN = 5.0
+DISCOVERY_INTERVAL = 5.0
 """Seconds between the discovery rounds of a peer that is alone.
 
 A connected peer also repeats discovery, with exponential backoff from this interval: other peers may have formed a
 separate network at the same time, or their connection may have been down.
 """
-SELDOM, SELDOM_EACH = 600.0, 6.0
+MAX_DISCOVERY_INTERVAL, DISCOVERY_INTERVAL_PER_PEER = 600.0, 6.0
 """The longest discovery interval of a connected peer, in seconds, and the same per live member, whichever is greater.
 
 The interval grows with the network because every peer on the LAN responds.
@@ -53,7 +53,7 @@ A peer of another network is not such a case, because one machine may host sever
 _log = Logger()
 
 
-class Search:
+class NetworkBootstrap:
     """Runs discovery for a peer that has no address to join, until it is connected to other peers.
 
     The peer first tries to join through the default address. If it is not admitted there, it looks for peers on this
@@ -78,12 +78,12 @@ class Search:
             done: called once the peer is in a network, together with other peers if there are any.
         """
         self._shell, self._join, self._done = shell, join, done
-        self.is_on = self.has_begun = self.is_refused = self.is_first = False
-        self._others: Sequence[Address] = ()
+        self.is_active = self.has_created_network = self.is_refused = self.is_founder = False
+        self._discovered: Sequence[Address] = ()
         """The addresses of the discovered peers."""
         self._reason: str | None = None
         """Why the join through the default address failed; None until it has failed."""
-        self._late = 0.0
+        self._grace_deadline = 0.0
         """The time at which the grace period ends."""
         self._timer: Any = None
         self._is_known_only = False
@@ -96,7 +96,7 @@ class Search:
         This is uncertain if the machine of any of them does not respond, since it may only be slow or partitioned.
         """
         core = self._shell.core
-        if not self.has_begun or self._others or core.links.by_id or core.links.dials.is_dialling_any():
+        if not self.has_created_network or self._discovered or core.links.by_id or core.links.dials.is_dialling_any():
             return False
         return all(
             self._is_gone(entry)
@@ -107,21 +107,21 @@ class Search:
     def _is_gone(self, entry: PeerEntry) -> bool:
         """Return whether a peer is absent from its address although its machine is running."""
         core, record = self._shell.core, entry.record
-        if not core.membership.where.can_dial(record):
+        if not core.membership.live_peers.can_dial(record):
             return False
-        is_away = entry.status == FAILED or core.links.dials.was_in_vain(record)
+        is_away = entry.status == FAILED or core.links.dials.failed_recently(record)
         is_local = core.membership.is_local(record.ip_addr)
         return is_away and (is_local or self._shell.was_refused((record.ip_addr, record.port)))
 
     def begin(self) -> None:
         """Start the search. A peer that is already alone in its own network runs discovery again at once."""
-        if self.has_begun:
-            self._set_timer(0.0, self._look)
-        elif not self.is_on:
+        if self.has_created_network:
+            self._set_timer(0.0, self._discover)
+        elif not self.is_active:
             self.stop()
-            self.is_on, self.is_refused, self._reason = True, False, None
+            self.is_active, self.is_refused, self._reason = True, False, None
             # A closed port refuses the connection at once. A peer that is listening may be busy, so wait for it.
-            self._join([USUAL], False)
+            self._join([DEFAULT_ADDRESS], False)
 
     def discover_members(self, delay: float) -> None:
         """Run discovery in addition to given addresses, from `delay` seconds on.
@@ -129,32 +129,36 @@ class Search:
         The user has specified the network, so in an open network only known peers are accepted.
         """
         self._is_known_only = True
-        self._look_for_strangers(delay)
+        self._schedule_discovery(delay)
 
     def stop(self) -> None:
         """Stop the search and its timer."""
         self._set_timer(None)
-        self.is_on = self.has_begun = self._is_known_only = False
+        self.is_active = self.has_created_network = self._is_known_only = False
 
     def end(self) -> None:
         """Stop the search, and withdraw all discovered addresses except the default address."""
-        if self.has_begun:
-            self._join([USUAL], True)
+        if self.has_created_network:
+            self._join([DEFAULT_ADDRESS], True)
         self.stop()
-        self._forget(self._others)
+        self._withdraw(self._discovered)
 
-    def told(self, changed: Changed) -> None:
+    def on_change(self, changed: Changed) -> None:
         """Handle a membership change. Any action is deferred to the next turn, because the shell is not reentrant."""
-        if not self.is_on:
+        if not self.is_active:
             if changed.kind is Kind.LINK_DOWN and self._timer is not None:
-                self._shell.clock.callLater(0.0, self._look_for_new_company)
+                self._shell.clock.callLater(0.0, self._rediscover_if_alone)
             return
         if changed.kind in (Kind.READY, Kind.LINK_UP):
-            self._shell.clock.callLater(0.0, self._look_for_company)
-        elif changed.kind is Kind.RETRY and (changed.ip_addr, changed.port) == USUAL and not self.has_begun:
+            self._shell.clock.callLater(0.0, self._finish_if_connected)
+        elif (
+            changed.kind is Kind.RETRY
+            and (changed.ip_addr, changed.port) == DEFAULT_ADDRESS
+            and not self.has_created_network
+        ):
             if self._reason is None:
-                self._late = self._shell.clock.seconds() + GRACE
-                self._set_timer(0.0, self._look)
+                self._grace_deadline = self._shell.clock.seconds() + GRACE_PERIOD
+                self._set_timer(0.0, self._discover)
             self._reason = changed.reason
 
     def _set_timer(self, seconds: float | None, call: Callable[[], object] = bool) -> None:
@@ -162,41 +166,47 @@ class Search:
             self._timer.cancel()
         self._timer = None if seconds is None else self._shell.clock.callLater(seconds, call)
 
-    def _look_for_company(self) -> bool:
+    def _finish_if_connected(self) -> bool:
         """End the search if this peer is in a network with other peers, and return whether it did."""
         core = self._shell.core
-        has_company = self.is_on and core.has_company and core.member_since is not None
+        has_company = self.is_active and core.has_company and core.member_since is not None
         if has_company:
             self.end()
-            self._look_for_strangers(AGAIN)
+            self._schedule_discovery(DISCOVERY_INTERVAL)
             self._done()
         return has_company
 
-    def _look_for_new_company(self) -> None:
+    def _rediscover_if_alone(self) -> None:
         """Reset the discovery interval if this peer has lost all its neighbours."""
-        if not self.is_on and self._timer is not None and not self._shell.core.has_company:
-            self._look_for_strangers(AGAIN)
+        if not self.is_active and self._timer is not None and not self._shell.core.has_company:
+            self._schedule_discovery(DISCOVERY_INTERVAL)
 
-    def _look_for_strangers(self, pause: float) -> None:
+    def _schedule_discovery(self, pause: float) -> None:
         """After `pause` seconds, discover and dial peers that are not members yet. Each round doubles the pause."""
 
         def meet(others: Sequence[Address]) -> None:
-            if self.is_on or self._timer is None:
+            if self.is_active or self._timer is None:
                 return
             if self._is_known_only:
                 self._probe(others)
                 return
-            self._forget(self._others)
-            self._others = [address for address in others if not self._shell.core.membership.where.at(*address)]
-            if self._others:
-                self._call()
+            self._withdraw(self._discovered)
+            self._discovered = [
+                address for address in others if not self._shell.core.membership.live_peers.at(*address)
+            ]
+            if self._discovered:
+                self._dial_discovered()
                 # They are being dialled now. For later retries, keep only the default address.
-                self._join([USUAL], True)
+                self._join([DEFAULT_ADDRESS], True)
 
         def look() -> None:
             core = self._shell.core
-            longest = max(SELDOM, core.membership.living * SELDOM_EACH) if core.has_company else AGAIN
-            self._look_for_strangers(min(2 * pause, longest))
+            longest = (
+                max(MAX_DISCOVERY_INTERVAL, core.membership.living * DISCOVERY_INTERVAL_PER_PEER)
+                if core.has_company
+                else DISCOVERY_INTERVAL
+            )
+            self._schedule_discovery(min(2 * pause, longest))
             self._shell.look_around().addCallback(meet)
 
         self._set_timer(pause, look)
@@ -209,63 +219,63 @@ class Search:
             with contextlib.suppress(LogError):  # reported by the shell; the next round tries again
                 self._shell.run(lambda core, now: core.meet_discovered(fresh, now))
 
-    def _forget(self, addresses: Iterable[Address]) -> None:
+    def _withdraw(self, addresses: Iterable[Address]) -> None:
         """Withdraw discovered addresses, which different peers may be using by now."""
         for address in addresses:
-            if address != USUAL:
+            if address != DEFAULT_ADDRESS:
                 self._shell.withdraw(address)
 
     # --- discovery
 
-    def _look(self) -> None:
+    def _discover(self) -> None:
         """Run one discovery round, unless this peer is already connected."""
-        if not self._look_for_company():
+        if not self._finish_if_connected():
             self._shell.run(lambda core, now: core.be_equal(now))
-            self._set_timer(AGAIN, self._look)
-            self._shell.look_around().addCallback(self._found)
+            self._set_timer(DISCOVERY_INTERVAL, self._discover)
+            self._shell.look_around().addCallback(self._on_discovered)
 
-    def _found(self, others: Sequence[Address]) -> None:
+    def _on_discovered(self, others: Sequence[Address]) -> None:
         """Handle the addresses at which discovery has just found peers of this network."""
-        if not self.is_on:
+        if not self.is_active:
             return
-        gone, self._others = {*self._others} - {*others}, others
+        gone, self._discovered = {*self._discovered} - {*others}, others
         if self._reason == Reason.NOT_READY.value:
-            self._others = [*others, USUAL]
-        if self.has_begun:
-            self._forget(gone)
-            self._call()
-        elif self._others or self._reason not in _REFUSALS:
-            self._meet()
+            self._discovered = [*others, DEFAULT_ADDRESS]
+        if self.has_created_network:
+            self._withdraw(gone)
+            self._dial_discovered()
+        elif self._discovered or self._reason not in _REFUSALS:
+            self._create_or_merge()
         else:
             self.is_refused = True
 
-    def _call(self) -> None:
+    def _dial_discovered(self) -> None:
         """Create the network if necessary, and dial the default address and the discovered peers."""
-        self._join([USUAL], True)
-        if self._others:
-            self._join(self._others, True)
+        self._join([DEFAULT_ADDRESS], True)
+        if self._discovered:
+            self._join(self._discovered, True)
 
-    def _meet(self) -> None:
+    def _create_or_merge(self) -> None:
         """Create the network, and dial the discovered peers until one responds or the grace period ends."""
-        if self._look_for_company():
+        if self._finish_if_connected():
             return
-        core, is_late = self._shell.core, self._shell.clock.seconds() >= self._late
+        core, is_late = self._shell.core, self._shell.clock.seconds() >= self._grace_deadline
         if core.membership.living and not is_late:
             # The core is still dialling the peers that it knows from an earlier run.
-            self._set_timer(SOON, self._meet)
+            self._set_timer(REDIAL_DELAY, self._create_or_merge)
             return
-        self._call()
+        self._dial_discovered()
         # The core does not create a network while another peer is in the middle of admitting it.
-        self.has_begun = core.member_since is not None
-        if not self.has_begun or (self._others and not is_late):
-            self._set_timer(SOON, self._meet)
+        self.has_created_network = core.member_since is not None
+        if not self.has_created_network or (self._discovered and not is_late):
+            self._set_timer(REDIAL_DELAY, self._create_or_merge)
             return
-        self.is_first = not core.membership.living
+        self.is_founder = not core.membership.living
         known = core.membership.living or len(core.membership.departed())
-        said = nobody_here(core.network, self._shell.address, known)
+        said = explain_alone(core.network, self._shell.address, known)
         if not known and self._reason == Reason.WRONG_NETWORK.value:
-            said += f" The peer at {address_text(*USUAL)} belongs to a different network."
+            said += f" The peer at {address_text(*DEFAULT_ADDRESS)} belongs to a different network."
         # Logged as a warning, because by default Python hides a library's lower levels.
         _log.warn("{said}", said=said, is_news=True)
-        self._set_timer(AGAIN, self._look)
+        self._set_timer(DISCOVERY_INTERVAL, self._discover)
         self._done()

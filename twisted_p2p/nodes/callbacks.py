@@ -8,12 +8,12 @@ from typing import Any
 import attrs
 from twisted.logger import Logger
 
-from twisted_p2p.core.directory.facts import OURS
+from twisted_p2p.core.directory.facts import RESERVED_PREFIX
 from twisted_p2p.errors import AskError
 from twisted_p2p.net.boundedlog import RateLimitedLog
 from twisted_p2p.nodes.messages import Message
 from twisted_p2p.nodes.wireerrors import NO_HANDLER
-from twisted_p2p.nodes.wording import composed, is_same
+from twisted_p2p.nodes.wording import is_same_name, normalise_name
 
 _log = Logger()
 
@@ -44,16 +44,16 @@ class Callback:
     def wants(self, item: object) -> bool:
         """Return whether the callback is still registered, and its topic filter matches `item`."""
         return not self.is_removed and (
-            self.topic is None or (isinstance(item, Message) and is_same(self.topic, item.topic))
+            self.topic is None or (isinstance(item, Message) and is_same_name(self.topic, item.topic))
         )
 
 
-class Callbacks:
+class CallbackRegistry:
     """The callbacks that an application has registered with one peer. All methods are thread-safe."""
 
     def __init__(self) -> None:
         self._by_kind: dict[type, list[Callback]] = {}
-        self._answering: dict[str | None, Callback] = {}
+        self._handlers: dict[str | None, Callback] = {}
         """The `on_direct` handlers by topic. The key None holds the default handler."""
 
     def add(self, kind: type, function: Callable[[Any], object], topic: str | None = None) -> None:
@@ -64,7 +64,7 @@ class Callbacks:
         """
         self._by_kind.setdefault(kind, []).append(Callback(function, topic))
 
-    def answer_by(self, function: Callable[[Any], Any], topic: str | None) -> None:
+    def set_handler(self, function: Callable[[Any], Any], topic: str | None) -> None:
         """Set the handler for direct messages and requests on a topic, replacing the previous handler.
 
         Args:
@@ -73,19 +73,19 @@ class Callbacks:
         Raises:
             ValueError: the topic is reserved for the protocol.
         """
-        if topic is not None and topic.startswith(OURS):
+        if topic is not None and topic.startswith(RESERVED_PREFIX):
             raise ValueError(
-                f"The topic {topic!r} is reserved for the protocol. Choose a topic that does not begin with {OURS!r}."
+                f"The topic {topic!r} is reserved for the protocol. Choose a topic that does not begin with {RESERVED_PREFIX!r}."
             )
-        self._answering[None if topic is None else composed(topic)] = Callback(function, topic)
+        self._handlers[None if topic is None else normalise_name(topic)] = Callback(function, topic)
 
     def remove(self, function: Callable[[Any], Any]) -> bool:
         """Remove all registrations of a function, and return whether there were any."""
-        found = [each for each in self._answering.copy().items() if each[1].function == function]
+        found = [each for each in self._handlers.copy().items() if each[1].function == function]
         for topic, callback in found:
             callback.is_removed = True
-            if self._answering.get(topic) is callback:
-                del self._answering[topic]
+            if self._handlers.get(topic) is callback:
+                del self._handlers[topic]
         added = [(each, callback) for each in [*self._by_kind.values()] for callback in [*each]]
         removed = [(each, callback) for each, callback in added if callback.function == function]
         for each, callback in removed:
@@ -104,9 +104,9 @@ class Callbacks:
             if callback.wants(item):
                 call(callback.function, item, callback.log)
 
-    def answering(self, topic: str) -> Callback:
+    def handler_for(self, topic: str) -> Callback:
         """Return the handler for a topic. Raises AskError if there is none."""
-        callback = self._answering.get(composed(topic)) or self._answering.get(None)
+        callback = self._handlers.get(normalise_name(topic)) or self._handlers.get(None)
         if callback is None:
             raise AskError(NO_HANDLER)
         return callback

@@ -7,25 +7,25 @@ from typing import TYPE_CHECKING, Any
 from twisted.internet.defer import Deferred
 
 from twisted_p2p.core.interfaces import Stream
-from twisted_p2p.core.state import is_told
+from twisted_p2p.core.state import is_synchronised
 from twisted_p2p.errors import NotRunning
 from twisted_p2p.nodes.completion import Completion
 from twisted_p2p.nodes.direct import Direct
 from twisted_p2p.nodes.files.waiting import pause
 from twisted_p2p.nodes.logpositions import PAGE_BYTES, TOPIC, PositionsPage, answer_positions, request_positions
-from twisted_p2p.nodes.neighbourwait import LINKED_WITHIN, PERIOD, NeighbourWait
+from twisted_p2p.nodes.neighbourwait import CHECK_INTERVAL, FIRST_LINK_TIMEOUT, NeighbourWait
 from twisted_p2p.nodes.pull.failures import BadReply
-from twisted_p2p.nodes.pull.job import Job
+from twisted_p2p.nodes.pull.job import PullJob
 from twisted_p2p.nodes.pull.round import Round
 from twisted_p2p.nodes.pull.source import Source
 from twisted_p2p.nodes.summaries import ask_summary
 
 if TYPE_CHECKING:
-    from twisted_p2p.nodes.parts import Parts
+    from twisted_p2p.nodes.parts import NodeComponents
 
-__all__ = ["LINKED_WITHIN", "CatchingUp"]
+__all__ = ["FIRST_LINK_TIMEOUT", "CatchingUp"]
 
-JOB = Job("log", "when_caught_up", TOPIC, is_lookup=True, retries=False)
+JOB = PullJob("log", "when_caught_up", TOPIC, is_lookup=True, retries=False)
 SETTLED_AFTER = 60.0
 """Seconds after a restart from which a peer counts as a complete holder without a round of its own."""
 _BUNDLE_BYTES = 1_024
@@ -41,12 +41,12 @@ class CatchingUp:
         neighbours: the first step of every wait, which dictionaries also use.
     """
 
-    def __init__(self, parts: Parts) -> None:
+    def __init__(self, parts: NodeComponents) -> None:
         self._parts, self._shell = parts, parts.shell
         self.neighbours = NeighbourWait(parts)
         self._completion = Completion(parts, self.neighbours, self._start_round)
         self._settled_at = 0.0
-        parts.directs.answer_own(TOPIC, self._answer)
+        parts.directs.set_internal_handler(TOPIC, self._answer)
         parts.readers.wait().addCallback(self._on_started)  # the readers are first woken when the log is opened
 
     @property
@@ -76,7 +76,9 @@ class CatchingUp:
 
     def _answer(self, direct: Direct) -> Any:
         core = self._shell.core
-        is_complete = self._shell.clock.seconds() >= self._settled_at and is_told(core) and not core.catchup.wants
+        is_complete = (
+            self._shell.clock.seconds() >= self._settled_at and is_synchronised(core) and not core.catchup.wants
+        )
         return answer_positions(core.positions, direct.message, is_complete)
 
     def _start_round(self) -> Round:
@@ -107,18 +109,18 @@ class CatchingUp:
             source.reason = f"it has {sum(missing.values()):,} bundles of messages that have not arrived here"
             # A position that no neighbour confirms may be invented, so new broadcasts are no progress towards it.
             confirmed = [stream for stream in missing if stream in self._shell.core.catchup.wants]
-            await pause(self._shell.clock, PERIOD)
+            await pause(self._shell.clock, CHECK_INTERVAL)
             before, missing = missing, self._count_missing(targets)
             source.progress(_BUNDLE_BYTES * sum(before[stream] - missing.get(stream, 0) for stream in confirmed))
 
     def _count_missing(self, targets: dict[Stream, int]) -> dict[Stream, int]:
         """Return the number of missing bundles by stream, without the streams that this peer refuses or has expired."""
         core = self._shell.core
-        positions, refusals = core.positions, core.catchup.spread.refusals
+        positions, refusals = core.positions, core.catchup.push.refusals
         return {
             stream: target - ours
             for stream, target in targets.items()
             if (ours := positions.of(stream)) < target
-            and not refusals.stops(stream, ours)
+            and not refusals.blocks(stream, ours)
             and stream not in positions.tombstones.positions
         }

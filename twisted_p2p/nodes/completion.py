@@ -13,12 +13,12 @@ from twisted.python.failure import Failure
 
 from twisted_p2p.errors import NotCaughtUp, NotRunning
 from twisted_p2p.nodes.files.waiting import pause
-from twisted_p2p.nodes.neighbourwait import LINKED_WITHIN, PERIOD, NeighbourWait
+from twisted_p2p.nodes.neighbourwait import CHECK_INTERVAL, FIRST_LINK_TIMEOUT, NeighbourWait
 from twisted_p2p.nodes.pull.job import RoundResult, describe
 from twisted_p2p.nodes.pull.round import Round
 
 if TYPE_CHECKING:
-    from twisted_p2p.nodes.parts import Parts
+    from twisted_p2p.nodes.parts import NodeComponents
 
 ADVANCING = 2.0
 """A new round waits while an earlier one has made progress within this many seconds: both would fetch the same data."""
@@ -59,7 +59,7 @@ class Completion:
 
     def __init__(
         self,
-        parts: Parts,
+        parts: NodeComponents,
         neighbours: NeighbourWait,
         start_round: Callable[[], Round],
         find_missed: Callable[[], Coroutine[Any, Any, Mapping[str, str]]] = _none_missed,
@@ -106,7 +106,7 @@ class Completion:
             self._settle(Failure(error), shared)
 
     async def _wait(self, until: float, subject: str) -> None:
-        linked_within, failed = LINKED_WITHIN, dict[str, str]()
+        linked_within, failed = FIRST_LINK_TIMEOUT, dict[str, str]()
         while True:
             await self._neighbours.wait(until, subject, linked_within)
             if self._ended is not None:
@@ -127,7 +127,7 @@ class Completion:
             if not result.complete_holders:
                 if newly_failed:
                     # The fault may be in this peer's own connection, and then the members return.
-                    linked_within = min(RELINKED_WITHIN, until - self._clock.seconds() - PERIOD)
+                    linked_within = min(RELINKED_WITHIN, until - self._clock.seconds() - CHECK_INTERVAL)
                     continue
                 self._missed = await self._within(Deferred.fromCoroutine(self._find_missed()), until, subject)
                 if self._missed:
@@ -138,7 +138,7 @@ class Completion:
             return
 
     async def _join_while_linked(self) -> RoundResult | None:
-        """Return the result of a new round; None once this peer has had no link and no progress for `LINKED_WITHIN`."""
+        """Return the result of a new round; None once this peer has had no link and no progress for `FIRST_LINK_TIMEOUT`."""
         waiter, linked_at, is_abandoned = self._join(), self._clock.seconds(), False
         timer: IDelayedCall
 
@@ -146,7 +146,7 @@ class Completion:
             nonlocal timer, linked_at, is_abandoned
             now = self._clock.seconds()
             linked_at = linked_at if self._neighbours.is_cut_off else now
-            if now < max(linked_at, self.progressed_at or linked_at) + LINKED_WITHIN:
+            if now < max(linked_at, self.progressed_at or linked_at) + FIRST_LINK_TIMEOUT:
                 timer = self._clock.callLater(_CHECK_INTERVAL, check)
             else:
                 is_abandoned = True

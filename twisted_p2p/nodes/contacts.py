@@ -12,8 +12,8 @@ from twisted_p2p.core.hosts import address_text
 from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.errors import NotRunning
 from twisted_p2p.net.retries import RetryLog
-from twisted_p2p.nodes.bootstrap import USUAL, Search
-from twisted_p2p.nodes.wording import why_not_joined
+from twisted_p2p.nodes.bootstrap import DEFAULT_ADDRESS, NetworkBootstrap
+from twisted_p2p.nodes.wording import explain_join_failure
 
 Address = tuple[str, int]
 DISCOVERY_DELAY = 1.0
@@ -35,25 +35,25 @@ class Contacts:
         self._retries = RetryLog()
         self.is_muted = False
         """Whether failed attempts are not logged, because a caller reports them."""
-        self._kept = dict.fromkeys(addresses)
+        self._seeds = dict.fromkeys(addresses)
         """The seed addresses that stay in use for as long as the node runs."""
         self._joining: dict[Deferred[None], Address | None] = {}
         """The pending calls, each with its address or None. The address of a cancelled call is withdrawn."""
-        self._is_over = False
-        self._usual: list[Address] = []
+        self._is_stopped = False
+        self._default: list[Address] = []
         """Holds the default address once `join_network` has been called without an address."""
-        self.search = Search(shell, self._join, self._found)
+        self.search = NetworkBootstrap(shell, self._join, self._on_search_done)
         """Runs discovery for calls without an address."""
 
     def __bool__(self) -> bool:
         """Return whether there is a seed address or a pending join."""
-        return bool(self._kept or self._joining)
+        return bool(self._seeds or self._joining)
 
     def begin(self, genesis: bool) -> None:
         """Start joining. Called when the node has started."""
-        if genesis or self._kept:
-            self._classify(self._kept)
-            self._shell.join([*self._kept], genesis=genesis)
+        if genesis or self._seeds:
+            self._classify(self._seeds)
+            self._shell.join([*self._seeds], genesis=genesis)
             self._discover_members()
 
     def accepted(self, addresses: Iterable[Address]) -> None:
@@ -71,7 +71,7 @@ class Contacts:
 
     def end(self) -> None:
         """Stop discovery and fail all pending joins, because the node is stopping."""
-        self._is_over = True
+        self._is_stopped = True
         self.search.stop()
         while self._joining:
             self._joining.popitem()[0].errback(NotRunning())
@@ -86,14 +86,14 @@ class Contacts:
         return self._join_and_wait(address)
 
     def _join_and_wait(self, address: Address) -> Deferred[None]:
-        if self.search.is_on:
+        if self.search.is_active:
             self.search.end()
         self.search.stop()
         joined: Deferred[None] = Deferred(self._give_up)
         # Pending calls without an address now wait for this address too.
         for other in (*self._joining, joined):
             self._joining[other] = self._joining.get(other) or address
-        self._join(self._usual)
+        self._join(self._default)
         self._discover_members()
         return joined
 
@@ -105,7 +105,7 @@ class Contacts:
             for attempt in attempts:
                 attempt.cancel()
 
-        def tell(_: object) -> None:
+        def on_joined(_: object) -> None:
             if not joined.called:
                 joined.callback(None)
 
@@ -115,7 +115,7 @@ class Contacts:
 
         joined: Deferred[None] = Deferred(give_up)
         for attempt in attempts:
-            attempt.addCallbacks(tell, on_failure)
+            attempt.addCallbacks(on_joined, on_failure)
         return joined
 
     def find(self) -> Deferred[None]:
@@ -127,11 +127,11 @@ class Contacts:
         """
         if self._given():
             # The user has given seed addresses, so do not create a network.
-            return self._join_and_wait(USUAL)
-        if self.search.has_begun:
+            return self._join_and_wait(DEFAULT_ADDRESS)
+        if self.search.has_created_network:
             self.search.begin()
             return succeed(None)
-        self._usual = [USUAL]
+        self._default = [DEFAULT_ADDRESS]
         joined: Deferred[None] = Deferred(self._give_up)
         self._joining[joined] = None
         self.search.begin()
@@ -139,31 +139,31 @@ class Contacts:
 
     def _given(self) -> list[Address]:
         """Return the addresses that the user has given."""
-        return [*dict.fromkeys([*self._kept, *filter(None, self._joining.values())])]
+        return [*dict.fromkeys([*self._seeds, *filter(None, self._joining.values())])]
 
     def _join(self, addresses: Sequence[Address], genesis: bool = False) -> None:
         self._shell.join([*dict.fromkeys([*self._given(), *addresses])], genesis=genesis)
 
     def _give_up(self, joined: Deferred[None]) -> None:
         address = self._joining.pop(joined)
-        if self._is_over or address in self._kept or address in self._joining.values():
+        if self._is_stopped or address in self._seeds or address in self._joining.values():
             return
         if address is None:
-            self._usual = []
+            self._default = []
             self.search.end()
-        self._shell.withdraw(address or USUAL)
+        self._shell.withdraw(address or DEFAULT_ADDRESS)
 
-    def told(self, changed: Changed) -> None:
+    def on_change(self, changed: Changed) -> None:
         """Handle a membership change: log a failed attempt, or fire the pending calls once the node has joined."""
-        self.search.told(changed)
+        self.search.on_change(changed)
         if changed.kind is Kind.RETRY and not self.is_muted and (why := self.explain(changed)):
-            self._retries.failed(why, changed.after, self._shell.clock.seconds())
+            self._retries.on_failure(why, changed.after, self._shell.clock.seconds())
         elif changed.kind is Kind.READY:
-            self._retries.joined()
+            self._retries.on_joined()
             if not self._discovers and self._given():
                 self.search.stop()
-            self._kept.update(dict.fromkeys(self._given()))
-            self._tell([joined for joined, address in self._joining.items() if address is not None])
+            self._seeds.update(dict.fromkeys(self._given()))
+            self._fire([joined for joined, address in self._joining.items() if address is not None])
 
     def explain(self, retry: Changed) -> str:
         """Return why a join attempt has failed; "" for the expected failures of a search without an address."""
@@ -171,13 +171,13 @@ class Contacts:
         if address not in self._given() and not self.search.is_refused:
             return ""
         is_invited = core.screening.is_invited(address)
-        return why_not_joined(address_text(*address), retry.reason, core.network, retry.met, is_invited)
+        return explain_join_failure(address_text(*address), retry.reason, core.network, retry.met, is_invited)
 
-    def _found(self) -> None:
+    def _on_search_done(self) -> None:
         """Fire all pending calls, because the search has found or created a network."""
-        self._tell([*self._joining])
+        self._fire([*self._joining])
 
-    def _tell(self, calls: Iterable[Deferred[None]]) -> None:
+    def _fire(self, calls: Iterable[Deferred[None]]) -> None:
         for joined in calls:
             # The callback of one call may have cancelled another call.
             if joined in self._joining:

@@ -15,23 +15,23 @@ from twisted.internet.defer import Deferred, fail, maybeDeferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from twisted_p2p.core.actions import Answered, Asked, Fault, Talked, Withdrawn
+from twisted_p2p.core.actions import DirectEvent, RequestCancelled, RequestFault, RequestOutcome, RequestReceived
 from twisted_p2p.core.buckets import TokenBuckets
-from twisted_p2p.core.direct.asking import Question
-from twisted_p2p.core.directory.facts import OURS
+from twisted_p2p.core.direct.asking import OutgoingRequest
+from twisted_p2p.core.directory.facts import RESERVED_PREFIX
 from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.core.wire import ERROR_MAX
 from twisted_p2p.errors import AskError, LogError, NoAnswer, NotRunning, P2PError, PeerAway, PeerLost
 from twisted_p2p.nodes.wireerrors import HANDLER_FAILED, NO_HANDLER, from_wire, to_wire
 
-LOGGED = 10, 6.0
+FAILURE_LOG_LIMIT = 10, 6.0
 """The token bucket for logging handler failures: the burst size, and the seconds per further log entry."""
 _UNREADABLE = "The peer cannot decode the message or request as JSON."
-_ERRORS: dict[Fault, type[P2PError]] = {
-    Fault.AWAY: PeerAway,
-    Fault.LOST: PeerLost,
-    Fault.LATE: NoAnswer,
-    Fault.REFUSED: AskError,
+_ERRORS: dict[RequestFault, type[P2PError]] = {
+    RequestFault.AWAY: PeerAway,
+    RequestFault.LOST: PeerLost,
+    RequestFault.LATE: NoAnswer,
+    RequestFault.REFUSED: AskError,
 }
 
 
@@ -58,7 +58,7 @@ class Direct(msgspec.Struct, frozen=True):
         return self.message
 
 
-Respond = Callable[[Direct], Any]
+DirectHandler = Callable[[Direct], Any]
 """A handler, which returns the response or a Deferred of the response."""
 
 
@@ -71,10 +71,10 @@ def check_peer(peer: object) -> str:
     return str(peer)
 
 
-def _error_of(fault: Fault, why: str) -> P2PError:
+def _error_of(fault: RequestFault, why: str) -> P2PError:
     """Return the exception for a failed request. A rejection carries only the remote peer's error message."""
     error = _ERRORS[fault]
-    if fault is Fault.REFUSED or not why:
+    if fault is RequestFault.REFUSED or not why:
         return error(from_wire(why))
     return error(f"{error.__doc__} {why}")
 
@@ -87,7 +87,7 @@ def _decode_answer(data: bytes) -> Any:
 
 
 @attrs.define(eq=False, repr=False)
-class _Queue:
+class _SenderQueue:
     """One peer's direct messages, with their numbers, that are queued for the application.
 
     They are delivered one at a time, which applies backpressure to a sender that is faster than the handler.
@@ -97,7 +97,7 @@ class _Queue:
     is_busy: bool = False
 
 
-class Directs:
+class DirectMessaging:
     """Sends and receives the direct messages and requests of one node.
 
     Args:
@@ -113,21 +113,21 @@ class Directs:
     def __init__(
         self,
         shell: IPeerShell,
-        respond: Respond,
+        respond: DirectHandler,
         encode: Callable[[Any], bytes],
         date: Callable[[], float],
-        own: Mapping[str, Respond] | None = None,
+        own: Mapping[str, DirectHandler] | None = None,
     ) -> None:
         self._answer, self._own = respond, {**(own or {})}
-        self._own_prefixes: dict[str, Respond] = {}
+        self._own_prefixes: dict[str, DirectHandler] = {}
         self._shell, self._clock, self._encode, self._date = shell, shell.clock, encode, date
         self._keys = count(1)
-        self._asked: dict[int, Deferred[Any]] = {}
+        self._outgoing: dict[int, Deferred[Any]] = {}
         """The outgoing requests and messages that have no response yet, by key."""
-        self._answering: dict[tuple[str, int], Deferred[Any]] = {}
+        self._running_handlers: dict[tuple[str, int], Deferred[Any]] = {}
         """The incoming requests that are being handled, by peer id and request number."""
-        self._queues: dict[str, _Queue] = {}
-        self._failures = TokenBuckets(*LOGGED)
+        self._queues: dict[str, _SenderQueue] = {}
+        self._failures = TokenBuckets(*FAILURE_LOG_LIMIT)
 
     # --- outgoing
 
@@ -144,34 +144,34 @@ class Directs:
         return self._send(peer, value, topic, True, timeout)
 
     def _send(self, peer: object, value: Any, topic: str, answer: bool, timeout: float | None) -> Deferred[bytes]:
-        to, question = check_peer(peer), Question(next(self._keys), self._encode(value), topic, answer)
+        to, request = check_peer(peer), OutgoingRequest(next(self._keys), self._encode(value), topic, answer)
         if to == self._shell.peer:
             raise ValueError("A peer cannot send a direct message or request to itself. Use the id of another peer.")
-        asked = self._asked[question.key] = Deferred(lambda _: self._cancel(question.key))
+        asked = self._outgoing[request.key] = Deferred(lambda _: self._cancel(request.key))
         try:
-            self._shell.run(lambda core, now: core.ask(to, question, timeout, now))
+            self._shell.run(lambda core, now: core.ask(to, request, timeout, now))
         except P2PError:
-            del self._asked[question.key]
+            del self._outgoing[request.key]
             return fail()
         return asked
 
     def _cancel(self, key: int) -> None:
-        self._asked.pop(key, None)
+        self._outgoing.pop(key, None)
         # While the log cannot be written, all links are closed, so the remote peer has already dropped the request.
         with contextlib.suppress(LogError):
             self._shell.run(lambda core, now: core.cancel(key, now))
 
-    def told(self, told: Talked) -> None:
+    def on_core_event(self, event: DirectEvent) -> None:
         """Handle a response, an incoming request or a cancellation from the core."""
-        if isinstance(told, Answered):
-            self._answered(told)
-        elif isinstance(told, Asked):
-            self._heard(told)
+        if isinstance(event, RequestOutcome):
+            self._on_response(event)
+        elif isinstance(event, RequestReceived):
+            self._on_request(event)
         else:
-            self._withdrawn(told)
+            self._on_withdrawn(event)
 
-    def _answered(self, answered: Answered) -> None:
-        asked = self._asked.pop(answered.key, None)
+    def _on_response(self, answered: RequestOutcome) -> None:
+        asked = self._outgoing.pop(answered.key, None)
         if asked is None:
             return
         if answered.fault is not None:
@@ -181,10 +181,10 @@ class Directs:
 
     def end(self) -> None:
         """Fail all outgoing requests and cancel all running handlers, because the node has stopped."""
-        answering, self._answering = self._answering, {}
+        answering, self._running_handlers = self._running_handlers, {}
         self._queues = {}
-        for key in [*self._asked]:
-            asked = self._asked.pop(key, None)
+        for key in [*self._outgoing]:
+            asked = self._outgoing.pop(key, None)
             if asked is not None:  # the errback of an earlier request may have cancelled it
                 asked.errback(NotRunning())
         for running in answering.values():
@@ -192,55 +192,55 @@ class Directs:
 
     # --- incoming
 
-    def answer_by(self, respond: Respond) -> None:
+    def set_handler(self, respond: DirectHandler) -> None:
         """Replace the application's handler."""
         self._answer = respond
 
-    def answer_own(self, topic: str, respond: Respond) -> None:
+    def set_internal_handler(self, topic: str, respond: DirectHandler) -> None:
         """Set the handler of an internal topic, whose name begins with "p2p"."""
         self._own[topic] = respond
 
-    def answer_prefix(self, prefix: str, respond: Respond) -> None:
+    def set_prefix_handler(self, prefix: str, respond: DirectHandler) -> None:
         """Set the handler of all internal topics that begin with `prefix` and have no handler of their own."""
         self._own_prefixes[prefix] = respond
 
-    def remove_own(self, topic: str) -> None:
+    def remove_internal_handler(self, topic: str) -> None:
         """Undo `set_internal_handler`."""
         self._own.pop(topic, None)
 
-    def _heard(self, asked: Asked) -> None:
+    def _on_request(self, asked: RequestReceived) -> None:
         try:
             value = msgspec.json.decode(asked.value)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
-            self._say(asked.peer, asked.number, error=_UNREADABLE)
+            self._send_response(asked.peer, asked.number, error=_UNREADABLE)
             return
         direct = Direct(value, asked.peer, asked.topic, self._date(), asked.answer)
-        if asked.topic.startswith(OURS):
-            self._answer_own(asked, direct)
+        if asked.topic.startswith(RESERVED_PREFIX):
+            self._handle_internal(asked, direct)
             return
         if asked.answer:
             self._respond(asked.number, direct, self._answer)
         else:
-            queue = self._queues.setdefault(asked.peer, _Queue())
+            queue = self._queues.setdefault(asked.peer, _SenderQueue())
             queue.waiting.append((asked.number, direct))
-            self._hand_over(asked.peer, queue)
+            self._deliver_next(asked.peer, queue)
 
-    def _answer_own(self, asked: Asked, direct: Direct) -> None:
+    def _handle_internal(self, asked: RequestReceived, direct: Direct) -> None:
         """Handle a request on an internal topic."""
         by_prefix = (respond for prefix, respond in self._own_prefixes.items() if asked.topic.startswith(prefix))
         own = self._own.get(asked.topic) or next(by_prefix, None)
         if own is None or not asked.answer:
-            self._say(asked.peer, asked.number, error=NO_HANDLER)
+            self._send_response(asked.peer, asked.number, error=NO_HANDLER)
         else:
             self._respond(asked.number, direct, own)
 
-    def _respond(self, number: int, direct: Direct, answer: Respond) -> None:
+    def _respond(self, number: int, direct: Direct, answer: DirectHandler) -> None:
         key = direct.origin, number
-        running = self._answering[key] = maybeDeferred(answer, direct)
+        running = self._running_handlers[key] = maybeDeferred(answer, direct)
 
         def done(result: Any) -> None:
-            if self._answering.get(key) is running:
-                del self._answering[key]
+            if self._running_handlers.get(key) is running:
+                del self._running_handlers[key]
                 self._settle(direct.origin, number, result)
 
         running.addBoth(done)
@@ -249,22 +249,22 @@ class Directs:
         """Send a handler's result, or an error response if the handler failed."""
         if not isinstance(result, Failure):
             try:
-                self._say(peer, number, self._encode(result))
+                self._send_response(peer, number, self._encode(result))
                 return
             except P2PError:
                 result = Failure()
         if result.check(AskError):
-            self._say(peer, number, error=str(result.value))
+            self._send_response(peer, number, error=str(result.value))
         else:
             self._log_failure("An application request handler failed", result)
-            self._say(peer, number, error=HANDLER_FAILED)
+            self._send_response(peer, number, error=HANDLER_FAILED)
 
     def _log_failure(self, what: str, failure: Failure) -> None:
         """Log a handler failure. This is rate-limited, because remote peers control how often it happens."""
         if self._failures.try_take("", self._clock.seconds()):
             self.log.failure(what, failure)
 
-    def _hand_over(self, peer: str, queue: _Queue) -> None:
+    def _deliver_next(self, peer: str, queue: _SenderQueue) -> None:
         """Deliver the next queued message to the application. It is acknowledged as soon as the handler starts."""
         while queue.waiting and not queue.is_busy:
             queue.is_busy = True
@@ -273,11 +273,11 @@ class Directs:
             running = maybeDeferred(self._answer, direct)
             running.addErrback(self._refuse, refused)
             # A handler can reject a message only synchronously. After that, the message counts as delivered.
-            self._say(peer, number, error="".join(refused))
-            running.addBoth(self._handed_over, peer, queue)
+            self._send_response(peer, number, error="".join(refused))
+            running.addBoth(self._on_delivered, peer, queue)
         self._drop_idle(peer, queue)
 
-    def _drop_idle(self, peer: str, queue: _Queue) -> None:
+    def _drop_idle(self, peer: str, queue: _SenderQueue) -> None:
         if not (queue.waiting or queue.is_busy) and self._queues.get(peer) is queue:
             del self._queues[peer]
 
@@ -287,24 +287,24 @@ class Directs:
         else:
             self._log_failure("An application callback failed", failure)
 
-    def _handed_over(self, _: object, peer: str, queue: _Queue) -> None:
+    def _on_delivered(self, _: object, peer: str, queue: _SenderQueue) -> None:
         queue.is_busy = False
         if queue.waiting:
-            self._clock.callLater(0, self._hand_over, peer, queue)
+            self._clock.callLater(0, self._deliver_next, peer, queue)
         self._drop_idle(peer, queue)
 
-    def _say(self, peer: str, number: int, value: bytes = b"null", error: str = "") -> None:
+    def _send_response(self, peer: str, number: int, value: bytes = b"null", error: str = "") -> None:
         text = to_wire(error)[:ERROR_MAX].encode(errors="replace").decode()
         # While the log cannot be written, all links are closed, so the remote peer is no longer waiting.
         with contextlib.suppress(LogError):
             self._shell.run(lambda core, now: core.answer(peer, number, value, text, now))
 
-    def _withdrawn(self, withdrawn: Withdrawn) -> None:
+    def _on_withdrawn(self, withdrawn: RequestCancelled) -> None:
         """Handle a cancellation by the sender: drop the queued message, or cancel the running handler."""
         queue = self._queues.get(withdrawn.peer)
         if queue is not None:
             queue.waiting = deque(each for each in queue.waiting if each[0] != withdrawn.number)
-        running = self._answering.pop((withdrawn.peer, withdrawn.number), None)
+        running = self._running_handlers.pop((withdrawn.peer, withdrawn.number), None)
         if running is not None:
             running.addErrback(lambda _: None)
             running.cancel()

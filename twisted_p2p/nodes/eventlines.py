@@ -7,10 +7,10 @@ from collections.abc import Mapping
 from typing import Any
 
 from twisted_p2p.nodes.names import short_name
-from twisted_p2p.nodes.wording import clock_text, readable, shortened, topic_text
+from twisted_p2p.nodes.wording import clock_text, sanitise_text, shortened, topic_text
 
 
-class Paint:
+class TerminalColours:
     """Adds ANSI colours to text, if they are enabled."""
 
     def __init__(self, is_on: bool) -> None:
@@ -24,7 +24,7 @@ class Paint:
         return self(name, 31 + int(peer[:4] or "0", 16) % 6)
 
 
-def event_line(event: Mapping[str, Any], paint: Paint, longest: int | None = None) -> str | None:
+def event_line(event: Mapping[str, Any], paint: TerminalColours, longest: int | None = None) -> str | None:
     """Format a message or a membership change as one line. Return None for events that are not shown.
 
     Args:
@@ -35,17 +35,17 @@ def event_line(event: Mapping[str, Any], paint: Paint, longest: int | None = Non
     name = paint.name(peer, short_name(peer, event.get("nick") or ""))
     if kind in ("message", "direct"):
         to = " (to you)" if kind == "direct" else ""
-        said = topic_text(event.get("topic", "")) + shortened(readable(text_of(event["message"])), longest)
-        return f"{paint(clock_text(event['time'], event['at']), 2)} {name}{to} {said}"
+        body = topic_text(event.get("topic", "")) + shortened(sanitise_text(text_of(event["message"])), longest)
+        return f"{paint(clock_text(event['time'], event['at']), 2)} {name}{to} {body}"
     if kind in ("joined", "left", "failed"):
         where = f" ({_address(event)})" if kind == "joined" else ""
-        return news_line(event["at"], f"{name} {kind}{where}", paint)
+        return notice_line(event["at"], f"{name} {kind}{where}", paint)
     if kind == "gap":
-        return news_line(
+        return notice_line(
             event["at"], f"messages {f'from {name} ' if peer else ''}were lost before this peer received them", paint
         )
     if kind == "fork":
-        return news_line(event["at"], f"two processes are using the key of {name}", paint)
+        return notice_line(event["at"], f"two processes are using the key of {name}", paint)
     if kind == "forgotten":
         return f"-- {event['text']}"
     if kind == "dropped":
@@ -55,11 +55,11 @@ def event_line(event: Mapping[str, Any], paint: Paint, longest: int | None = Non
 
 def _address(event: Mapping[str, Any]) -> str:
     """Format HOST:PORT without importing `twisted_p2p.core.hosts`, because the `p2p` command must start quickly."""
-    host = readable(event["ip_addr"])
+    host = sanitise_text(event["ip_addr"])
     return f"[{host}]:{event['port']}" if ":" in host else f"{host}:{event['port']}"
 
 
-def news_line(at: float, text: str, paint: Paint) -> str:
+def notice_line(at: float, text: str, paint: TerminalColours) -> str:
     """Format an event other than a message, with two hyphens in place of the sender."""
     return f"{paint(clock_text(at), 2)} -- {text}"
 

@@ -8,15 +8,15 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from twisted_p2p.core.actions import Changed, Fork, Gap, Kind
-from twisted_p2p.nodes.backlog import Place
+from twisted_p2p.nodes.backlog import CursorCheckpoint
 from twisted_p2p.nodes.direct import Direct
 
 if TYPE_CHECKING:
     from twisted_p2p.nodes.backlog import Item
     from twisted_p2p.nodes.messages import Message
 
-TOLD_OF_PEERS = (Kind.JOINED, Kind.LEFT, Kind.FAILED, Kind.FORGOTTEN, Kind.LINK_UP, Kind.LINK_DOWN)
-TOLD_OF_US = (Kind.HIDDEN, Kind.REACHABLE)
+PEER_CHANGE_KINDS = (Kind.JOINED, Kind.LEFT, Kind.FAILED, Kind.FORGOTTEN, Kind.LINK_UP, Kind.LINK_DOWN)
+OWN_CHANGE_KINDS = (Kind.HIDDEN, Kind.REACHABLE)
 """The reported changes that concern this peer itself."""
 _ENCODER = msgspec.json.Encoder()
 _CONTROLS = re.compile("[\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069]")
@@ -55,11 +55,11 @@ def events_of(at: float, item: Item) -> list[dict[str, Any]]:
     if isinstance(item, Direct):
         event = {"event": "direct", "at": at, "peer": item.origin, "message": item.message, "time": item.time}
         return [event | ({"topic": item.topic} if item.topic else {})]
-    if isinstance(item, Place):
+    if isinstance(item, CursorCheckpoint):
         return [{"event": "cursor", "at": at, "cursor": item.cursor}]
     if isinstance(item, Changed):
         event = {"event": item.kind.value, "at": at, "peer": item.peer}
-        if item.kind is Kind.JOINED or item.kind in TOLD_OF_US:
+        if item.kind is Kind.JOINED or item.kind in OWN_CHANGE_KINDS:
             event |= {"ip_addr": item.ip_addr, "port": item.port}
         elif item.kind is Kind.READY:
             event |= {"port": item.port}

@@ -13,7 +13,7 @@ import msgspec
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IDelayedCall
 
-from twisted_p2p.core.actions import Polled, PollState, Receipt, Seen
+from twisted_p2p.core.actions import PollState, PollUpdate, Receipt, ReceiptUpdate
 from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.errors import LogError, NotRunning, P2PError, UnknownMessage
 
@@ -21,7 +21,7 @@ Progress = Callable[[Receipt], object]
 
 
 @attrs.define(eq=False, repr=False)
-class _Inquiry:
+class _ReceiptWait:
     """A pending `who_has` call.
 
     Attributes:
@@ -32,11 +32,11 @@ class _Inquiry:
     done: Deferred[Receipt]
     progress: Progress | None
     receipt: Receipt | None = None
-    late: IDelayedCall | None = None
+    timer: IDelayedCall | None = None
 
 
 @attrs.define(eq=False, repr=False)
-class _Poll:
+class _OpenPoll:
     """A request to all peers that is still running."""
 
     done: Deferred[PollState]
@@ -53,7 +53,7 @@ class PollResult:
 
 
 @attrs.define(eq=False, repr=False)
-class Inquiries:
+class PendingQueries:
     """The pending `who_has` and `ask_all` calls of one node.
 
     Attributes:
@@ -62,12 +62,12 @@ class Inquiries:
 
     shell: IPeerShell
     call: Callable[[Callable[[Any], object], Any], None]
-    _open: dict[int, _Inquiry] = attrs.field(factory=dict)
-    _polls: dict[int, _Poll] = attrs.field(factory=dict)
+    _open: dict[int, _ReceiptWait] = attrs.field(factory=dict)
+    _polls: dict[int, _OpenPoll] = attrs.field(factory=dict)
     """The pending polls, by number."""
     _numbers: count[int] = attrs.field(factory=lambda: count(1))
 
-    def begin(self, message: str, timeout: float | None, progress: Progress | None) -> Deferred[Receipt]:
+    def who_has(self, message: str, timeout: float | None, progress: Progress | None) -> Deferred[Receipt]:
         """Start collecting a delivery receipt for a message.
 
         Returns:
@@ -77,27 +77,27 @@ class Inquiries:
             LogError: the log cannot be written, so no request is sent.
         """
         number = next(self._numbers)
-        inquiry = self._open[number] = _Inquiry(Deferred(lambda _: self._give_up(number)), progress)
+        inquiry = self._open[number] = _ReceiptWait(Deferred(lambda _: self._cancel(number)), progress)
         if timeout is not None:
-            inquiry.late = self.shell.clock.callLater(timeout, self._end, number)
-        patience = inf if timeout is None else timeout
+            inquiry.timer = self.shell.clock.callLater(timeout, self._end, number)
+        timeout_seconds = inf if timeout is None else timeout
         try:
-            self.shell.run(lambda core, now: core.who_has(number, message, patience, now))
+            self.shell.run(lambda core, now: core.who_has(number, message, timeout_seconds, now))
         except LogError:
             self._close(number)
             raise
         return inquiry.done
 
-    def seen(self, told: Seen) -> None:
+    def on_receipt(self, update: ReceiptUpdate) -> None:
         """Handle an updated receipt from the core. A receipt of None means that this peer did not send the message."""
-        inquiry = self._open.get(told.caller)
+        inquiry = self._open.get(update.caller)
         if inquiry is None:
             return
-        inquiry.receipt = told.receipt
-        if told.receipt is not None and inquiry.progress is not None:
-            self.call(inquiry.progress, told.receipt)
-        if told.receipt is None or told.receipt.complete:
-            self._end(told.caller)
+        inquiry.receipt = update.receipt
+        if update.receipt is not None and inquiry.progress is not None:
+            self.call(inquiry.progress, update.receipt)
+        if update.receipt is None or update.receipt.complete:
+            self._end(update.caller)
 
     def ask_all(self, value: bytes, topic: str, timeout: float) -> Deferred[dict[str, Any]]:
         """Send a JSON request to all peers, and return a Deferred of the responses by peer. Raises LogError."""
@@ -122,7 +122,7 @@ class Inquiries:
             LogError: the log cannot be written, so the request is not sent.
         """
         number = next(self._numbers)
-        poll = self._polls[number] = _Poll(Deferred(lambda _: self._forget(number)), on_answer)
+        poll = self._polls[number] = _OpenPoll(Deferred(lambda _: self._forget(number)), on_answer)
         try:
             self.shell.run(lambda core, now: core.ask_all(number, topic, value, timeout, now, is_streamed=True))
         except LogError:
@@ -133,17 +133,17 @@ class Inquiries:
     def _forget(self, number: int) -> None:
         self._polls.pop(number, None)
 
-    def polled(self, told: Polled) -> None:
+    def on_poll_update(self, update: PollUpdate) -> None:
         """Pass on the new responses to a poll, and end the poll unless it is still running."""
-        poll = self._polls.get(told.caller)
+        poll = self._polls.get(update.caller)
         if poll is None:
             return
-        for peer, value in told.answers.items():
-            if peer not in poll.answered and told.caller in self._polls:  # `on_answer` may cancel the poll
+        for peer, value in update.answers.items():
+            if peer not in poll.answered and update.caller in self._polls:  # `on_answer` may cancel the poll
                 poll.answered.add(peer)
                 poll.on_answer(peer, value)
-        if told.state is not PollState.RUNNING and self._polls.pop(told.caller, None) is not None:
-            poll.done.callback(told.state)
+        if update.state is not PollState.RUNNING and self._polls.pop(update.caller, None) is not None:
+            poll.done.callback(update.state)
 
     def stop(self) -> None:
         """End all pending calls with their latest receipt or with NotRunning, because the node is stopping."""
@@ -154,23 +154,23 @@ class Inquiries:
         for number in [*self._open]:
             self._end(number, NotRunning())
 
-    def _give_up(self, number: int) -> None:
+    def _cancel(self, number: int) -> None:
         self._close(number)
         # If the log has failed, the core has already stopped sending requests.
         with contextlib.suppress(LogError):
             self.shell.run(lambda core, now: core.cancel_who_has(number, now))
 
-    def _end(self, number: int, why_not: P2PError | None = None) -> None:
+    def _end(self, number: int, error: P2PError | None = None) -> None:
         inquiry = self._close(number)
         if inquiry is None:
             return
         if inquiry.receipt is not None:
             inquiry.done.callback(inquiry.receipt)
         else:
-            inquiry.done.errback(why_not or UnknownMessage())
+            inquiry.done.errback(error or UnknownMessage())
 
-    def _close(self, number: int) -> _Inquiry | None:
+    def _close(self, number: int) -> _ReceiptWait | None:
         inquiry = self._open.pop(number, None)
-        if inquiry is not None and inquiry.late is not None and inquiry.late.active():
-            inquiry.late.cancel()
+        if inquiry is not None and inquiry.timer is not None and inquiry.timer.active():
+            inquiry.timer.cancel()
         return inquiry

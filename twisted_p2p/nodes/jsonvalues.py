@@ -7,11 +7,11 @@ from typing import Any
 
 from twisted_p2p.errors import NotJSON
 
-DEPTH = 200
+MAX_NESTING_DEPTH = 200
 """The maximum nesting depth of the lists and dicts in a message."""
 
 
-def plain(value: Any) -> Any:
+def to_plain_json(value: Any) -> Any:
     """Convert a value to one that consists only of JSON's built-in types.
 
     Subclasses of str, int, float, list and dict, such as StrEnum members, named tuples and defaultdicts, become the
@@ -20,7 +20,7 @@ def plain(value: Any) -> Any:
     Raises:
         NotJSON: the value cannot be represented as JSON.
     """
-    return value if _is_plain(value, DEPTH) else _made_plain(value, DEPTH)
+    return value if _is_plain(value, MAX_NESTING_DEPTH) else _convert(value, MAX_NESTING_DEPTH)
 
 
 def _is_plain(value: Any, depth: int) -> bool:
@@ -45,13 +45,13 @@ def _is_plain(value: Any, depth: int) -> bool:
     return False
 
 
-def _made_plain(value: Any, depth: int) -> Any:
+def _convert(value: Any, depth: int) -> Any:
     if isinstance(value, list | tuple | dict):
         if depth == 0:
-            raise NotJSON(f"The value has lists and dicts that are nested more than {DEPTH} levels deep.")
+            raise NotJSON(f"The value has lists and dicts that are nested more than {MAX_NESTING_DEPTH} levels deep.")
         if isinstance(value, dict):
-            return {_key(key): _made_plain(item, depth - 1) for key, item in value.items()}
-        return [_made_plain(item, depth - 1) for item in value]
+            return {_key(key): _convert(item, depth - 1) for key, item in value.items()}
+        return [_convert(item, depth - 1) for item in value]
     found = _scalar(value)
     if isinstance(found, float) and not math.isfinite(found):
         raise NotJSON(f"JSON cannot represent the number {found}.")

@@ -8,12 +8,12 @@ from twisted.logger import Logger
 
 from twisted_p2p.core.actions import Bundle, Fork
 from twisted_p2p.net.boundedlog import RateLimitedLog
-from twisted_p2p.nodes.callbacks import Callbacks, call
+from twisted_p2p.nodes.callbacks import CallbackRegistry, call
 from twisted_p2p.nodes.messages import Message, decode, visible
-from twisted_p2p.nodes.wording import is_same
+from twisted_p2p.nodes.wording import is_same_name
 
 
-class Listeners:
+class MessageDelivery:
     """Decodes delivered bundles, and calls the callbacks of one node.
 
     Args:
@@ -23,11 +23,11 @@ class Listeners:
 
     log = Logger()
 
-    def __init__(self, peer: str, callbacks: Callbacks) -> None:
+    def __init__(self, peer: str, callbacks: CallbackRegistry) -> None:
         self._peer, self._callbacks = peer, callbacks
         self._warnings = RateLimitedLog(self.log)
 
-    def delivered(self, bundles: Sequence[Bundle]) -> None:
+    def on_bundles(self, bundles: Sequence[Bundle]) -> None:
         """Deliver the messages in a batch of bundles from other peers."""
         for_lists, for_each = self._callbacks.of(list), self._callbacks.of(Message)
         if not (for_lists or for_each):
@@ -40,10 +40,10 @@ class Listeners:
         for callback in for_each:
             topic = callback.topic
             for message in shown if topic is None else messages:
-                if (topic is None or is_same(topic, message.topic)) and not callback.is_removed:
+                if (topic is None or is_same_name(topic, message.topic)) and not callback.is_removed:
                     call(callback.function, message, callback.log)
 
-    def forked(self, fork: Fork) -> None:
+    def on_fork(self, fork: Fork) -> None:
         """Log and report that a peer has signed two different bundles with the same number."""
         if fork.origin == self._peer:
             self._warnings.warn(

@@ -7,7 +7,7 @@ from typing import Annotated, Any
 
 import msgspec
 
-from twisted_p2p.core.broadcast.positions import Positions
+from twisted_p2p.core.broadcast.positions import StreamPositions
 from twisted_p2p.core.directory.digest import BUCKETS
 from twisted_p2p.core.interfaces import Stream
 from twisted_p2p.errors import AskError
@@ -29,27 +29,27 @@ class PositionsPage(msgspec.Struct, array_like=True):
     streams: Annotated[list[tuple[PeerId, Count, Count]], msgspec.Meta(max_length=PAGE_STREAMS)]
 
 
-class _Request(msgspec.Struct, array_like=True):
+class _PositionsRequest(msgspec.Struct, array_like=True):
     hashes: Annotated[bytes, msgspec.Meta(max_length=BUCKETS * _HASH_BYTES)]
     after_origin: PeerId | None
     after_epoch: Count
     limit: Annotated[int, msgspec.Meta(ge=1)]
 
 
-def _packed_hashes(positions: Positions) -> list[bytes]:
+def _packed_hashes(positions: StreamPositions) -> list[bytes]:
     return [bytes([bucket]) + bytes.fromhex(value) for bucket, value in positions.digest.hashes().items()]
 
 
-def request_positions(positions: Positions, after: Stream = ("", 0), is_direct: bool = False) -> list[Any]:
+def request_positions(positions: StreamPositions, after: Stream = ("", 0), is_direct: bool = False) -> list[Any]:
     """Return the request for the positions after the stream `after`, in the buckets that differ from `positions`."""
     hashes = base64.b64encode(b"".join(_packed_hashes(positions))).decode()
     return [hashes, after[0] or None, after[1], PAGE_STREAMS if is_direct else POLL_STREAMS]
 
 
-def answer_positions(positions: Positions, message: Any, is_complete: bool) -> list[Any]:
+def answer_positions(positions: StreamPositions, message: Any, is_complete: bool) -> list[Any]:
     """Return the reply to a request. Raises AskError."""
     try:
-        request = msgspec.convert(message, _Request)
+        request = msgspec.convert(message, _PositionsRequest)
     except msgspec.ValidationError as error:
         raise AskError(f"Invalid request for stream positions: {error}.") from None
     theirs = {request.hashes[at : at + _HASH_BYTES] for at in range(0, len(request.hashes), _HASH_BYTES)}

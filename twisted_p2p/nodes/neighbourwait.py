@@ -10,26 +10,26 @@ from twisted.internet.interfaces import IDelayedCall
 
 from twisted_p2p.core.interfaces import Stream
 from twisted_p2p.core.peer import PeerCore
-from twisted_p2p.core.state import is_told
+from twisted_p2p.core.state import is_synchronised
 from twisted_p2p.errors import LogError, NotCaughtUp, NotRunning
 
 if TYPE_CHECKING:
-    from twisted_p2p.nodes.parts import Parts
+    from twisted_p2p.nodes.parts import NodeComponents
 
-PERIOD = 0.05
+CHECK_INTERVAL = 0.05
 """Seconds between checks of the peer's state while a call is waiting."""
-LINKED_WITHIN = 20.0
+FIRST_LINK_TIMEOUT = 20.0
 """Seconds that a restarted peer waits for its first link before it counts as alone, and therefore as caught up.
 
 The wait ends earlier if all other peers have certainly stopped. This is less than the default timeout of
 `when_caught_up`.
 """
-ANSWERED_WITHIN = 2.0
+POSITIONS_TIMEOUT = 2.0
 """Seconds that the peer waits for its neighbours' stream positions. Slower neighbours are ignored."""
 
 
 @attrs.define(eq=False, repr=False)
-class _Waiting:
+class _PendingWait:
     """A pending call of `NeighbourWait.wait`.
 
     Attributes:
@@ -60,11 +60,11 @@ class NeighbourWait:
     Messages that are broadcast after the call do not count, because a busy network always has new ones.
     """
 
-    def __init__(self, parts: Parts) -> None:
+    def __init__(self, parts: NodeComponents) -> None:
         self._shell = parts.shell
         self._is_joining = lambda: parts.is_joining or not parts.is_listening
         self._is_surely_alone = lambda: parts.contacts.search.is_surely_alone
-        self._waiting: list[_Waiting] = []
+        self._waiting: list[_PendingWait] = []
         self._next: IDelayedCall | None = None
 
     @property
@@ -77,7 +77,7 @@ class NeighbourWait:
     def is_cut_off(self) -> bool:
         """Whether the peer has no neighbour. Such a peer may never declare the other members failed."""
         core: PeerCore = self._shell.core
-        return not (core.has_company or is_told(core))
+        return not (core.has_company or is_synchronised(core))
 
     def wait(self, until: float, subject: str, linked_within: float) -> Deferred[None]:
         """Return a Deferred that fires once the peer has the messages of its neighbours, or has found no neighbour.
@@ -85,11 +85,11 @@ class NeighbourWait:
         It fails with NotCaughtUp at the time `until`, and with NotRunning if the peer stops first.
         """
         done: Deferred[None] = Deferred(lambda _: self._waiting.remove(waiting))
-        waiting = _Waiting(done, subject, until, linked_within)
+        waiting = _PendingWait(done, subject, until, linked_within)
         self._waiting.append(waiting)
         if self._next is None:
             # Let the callbacks receive the messages of this reactor turn first.
-            self._next = self._shell.clock.callLater(0, self._look)
+            self._next = self._shell.clock.callLater(0, self._check)
         return done
 
     def end(self) -> None:
@@ -100,7 +100,7 @@ class NeighbourWait:
         while self._waiting:
             self._waiting.pop(0).done.errback(NotRunning())
 
-    def _look(self) -> None:
+    def _check(self) -> None:
         self._next, now = None, self._shell.clock.seconds()
         for waiting in [*self._waiting]:
             if waiting not in self._waiting:
@@ -110,17 +110,17 @@ class NeighbourWait:
                 waiting.done.callback(None)
             elif now >= waiting.until:
                 self._waiting.remove(waiting)
-                waiting.done.errback(NotCaughtUp(f"{waiting.subject}: {self._why(waiting)}"))
+                waiting.done.errback(NotCaughtUp(f"{waiting.subject}: {self._explain_timeout(waiting)}"))
         if self._waiting and self._next is None:
-            self._next = self._shell.clock.callLater(PERIOD, self._look)
+            self._next = self._shell.clock.callLater(CHECK_INTERVAL, self._check)
 
-    def _has_all(self, waiting: _Waiting) -> bool:
+    def _has_all(self, waiting: _PendingWait) -> bool:
         core: PeerCore = self._shell.core
         wants = core.catchup.wants
         if waiting.missing is None:
-            if self._is_joining() or not self._is_told(waiting):
+            if self._is_joining() or not self._knows_positions(waiting):
                 return False
-            if not self._has_asked(waiting):
+            if not self._has_fresh_positions(waiting):
                 return False
             waiting.missing = {stream: max(want.ahead.values()) for stream, want in wants.items() if want.ahead}
         # If a stream has left `wants`, no neighbour has the missing bundles, and the application gets a gap.
@@ -129,13 +129,13 @@ class NeighbourWait:
             for stream, position in waiting.missing.items()
             if stream in wants and core.positions.of(stream) < position
         }
-        if waiting.missing or self._is_told(waiting):
+        if waiting.missing or self._knows_positions(waiting):
             return not waiting.missing
         # `wants` is empty only because the last link has closed. Start again when a new neighbour sends its positions.
         waiting.missing = None
         return False
 
-    def _has_asked(self, waiting: _Waiting) -> bool:
+    def _has_fresh_positions(self, waiting: _PendingWait) -> bool:
         """Request the neighbours' positions once, and return whether all have responded or the time is up."""
         now, until = self._shell.clock.seconds(), waiting.until
         if waiting.answers_until is None:
@@ -144,28 +144,28 @@ class NeighbourWait:
             except LogError:
                 # No request can be sent while the log cannot be written, so retry at the next check.
                 return False
-            waiting.answers_until = now + ANSWERED_WITHIN
+            waiting.answers_until = now + POSITIONS_TIMEOUT
             if now < until:
                 return False
         return not self._shell.core.antientropy.is_comparing or now >= min(waiting.answers_until, until)
 
-    def _is_told(self, waiting: _Waiting) -> bool:
+    def _knows_positions(self, waiting: _PendingWait) -> bool:
         """Return whether a neighbour has sent its stream positions, or the peer counts as alone."""
         core, now = self._shell.core, self._shell.clock.seconds()
-        if is_told(core):
+        if is_synchronised(core):
             waiting.alone_from = None  # if the last link closes later, the wait for a new link starts then
             return True
         if waiting.alone_from is None:
             waiting.alone_from = now + waiting.linked_within
         return now >= waiting.alone_from or self._is_surely_alone()
 
-    def _why(self, waiting: _Waiting) -> str:
+    def _explain_timeout(self, waiting: _PendingWait) -> str:
         if waiting.missing:
             positions = self._shell.core.positions
             missing = sum(position - positions.of(stream) for stream, position in waiting.missing.items())
             return f"{missing} bundles of messages that other peers have are still missing."
         if self._is_joining():
             return "this peer has not joined a network yet."
-        if waiting.answers_until is None and is_told(self._shell.core):
+        if waiting.answers_until is None and is_synchronised(self._shell.core):
             return "this peer's log cannot be written."
         return "this peer has not reached any other peer yet."

@@ -12,18 +12,18 @@ from twisted.python.failure import Failure
 
 from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.errors import LogError
-from twisted_p2p.nodes.messages import Encoder, Prepared
+from twisted_p2p.nodes.messages import MessageEncoder, Prepared
 
-WINDOW = 64
+SEND_WINDOW = 64
 """How many of this peer's bundles may be queued for the fastest neighbour before `broadcast` waits: about 2 MiB."""
-TURN = 262_144
+MAX_BYTES_PER_TURN = 262_144
 """The number of message bytes that are published per reactor turn."""
-PAUSE = 0.002
+BACKPRESSURE_DELAY = 0.002
 """Seconds before the next attempt if the send window is full."""
 
 
 @attrs.define(eq=False, repr=False)
-class _Batch:
+class _QueuedBatch:
     """Queued messages, and the Deferred that fires when they have been published."""
 
     messages: list[Prepared]
@@ -37,9 +37,9 @@ class Outbox:
         on_published: called whenever the log has accepted or rejected messages.
     """
 
-    def __init__(self, shell: IPeerShell, encoder: Encoder, on_published: Callable[[], object]) -> None:
+    def __init__(self, shell: IPeerShell, encoder: MessageEncoder, on_published: Callable[[], object]) -> None:
         self._shell, self._encoder, self._on_published = shell, encoder, on_published
-        self._batches: deque[_Batch] = deque()
+        self._batches: deque[_QueuedBatch] = deque()
         self._flushing: IDelayedCall | None = None
         self.published = 0
         """The number of messages that the shell has accepted."""
@@ -51,7 +51,7 @@ class Outbox:
 
     def put(self, messages: Sequence[Prepared]) -> Deferred[None]:
         """Queue messages for publication. The Deferred fires once they are published, or fails with a LogError."""
-        batch = _Batch([*messages], Deferred())
+        batch = _QueuedBatch([*messages], Deferred())
         self._batches.append(batch)
         self._flush_in(0)
         return batch.accepted
@@ -72,18 +72,18 @@ class Outbox:
     def _flush(self) -> None:
         """Publish the queued messages, as far as the send window and the limit per turn allow."""
         self._flushing = None
-        ready: list[_Batch] = []
+        ready: list[_QueuedBatch] = []
         size = 0
-        crowded = self._shell.core.unsent() > WINDOW
-        while self._batches and size < TURN and not crowded:
+        is_window_full = self._shell.core.unsent() > SEND_WINDOW
+        while self._batches and size < MAX_BYTES_PER_TURN and not is_window_full:
             batch = self._batches.popleft()
             size += sum(message.size for message in batch.messages)
             ready.append(batch)
         self._publish(ready)
         if self._batches:
-            self._flush_in(PAUSE if crowded else 0)
+            self._flush_in(BACKPRESSURE_DELAY if is_window_full else 0)
 
-    def _publish(self, batches: list[_Batch]) -> None:
+    def _publish(self, batches: list[_QueuedBatch]) -> None:
         result: Failure | None = None
         if batches:
             try:

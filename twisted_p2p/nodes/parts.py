@@ -6,34 +6,34 @@ from typing import TYPE_CHECKING, Any
 
 from twisted.internet.defer import Deferred, succeed
 
-from twisted_p2p.core.actions import Changed, Deliver, Gap, Kind, Polled, Seen, Talked
-from twisted_p2p.core.shell import IPeerShell, Told
+from twisted_p2p.core.actions import Changed, Deliver, DirectEvent, Gap, Kind, PollUpdate, ReceiptUpdate
+from twisted_p2p.core.shell import ApplicationEvent, IPeerShell
 from twisted_p2p.errors import NotRunning
-from twisted_p2p.net.children import ELSEWHERE, in_children, is_left_behind, notice
-from twisted_p2p.net.clocks import date_of
+from twisted_p2p.net.children import FORKED_CHILD_ERROR, check_for_fork, register_fork_hook, stays_with_parent
+from twisted_p2p.net.clocks import wall_clock_of
 from twisted_p2p.net.directory import PeerDirectory
-from twisted_p2p.nodes.callbacks import Callbacks, call
+from twisted_p2p.nodes.callbacks import CallbackRegistry, call
 from twisted_p2p.nodes.catchingup import CatchingUp
 from twisted_p2p.nodes.contacts import Contacts
-from twisted_p2p.nodes.direct import Direct, Directs, Respond
-from twisted_p2p.nodes.files.disks import Disks
-from twisted_p2p.nodes.files.files import Files
-from twisted_p2p.nodes.files.serving import FILE, Serving
-from twisted_p2p.nodes.inquiries import Inquiries
-from twisted_p2p.nodes.listeners import Listeners
-from twisted_p2p.nodes.messages import Encoder
+from twisted_p2p.nodes.direct import Direct, DirectHandler, DirectMessaging
+from twisted_p2p.nodes.files.disks import DiskThreadPool
+from twisted_p2p.nodes.files.files import FileManager
+from twisted_p2p.nodes.files.serving import FILE, FileServer
+from twisted_p2p.nodes.inquiries import PendingQueries
+from twisted_p2p.nodes.listeners import MessageDelivery
+from twisted_p2p.nodes.messages import MessageEncoder
 from twisted_p2p.nodes.outbox import Outbox
 from twisted_p2p.nodes.pull.puller import Puller
 from twisted_p2p.nodes.reader import LogWaiters
-from twisted_p2p.nodes.topology import MAP, Outline
+from twisted_p2p.nodes.topology import MAP_TOPIC, TopologyReporter
 from twisted_p2p.nodes.waiters import Waiters
 from twisted_p2p.settings import Settings
 
 if TYPE_CHECKING:
-    from twisted_p2p.nodes.dictionary.opening import Dictionaries
+    from twisted_p2p.nodes.dictionary.opening import DictionaryRegistry
 
 
-class Parts:
+class NodeComponents:
     """The components behind the methods of one `Node`.
 
     Attributes:
@@ -47,31 +47,31 @@ class Parts:
 
     def __init__(self, reactor: Any, shell: IPeerShell, settings: Settings) -> None:
         self._reactor, self.shell = reactor, shell
-        self.date = date_of(reactor)
+        self.date = wall_clock_of(reactor)
         self.directory = PeerDirectory()
         self.contacts = Contacts(shell, settings.join, settings.discovers)
-        self.callbacks = Callbacks()
-        self._listeners = Listeners(shell.peer, self.callbacks)
-        self.encoder = Encoder(shell.core.config.message_max, shell.core.config.bundle_bytes)
+        self.callbacks = CallbackRegistry()
+        self._listeners = MessageDelivery(shell.peer, self.callbacks)
+        self.encoder = MessageEncoder(shell.core.config.message_max, shell.core.config.bundle_bytes)
         self.readers = LogWaiters(shell)
         self.outbox = Outbox(shell, self.encoder, self.readers.wake)
-        self.outline = Outline(shell)
-        self.serving = Serving(Disks(shell.clock, getattr(reactor, "callFromThread", None)))
-        own: dict[str, Respond] = {MAP: self.outline.answer, FILE: self.serving.answer}
-        self.directs = Directs(shell, self._answer, self.encoder.encode, self.date, own)
-        self.inquiries = Inquiries(shell, call)
+        self.topology = TopologyReporter(shell)
+        self.serving = FileServer(DiskThreadPool(shell.clock, getattr(reactor, "callFromThread", None)))
+        own: dict[str, DirectHandler] = {MAP_TOPIC: self.topology.answer, FILE: self.serving.answer}
+        self.directs = DirectMessaging(shell, self._answer, self.encoder.encode, self.date, own)
+        self.inquiries = PendingQueries(shell, call)
         self.puller = Puller(shell, self.directs, self.inquiries)
-        self.files = Files(shell, self.puller, call, self.serving)
-        self.dictionaries: Dictionaries | None = None
+        self.files = FileManager(shell, self.puller, call, self.serving)
+        self.dictionaries: DictionaryRegistry | None = None
         self.catching_up = CatchingUp(self)
         self.listening, self.ready = Waiters(), Waiters()
         self._genesis = settings.genesis
         self.is_listening = self._is_stopping = False
-        self._is_elsewhere = False
+        self._runs_in_parent = False
         """Whether this process is a forked child, and the node runs in the parent."""
-        shell.listeners.append(self.told)
-        self.directory.subscribe(self._changed)
-        in_children(self, Parts._forsake)
+        shell.listeners.append(self.on_shell_event)
+        self.directory.subscribe(self._on_change)
+        register_fork_hook(self, NodeComponents._close_after_fork)
 
     @property
     def is_joining(self) -> bool:
@@ -97,8 +97,8 @@ class Parts:
 
     def end(self) -> Deferred[None]:
         """Send all queued messages, leave the network, and stop all components."""
-        notice()
-        if self._is_elsewhere:
+        check_for_fork()
+        if self._runs_in_parent:
             # Stopping anything here would affect the parent's connections.
             return succeed(None)
         # Closing the outbox resumes senders, and their next broadcast must fail: nothing would publish it.
@@ -112,9 +112,9 @@ class Parts:
             self.dictionaries.end()
         left = self.shell.leave()
         self.directory.stopService()
-        return left.addBoth(self._left)
+        return left.addBoth(self._on_left)
 
-    def _left(self, result: None) -> None:
+    def _on_left(self, result: None) -> None:
         self.readers.end()
         self.catching_up.end()
         self.directs.end()
@@ -122,19 +122,19 @@ class Parts:
         self.ready.close()
         return result
 
-    def _forsake(self) -> None:
+    def _close_after_fork(self) -> None:
         """Determine whether the node stays with the parent. Called in a forked child process."""
-        self._is_elsewhere = self.is_listening and is_left_behind(self._reactor)
+        self._runs_in_parent = self.is_listening and stays_with_parent(self._reactor)
 
-    def check_here(self) -> None:
+    def check_not_forked(self) -> None:
         """Raise NotRunning if this process is a forked child, and the node runs in the parent."""
-        notice()
-        if self._is_elsewhere:
-            raise NotRunning(ELSEWHERE)
+        check_for_fork()
+        if self._runs_in_parent:
+            raise NotRunning(FORKED_CHILD_ERROR)
 
     def check_not_stopped(self) -> None:
         """Raise NotRunning if the node has been stopped. A node that has not started yet passes."""
-        self.check_here()
+        self.check_not_forked()
         if self._is_stopping:
             raise NotRunning()
 
@@ -146,31 +146,31 @@ class Parts:
 
     # --- events from the shell
 
-    def told(self, told: Told) -> None:
+    def on_shell_event(self, event: ApplicationEvent) -> None:
         """Route an event to the component that handles it."""
-        if isinstance(told, Talked):
-            self.directs.told(told)
+        if isinstance(event, DirectEvent):
+            self.directs.on_core_event(event)
             return
-        if isinstance(told, Deliver):
-            self._listeners.delivered(told.bundles)
-        elif isinstance(told, Changed):
-            self.directory.update(told)
-        elif isinstance(told, Gap):
-            self.callbacks.call(told)
-        elif isinstance(told, Seen):
-            self.inquiries.seen(told)
-        elif isinstance(told, Polled):
-            self.inquiries.polled(told)
+        if isinstance(event, Deliver):
+            self._listeners.on_bundles(event.bundles)
+        elif isinstance(event, Changed):
+            self.directory.update(event)
+        elif isinstance(event, Gap):
+            self.callbacks.call(event)
+        elif isinstance(event, ReceiptUpdate):
+            self.inquiries.on_receipt(event)
+        elif isinstance(event, PollUpdate):
+            self.inquiries.on_poll_update(event)
         else:
-            self._listeners.forked(told)
+            self._listeners.on_fork(event)
         self.readers.wake()
 
-    def _changed(self, changed: Changed) -> None:
-        self.contacts.told(changed)
+    def _on_change(self, changed: Changed) -> None:
+        self.contacts.on_change(changed)
         if changed.kind is Kind.READY:
             self.ready.wake()
         self.callbacks.call(changed)
 
     def _answer(self, direct: Direct) -> Any:
         """Call the application's handler for the topic of a direct message or request."""
-        return self.callbacks.answering(direct.topic).function(direct)
+        return self.callbacks.handler_for(direct.topic).function(direct)

@@ -11,7 +11,7 @@ from twisted.internet.defer import TimeoutError
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
-from twisted_p2p.core.actions import CURSOR_BITS, Bundle, Gap, cursor_behind
+from twisted_p2p.core.actions import CURSOR_BITS, Bundle, Gap, cursor_after
 from twisted_p2p.core.interfaces import IMessageLog, LogEntry
 from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.core.wire import read_bundle
@@ -19,11 +19,11 @@ from twisted_p2p.errors import LogDamaged, LogError
 from twisted_p2p.net.boundedlog import RateLimitedLog
 from twisted_p2p.nodes.messages import Message, decode, visible
 from twisted_p2p.nodes.waiters import Waiters
-from twisted_p2p.nodes.wording import is_same
+from twisted_p2p.nodes.wording import is_same_name
 
-BATCH = 262_144
+BATCH_BYTES = 262_144
 """The number of bytes that are read per reactor turn."""
-AGAIN = 1.0
+READ_RETRY_DELAY = 1.0
 """Seconds before the next attempt if the log cannot be read."""
 
 Item = Message | Gap
@@ -109,12 +109,12 @@ class MessageReader:
         self._after = after
         self._number = -1
         """The number of the last entry that was read, or -1 until the start position is known."""
-        self._given = after or 0
+        self._returned_cursor = after or 0
         self._items: deque[Item] = deque()
         self._last = waiters.log.last if waiters.start is not None else None
         """The last log entry when this reader was created; None if the node had not started yet."""
         self._closed = self._failed = False
-        self._has_complained = False
+        self._has_reported_error = False
         """Whether an error has been reported since the last successful read."""
         self._begin()
 
@@ -122,8 +122,8 @@ class MessageReader:
     def cursor(self) -> int:
         """The cursor of the last item that was returned, or of later own or off-topic messages that were skipped."""
         if self._items or self._number < 0:
-            return self._given
-        return max(self._given, cursor_behind(self._number))
+            return self._returned_cursor
+        return max(self._returned_cursor, cursor_after(self._number))
 
     def close(self) -> None:
         """Close the reader, which ends the iteration and any pending `next_batch`."""
@@ -141,7 +141,7 @@ class MessageReader:
         if not self._items:
             raise StopAsyncIteration
         item = self._items.popleft()
-        self._given = item.cursor
+        self._returned_cursor = item.cursor
         return item
 
     async def next_batch(self, timeout: float | None = None) -> list[Item]:
@@ -154,7 +154,7 @@ class MessageReader:
         items = [*self._items] or await self._next(timeout)
         self._items.clear()
         if items:
-            self._given = items[-1].cursor
+            self._returned_cursor = items[-1].cursor
         return items
 
     async def _next(self, timeout: float | None = None) -> list[Item]:
@@ -167,7 +167,7 @@ class MessageReader:
                     break
                 woken = self._waiters.wait()
                 # Poll after a failure, because nothing wakes the reader when the log becomes readable again.
-                left = min(left, AGAIN) if self._failed else left
+                left = min(left, READ_RETRY_DELAY) if self._failed else left
                 if left < math.inf:
                     woken.addTimeout(left, clock)
                 with contextlib.suppress(TimeoutError):
@@ -204,23 +204,23 @@ class MessageReader:
                 "messages at a restart.",
                 after=after,
             )
-            self._number, self._given = start, 0
+            self._number, self._returned_cursor = start, 0
         else:
             # If the cursor is inside an entry, read that entry again; `_read` skips the items that were already
             # returned.
             self._number = max(0, ((after + 1) >> CURSOR_BITS) - 1)
-        self._after = self._given
-        self._pass_jumps()
+        self._after = self._returned_cursor
+        self._skip_jumps()
 
-    def _pass_jumps(self) -> None:
+    def _skip_jumps(self) -> None:
         """Skip the numbering jumps at the start position, and warn if the cursor refers to an entry that was lost."""
         for before, after in self._waiters.log.jumps:
-            if before < self._given >> CURSOR_BITS < after:
+            if before < self._returned_cursor >> CURSOR_BITS < after:
                 self._waiters.warnings.warn(
                     "The cursor {after} refers to an entry that this peer's log lost in a restore from backup or a "
                     "power failure. Continuing with everything that has arrived since then, so messages may be "
                     "repeated.",
-                    after=self._given,
+                    after=self._returned_cursor,
                 )
             if before <= self._number < after and self._number >= self._waiters.log.first - 1:
                 self._number = after
@@ -233,26 +233,26 @@ class MessageReader:
         """
         log, items = self._waiters.log, list[Item]()
         try:
-            entries = log.entries(self._number, BATCH)
+            entries = log.entries(self._number, BATCH_BYTES)
         except LogError as error:
-            is_news, self._failed, self._has_complained = not self._has_complained, True, True
-            if is_news and isinstance(error, LogDamaged):
+            is_first_error, self._failed, self._has_reported_error = not self._has_reported_error, True, True
+            if is_first_error and isinstance(error, LogDamaged):
                 raise
-            if is_news:
+            if is_first_error:
                 self._waiters.warnings.error("Cannot read the message log at the moment: {error}", error=error)
             return items
-        self._has_complained = False
+        self._has_reported_error = False
         for entry in entries:
-            self._pass(min(entry.number, log.first) - 1, items)
+            self._skip_to(min(entry.number, log.first) - 1, items)
             items += self._items_of(entry)
             self._number = entry.number
         if not entries:
-            self._pass(log.first - 1, items)
+            self._skip_to(log.first - 1, items)
             self._number = max(self._number, log.last)
         after, self._after = self._after or 0, 0
         return [item for item in items if item.cursor > after]
 
-    def _pass(self, number: int, items: list[Item]) -> None:
+    def _skip_to(self, number: int, items: list[Item]) -> None:
         """Advance to entry `number`, and add a gap for any unread entries up to it, which the log has dropped."""
         if self._number < number:
             items.append(Gap("", 0, self._number + 1, number, number))
@@ -265,11 +265,11 @@ class MessageReader:
         if entry.line is None:
             return [Gap(origin, epoch, entry.seq, entry.last, entry.number)]
         if self._as_lines:
-            end = cursor_behind(entry.number)
+            end = cursor_after(entry.number)
             return [Message(entry.line, 0.0, origin, epoch, entry.seq, "", cursor=end, replayed=entry.replayed)]
         messages = read_bundle(entry.line).messages
         bundle = Bundle(origin, epoch, entry.seq, messages, entry.number, entry.replayed)
         found = decode(bundle, self._waiters.warnings)
         if self._topic is None:
             return [*visible(found)]
-        return [message for message in found if is_same(message.topic, self._topic)]
+        return [message for message in found if is_same_name(message.topic, self._topic)]

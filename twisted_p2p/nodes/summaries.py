@@ -6,7 +6,7 @@ from typing import Any
 
 from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.errors import AskError, PeerAway
-from twisted_p2p.nodes.pull.failures import Busy, Unavailable, Unsupported
+from twisted_p2p.nodes.pull.failures import Busy, Unavailable, UnsupportedRequest
 from twisted_p2p.nodes.pull.puller import redial_soon
 from twisted_p2p.nodes.pull.source import Source
 from twisted_p2p.nodes.wireerrors import HANDLER_FAILED, NOT_ADMITTED, RESPONSE_LOST, RESTARTED, STOPPING
@@ -35,7 +35,7 @@ async def ask_summary(shell: IPeerShell, source: Source, request: Any, reply_typ
         return await source.ask(request, reply_type, max_bytes)
     except Unavailable as error:
         if isinstance(error.__context__, AskError) and not isinstance(error, Busy) and str(error) not in TEMPORARY:
-            raise Unsupported(str(error)) from None
+            raise UnsupportedRequest(str(error)) from None
         if isinstance(error.__context__, PeerAway) and shell.clock.seconds() < source.due_at:
             redial_soon(shell, source.peer)
         raise

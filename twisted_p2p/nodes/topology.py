@@ -7,13 +7,13 @@ from typing import Any
 
 import attrs
 
-from twisted_p2p.core.broadcast.waves import short
+from twisted_p2p.core.broadcast.waves import short_id
 from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.core.state import state_of
 
-MAP = "p2p-map"
+MAP_TOPIC = "p2p-map"
 """The topic of the request."""
-NAME = 8
+SHORT_NAME_LENGTH = 8
 """The length of a peer's short name, which encodes the first 48 bits of its id. Names are joined without separators."""
 LINKS_MAX = 64
 """The maximum number of links in a response. A peer typically has about twenty."""
@@ -21,7 +21,7 @@ WARNINGS_MAX = 8
 
 
 @attrs.define(eq=False, repr=False)
-class Outline:
+class TopologyReporter:
     """Builds one peer's responses to the `p2p-map` request.
 
     Attributes:
@@ -31,7 +31,7 @@ class Outline:
     shell: IPeerShell
     warnings: Callable[[], Sequence[str]] = tuple
 
-    def warn_by(self, warnings: Callable[[], Sequence[str]]) -> None:
+    def set_warning_source(self, warnings: Callable[[], Sequence[str]]) -> None:
         """Set the function that returns the codes of this peer's current warnings."""
         self.warnings = warnings
 
@@ -44,8 +44,8 @@ class Outline:
         tree = [each for each in state.neighbours.values() if each.is_in_tree][:LINKS_MAX]
         other = [each for each in state.neighbours.values() if not each.is_in_tree][: LINKS_MAX - len(tree)]
         return {
-            "tree": "".join(short(each.peer) for each in tree),
-            "other": "".join(short(each.peer) for each in other),
+            "tree": "".join(short_id(each.peer) for each in tree),
+            "other": "".join(short_id(each.peer) for each in other),
             "trips": [-1 if each.trip is None else round(each.trip * 1000) for each in (*tree, *other)],
             "behind": state.behind,
             "warn": [*self.warnings()][:WARNINGS_MAX],

@@ -9,22 +9,22 @@ from collections.abc import Iterable, Sequence
 from twisted_p2p.system import machine
 
 
-def _marks() -> dict[int, str | None]:
+def _control_replacements() -> dict[int, str | None]:
     """Return the replacement for each character that could control a terminal or reorder a line."""
     dropped = [*range(0x20), *range(0x7F, 0xA0), 0x061C, 0x200E, 0x200F, *range(0x202A, 0x202F)]
     marks: dict[int, str | None] = dict.fromkeys([*dropped, *range(0x2066, 0x206A)])
     return marks | {ord("\t"): " ", ord("\n"): "⏎", 0x2028: "⏎", 0x2029: "⏎"}
 
 
-_MARKS = _marks()
+_CONTROL_REPLACEMENTS = _control_replacements()
 
 
-def readable(text: str) -> str:
+def sanitise_text(text: str) -> str:
     """Sanitise untrusted text: put it on one line, without characters that could control a terminal or a log."""
-    return text if text.isprintable() else text.translate(_MARKS)
+    return text if text.isprintable() else text.translate(_CONTROL_REPLACEMENTS)
 
 
-def composed(text: str) -> str:
+def normalise_name(text: str) -> str:
     """Normalise a name to NFC (Unicode Standard Annex 15), the form in which names are compared.
 
     macOS writes é as an e and a combining accent, whereas keyboards produce a single character. Both look the same.
@@ -32,16 +32,16 @@ def composed(text: str) -> str:
     return text if text.isascii() else unicodedata.normalize("NFC", text)
 
 
-def is_same(name: str, other: str) -> bool:
+def is_same_name(name: str, other: str) -> bool:
     """Return whether two names are equal after Unicode normalisation."""
-    return name == other or composed(name) == composed(other)
+    return name == other or normalise_name(name) == normalise_name(other)
 
 
-LONGEST = 4_000
+MAX_SHOWN_CHARACTERS = 4_000
 """The maximum number of characters of a message that a terminal shows. Output to a pipe is not truncated."""
 
 
-def shortened(text: str, longest: int | None = LONGEST) -> str:
+def shortened(text: str, longest: int | None = MAX_SHOWN_CHARACTERS) -> str:
     """Truncate `text` to `longest` characters, and append the number omitted. None disables truncation."""
     if longest is None or len(text) <= longest:
         return text
@@ -60,14 +60,14 @@ def clock_text(at: float, now: float | None = None) -> str:
 
 def topic_text(topic: str) -> str:
     """Return the topic label that precedes a message, or "" if the message has no topic."""
-    return f"#{readable(topic)} " if topic else ""
+    return f"#{sanitise_text(topic)} " if topic else ""
 
 
-_WHY = {
+_JOIN_FAILURES = {
     "unreachable": "No peer is reachable at {address}; is the genesis running?",
     "unknown-host": "Cannot resolve the host name in {address}; check the spelling.",
     "no-name-server": "Cannot resolve the host name in {address}: no DNS server responds; is the network up?",
-    "no-resources": f"Cannot connect to {{address}}: this process has too many open connections{machine.FILES_LIMIT}.",
+    "no-resources": f"Cannot connect to {{address}}: this process has too many open connections{machine.FILES_LIMIT_HINT}.",
     "wrong-network": "The peer at {address} is not in the network {network}, but in a different one; check the network "
     "name.",
     "wrong-version": "The peer at {address} uses another version of the protocol; update the older peer.",
@@ -102,30 +102,30 @@ _OUTDATED_INVITATION = (
 )
 
 
-_LET_IN = (
+_NAT_ADVICE = (
     "If the address is a NAT router, the peer behind it needs --map-port or a forwarded port; alternatively, both "
     "peers can join through a publicly reachable peer."
 )
-_MET = {
+_DIAL_ERRORS = {
     "refused": "The connection was refused by {host}, which has no reachable peer on port {port}. If a peer runs "
     "there, it may listen on loopback only: start it with --lan, or in Python with Network(lan=True).",
     "silence": "The connection to {address} timed out: the machine is off or has changed its address, or a firewall "
     "there or a router drops connections to port {port}. Allow that port, or join through a peer that both can reach.",
     "no-way": f"No route to {{host}}: the machine is off or on another private network, or the Wi-Fi isolates its "
-    f"clients; try the main Wi-Fi, or a phone's hotspot.{machine.LOCAL_NETWORK}",
+    f"clients; try the main Wi-Fi, or a phone's hotspot.{machine.LAN_PERMISSION_HINT}",
     "no-network": "This machine has no network through which to reach {host}; is it connected?",
 }
 """The explanation for an unreachable address, by dial error."""
-_MET_OUTSIDE = {
-    "refused": "The connection was refused by {host}, which has no reachable peer on port {port}. " + _LET_IN,
+_PUBLIC_DIAL_ERRORS = {
+    "refused": "The connection was refused by {host}, which has no reachable peer on port {port}. " + _NAT_ADVICE,
     "silence": "The connection to {address} timed out: the machine is off, or a firewall drops connections to port "
-    "{port}. " + _LET_IN,
+    "{port}. " + _NAT_ADVICE,
     "no-way": "No route to {host} across the Internet: that machine, or a link on the path, is down.",
 }
 """The explanations that differ for a public address."""
 
 
-def why_not_joined(address: str, reason: str, network: str, met: str = "", is_invited: bool = False) -> str:
+def explain_join_failure(address: str, reason: str, network: str, met: str = "", is_invited: bool = False) -> str:
     """Return a sentence that explains why a join failed, and what to do.
 
     Args:
@@ -138,17 +138,21 @@ def why_not_joined(address: str, reason: str, network: str, met: str = "", is_in
 
     host, _, port = address.rpartition(":")
     host = host.removeprefix("[").removesuffix("]")
-    text = _WHY.get(reason, "Cannot join the network through {address}: {reason}.")
-    if reason == "unreachable" and met in _MET and not is_local(address):
-        text = (_MET | _MET_OUTSIDE if is_public(host) else _MET)[met]
+    text = _JOIN_FAILURES.get(reason, "Cannot join the network through {address}: {reason}.")
+    if reason == "unreachable" and met in _DIAL_ERRORS and not is_local(address):
+        text = (_DIAL_ERRORS | _PUBLIC_DIAL_ERRORS if is_public(host) else _DIAL_ERRORS)[met]
     elif reason == "not-admitted" and is_invited:
         text = _OUTDATED_INVITATION
     return text.format(
-        address=readable(address), reason=readable(reason), network=network, host=readable(host), port=port
+        address=sanitise_text(address),
+        reason=sanitise_text(reason),
+        network=network,
+        host=sanitise_text(host),
+        port=port,
     )
 
 
-def who_can_use(addresses: Sequence[str]) -> str:
+def invitation_notice(addresses: Sequence[str]) -> str:
     """Return the notice about who can use an invitation with these HOST:PORT addresses."""
     from twisted_p2p.core.groups import is_address, is_public  # imported lazily: `p2p` must start quickly
 
@@ -161,14 +165,14 @@ def who_can_use(addresses: Sequence[str]) -> str:
     return f"Anyone who has this invitation can join, read all retained messages, and invite further peers.{where}"
 
 
-ONE_WAY = (
+LOOPBACK_WARNING = (
     "This peer listens on loopback only, so other machines cannot connect to it. It takes part through its outgoing "
     "connections. To accept incoming connections, start it with lan=True, or p2p run --lan."
 )
 """The one-time warning for a peer that listens on loopback, but joins a peer on another machine."""
 
 
-def nobody_here(network: str, address: tuple[str, int], known: int) -> str:
+def explain_alone(network: str, address: tuple[str, int], known: int) -> str:
     """Return a sentence that explains why a peer is alone after discovery.
 
     Args:
@@ -184,7 +188,7 @@ def nobody_here(network: str, address: tuple[str, int], known: int) -> str:
 _UNITS = (("GB", 1e9), ("MB", 1e6), ("kB", 1e3))
 _SPANS = (("days", 172_800, 86_400), ("h", 5_400, 3_600), ("min", 90, 60))
 """Units of time: the name, the shortest duration in seconds for which it is used, and its length in seconds."""
-_NAMED = 10
+_MAX_NAMES = 10
 """The maximum number of peers that a sentence names. The rest are only counted."""
 
 
@@ -217,6 +221,6 @@ def is_local(address: str) -> bool:
 def names_text(peers: Iterable[str]) -> str:
     """Join names for use in a sentence. A long list is cut, and ends with the number of omitted names."""
     names = [*peers]
-    if len(names) > _NAMED:
-        names[_NAMED:] = [count(len(names) - _NAMED, "other")]
+    if len(names) > _MAX_NAMES:
+        names[_MAX_NAMES:] = [count(len(names) - _MAX_NAMES, "other")]
     return " and ".join(filter(None, (", ".join(names[:-1]), *names[-1:])))

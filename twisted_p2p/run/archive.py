@@ -13,24 +13,24 @@ from twisted.python import usage
 from twisted_p2p.core.directory.facts import write_about
 from twisted_p2p.core.wire import History
 from twisted_p2p.errors import DataDirError
-from twisted_p2p.nodes.archive.database import Database, WrongDatabase, open_database, open_sqlite
+from twisted_p2p.nodes.archive.database import ArchiveDatabase, WrongDatabase, open_database, open_sqlite
 from twisted_p2p.nodes.archive.pages import ARCHIVE, ROLES, TOPIC, PageServer
-from twisted_p2p.nodes.archive.worker import Worker
-from twisted_p2p.nodes.archive.writer import Writer
-from twisted_p2p.nodes.wording import count, readable
+from twisted_p2p.nodes.archive.worker import DatabaseWorker
+from twisted_p2p.nodes.archive.writer import ArchiveWriter
+from twisted_p2p.nodes.wording import count, sanitise_text
 from twisted_p2p.run.connectionstrings import is_connection_string
-from twisted_p2p.run.exitcodes import DONE, NO, WRONG_USE
+from twisted_p2p.run.exitcodes import EXIT_FAILURE, EXIT_SUCCESS, EXIT_USAGE
 from twisted_p2p.run.foreground import read_options, run_peer
 from twisted_p2p.run.interrupts import hold_signals
 from twisted_p2p.run.process import Options, PeerProcess
 from twisted_p2p.run.redaction import redact
 from twisted_p2p.store.paths import BadPath
-from twisted_p2p.web.monitor.findings import Found
+from twisted_p2p.web.monitor.findings import Finding
 
-FILE = "archive.sqlite"
+DEFAULT_DATABASE_FILE = "archive.sqlite"
 """The name of the default database in the data directory."""
 _USAGE = "archive [sqlite:///FILE | postgresql://USER@HOST/NAME] [options]"
-_ADDRESS = re.compile("[a-z][a-z0-9+.-]*://", re.IGNORECASE).match
+_is_url = re.compile("[a-z][a-z0-9+.-]*://", re.IGNORECASE).match
 _HIDDEN_ARGUMENT = (
     "Unexpected argument (not shown, because it may contain a password). Give one database, as a single quoted "
     "argument: sqlite:///FILE or postgresql://USER@HOST/NAME."
@@ -49,13 +49,13 @@ def archive(words: Sequence[str]) -> int:
     addresses, others = _split_database(words)
     options.has_database = bool(addresses)
     if not read_options(options, others, _USAGE):
-        return WRONG_USE
+        return EXIT_USAGE
     try:
-        _adapt(options)
-        database = _database_of(addresses, options)
+        _apply_archive_defaults(options)
+        database = _open_archive_database(addresses, options)
     except (WrongDatabase, DataDirError, BadPath, ValueError) as error:
         print(f"p2p: {redact(str(error), words)} (Options: p2p archive --help)", file=sys.stderr)
-        return WRONG_USE
+        return EXIT_USAGE
     failed: list[str] = []
 
     def attach(process: PeerProcess) -> None:
@@ -66,34 +66,34 @@ def archive(words: Sequence[str]) -> int:
             failed.append(why)
             reactor.stop()
 
-        worker, reading = Worker(reactor), Worker(reactor)
-        writer = Writer(process.node, database, reactor, worker.call, give_up)
+        worker, reading = DatabaseWorker(reactor), DatabaseWorker(reactor)
+        writer = ArchiveWriter(process.node, database, reactor, worker.call, give_up)
         writer.start()
-        process.findings.others.append(lambda: _warnings(writer))
+        process.findings.extra_checks.append(lambda: _warnings(writer))
         # History queries use their own connection and thread, so that readers never delay the writer.
-        pages = PageServer(_database_of(addresses, options), reading.call, lambda: writer.is_filling)
-        process.node.directs.answer_own(TOPIC, pages.answer)
+        pages = PageServer(_open_archive_database(addresses, options), reading.call, lambda: writer.is_filling)
+        process.node.directs.set_internal_handler(TOPIC, pages.answer)
         for end in (writer.stop, worker.stop, reading.stop):
             reactor.addSystemEventTrigger("before", "shutdown", end)
 
     run_peer(options, is_plain=True, attach=attach)
-    return NO if failed else DONE
+    return EXIT_FAILURE if failed else EXIT_SUCCESS
 
 
 def _split_database(words: Sequence[str]) -> tuple[list[str], list[str]]:
     """Return the database URL, in a list that is empty if there is none, and the other arguments."""
-    for place, word in enumerate(words):
-        is_origin = place > 0 and words[place - 1].startswith("--web-o") and "=" not in words[place - 1]
-        if _ADDRESS(word) and not is_origin:
-            return [word], [*words[:place], *words[place + 1 :]]
+    for index, word in enumerate(words):
+        is_origin = index > 0 and words[index - 1].startswith("--web-o") and "=" not in words[index - 1]
+        if _is_url(word) and not is_origin:
+            return [word], [*words[:index], *words[index + 1 :]]
     return [], [*words]
 
 
-def _warnings(writer: Writer) -> list[Found]:
+def _warnings(writer: ArchiveWriter) -> list[Finding]:
     """Return the warning for `p2p status` and `p2p doctor` if the archive's database is unavailable."""
-    if not writer.away:
+    if not writer.outage_reason:
         return []
-    text = f"The archive database {writer.database.name} is unavailable: {writer.away.rstrip('.?')}."
+    text = f"The archive database {writer.database.name} is unavailable: {writer.outage_reason.rstrip('.?')}."
     return [
         (
             "archive-stuck",
@@ -123,15 +123,15 @@ class ArchiveOptions(Options):
         """Reject a positional argument, which was most likely meant as the database."""
         if arguments and (self.has_database or any("@" in word or "=" in word for word in arguments)):
             raise usage.UsageError(_HIDDEN_ARGUMENT)
-        if arguments and self._known.meant_by(arguments[0]):
+        if arguments and self._known.suggest(arguments[0]):
             super().parseArgs(*arguments)
         elif arguments:
-            word = readable(arguments[0])
+            word = sanitise_text(arguments[0])
             file = re.sub("^sqlite:/*", "", word)
             raise usage.UsageError(f"{word!r} is not a database URL. For an SQLite file, write sqlite:///{file}")
 
 
-def _adapt(options: Options) -> None:
+def _apply_archive_defaults(options: Options) -> None:
     """Adjust the options for an archive, which needs a durable log and requests all available history."""
     if options["ephemeral"]:
         raise ValueError("--ephemeral: an archive needs a durable log to resume after a crash. Omit this option.")
@@ -143,7 +143,7 @@ def _adapt(options: Options) -> None:
     write_about(options["about"])
 
 
-def _database_of(addresses: Sequence[str], options: Options) -> Database:
+def _open_archive_database(addresses: Sequence[str], options: Options) -> ArchiveDatabase:
     if addresses:
         return open_database(addresses[0], options["network"])
-    return open_sqlite(os.path.join(options["data-dir"], FILE), options["network"])
+    return open_sqlite(os.path.join(options["data-dir"], DEFAULT_DATABASE_FILE), options["network"])

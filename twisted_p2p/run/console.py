@@ -17,15 +17,15 @@ from twisted.python.failure import Failure
 from twisted_p2p.core.actions import Changed, Kind
 from twisted_p2p.core.hosts import address_text
 from twisted_p2p.errors import LogError, MessageTooBig, NotRunning
-from twisted_p2p.net.clocks import date_of
-from twisted_p2p.nodes.backlog import Backlog
+from twisted_p2p.net.clocks import wall_clock_of
+from twisted_p2p.nodes.backlog import EventBacklog
 from twisted_p2p.nodes.direct import Direct
-from twisted_p2p.nodes.eventlines import Paint, event_line, news_line
+from twisted_p2p.nodes.eventlines import TerminalColours, event_line, notice_line
 from twisted_p2p.nodes.events import events_of
-from twisted_p2p.nodes.wording import LONGEST, readable, shortened
-from twisted_p2p.run.eventswriter import Output
-from twisted_p2p.run.stdin import Source
-from twisted_p2p.store.textinput import Lines, faults_text
+from twisted_p2p.nodes.wording import MAX_SHOWN_CHARACTERS, sanitise_text, shortened
+from twisted_p2p.run.eventswriter import LineWriter
+from twisted_p2p.run.stdin import InputSource
+from twisted_p2p.store.textinput import InputLineDecoder, describe_faults
 from twisted_p2p.system import machine
 
 if TYPE_CHECKING:
@@ -34,24 +34,26 @@ if TYPE_CHECKING:
     from twisted_p2p.nodes.messages import Message, Prepared
     from twisted_p2p.nodes.node import Node
 
-_AGAIN = 1.0
+_RETRY_DELAY = 1.0
 """Seconds before retrying messages that the peer could not write to disk."""
-_EACH_MAX = 10
+_MAX_LISTED_CHANGES = 10
 """If more peers than this join, leave or fail at once, only their number is reported."""
 
 
-Name = Callable[[str], str]
+NameLookup = Callable[[str], str]
 
 
-def short(peer: str) -> str:
+def short_id(peer: str) -> str:
     """Return the first eight digits of a peer id."""
     return peer[:8]
 
 
-class News:
+class MembershipReporter:
     """Reports peers that join, leave or fail: one line each, or a count if many change at once."""
 
-    def __init__(self, clock: IReactorTime, own: str, tell: Callable[[str], object], name: Name = short) -> None:
+    def __init__(
+        self, clock: IReactorTime, own: str, report: Callable[[str], object], name: NameLookup = short_id
+    ) -> None:
         """Create a reporter.
 
         Args:
@@ -61,11 +63,11 @@ class News:
         """
         self._clock, self._name = clock, name
         self._own = own
-        self._tell = tell
+        self._report = report
         self._changes: list[Changed] = []
         self._addresses: dict[str, str] = {}
 
-    def change(self, changed: Changed) -> None:
+    def on_change(self, changed: Changed) -> None:
         """Handle the node's `on_change` callback. The lines are reported at the end of the reactor turn."""
         if changed.kind not in (Kind.JOINED, Kind.LEFT, Kind.FAILED) or changed.peer == self._own:
             return
@@ -83,18 +85,18 @@ class News:
             address = self._addresses.get(changed.peer, "address unknown")
             if changed.kind is not Kind.JOINED:
                 self._addresses.pop(changed.peer, None)
-            if counts[changed.kind] <= _EACH_MAX:
-                self._tell(f"{self._name(changed.peer)} {changed.kind.value} ({readable(address)})")
+            if counts[changed.kind] <= _MAX_LISTED_CHANGES:
+                self._report(f"{self._name(changed.peer)} {changed.kind.value} ({sanitise_text(address)})")
         for kind, count in counts.items():
-            if count > _EACH_MAX:
-                self._tell(f"{count} peers {kind.value}")
+            if count > _MAX_LISTED_CHANGES:
+                self._report(f"{count} peers {kind.value}")
 
 
 # --- output
 
 
 @attrs.frozen
-class Style:
+class ConsoleStyle:
     """Formatting settings for console output.
 
     Attributes:
@@ -105,23 +107,26 @@ class Style:
 
     colour: bool = False
     encoding: str = "utf-8"
-    name: Name = short
+    name: NameLookup = short_id
     longest: int | None = None
 
     @classmethod
-    def of(cls, fd: int, encoding: str, environ: Mapping[str, str], name: Name = short) -> Style:
+    def of(cls, fd: int, encoding: str, environ: Mapping[str, str], name: NameLookup = short_id) -> ConsoleStyle:
         """Return the style for a file descriptor. A terminal gets colours unless NO_COLOR is set."""
         plain = environ.get("NO_COLOR") or environ.get("TERM") == "dumb"
         is_terminal = os.isatty(fd)
         return cls(
-            is_terminal and not plain and machine.can_colour(fd), encoding, name, LONGEST if is_terminal else None
+            is_terminal and not plain and machine.can_colour(fd),
+            encoding,
+            name,
+            MAX_SHOWN_CHARACTERS if is_terminal else None,
         )
 
     def render(self, at: float, item: Item) -> bytes:
         """Return the encoded lines for an item that occurred at Unix time `at`."""
-        paint = Paint(self.colour)
+        paint = TerminalColours(self.colour)
         if isinstance(item, str):
-            lines = [news_line(at, shortened(readable(item), self.longest), paint)]
+            lines = [notice_line(at, shortened(sanitise_text(item), self.longest), paint)]
         else:
             events = [event | {"nick": self.name(event["peer"])} for event in events_of(at, item)]
             lines = [line for event in events if (line := event_line(event, paint, self.longest)) is not None]
@@ -137,9 +142,9 @@ class Console:
         self,
         node: Node,
         clock: IReactorTime,
-        source: Source | None,
-        output: Output | None,
-        style: Style,
+        source: InputSource | None,
+        output: LineWriter | None,
+        style: ConsoleStyle,
         line_max: int,
     ) -> None:
         """Create a console. No I/O happens until `start` is called.
@@ -159,57 +164,57 @@ class Console:
         if source is not None:
             self._line_max = min(line_max, source.line_max or line_max)
         # Only a terminal has a line limit.
-        self._is_typed = source is not None and source.line_max is not None
-        self._lines = Lines(self._line_max, style.encoding)
-        self._backlog = Backlog(self._show, date_of(clock), "console")
-        self._news = News(clock, node.peer, self._backlog.put, style.name)
+        self._is_terminal = source is not None and source.line_max is not None
+        self._lines = InputLineDecoder(self._line_max, style.encoding)
+        self._backlog = EventBacklog(self._show, wall_clock_of(clock), "console")
+        self._membership = MembershipReporter(clock, node.peer, self._backlog.put, style.name)
         self._joined: defer.Deferred[None] | None = None
         if output is not None:
-            node.on_messages(self._messages)
+            node.on_messages(self._on_messages)
             node.on_gap(self._backlog.put)
             node.on_fork(self._backlog.put)
             if node.knows_all:
                 # With --max-known, the sample of known peers changes constantly, so changes are not shown.
-                node.on_change(self._news.change)
+                node.on_change(self._membership.on_change)
 
     def direct(self, direct: Direct) -> bool:
         """Display a direct message. Return False if there is no output or the queue is full."""
-        return self._output is not None and self._backlog.direct(direct)
+        return self._output is not None and self._backlog.put_direct(direct)
 
     def start(self) -> None:
         """Start displaying events, and start broadcasting input once the peer has joined."""
         self._backlog.start()
         if self._source is not None:
-            self._source.start(self._chunk)
+            self._source.start(self._on_chunk)
             self._joined = self._node.when_ready()
-            self._joined.addCallbacks(lambda _: self._want(), lambda _: None)
+            self._joined.addCallbacks(lambda _: self._request_input(), lambda _: None)
 
     def stop_reading(self) -> None:
         """Stop reading, and broadcast the lines that have already been read."""
         source, self._source = self._source, None
         if source is not None:
             for data in source.stop():
-                self._broadcast(self._cut(data))
+                self._broadcast(self._split_lines(data))
             if self._joined is not None:
                 self._joined.cancel()
 
     def close(self, timeout: float = 2.0) -> None:
         """Flush pending output, waiting up to `timeout` seconds, and stop."""
-        self._news.flush()
+        self._membership.flush()
         self._backlog.close(timeout)
 
-    def _want(self) -> None:
+    def _request_input(self) -> None:
         if self._source is not None:
-            self._source.want()
+            self._source.request_chunk()
 
-    def _chunk(self, data: bytes) -> None:
-        sent = self._broadcast(self._cut(data))
+    def _on_chunk(self, data: bytes) -> None:
+        sent = self._broadcast(self._split_lines(data))
         if data:
-            sent.addCallback(lambda _: self._want())
+            sent.addCallback(lambda _: self._request_input())
 
-    def _cut(self, data: bytes) -> list[str]:
+    def _split_lines(self, data: bytes) -> list[str]:
         lines = self._lines.feed(data)
-        for fault in faults_text(lines):
+        for fault in describe_faults(lines):
             self._notice(f"Not broadcast: {fault}")
         return [line.text for line in lines if not line.fault]
 
@@ -226,25 +231,25 @@ class Console:
     def _send(self, prepared: list[Prepared]) -> defer.Deferred[None]:
         try:
             sent = self._node.broadcast_prepared(prepared)
-            if self._is_typed and self._output is not None:
-                self._node.who_has(prepared[-1].id).addCallbacks(self._received, lambda _: None)
+            if self._is_terminal and self._output is not None:
+                self._node.who_has(prepared[-1].id).addCallbacks(self._on_receipt, lambda _: None)
         except NotRunning:
             sent = defer.fail(Failure())
-        return sent.addCallbacks(self._sent, self._not_sent, errbackArgs=(prepared,))
+        return sent.addCallbacks(self._on_sent, self._on_send_failed, errbackArgs=(prepared,))
 
-    def _sent(self, _: None) -> None:
+    def _on_sent(self, _: None) -> None:
         self._is_waiting = False
 
-    def _received(self, receipt: Receipt) -> None:
+    def _on_receipt(self, receipt: Receipt) -> None:
         self._backlog.put(str(receipt))
 
-    def _not_sent(self, failure: Failure, prepared: list[Prepared]) -> defer.Deferred[None] | None:
+    def _on_send_failed(self, failure: Failure, prepared: list[Prepared]) -> defer.Deferred[None] | None:
         """Handle a failed broadcast. After a disk error, pause reading and retry until it succeeds."""
         if failure.check(LogError) and self._source is not None:
             if not self._is_waiting:
                 self._notice(f"Your input will be broadcast later. {failure.value}")
             self._is_waiting = True
-            return deferLater(self._clock, _AGAIN).addCallback(lambda _: self._send(prepared))
+            return deferLater(self._clock, _RETRY_DELAY).addCallback(lambda _: self._send(prepared))
         self.log.error("{n} lines were not broadcast: {error}", n=len(prepared), error=failure.value)
         return None
 
@@ -254,9 +259,9 @@ class Console:
         else:
             self._backlog.put(text)
 
-    def _messages(self, messages: list[Message]) -> None:
-        self._news.flush()
-        self._backlog.messages(messages)
+    def _on_messages(self, messages: list[Message]) -> None:
+        self._membership.flush()
+        self._backlog.put_messages(messages)
 
     def _show(self, entries: list[TimedItem]) -> None:
         if self._output is not None:

@@ -10,10 +10,10 @@ from twisted.python.usage import UsageError
 
 from twisted_p2p.errors import DataDirError
 from twisted_p2p.store.datadir import default_data_dir
-from twisted_p2p.store.holder import holder_of
+from twisted_p2p.store.holder import lock_holder_pid
 from twisted_p2p.store.paths import BadPath, find_data_dir
 
-VARIABLE = "P2P_DATA_DIR"
+DATA_DIR_VARIABLE = "P2P_DATA_DIR"
 
 
 def choose_data_dir(network: str, port_or_role: int | str, warn: Callable[[str], object]) -> str | None:
@@ -40,15 +40,17 @@ def choose_data_dir(network: str, port_or_role: int | str, warn: Callable[[str],
         return default
     if default is not None and _has_peer(default) and os.path.realpath(default) != os.path.realpath(named):
         if _has_peer(named):
-            raise UsageError(f"Both {named} ({VARIABLE}) and {default} contain a peer: select one with --data-dir.")
+            raise UsageError(
+                f"Both {named} ({DATA_DIR_VARIABLE}) and {default} contain a peer: select one with --data-dir."
+            )
         warn(
-            f"{VARIABLE} is ignored, because this peer already has its data in {default}. "
+            f"{DATA_DIR_VARIABLE} is ignored, because this peer already has its data in {default}. "
             f"Move the data to {named}, or select a directory with --data-dir."
         )
         return default
-    if holder := holder_of(Path(named)):
+    if holder := lock_holder_pid(Path(named)):
         raise UsageError(
-            f"{VARIABLE} is set to {named}, which process {holder} is using. To start another peer, give --data-dir "
+            f"{DATA_DIR_VARIABLE} is set to {named}, which process {holder} is using. To start another peer, give --data-dir "
             "DIR or --ephemeral, or unset the variable."
         )
     return named
@@ -56,11 +58,11 @@ def choose_data_dir(network: str, port_or_role: int | str, warn: Callable[[str],
 
 def _read_variable() -> str | None:
     """Return the full path in the variable. As with the XDG variables, an empty value means that it is not set."""
-    value = os.environ.get(VARIABLE)
+    value = os.environ.get(DATA_DIR_VARIABLE)
     try:
         return find_data_dir(value) if value else None
     except BadPath as error:
-        raise UsageError(f"{VARIABLE}: {error}") from None
+        raise UsageError(f"{DATA_DIR_VARIABLE}: {error}") from None
 
 
 def _has_peer(folder: str) -> bool:

@@ -14,24 +14,24 @@ import msgspec
 
 from twisted_p2p.system import disk
 
-BLOCK = 1_048_576
+BLOCK_SIZE = 1_048_576
 """The number of bytes per read."""
-LINE_MAX = 16 * BLOCK
+LINE_MAX = 16 * BLOCK_SIZE
 """An upper bound on line length, even for a maximum-size message with every character escaped."""
 
-BOOKMARK = "events"
+BOOKMARK_FILE = "events"
 """The name of the bookmark file in the data directory."""
-_DIGITS = 20
+_CURSOR_WIDTH = 20
 """Cursors in a bookmark are padded to this width, so that they can be overwritten in place."""
 
 
-class _Line(msgspec.Struct):
+class _EventCursor(msgspec.Struct):
     """The cursor field of an event line."""
 
     cursor: int = 0
 
 
-_decode = msgspec.json.Decoder(_Line).decode
+_decode = msgspec.json.Decoder(_EventCursor).decode
 
 
 def open_to_append(path: str) -> int:
@@ -68,7 +68,7 @@ class Bookmark:
     if the events file is also rotated before the restart; otherwise the peer resumes from the file itself.
     """
 
-    def __init__(self, path: Path, of: str) -> None:
+    def __init__(self, path: Path, events_path: str) -> None:
         """Create a bookmark without opening its file.
 
         Args:
@@ -76,28 +76,32 @@ class Bookmark:
             events_path: The events file. A bookmark saved for a different path is ignored.
         """
         self._path = path
-        self._of = os.fsencode(of)
+        self._events_path = os.fsencode(events_path)
         self._fd = -1
 
     def read(self) -> int | None:
         """Return the saved cursor, or None."""
         try:
-            cursor, _, of = self._path.read_bytes().partition(b" ")
+            cursor, _, events_path = self._path.read_bytes().partition(b" ")
         except OSError:
             return None
-        return int(cursor) or None if of == self._of and len(cursor) == _DIGITS and cursor.isdigit() else None
+        return (
+            int(cursor) or None
+            if events_path == self._events_path and len(cursor) == _CURSOR_WIDTH and cursor.isdigit()
+            else None
+        )
 
-    def note(self, cursor: int) -> None:
+    def save(self, cursor: int) -> None:
         """Record that the events file is complete up to `cursor`.
 
         Errors are ignored: the cursor can still be recovered from the events file, unless that file is rotated.
         """
         with contextlib.suppress(OSError):
-            number = b"%0*d" % (_DIGITS, cursor)
+            number = b"%0*d" % (_CURSOR_WIDTH, cursor)
             if self._fd < 0:
                 self._fd = disk.open_file(self._path, os.O_WRONLY | os.O_CREAT, 0o600)
-                disk.write_at(self._fd, number + b" " + self._of, 0)
-                os.ftruncate(self._fd, _DIGITS + 1 + len(self._of))
+                disk.write_at(self._fd, number + b" " + self._events_path, 0)
+                os.ftruncate(self._fd, _CURSOR_WIDTH + 1 + len(self._events_path))
             else:
                 disk.write_at(self._fd, number, 0)
 
@@ -107,7 +111,7 @@ class Bookmark:
             self._fd = -1
 
 
-def whole_size(fd: int, block_size: int = BLOCK) -> int:
+def complete_lines_size(fd: int, block_size: int = BLOCK_SIZE) -> int:
     """Return the offset after the last complete line. The process may have died in the middle of a line."""
     end = os.fstat(fd).st_size
     for start, block in _blocks(fd, end, block_size):
@@ -130,7 +134,7 @@ def last_cursor(fd: int, end: int) -> int | None:
     return None
 
 
-def lines_backwards(fd: int, end: int, block_size: int = BLOCK, line_max: int = LINE_MAX) -> Iterator[bytes]:
+def lines_backwards(fd: int, end: int, block_size: int = BLOCK_SIZE, line_max: int = LINE_MAX) -> Iterator[bytes]:
     """Yield the lines before offset `end` in reverse order, skipping lines longer than `line_max`."""
     parts: list[bytes] = []
     size = 0

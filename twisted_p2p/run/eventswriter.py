@@ -20,11 +20,11 @@ from twisted.python.failure import Failure
 
 from twisted_p2p.core.actions import Changed, Gap, Kind
 from twisted_p2p.errors import LogDamaged
-from twisted_p2p.net.clocks import date_of
-from twisted_p2p.nodes.backlog import Backlog, Place
+from twisted_p2p.net.clocks import wall_clock_of
+from twisted_p2p.nodes.backlog import CursorCheckpoint, EventBacklog
 from twisted_p2p.nodes.direct import Direct
-from twisted_p2p.nodes.events import TOLD_OF_PEERS, TOLD_OF_US, encode_lines, events_of
-from twisted_p2p.run.eventsfile import Bookmark, last_cursor, open_to_append, whole_size
+from twisted_p2p.nodes.events import OWN_CHANGE_KINDS, PEER_CHANGE_KINDS, encode_lines, events_of
+from twisted_p2p.run.eventsfile import Bookmark, complete_lines_size, last_cursor, open_to_append
 from twisted_p2p.system import machine
 
 if TYPE_CHECKING:
@@ -34,18 +34,18 @@ if TYPE_CHECKING:
     from twisted_p2p.nodes.reader import Item as Read
     from twisted_p2p.nodes.reader import MessageReader
 
-_AHEAD_MAX, _AHEAD_BYTES = 10_000, 8 * 1024 * 1024
+_READ_AHEAD_MESSAGES, _READ_AHEAD_BYTES = 10_000, 8 * 1024 * 1024
 """Read-ahead limits for the log, in messages and in bytes of JSON."""
-_PAUSE = 0.02
+_QUEUE_POLL_INTERVAL = 0.02
 """Seconds between polls of a full queue."""
-_RETRY = 0.5
+_WRITE_RETRY_DELAY = 0.5
 """Seconds before retrying a failed write, for example on a full disk."""
 
 STDOUT = "-"
 """`--events -` writes to standard output."""
 
 
-class Output:
+class LineWriter:
     """Writes whole lines to a file descriptor.
 
     By default, lines that cannot be written are dropped. Each run of consecutive failures is logged once.
@@ -62,7 +62,7 @@ class Output:
         self._fd = fd
         self._name = name
         self._gives_up = gives_up
-        self._cut = self._failing = False
+        self._is_mid_line = self._failing = False
         self._lost = 0
 
     def write(self, data: bytes) -> bool:
@@ -72,18 +72,18 @@ class Output:
             Whether the data was written.
         """
         lines = data.count(b"\n")
-        rest = memoryview(b"\n" + data if self._cut else data)
+        rest = memoryview(b"\n" + data if self._is_mid_line else data)
         while rest:
             try:
                 rest = rest[self._write_some(rest) :]
-                self._cut = bool(rest)
+                self._is_mid_line = bool(rest)
             except OSError as error:
                 is_lost = self._gives_up()
                 self._fail(error, is_lost)
                 if is_lost:
                     self._lost += lines
                     return False
-                time.sleep(_RETRY)
+                time.sleep(_WRITE_RETRY_DELAY)
         if self._failing:
             self.log.info("Resumed writing to {name}; {n} lines were lost.", name=self._name, n=self._lost)
             self._failing, self._lost = False, 0
@@ -127,10 +127,10 @@ class EventsWriter:
         self._node = node
         self._clock = clock
         self._path = path
-        self._reads = resume and path != STDOUT
-        self._bookmark = Bookmark(bookmark, path) if self._reads and bookmark is not None else None
+        self._reads_log = resume and path != STDOUT
+        self._bookmark = Bookmark(bookmark, path) if self._reads_log and bookmark is not None else None
         self._fd = -1
-        self._output: Output | None = None
+        self._output: LineWriter | None = None
         self._is_moved = False
         """Whether `reopen` was called, meaning that the file may have been rotated."""
         self._written = 0
@@ -139,15 +139,15 @@ class EventsWriter:
         self._reader: MessageReader | None = None
         self._queued = 0
         """The last cursor added to the queue."""
-        self._is_level = True
+        self._is_caught_up = True
         """Whether every item that the reader has returned has been queued."""
-        limits = {"limit": _AHEAD_MAX, "limit_bytes": _AHEAD_BYTES} if self._reads else {}
-        self._backlog = Backlog(self._write, date_of(clock), "events", **limits)
-        if not self._reads:
-            node.on_messages(self._backlog.messages)
+        limits = {"limit": _READ_AHEAD_MESSAGES, "limit_bytes": _READ_AHEAD_BYTES} if self._reads_log else {}
+        self._backlog = EventBacklog(self._write, wall_clock_of(clock), "events", **limits)
+        if not self._reads_log:
+            node.on_messages(self._backlog.put_messages)
             node.on_gap(self._backlog.put)
         node.on_fork(self._backlog.put)
-        node.on_change(self._change)
+        node.on_change(self._on_change)
 
     def open(self) -> None:
         """Open the file and start writing. Raises OSError."""
@@ -164,17 +164,21 @@ class EventsWriter:
         if is_new and self._is_file and self._bookmark is not None:
             after = self._bookmark.read()
         self._backlog.start()
-        if self._reads:
-            self._following = defer.Deferred.fromCoroutine(self._follow(after, is_new)).addErrback(self._failed)
+        if self._reads_log:
+            self._following = defer.Deferred.fromCoroutine(self._follow(after, is_new)).addErrback(
+                self._on_follow_failed
+            )
 
     @property
     def _is_file(self) -> bool:
         """Whether the output is resumed and is a regular file, so that the last cursor can be read back from it."""
-        return self._reads and stat.S_ISREG(os.fstat(self._fd).st_mode)
+        return self._reads_log and stat.S_ISREG(os.fstat(self._fd).st_mode)
 
-    def _make_output(self) -> Output:
+    def _make_output(self) -> LineWriter:
         name = "standard output" if self._path == STDOUT else self._path
-        return Output(self._fd, name, lambda: self._backlog.abandoned) if self._is_file else Output(self._fd, name)
+        return (
+            LineWriter(self._fd, name, lambda: self._backlog.abandoned) if self._is_file else LineWriter(self._fd, name)
+        )
 
     def reopen(self) -> None:
         """Reopen the path after log rotation. No line is split between the two files."""
@@ -202,14 +206,14 @@ class EventsWriter:
         os.close(old)
         self._output = output = self._make_output()
         if self._written and self._is_file:
-            output.write(encode_lines(events_of(at, Place(self._written))))
+            output.write(encode_lines(events_of(at, CursorCheckpoint(self._written))))
         self.log.info("Reopened the events file {path}.", path=self._path)
 
     def _find_end(self) -> int | None:
         """Truncate an incomplete last line, and return the last cursor in the file."""
         with open(self._path, "rb") as file:
             fd = file.fileno()
-            end, size = whole_size(fd), os.fstat(fd).st_size
+            end, size = complete_lines_size(fd), os.fstat(fd).st_size
             if end < size:
                 self.log.warn("Removed an incomplete line from the end of {path}.", path=self._path)
                 os.ftruncate(self._fd, end)
@@ -221,18 +225,18 @@ class EventsWriter:
         reader = self._reader = self._node.messages(after=after)
         if is_new or after is None or reader.cursor < after:
             # Record the starting cursor, in case the peer crashes before the first message.
-            self._backlog.put(Place(reader.cursor))
+            self._backlog.put(CursorCheckpoint(reader.cursor))
         self._queued = reader.cursor
         while items := await self._next(reader):
-            self._is_level = False
-            for item in _together(items):
+            self._is_caught_up = False
+            for item in _group_messages(items):
                 while self._backlog.is_full:
-                    await deferLater(self._clock, _PAUSE)
+                    await deferLater(self._clock, _QUEUE_POLL_INTERVAL)
                 if isinstance(item, list):
-                    self._backlog.messages(item)
+                    self._backlog.put_messages(item)
                 else:
                     self._backlog.put(item)
-            self._queued, self._is_level = items[-1].cursor, True
+            self._queued, self._is_caught_up = items[-1].cursor, True
 
     async def _next(self, reader: MessageReader) -> list[Read]:
         """Return the next messages and gaps from the log. If the log is corrupt, wait until it has been repaired."""
@@ -242,23 +246,23 @@ class EventsWriter:
             except LogDamaged as error:
                 self.log.error("{error} The same applies to the events file {path}.", error=error, path=self._path)
 
-    def _note_place(self) -> None:
+    def _queue_cursor(self) -> None:
         """Queue a record of the reader's current cursor.
 
         The peer's own messages are not written. Without this record, they would look like a gap at the next start if
         the log has dropped them by then.
         """
         reader, self._reader = self._reader, None
-        if reader is not None and self._is_level and reader.cursor > self._queued:
-            self._backlog.put(Place(reader.cursor))
+        if reader is not None and self._is_caught_up and reader.cursor > self._queued:
+            self._backlog.put(CursorCheckpoint(reader.cursor))
 
-    def _failed(self, failure: Failure) -> None:
+    def _on_follow_failed(self, failure: Failure) -> None:
         if not failure.check(defer.CancelledError):
             self.log.failure("Messages are no longer written to {path}", failure, path=self._path)
 
     def direct(self, direct: Direct) -> bool:
         """Queue a direct message. Return False if the queue is full."""
-        return self._backlog.direct(direct)
+        return self._backlog.put_direct(direct)
 
     def ready(self) -> None:
         """Write the `ready` event: the peer has joined its network, or is a genesis peer and is listening."""
@@ -267,7 +271,7 @@ class EventsWriter:
     def close(self, timeout: float = 2.0) -> None:
         """Flush pending events, waiting up to `timeout` seconds, and close the file."""
         if self._following is not None:
-            self._note_place()
+            self._queue_cursor()
             self._following.cancel()
         if self._output is not None:
             self._backlog.close(timeout)
@@ -277,8 +281,8 @@ class EventsWriter:
                     self._bookmark.close()
             self._output = None
 
-    def _change(self, changed: Changed) -> None:
-        if changed.kind in TOLD_OF_US or (changed.kind in TOLD_OF_PEERS and changed.peer != self._node.peer):
+    def _on_change(self, changed: Changed) -> None:
+        if changed.kind in OWN_CHANGE_KINDS or (changed.kind in PEER_CHANGE_KINDS and changed.peer != self._node.peer):
             self._backlog.put(changed)
 
     def _write(self, entries: list[TimedItem]) -> None:
@@ -289,18 +293,18 @@ class EventsWriter:
             return
         lines = [event for at, item in entries for event in events_of(at, item)]
         if output.write(encode_lines(lines)) and self._is_file:
-            self._note(lines)
+            self._save_cursor(lines)
 
-    def _note(self, lines: list[dict[str, Any]]) -> None:
+    def _save_cursor(self, lines: list[dict[str, Any]]) -> None:
         """Save the last cursor of the lines that were just written."""
         cursor = next((line["cursor"] for line in reversed(lines) if "cursor" in line), 0)
         if cursor:
             self._written = cursor
             if self._bookmark is not None:
-                self._bookmark.note(cursor)
+                self._bookmark.save(cursor)
 
 
-def _together(items: list[Read]) -> Iterator[list[Message] | Gap]:
+def _group_messages(items: list[Read]) -> Iterator[list[Message] | Gap]:
     """Group consecutive messages into lists, and yield gaps individually."""
     messages: list[Message] = []
     for item in items:

@@ -23,8 +23,8 @@ from twisted.python import usage
 from zope.interface import implementer
 
 from twisted_p2p.net.reactors import install_reactor
-from twisted_p2p.nodes.wording import readable
-from twisted_p2p.run.exitcodes import DONE, WRONG_USE
+from twisted_p2p.nodes.wording import sanitise_text
+from twisted_p2p.run.exitcodes import EXIT_SUCCESS, EXIT_USAGE
 from twisted_p2p.run.greetings import greeting, has_console
 from twisted_p2p.run.interrupts import hold_signals
 from twisted_p2p.run.logstream import non_blocking
@@ -46,7 +46,7 @@ class PlainLog:
         is_bad = level >= LogLevel.warn and not is_news
         if not (is_bad or is_news or event.get("log_namespace") == "p2p"):
             return
-        text = readable(formatEvent(event))
+        text = sanitise_text(formatEvent(event))
         failure = event.get("log_failure")
         if failure is not None:
             text += f"\n{failure.getTraceback()}"
@@ -60,9 +60,9 @@ def run(words: Sequence[str]) -> int:
     hold_signals()
     options = Options()
     if not read_options(options, words, "run [options]"):
-        return WRONG_USE
+        return EXIT_USAGE
     run_peer(options, is_plain=has_console(options))
-    return DONE
+    return EXIT_SUCCESS
 
 
 def read_options(options: Options, words: Sequence[str], usage_line: str) -> bool:
@@ -86,7 +86,7 @@ def run_peer(options: Options, is_plain: bool, attach: Callable[[PeerProcess], o
     stream = non_blocking(sys.stderr)
     observer = PlainLog(stream) if is_plain else textFileLogObserver(stream)
     globalLogBeginner.beginLoggingTo([observer], redirectStandardIO=False)
-    machine.allow_files()
+    machine.raise_open_files_limit()
     install_reactor()
     service = makeService(options)
     service.greet, reactor = greeting, service.reactor

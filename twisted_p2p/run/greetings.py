@@ -6,19 +6,19 @@ from twisted_p2p.core.hosts import address_text
 from twisted_p2p.nodes.names import short_name
 from twisted_p2p.run.eventswriter import STDOUT
 from twisted_p2p.run.options import GENESIS, NETWORK, Options
-from twisted_p2p.settings import ALL, is_local
+from twisted_p2p.settings import ALL_INTERFACES, is_local
 from twisted_p2p.system import machine
 
 
 def greeting(peer: str, address: tuple[str, int], options: Options) -> list[str]:
     """Return the start-up lines of `p2p run`."""
     name, network = short_name(peer, options["about"].get("nick", "")), options["network"]
-    standing = f"{'joining' if options['join'] else 'looking for'} the network {network}"
+    state = f"{'joining' if options['join'] else 'looking for'} the network {network}"
     if options["genesis"]:
-        standing = f"alone in the network {network} so far"
+        state = f"alone in the network {network} so far"
     invitation = " Type a line to broadcast it; press Ctrl-C to leave." if has_console(options) else ""
     lines = [
-        f"{name} is up, {standing}.{invitation}",
+        f"{name} is up, {state}.{invitation}",
         how_to_join(address, options),
     ]
     if is_local(options["interface"]):
@@ -61,7 +61,7 @@ def how_to_join(address: tuple[str, int], options: Options) -> str:
 
 def finds_address(options: Options) -> bool:
     """Return whether the peer detects its own advertised address, as it does with --lan."""
-    return options["interface"] == ALL and options["advertise"] is None
+    return options["interface"] == ALL_INTERFACES and options["advertise"] is None
 
 
 def join_options(address: tuple[str, int], options: Options) -> str:

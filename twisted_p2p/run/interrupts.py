@@ -6,7 +6,7 @@ import os
 import signal
 from types import FrameType
 
-from twisted_p2p.run.exitcodes import INTERRUPTED
+from twisted_p2p.run.exitcodes import EXIT_INTERRUPTED
 from twisted_p2p.system import machine
 
 
@@ -16,24 +16,24 @@ def hold_signals() -> None:
     Otherwise SIGHUP would terminate the process, and PID 1 in a container would miss SIGTERM and SIGQUIT, which the
     kernel drops if there is no handler.
     """
-    ends = ["SIGTERM", "SIGQUIT"] if os.getpid() == 1 else []
-    machine.hold(["SIGHUP", *ends])
+    stop_signals = ["SIGTERM", "SIGQUIT"] if os.getpid() == 1 else []
+    machine.block_signals(["SIGHUP", *stop_signals])
 
 
-def _end(number: int, frame: FrameType | None) -> None:
+def _exit_immediately(number: int, frame: FrameType | None) -> None:
     # An exception could be caught by the module that is being imported, so exit directly.
-    os._exit(INTERRUPTED)
+    os._exit(EXIT_INTERRUPTED)
 
 
-def end_at_once() -> None:
+def exit_on_interrupt() -> None:
     """Make Ctrl-C exit immediately and without a traceback, unless SIGINT is ignored."""
     if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
-        signal.signal(signal.SIGINT, _end)
+        signal.signal(signal.SIGINT, _exit_immediately)
 
 
-def wait_for_reactor() -> None:
+def defer_interrupt() -> None:
     """Block Ctrl-C until the reactor is running, so that it causes a graceful leave."""
-    if signal.getsignal(signal.SIGINT) is _end:
-        machine.hold(["SIGINT"])
+    if signal.getsignal(signal.SIGINT) is _exit_immediately:
+        machine.block_signals(["SIGINT"])
         # The reactor installs its own handler only if the default handler is in place.
         signal.signal(signal.SIGINT, signal.default_int_handler)

@@ -12,7 +12,7 @@ from typing import Any, TextIO, cast
 from twisted.logger import ILogObserver, textFileLogObserver
 
 from twisted_p2p.net.logqueue import LogQueue
-from twisted_p2p.run.eventswriter import Output
+from twisted_p2p.run.eventswriter import LineWriter
 
 
 def _is_reactor_running() -> bool:
@@ -31,7 +31,7 @@ class LogStream(io.TextIOBase):
 
     def __init__(self, stream: TextIO, is_serving: Callable[[], bool] = _is_reactor_running) -> None:
         self._stream, self._is_serving = stream, is_serving
-        self._output = Output(stream.fileno(), "the log")
+        self._output = LineWriter(stream.fileno(), "the log")
         self._queue = LogQueue(lambda notice: self._write_now(f"{notice}\n"))
 
     def write(self, text: str) -> int:

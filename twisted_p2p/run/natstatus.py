@@ -7,17 +7,17 @@ from typing import Any, Protocol
 
 from twisted_p2p.core.actions import Changed, Kind
 from twisted_p2p.core.groups import is_address, is_public, is_this_machine
-from twisted_p2p.net.portmap import NONCE, PORT, Address, PortMapper
+from twisted_p2p.net.portmap import NONCE_BYTES, PORT, Address, PortMapper
 from twisted_p2p.net.routers import address_towards, find_router
 
 
-class _Shell(Protocol):
+class _SecretSource(Protocol):
     """The subset of the shell's interface that this module uses."""
 
     def secret(self, purpose: str) -> bytes: ...
 
 
-class _Node(Protocol):
+class _MappableNode(Protocol):
     """The subset of the node's interface that this module uses."""
 
     @property
@@ -30,12 +30,12 @@ class _Node(Protocol):
     def connections(self) -> list[Any]: ...
 
     @property
-    def shell(self) -> _Shell: ...
+    def shell(self) -> _SecretSource: ...
 
     def mapped(self, address: Address | None) -> None: ...
 
 
-class AtHome:
+class NatStatusReporter:
     """Reports reachability changes to the user and, with --map-port, asks the router for a port mapping.
 
     Args:
@@ -47,67 +47,73 @@ class AtHome:
 
     def __init__(
         self,
-        node: _Node,
+        node: _MappableNode,
         reactor: Any,
-        tell: Callable[[str], object],
+        report: Callable[[str], object],
         map_port: bool = False,
         find: Callable[[], str | None] = find_router,
         towards: Callable[[str], str] = address_towards,
     ) -> None:
-        self._node, self._reactor, self._tell, self._map_port = node, reactor, tell, map_port
+        self._node, self._reactor, self._report, self._map_port = node, reactor, report, map_port
         self._find, self._towards = find, towards
         self._mapper: PortMapper | None = None
 
-    def change(self, changed: Changed) -> None:
+    def on_change(self, changed: Changed) -> None:
         """Handle the node's `on_change` callback."""
         if changed.kind is Kind.REACHABLE:
-            self._tell(f"Other peers can connect to this peer at {changed.ip_addr} port {changed.port}.")
+            self._report(f"Other peers can connect to this peer at {changed.ip_addr} port {changed.port}.")
         elif changed.kind is Kind.HIDDEN:
-            doors = len(self._node.connections)
-            self._tell(
-                f"This peer is not publicly reachable; it participates through {doors} relay{'s' * (doors != 1)}."
+            relay_count = len(self._node.connections)
+            self._report(
+                f"This peer is not publicly reachable; it participates through {relay_count} relay{'s' * (relay_count != 1)}."
             )
             self._advise(changed.ip_addr)
 
-    def _advise(self, outer: str) -> None:
+    def _advise(self, public_ip: str) -> None:
         """Report how to make the peer reachable, or request a port mapping.
 
         Args:
             public_ip: The address that other peers observe, or "" if they are all on the local network.
         """
-        if not outer and is_this_machine(self._node.address[0]):
-            self._tell("It listens only on loopback. To accept connections from other machines, start it with --lan.")
+        if not public_ip and is_this_machine(self._node.address[0]):
+            self._report("It listens only on loopback. To accept connections from other machines, start it with --lan.")
         elif self._map_port:
             if self._mapper is None:
-                self._ask_router()
+                self._request_mapping()
         elif is_public(self._node.address[0]):
-            self._tell_of_firewall()
+            self._advise_firewall()
         else:
-            self._tell(
+            self._report(
                 "To accept incoming connections, start it with --map-port, which asks your router to forward a port."
             )
 
-    def _tell_of_firewall(self) -> None:
-        self._tell(f"To accept incoming connections, open port {self._node.port} in this machine's firewall.")
+    def _advise_firewall(self) -> None:
+        self._report(f"To accept incoming connections, open port {self._node.port} in this machine's firewall.")
 
-    def _ask_router(self) -> None:
+    def _request_mapping(self) -> None:
         router = self._find()
         own = None if router is None else self._towards(router)
         if router is None or own is None:
-            self._tell("--map-port: cannot map a port, because no router was found.")
+            self._report("--map-port: cannot map a port, because no router was found.")
             return
         if is_public(own):
-            self._tell_of_firewall()
+            self._advise_firewall()
             return
         # With --advertise, `address` is the advertised address, not the listen address.
         host, port = self._node.address
-        nonce = self._node.shell.secret(f"port {self._node.port} of the router")[:NONCE]
+        nonce = self._node.shell.secret(f"port {self._node.port} of the router")[:NONCE_BYTES]
         self._mapper = PortMapper(
-            self._reactor, (router, PORT), own, self._node.port, self._mapped_as(host), nonce, wanted=port
+            self._reactor,
+            (router, PORT),
+            own,
+            self._node.port,
+            self._make_mapping_callback(host),
+            nonce,
+            preferred_port=port,
         )
         self._mapper.start()
 
-    def _mapped_as(self, host: str) -> Callable[[Address | None], object]:
+    def _make_mapping_callback(self, host: str) -> Callable[[Address | None], object]:
         """Return a callback that receives the mapped address from the router.
 
         A host name given with --advertise is still advertised, but with the mapped port.
@@ -124,7 +130,7 @@ class AtHome:
             self._mapper.stop()
 
 
-def interface_at_home(interface: str, find: Callable[[], str | None] = find_router) -> str:
+def interface_for_port_mapping(interface: str, find: Callable[[], str | None] = find_router) -> str:
     """Return the address to listen on with --map-port.
 
     A router cannot forward to 127.0.0.1, so loopback is replaced by this machine's address on the router's network.

@@ -18,7 +18,7 @@ _DASHES = re.compile("^[-‐‑‒–—―−]+")  # noqa: RUF001  # word proce
 _NAME = re.compile("[=:].*", re.DOTALL)
 
 
-class Known(NamedTuple):
+class KnownOptions(NamedTuple):
     """The valid options of a command.
 
     Attributes:
@@ -33,7 +33,7 @@ class Known(NamedTuple):
     short_parameters: str
 
     @classmethod
-    def of(cls, long: Collection[str], short: str) -> Known:
+    def of(cls, long: Collection[str], short: str) -> KnownOptions:
         """Parse getopt specifications, in which "=" or ":" follows an option that takes a value."""
         valued = re.findall("(.):", short)
         return cls(
@@ -56,14 +56,14 @@ class Known(NamedTuple):
         found = [name for name in self.names if name.startswith(written)]
         return found[0] if len(found) == 1 else None
 
-    def meant_by(self, word: str) -> str:
+    def suggest(self, word: str) -> str:
         """Return a suggestion such as " Did you mean --port?" for a misspelt option, or "" if no option is similar."""
         written = _NAME.sub("", _DASHES.sub("", word)).replace("_", "-").lower()
         near = difflib.get_close_matches(written, self.names, n=1, cutoff=0.7)
         return f" Did you mean --{near[0]}?" if near else ""
 
 
-def check_words(words: Sequence[str], known: Known, once: Collection[str]) -> set[str]:
+def check_arguments(words: Sequence[str], known: KnownOptions, once: Collection[str]) -> set[str]:
     """Check that all options exist, and that each option that takes a value has one.
 
     Args:
@@ -93,37 +93,37 @@ def check_words(words: Sequence[str], known: Known, once: Collection[str]) -> se
     return seen
 
 
-def _names(words: Iterator[str], known: Known) -> Iterator[str]:
+def _names(words: Iterator[str], known: KnownOptions) -> Iterator[str]:
     """Yield the names of the long options, up to the first positional argument. Raises UsageError."""
     for word in words:
         if word.startswith("--") and word != "--":
             name = known.name_of(word)
             if name is None:
-                raise UsageError(f"Unknown option {word.partition('=')[0]!r}.{known.meant_by(word)}")
+                raise UsageError(f"Unknown option {word.partition('=')[0]!r}.{known.suggest(word)}")
             yield name
             if name in known.parameters and "=" not in word:
                 _check_value(f"--{name}", next(words, None), known)
         elif word.startswith("-") and len(word) > 1 and word != "--":
-            option = _short(word, known)
+            option = _check_short_options(word, known)
             if option is not None:
                 _check_value(option, next(words, None), known)
         else:
             return
 
 
-def _short(word: str, known: Known) -> str | None:
+def _check_short_options(word: str, known: KnownOptions) -> str | None:
     """Check an argument such as -g or -p5050. Return the option that takes the next argument as its value, if any."""
     if word[1:].partition("=")[0] in known.names:
-        raise UsageError(f"{word!r} needs two hyphens.{known.meant_by(word)}")
-    for place, letter in enumerate(word[1:], 2):
+        raise UsageError(f"{word!r} needs two hyphens.{known.suggest(word)}")
+    for index, letter in enumerate(word[1:], 2):
         if letter in known.short_parameters:
-            return None if word[place:] else f"-{letter}"
+            return None if word[index:] else f"-{letter}"
         if letter not in known.short_flags:
-            raise UsageError(f"Unknown option {word!r}.{known.meant_by(word)}")
+            raise UsageError(f"Unknown option {word!r}.{known.suggest(word)}")
     return None
 
 
-def _check_value(option: str, value: str | None, known: Known) -> None:
+def _check_value(option: str, value: str | None, known: KnownOptions) -> None:
     if value is None:
         raise UsageError(f"{option} requires a value.")
     letters = known.short_flags + known.short_parameters

@@ -19,17 +19,17 @@ from twisted_p2p.core.invitation import is_invitation, read_invitation
 from twisted_p2p.core.wire import History
 from twisted_p2p.errors import BadAddress
 from twisted_p2p.nodes.version import installed_version
-from twisted_p2p.nodes.wording import readable
+from twisted_p2p.nodes.wording import sanitise_text
 from twisted_p2p.run.datadirchoice import choose_data_dir
 from twisted_p2p.run.eventswriter import STDOUT
 from twisted_p2p.run.logstream import redirect_parent_log
-from twisted_p2p.run.optionhints import Known, check_words
+from twisted_p2p.run.optionhints import KnownOptions, check_arguments
 from twisted_p2p.run.pasting import read_join
 from twisted_p2p.run.redaction import is_credential, redact
-from twisted_p2p.settings import ALL, check_network, is_local, read_synchronous
-from twisted_p2p.store.holder import holder_of
+from twisted_p2p.settings import ALL_INTERFACES, check_network, is_local, read_synchronous
+from twisted_p2p.store.holder import lock_holder_pid
 from twisted_p2p.store.paths import find_data_dir, full_path
-from twisted_p2p.store.textinput import as_typed
+from twisted_p2p.store.textinput import decode_argument
 from twisted_p2p.web.guard import read_origin
 
 GENESIS = ("127.0.0.1", PORT)
@@ -37,16 +37,16 @@ NETWORK = "p2p"
 _SECONDS = {"s": 1, "m": 60, "h": 3_600, "d": 86_400}
 _UNITS = {"K": 1 << 10, "M": 1 << 20, "G": 1 << 30}
 _SIZE = re.compile(r"([0-9]+) ?([KMG])(?:I?B)?")
-_SIZE_LEAST, _SIZE_MOST = 1 << 20, 1000 << 30
-_RATE_LEAST = 1 << 14
-ACCESS = ("network-key-file", "allow", "deny")
+_MIN_SIZE, _MAX_SIZE = 1 << 20, 1000 << 30
+_MIN_RATE = 1 << 14
+ACCESS_OPTIONS = ("network-key-file", "allow", "deny")
 """Options whose files `p2p reload` reads again."""
-ONCE = (*ACCESS, "events", "web-token-file", "web-folder")
+SINGLE_USE_OPTIONS = (*ACCESS_OPTIONS, "events", "web-token-file", "web-folder")
 """Options that must not be repeated. twistd would silently ignore the first occurrence."""
 _PIDFILE = "twistd.pid"  # twistd's own default
 
 
-def _number(text: str) -> int:
+def _parse_number(text: str) -> int:
     """Parse a decimal number of up to nine digits. Return -1 for anything else."""
     return int(text) if text.isascii() and text.isdigit() and len(text) <= 9 else -1
 
@@ -156,7 +156,7 @@ class Options(usage.Options):
         ["web-folder", None, None, "DIR with your own web pages, which --web serves at /own/."],
     ]
     compData = usage.Completions(
-        optActions={name: usage.CompleteFiles() for name in ("events", "web-token-file", *ACCESS)}
+        optActions={name: usage.CompleteFiles() for name in ("events", "web-token-file", *ACCESS_OPTIONS)}
         | {name: usage.CompleteDirs() for name in ("data-dir", "web-folder")}
     )
 
@@ -177,7 +177,7 @@ class Options(usage.Options):
 
     def opt_join(self, text: str) -> None:
         """HOST:PORT of a peer to join, or - to paste an invitation. May be repeated. [default: discover local peers]"""
-        with _usage("--join"):
+        with _as_usage_error("--join"):
             text = read_join(text)
             if is_invitation(text):
                 invitation, earlier = read_invitation(text), read_invitation(self["invitation"] or text)
@@ -190,19 +190,19 @@ class Options(usage.Options):
 
     def opt_web_origin(self, text: str) -> None:
         """Origin, such as http://localhost:3000, whose pages may use the --web API (CORS). May be repeated."""
-        with _usage("--web-origin"):
+        with _as_usage_error("--web-origin"):
             self["web-origin"].append(read_origin(text))
 
     def opt_about(self, text: str) -> None:
         """NAME=TEXT metadata visible to all peers; nick=ann sets the nickname. May be repeated."""
         with contextlib.suppress(UnicodeDecodeError):
             # `write_about` refuses text that is not in UTF-8.
-            text = as_typed(text)
+            text = decode_argument(text)
         name, equals, value = text.partition("=")
         if not (name and equals):
-            raise usage.UsageError(f"--about: {readable(text)!r} is not in the form NAME=TEXT, such as nick=ann.")
+            raise usage.UsageError(f"--about: {sanitise_text(text)!r} is not in the form NAME=TEXT, such as nick=ann.")
         self["about"][name] = value
-        with _usage("--about"):
+        with _as_usage_error("--about"):
             write_about(self["about"])
 
     def opt_version(self) -> NoReturn:
@@ -218,13 +218,13 @@ class Options(usage.Options):
         words = sys.argv[1:] if options is None else options
         try:
             if "--_shell-completion" not in words[-2:]:
-                self._given = check_words(words, self._known, ONCE)
+                self._given = check_arguments(words, self._known, SINGLE_USE_OPTIONS)
             usage.Options.parseOptions(self, words)
         except usage.UsageError as error:
             message = redact(str(error), words)
         else:
             for warning in self.warnings:
-                print(f"p2p: warning: {readable(warning)}", file=sys.stderr)
+                print(f"p2p: warning: {sanitise_text(warning)}", file=sys.stderr)
             return
         # Raised outside the handler, so that the original error is not kept as its context.
         if self.parent is None:
@@ -233,50 +233,50 @@ class Options(usage.Options):
         sys.exit(f"{program} p2p: {message} (Options: {program} p2p --help)")
 
     @property
-    def _known(self) -> Known:
-        return Known.of(self.longOpt, self.shortOpt)
+    def _known(self) -> KnownOptions:
+        return KnownOptions.of(self.longOpt, self.shortOpt)
 
     def parseArgs(self, *arguments: str) -> None:
         if arguments:
-            meant = self._known.meant_by(arguments[0])
+            suggestion = self._known.suggest(arguments[0])
             raise usage.UsageError(
-                f"Unexpected argument {readable(arguments[0])!r}. This command takes only options.{meant}"
+                f"Unexpected argument {sanitise_text(arguments[0])!r}. This command takes only options.{suggestion}"
             )
 
     def postOptions(self) -> None:
-        with _usage("--port"):
+        with _as_usage_error("--port"):
             default = PORT if self["genesis"] else 0
             self["port"] = default if self["port"] is None else read_port(self["port"], least=0)
-        with _usage("--network"):
+        with _as_usage_error("--network"):
             if self["invitation"] is not None and self["network"] == NETWORK:
                 self["network"] = read_invitation(self["invitation"]).network
             _reject_secret(self["network"])
             check_network(self["network"])
-        with _usage("--max-known"):
+        with _as_usage_error("--max-known"):
             self["max-known"] = _parse_max_known(self["max-known"])
         self._check_addresses()
-        with _usage("--synchronous"):
+        with _as_usage_error("--synchronous"):
             self["synchronous"] = read_synchronous(self["synchronous"])
         self._warn_of_ambiguous_units()
-        with _usage("--retention"):
+        with _as_usage_error("--retention"):
             self["retention"] = parse_size(self["retention"])
-        with _usage("--relay-rate"):
+        with _as_usage_error("--relay-rate"):
             self["relay-rate"] = parse_rate(self["relay-rate"])
-        with _usage("--history"):
+        with _as_usage_error("--history"):
             self["history"] = None if self["history"] is None else parse_history(self["history"])
         self._choose_data_dir()
         if self["data-dir"] is None and "synchronous" in self._given:
             self.warnings.append("--synchronous has no effect, because this peer stores nothing: add --data-dir DIR.")
-        with _usage("--web"):
+        with _as_usage_error("--web"):
             self["web"] = None if self["web"] is None else _parse_web(self["web"])
         for name in ("web-token-file", "web-folder", "web-origin"):
             if self[name] and self["web"] is None:
                 raise usage.UsageError(f"--{name} requires --web [HOST:]PORT.")
-        for name in ("events", "web-token-file", "web-folder", *ACCESS):
+        for name in ("events", "web-token-file", "web-folder", *ACCESS_OPTIONS):
             if self[name] is not None and (name, self[name]) != ("events", STDOUT):
                 self[name] = _parse_path(name, self[name])
         if self.parent is not None:
-            self._tell_parent(self.parent)
+            self._adjust_parent_options(self.parent)
 
     def _choose_data_dir(self) -> None:
         """Set the option `data-dir` to an absolute path, or to None if the peer stores nothing on disk."""
@@ -299,9 +299,9 @@ class Options(usage.Options):
                 self.warnings.append(f"--{name} {self[name]} is read as bytes, not as bits. Write B instead of b.")
 
     def _check_addresses(self) -> None:
-        with _usage("--interface"):
+        with _as_usage_error("--interface"):
             self["interface"] = read_host(self["interface"])
-        with _usage("--advertise"):
+        with _as_usage_error("--advertise"):
             if self["advertise"] is not None:
                 self["advertise"] = read_address(self["advertise"], port_needed=False)
         if self["lan"] and is_local(self["interface"]):
@@ -310,8 +310,8 @@ class Options(usage.Options):
                     f"--lan overrides --interface {self['interface']}: this peer listens on all addresses. "
                     "Omit --lan to accept only local connections."
                 )
-            self["interface"] = ALL
-        if self["advertise"] is None and self["interface"] == ALL:
+            self["interface"] = ALL_INTERFACES
+        if self["advertise"] is None and self["interface"] == ALL_INTERFACES:
             return
         option, host = "--interface", self["interface"]
         if self["advertise"] is not None:
@@ -329,7 +329,7 @@ class Options(usage.Options):
         parent = self.parent
         return parent is not None and "nodaemon" in parent and not (parent["nodaemon"] or parent["debug"])
 
-    def _tell_parent(self, parent: dict[str, Any]) -> None:
+    def _adjust_parent_options(self, parent: dict[str, Any]) -> None:
         """Adjust the twistd options that the user has left at their defaults."""
         is_ours = bool(self["port"]) or parent.get("pidfile") != _PIDFILE
         if parent.get("pidfile") == _PIDFILE:
@@ -337,26 +337,26 @@ class Options(usage.Options):
             parent["pidfile"] = f"twistd-p2p-{self['port']}.pid" if self.is_daemon else ""
         # All peers with port 0 have the same default name, so such a file may belong to another peer that is running.
         if self.is_daemon and is_ours and parent.get("pidfile") and self["data-dir"]:
-            _remove_stale(Path(parent["pidfile"]), Path(self["data-dir"]))
+            _remove_stale_pidfile(Path(parent["pidfile"]), Path(self["data-dir"]))
         if not self.is_daemon:
             redirect_parent_log(parent, use_stderr=self["events"] == STDOUT)
         elif self["events"] == STDOUT:
             raise usage.UsageError("--events -: a daemon has no standard output; use twistd -n, or a file.")
 
 
-def _remove_stale(pid_file: Path, data_dir: Path) -> None:
+def _remove_stale_pidfile(pid_file: Path, data_dir: Path) -> None:
     """Remove the pidfile of a peer that was killed.
 
     twistd refuses to start while a process has the recorded pid, which after a power failure may belong to any program.
     The data directory lock is a reliable test, because it is released when its process exits.
     """
-    if pid_file.exists() and not holder_of(data_dir):
+    if pid_file.exists() and not lock_holder_pid(data_dir):
         with contextlib.suppress(OSError):
             pid_file.unlink()
 
 
 @contextlib.contextmanager
-def _usage(option: str) -> Iterator[None]:
+def _as_usage_error(option: str) -> Iterator[None]:
     """Turn a ValueError into a UsageError that names the option."""
     try:
         yield
@@ -366,7 +366,7 @@ def _usage(option: str) -> Iterator[None]:
 
 def _parse_path(option: str, text: str) -> str:
     # twistd may change its working directory before the file is opened.
-    with _usage(f"--{option}"):
+    with _as_usage_error(f"--{option}"):
         _reject_secret(text)
         return find_data_dir(text) if option == "data-dir" else full_path(text)
 
@@ -380,23 +380,25 @@ def _reject_secret(text: str) -> None:
 def _parse_web(text: str) -> tuple[str, int]:
     host, colon, port = text.rpartition(":")
     if not port.isdigit() and text.strip(":"):
-        raise ValueError(f"{readable(text)!r} has no port. Write {readable(text).rstrip(':')}:8080, or only the port.")
+        raise ValueError(
+            f"{sanitise_text(text)!r} has no port. Write {sanitise_text(text).rstrip(':')}:8080, or only the port."
+        )
     return (read_host(host) if colon else GENESIS[0]), read_port(port, least=0)
 
 
 def _parse_max_known(text: str) -> int:
     least = 2 * LAN.active_max
-    if not (_number(text) == 0 or least <= _number(text) <= LAN.max_peers):
-        raise ValueError(f"{readable(text)!r} is neither 0 nor a number from {least} to {LAN.max_peers}.")
+    if not (_parse_number(text) == 0 or least <= _parse_number(text) <= LAN.max_peers):
+        raise ValueError(f"{sanitise_text(text)!r} is neither 0 nor a number from {least} to {LAN.max_peers}.")
     return int(text)
 
 
 def parse_size(text: str) -> int:
     """Parse a size such as 16M, 2G, 16 MB or 2 GiB into bytes. Raises ValueError."""
     found = _SIZE.fullmatch(text.strip().upper())
-    size = _number(found[1]) * _UNITS[found[2]] if found is not None else -1
-    if not _SIZE_LEAST <= size <= _SIZE_MOST:
-        raise ValueError(f"{readable(text)!r} is not a size from 1M to 1000G. Examples: 16M, 2G.")
+    size = _parse_number(found[1]) * _UNITS[found[2]] if found is not None else -1
+    if not _MIN_SIZE <= size <= _MAX_SIZE:
+        raise ValueError(f"{sanitise_text(text)!r} is not a size from 1M to 1000G. Examples: 16M, 2G.")
     return size
 
 
@@ -404,9 +406,9 @@ def parse_rate(text: str) -> int:
     """Parse a rate such as 500K, 4M, 4 MB/s or a plain number into bytes/s; 0 means unlimited. Raises ValueError."""
     plain = text.strip().upper().removesuffix("/S")
     found = _SIZE.fullmatch(plain)
-    rate = _number(plain) if found is None else _number(found[1]) * _UNITS[found[2]]
-    if rate and not _RATE_LEAST <= rate <= _SIZE_MOST:
-        raise ValueError(f"{readable(text)!r} is neither 0 nor a rate from 16K to 1000G. Examples: 500K, 4M.")
+    rate = _parse_number(plain) if found is None else _parse_number(found[1]) * _UNITS[found[2]]
+    if rate and not _MIN_RATE <= rate <= _MAX_SIZE:
+        raise ValueError(f"{sanitise_text(text)!r} is neither 0 nor a rate from 16K to 1000G. Examples: 500K, 4M.")
     return rate
 
 
@@ -415,6 +417,6 @@ def parse_history(text: str) -> History:
     if text == "all":
         return History()
     number, unit = (text[:-1], text[-1:]) if text[-1:] in _SECONDS else (text, "")
-    if _number(number) < 0:
-        raise ValueError(f"{readable(text)!r} is not an age (90s, 5m, 1h, 2d), a count, or all.")
+    if _parse_number(number) < 0:
+        raise ValueError(f"{sanitise_text(text)!r} is not an age (90s, 5m, 1h, 2d), a count, or all.")
     return History(age=float(int(number) * _SECONDS[unit])) if unit else History(count=int(number))

@@ -11,10 +11,10 @@ import threading
 from twisted_p2p.core.hosts import read_address
 from twisted_p2p.core.invitation import is_invitation, read_invitation
 from twisted_p2p.errors import BadAddress
-from twisted_p2p.store.textinput import MARK, Recoder
+from twisted_p2p.store.textinput import BOM, Utf8Transcoder
 from twisted_p2p.system import machine
 
-LONGEST = 16_384
+MAX_PASTE_SIZE = 16_384
 """Maximum number of bytes to read. An invitation has a few hundred, but may be pasted with the rest of an email."""
 NEXT_LINE_TIMEOUT = 3.0
 """Seconds to wait for the rest of an incomplete invitation. The lines of a paste or a file arrive together."""
@@ -56,15 +56,15 @@ def read_join(text: str, fd: int = 0, timeout: float = NEXT_LINE_TIMEOUT) -> str
 
 def _read_lines(fd: int, progress: queue.SimpleQueue[str | None]) -> None:
     """Report the text read so far after each line, and then None once it is complete or the input has ended."""
-    recoder, data = Recoder(), bytearray()
+    recoder, data = Utf8Transcoder(), bytearray()
     with contextlib.suppress(OSError):
         # One byte at a time, because the console must find the following lines unread.
-        for count in range(1, LONGEST + 1):
+        for count in range(1, MAX_PASTE_SIZE + 1):
             byte = machine.read(fd, 1)
             added = recoder.feed(byte)
             data += added
-            if added.endswith(b"\n") or not byte or count == LONGEST:
-                text = data.decode("utf-8", "replace").replace(MARK, "").strip()
+            if added.endswith(b"\n") or not byte or count == MAX_PASTE_SIZE:
+                text = data.decode("utf-8", "replace").replace(BOM, "").strip()
                 progress.put(text)
                 if not byte or _is_complete(text):
                     break

@@ -29,28 +29,28 @@ from twisted_p2p.errors import (
     NotRunning,
     P2PError,
 )
-from twisted_p2p.net.clocks import date_of, make_steady
+from twisted_p2p.net.clocks import make_monotonic, wall_clock_of
 from twisted_p2p.nodes.names import short_name
 from twisted_p2p.nodes.node import Node
-from twisted_p2p.nodes.wording import why_not_joined
-from twisted_p2p.run.console import Console, News, Style
-from twisted_p2p.run.eventsfile import BOOKMARK
-from twisted_p2p.run.eventswriter import STDOUT, EventsWriter, Output
+from twisted_p2p.nodes.wording import explain_join_failure
+from twisted_p2p.run.console import Console, ConsoleStyle, MembershipReporter
+from twisted_p2p.run.eventsfile import BOOKMARK_FILE
+from twisted_p2p.run.eventswriter import STDOUT, EventsWriter, LineWriter
 from twisted_p2p.run.greetings import banner, join_options
-from twisted_p2p.run.interrupts import wait_for_reactor
+from twisted_p2p.run.interrupts import defer_interrupt
 from twisted_p2p.run.logstream import log_to_stderr as log_to_stderr  # released name, for twistd --logger
-from twisted_p2p.run.natstatus import AtHome, interface_at_home
-from twisted_p2p.run.options import ACCESS, Options
-from twisted_p2p.run.signals import Signals
-from twisted_p2p.run.stdin import Stdin
+from twisted_p2p.run.natstatus import NatStatusReporter, interface_for_port_mapping
+from twisted_p2p.run.options import ACCESS_OPTIONS, Options
+from twisted_p2p.run.signals import SignalHandlers
+from twisted_p2p.run.stdin import StdinReader
 from twisted_p2p.store.datadir import folder_name
-from twisted_p2p.store.holder import holder_of
+from twisted_p2p.store.holder import lock_holder_pid
 from twisted_p2p.web.api import make_root
 from twisted_p2p.web.control import ControlSocket
-from twisted_p2p.web.folder import OWN, read_folder
-from twisted_p2p.web.monitor.findings import Findings
-from twisted_p2p.web.monitor.overview import Overview
-from twisted_p2p.web.owner import Owner
+from twisted_p2p.web.folder import USER_PAGES_PATH, read_folder
+from twisted_p2p.web.monitor.findings import HealthMonitor
+from twisted_p2p.web.monitor.overview import NodeOverview
+from twisted_p2p.web.owner import AdminHandlers
 from twisted_p2p.web.page import WebPage, read_token
 
 __all__ = ["Options", "makeService"]  # used by the twistd plugin
@@ -80,7 +80,7 @@ class PeerProcess(Service):
         findings: The source of the warnings that `p2p status` shows.
     """
 
-    findings: Findings
+    findings: HealthMonitor
 
     def __init__(
         self,
@@ -99,24 +99,24 @@ class PeerProcess(Service):
         self.greet = banner
         """Returns the start-up lines for the log or the terminal."""
         self._options = options
-        self._is_told = bool(options["genesis"] or options["join"])
+        self._skips_discovery = bool(options["genesis"] or options["join"])
         """Whether the user gave --genesis or --join. Otherwise the peer uses discovery."""
         self._console = console
         self._events = events
         self.reactor: Any = clock
-        self._has_files = any(options[name] is not None for name in ("data-dir", *ACCESS))
+        self._has_files = any(options[name] is not None for name in ("data-dir", *ACCESS_OPTIONS))
         has_events = options["events"] not in (None, STDOUT)
-        self._signals = Signals(self._reload_soon if self._has_files or has_events else None)
-        node.on_change(self._change)
-        self._home = AtHome(node, clock, self._tell, map_port=bool(options["map-port"]))
-        node.on_change(self._home.change)
+        self._signals = SignalHandlers(self._reload_soon if self._has_files or has_events else None)
+        node.on_change(self._on_change)
+        self._nat_status = NatStatusReporter(node, clock, self._log_info, map_port=bool(options["map-port"]))
+        node.on_change(self._nat_status.on_change)
         if console is None and node.knows_all:
-            node.on_change(News(clock, node.peer, self._tell, _names_at(node)).change)
+            node.on_change(MembershipReporter(clock, node.peer, self._log_info, _make_name_lookup(node)).on_change)
 
     def privilegedStartService(self) -> None:
         """Open the listening ports, or exit the process on failure. twist does not call this method."""
         super().privilegedStartService()
-        with self._or_exit():
+        with self._exit_on_error():
             self.node.privilegedStartService()
             if self._page is not None:
                 self._page.start()
@@ -124,7 +124,7 @@ class PeerProcess(Service):
     def startService(self) -> None:
         """Open the events file and any ports that are not yet open, and start the peer. Exit the process on failure."""
         super().startService()
-        with self._or_exit():
+        with self._exit_on_error():
             if self._events is not None:
                 self._events.open()
             if self._page is not None:
@@ -135,41 +135,41 @@ class PeerProcess(Service):
         except DataDirError as error:
             _log.error("{error}", error=error)
         for line in self.greet(self.node.peer, self.node.address, self._options):
-            self._tell(line)
+            self._log_info(line)
         if self._page is not None:
             token = ". It requires a token; p2p status shows the full URL." if self._page.token else ""
-            self._tell(f"The web page is at {self._page.address}{token}")
+            self._log_info(f"The web page is at {self._page.address}{token}")
             if self._page.folder is not None:
-                self._tell(f"Your own pages are at {self._page.address}{OWN}/")
+                self._log_info(f"Your own pages are at {self._page.address}{USER_PAGES_PATH}/")
         if self._options["plaintext"]:
             _log.warn(
                 "NOT ENCRYPTED: anyone on the network path can read everything that this peer sends and receives."
             )
-        self._joined = self.node.when_ready() if self._is_told else self.node.join_network()
-        self._joined.addCallbacks(self._ready, lambda _: None)
+        self._joined = self.node.when_ready() if self._skips_discovery else self.node.join_network()
+        self._joined.addCallbacks(self._on_ready, lambda _: None)
         if self._console is not None:
             self._console.start()
         if self._control is not None:
             self._control.start(folder_name(self._options["network"], self.node.port))
         self._signals.install()
-        self.reactor.callWhenRunning(self._begun)
+        self.reactor.callWhenRunning(self._on_reactor_running)
 
-    def _begun(self) -> None:
+    def _on_reactor_running(self) -> None:
         """Enable signal handling before notifying systemd of readiness, because systemd may send a signal at once."""
-        self._signals.end_once()
-        tell_supervisor("READY=1")
+        self._signals.install_shutdown_guard()
+        notify_supervisor("READY=1")
 
     def stopService(self) -> defer.Deferred[None]:
         """Broadcast pending input, leave the network, and flush the remaining output."""
         super().stopService()
-        tell_supervisor("STOPPING=1")
+        notify_supervisor("STOPPING=1")
         return defer.Deferred.fromCoroutine(self._stop())
 
     async def _stop(self) -> None:
         self._joined.cancel()
         if self._console is not None:
             self._console.stop_reading()
-        self._home.stop()
+        self._nat_status.stop()
         await self.node.stopService()
         if self._console is not None:
             self._console.close()
@@ -181,26 +181,26 @@ class PeerProcess(Service):
             await self._page.stop()
         self._signals.restore()
 
-    def _ready(self, _: None) -> None:
+    def _on_ready(self, _: None) -> None:
         if self._events is not None:
             self._events.ready()
         count = len(self.node.nodes_in_network)
         if count > 1 and not self._options["genesis"]:
             joined = f"Joined the network {self._options['network']}: {count} peers, including this peer."
-            self._tell(joined)
-            tell_supervisor(f"STATUS={joined}")
+            self._log_info(joined)
+            notify_supervisor(f"STATUS={joined}")
 
-    def _change(self, changed: Changed) -> None:
-        if changed.kind is Kind.RETRY and (self._is_told or self.node.is_refused):
+    def _on_change(self, changed: Changed) -> None:
+        if changed.kind is Kind.RETRY and (self._skips_discovery or self.node.is_refused):
             address = address_text(changed.ip_addr, changed.port)
-            why = why_not_joined(address, changed.reason, self._options["network"], changed.met)
-            tell_supervisor(f"STATUS={why}")
+            why = explain_join_failure(address, changed.reason, self._options["network"], changed.met)
+            notify_supervisor(f"STATUS={why}")
 
     def _reload_soon(self) -> None:
         # A signal may interrupt the core at any point, so defer the reload to the next reactor turn.
         self.reactor.callFromThread(self._reload)
 
-    def read_again(self) -> None:
+    def reload_files(self) -> None:
         """Reload the network key and the allow and deny lists, and reopen the events file. Raises P2PError."""
         if self._events is not None:
             self._events.reopen()
@@ -210,7 +210,7 @@ class PeerProcess(Service):
         if self._events is not None:
             self._events.reopen()
         if not self._has_files:
-            self._tell("SIGHUP: nothing to reload except the events file; continuing.")
+            self._log_info("SIGHUP: nothing to reload except the events file; continuing.")
             return
         try:
             self.node.reload()
@@ -219,13 +219,13 @@ class PeerProcess(Service):
         except P2PError as error:
             _log.error("SIGHUP: {error} The previous access rules remain in effect.", error=error)
         else:
-            self._tell("SIGHUP: reloaded the access rules and bans.")
+            self._log_info("SIGHUP: reloaded the access rules and bans.")
 
-    def _tell(self, text: str) -> None:
+    def _log_info(self, text: str) -> None:
         _log.info("{text}", text=text)
 
     @contextlib.contextmanager
-    def _or_exit(self) -> Iterator[None]:
+    def _exit_on_error(self) -> Iterator[None]:
         try:
             yield
         except (CannotListen, JoinError, LogError) as error:
@@ -243,7 +243,7 @@ class PeerProcess(Service):
         raise CannotStart(text)
 
 
-def tell_supervisor(said: str) -> None:
+def notify_supervisor(state: str) -> None:
     """Send a state notification to systemd, or to any other supervisor that sets NOTIFY_SOCKET.
 
     Never blocks. The notification is dropped if the supervisor has exited or its queue is full.
@@ -258,18 +258,18 @@ def tell_supervisor(said: str) -> None:
     address = "\0" + path[1:] if path.startswith("@") else path
     with contextlib.suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as out:
         out.setblocking(False)
-        out.sendto(said.encode(), address)
+        out.sendto(state.encode(), address)
 
 
 def makeService(options: Options) -> PeerProcess:
     """Build the service for these options, without opening or starting anything. Called by twistd."""
-    wait_for_reactor()
+    defer_interrupt()
     from twisted.internet import reactor
 
     clock: Any = reactor
-    make_steady(clock)
+    make_monotonic(clock)
     if options["map-port"]:
-        options["interface"] = interface_at_home(options["interface"])
+        options["interface"] = interface_for_port_mapping(options["interface"])
     node = _make_node(
         options,
         clock,
@@ -298,22 +298,22 @@ def makeService(options: Options) -> PeerProcess:
     )
     events = None
     if options["events"] is not None:
-        kept = options["data-dir"]
-        bookmark = None if kept is None else Path(kept) / BOOKMARK
-        events = EventsWriter(node, clock, options["events"], resume=kept is not None, bookmark=bookmark)
+        data_path = options["data-dir"]
+        bookmark = None if data_path is None else Path(data_path) / BOOKMARK_FILE
+        events = EventsWriter(node, clock, options["events"], resume=data_path is not None, bookmark=bookmark)
     console = None
     if not (options["no-console"] or options["events"] == STDOUT or options.is_daemon):
         console = _make_console(node, clock)
     data_dir = None if options["data-dir"] is None else Path(options["data-dir"])
-    overview = Overview(node, date_of(clock), data_dir)
-    node.on_direct(overview.letterbox)
-    for taker in (console, events):
-        if taker is not None:
-            overview.letterbox.add(taker.direct)
-    owner = Owner(overview, lambda: process.read_again(), clock.stop)
+    overview = NodeOverview(node, wall_clock_of(clock), data_dir)
+    node.on_direct(overview.inbox)
+    for consumer in (console, events):
+        if consumer is not None:
+            overview.inbox.add(consumer.direct)
+    owner = AdminHandlers(overview, lambda: process.reload_files(), clock.stop)
     page = _make_page(overview, clock, options)
     if page is not None:
-        overview.has_page(lambda: page.address + page.key)
+        overview.set_page_url(lambda: page.address + page.token_fragment)
     control = ControlSocket(clock, owner)
     process = PeerProcess(node, clock, options, console, events, sys.__stderr__, control, page)
     process.findings = overview.findings
@@ -337,13 +337,13 @@ def _how_to_join(options: Options) -> str:
     """Return a hint on starting a second peer if the requested genesis peer is already running, or else ""."""
     folder, port = Path(options["data-dir"] or ""), options["port"]
     is_usual = options["genesis"] and folder.name == folder_name(options["network"], port)
-    if not is_usual or not holder_of(folder):
+    if not is_usual or not lock_holder_pid(folder):
         return ""
     host, advertised = options["advertise"] or (options["interface"], None)
     return f" To start another peer on this machine: p2p run{join_options((host, advertised or port), options)}"
 
 
-def _make_page(overview: Overview, clock: Any, options: Options) -> WebPage | None:
+def _make_page(overview: NodeOverview, clock: Any, options: Options) -> WebPage | None:
     """Create the web page if --web was given. If the token or the folder is unusable, print one line and exit."""
     if options["web"] is None:
         return None
@@ -360,7 +360,7 @@ def _make_page(overview: Overview, clock: Any, options: Options) -> WebPage | No
     return WebPage(clock, root, interface, port, token, find_host, options["web-origin"], folder)
 
 
-def _names_at(node: Node) -> Callable[[str], str]:
+def _make_name_lookup(node: Node) -> Callable[[str], str]:
     """Return a function that maps a peer id to its nickname, or else to a prefix of the id."""
     return lambda peer: short_name(peer, node.about(peer).get("nick", ""))
 
@@ -371,9 +371,9 @@ def _make_console(node: Node, clock: Any) -> Console:
     twistd redirects `sys.stdout` to its log, so this uses the original streams.
     """
     stdin, stdout = sys.__stdin__, sys.__stdout__
-    output, style = None, Style()
+    output, style = None, ConsoleStyle()
     if stdout is not None:
-        output = Output(stdout.fileno(), "standard output")
-        style = Style.of(stdout.fileno(), stdout.encoding, os.environ, _names_at(node))
-    source = None if stdin is None else Stdin(clock, stdin.fileno())
+        output = LineWriter(stdout.fileno(), "standard output")
+        style = ConsoleStyle.of(stdout.fileno(), stdout.encoding, os.environ, _make_name_lookup(node))
+    source = None if stdin is None else StdinReader(clock, stdin.fileno())
     return Console(node, clock, source, output, style, LAN.message_max)

@@ -18,7 +18,7 @@ _PASSWORD = re.compile(r"://[^\s:/]*:(.+)@|password\s*=\s*(.+)", re.DOTALL)
 _CREDENTIAL = re.compile(r"p2p:[a-z2-7]{20}|://[^\s:/]*:[^\s/]+@")
 _JSON = re.compile(r'(--[a-z]+=)?\[*\{"')
 """Matches an argument that starts with a JSON object, whose colons do not separate a user from a password."""
-_LONG = 12
+_MIN_UNIQUE_FRAGMENT = 12
 """A fragment of a secret at least this long is recognised anywhere. A shorter fragment may be an ordinary word."""
 _OPTION = re.compile(r"(argument )?-[-/a-z]+: ")
 
@@ -36,7 +36,7 @@ def redact(message: str, words: Sequence[str]) -> str:
     """Return an error message, or a replacement if it shows part of a secret in these command-line arguments."""
     lowered, text = [word.lower() for word in words], message.lower()
     for secrets, replacement in ((_invitations(lowered), _HIDDEN_INVITATION), (_passwords(lowered), _HIDDEN_DATABASE)):
-        if any(_shows(text, secret) for secret in secrets):
+        if any(_reveals(text, secret) for secret in secrets):
             option = _OPTION.match(message)
             return f"{option[0] if option else ''}{replacement}"
     return message
@@ -77,10 +77,10 @@ def _passwords(words: Sequence[str]) -> Iterator[str]:
             yield password
 
 
-def _shows(message: str, secret: str) -> bool:
+def _reveals(message: str, secret: str) -> bool:
     """Return whether a message has a long fragment of the secret, or a short one after a quote or separator."""
     for fragment in filter(None, (secret, *re.findall(r"\w+", secret))):
-        if len(fragment) >= _LONG and fragment in message:
+        if len(fragment) >= _MIN_UNIQUE_FRAGMENT and fragment in message:
             return True
         if re.search(rf"(?:^|[^\w -]|p2p: ){re.escape(fragment)}(?!\w)", message):
             return True

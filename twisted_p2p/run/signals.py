@@ -14,13 +14,13 @@ from twisted.logger import Logger
 from twisted_p2p.system import machine
 
 _log = Logger(namespace="p2p")
-_WAITING = ("SIGHUP", "SIGINT", "SIGQUIT", "SIGTERM")
+_HELD_SIGNALS = ("SIGHUP", "SIGINT", "SIGQUIT", "SIGTERM")
 """Signals that `hold_signals` or the parent process may have blocked during start-up."""
-_ENDS = tuple(signal.Signals[name] for name in ("SIGINT", "SIGTERM", "SIGBREAK") if hasattr(signal, name))
+_SHUTDOWN_SIGNALS = tuple(signal.Signals[name] for name in ("SIGINT", "SIGTERM", "SIGBREAK") if hasattr(signal, name))
 """Signals that stop the reactor. SIGBREAK (Ctrl-Break) exists only on Windows."""
 
 
-class Signals:
+class SignalHandlers:
     """Installs a peer's signal handlers, and restores the previous handlers afterwards.
 
     Without them, SIGHUP, SIGQUIT and SIGUSR1 would kill the process and other peers would report it as failed. A second
@@ -39,21 +39,21 @@ class Signals:
         """Install the handlers for SIGHUP, SIGQUIT and SIGUSR1."""
         if threading.current_thread() is not threading.main_thread():
             return
-        machine.before_close(lambda: signal.raise_signal(signal.SIGTERM))
+        machine.on_console_close(lambda: signal.raise_signal(signal.SIGTERM))
         if sys.platform == "win32":
             return
         # A peer started with nohup keeps running when its terminal closes.
         is_nohup = signal.getsignal(signal.SIGHUP) is signal.SIG_IGN
         stays = is_nohup or not machine.has_terminal()
         if self._reload is not None or not is_nohup:
-            self._take(signal.SIGHUP, self._go_on if stays else self._hung_up)
+            self._install_if_unhandled(signal.SIGHUP, self._on_reload_signal if stays else self._on_hangup)
         if signal.getsignal(signal.SIGQUIT) is signal.SIG_DFL:
-            self._take(signal.SIGQUIT, self._leave)
+            self._install_if_unhandled(signal.SIGQUIT, self._on_quit)
         # Some log rotation tools send SIGUSR1. twistd installs its own handler if it writes a log file.
         if signal.getsignal(signal.SIGUSR1) is signal.SIG_DFL:
-            self._take(signal.SIGUSR1, self._go_on)
+            self._install_if_unhandled(signal.SIGUSR1, self._on_reload_signal)
 
-    def _take(self, number: signal.Signals, handler: Callable[[int, FrameType | None], None]) -> None:
+    def _install_if_unhandled(self, number: signal.Signals, handler: Callable[[int, FrameType | None], None]) -> None:
         if signal.getsignal(number) in (signal.SIG_DFL, signal.SIG_IGN):
             self._old[number] = signal.signal(number, handler)
 
@@ -62,40 +62,40 @@ class Signals:
         while self._old:
             signal.signal(*self._old.popitem())
 
-    def end_once(self) -> None:
+    def install_shutdown_guard(self) -> None:
         """Ignore every shutdown signal after the first, and unblock the signals held during start-up.
 
         Call this once the reactor is running. The reactor would print a traceback on a second Ctrl-C or SIGTERM.
         """
         if threading.current_thread() is not threading.main_thread():
             return
-        ends = {number: signal.getsignal(number) for number in _ENDS}
+        handlers = {number: signal.getsignal(number) for number in _SHUTDOWN_SIGNALS}
         is_leaving = False
 
         def end(number: int, frame: FrameType | None) -> None:
             nonlocal is_leaving
-            handler = ends[signal.Signals(number)]
+            handler = handlers[signal.Signals(number)]
             if not is_leaving and callable(handler):
                 is_leaving = True
                 handler(number, frame)
 
-        for number, handler in ends.items():
+        for number, handler in handlers.items():
             if callable(handler):
                 signal.signal(number, end)
-        machine.let_in(_WAITING)
+        machine.unblock_signals(_HELD_SIGNALS)
 
-    def _leave(self, number: int, frame: FrameType | None) -> None:
+    def _on_quit(self, number: int, frame: FrameType | None) -> None:
         # The reactor shuts the peer down gracefully on SIGTERM.
         signal.raise_signal(signal.SIGTERM)
 
-    def _hung_up(self, number: int, frame: FrameType | None) -> None:
+    def _on_hangup(self, number: int, frame: FrameType | None) -> None:
         # If the terminal still exists, this is a reload request and not a real hangup.
         if self._reload is not None and machine.has_terminal():
             self._reload()
         else:
-            self._leave(number, frame)
+            self._on_quit(number, frame)
 
-    def _go_on(self, number: int, frame: FrameType | None) -> None:
+    def _on_reload_signal(self, number: int, frame: FrameType | None) -> None:
         if self._reload is not None:
             self._reload()
         else:

@@ -15,9 +15,9 @@ from twisted.internet.interfaces import IReactorFromThreads
 from twisted_p2p.system import machine
 from twisted_p2p.system.polling import POLLERR, POLLHUP, POLLIN, make_poll
 
-CHUNK = 16 * 1024
+CHUNK_SIZE = 16 * 1024
 """The number of bytes per read. Each chunk is broadcast before the next is read."""
-_BACKGROUND_PAUSE = 1.0
+_FOREGROUND_POLL_INTERVAL = 1.0
 """Seconds between checks of whether a background job (`p2p run &`) has moved to the foreground."""
 _LINUX_TERMINAL_MAX = 4095
 """The line limit of a Linux terminal in canonical mode, in bytes; see termios(3). `fpathconf` reports too little."""
@@ -26,7 +26,7 @@ _WINDOWS_TERMINAL_MAX = 1_048_576
 """Windows does not limit the length of a typed line. This value only marks the source as a terminal."""
 
 
-class Source(Protocol):
+class InputSource(Protocol):
     """A source of console input.
 
     Attributes:
@@ -38,14 +38,14 @@ class Source(Protocol):
     def start(self, chunk: Callable[[bytes], object]) -> None:
         """Set the callback that receives the input. It runs in the reactor thread, and receives b"" at EOF."""
 
-    def want(self) -> None:
+    def request_chunk(self) -> None:
         """Read one more chunk and pass it to the callback."""
 
     def stop(self) -> list[bytes]:
         """Stop reading, and return the chunks that were read but not yet delivered."""
 
 
-class Stdin:
+class StdinReader:
     """Reads a file descriptor in a thread.
 
     This works for terminals, pipes and files, and avoids non-blocking mode, which would affect every process that
@@ -59,15 +59,15 @@ class Stdin:
         self._chunks: collections.deque[bytes] = collections.deque()
         self._wanted = threading.Semaphore(0)
         self._wake: tuple[int, int] | None = None
-        self._is_blind = False
+        self._is_in_blocking_read = False
         self._thread = threading.Thread(target=self._run, name="p2p stdin", daemon=True)
 
     def start(self, chunk: Callable[[bytes], object]) -> None:
-        self._give = chunk
+        self._on_chunk = chunk
         self._wake = os.pipe()
         self._thread.start()
 
-    def want(self) -> None:
+    def request_chunk(self) -> None:
         self._wanted.release()
 
     def stop(self) -> list[bytes]:
@@ -77,7 +77,7 @@ class Stdin:
         self._wanted.release()
         # The thread is slow to exit only if it is blocked in a read: either another process consumed the data that poll
         # reported, or an uninterruptible read has no input.
-        self._thread.join(0.1 if self._is_blind else 1.0)
+        self._thread.join(0.1 if self._is_in_blocking_read else 1.0)
         if not self._thread.is_alive():
             os.close(self._wake[0])
         self._wake = None
@@ -95,12 +95,12 @@ class Stdin:
             if data is None:
                 return
             self._chunks.append(data)
-            self._reactor.callFromThread(self._hand_over)
+            self._reactor.callFromThread(self._deliver_chunk)
 
     def _read(self, wake: int) -> bytes | None:
         """Return the next chunk, b"" at EOF, or None if `stop` is called first."""
         if sys.platform == "win32":
-            return self._read_blindly()
+            return self._read_uninterruptibly()
         poll = make_poll()
         poll.register(self._fd, POLLIN)
         # Nothing is written to the wake-up pipe; `stop` signals by closing its write end.
@@ -110,7 +110,7 @@ class Stdin:
             # In the background, reading from the terminal would stop the whole process (SIGTTIN).
             if self._fd in ready and not self._in_background():
                 try:
-                    data = os.read(self._fd, CHUNK)
+                    data = os.read(self._fd, CHUNK_SIZE)
                 except BlockingIOError:
                     continue
                 except OSError:
@@ -118,18 +118,18 @@ class Stdin:
                 # Ctrl-D only ends the current line. Reading continues unless the terminal has hung up.
                 is_open = not ready[self._fd] & (POLLHUP | POLLERR) and os.isatty(self._fd)
                 return data or (b"\n" if is_open else b"")
-            if wake in ready or select.select([wake], [], [], _BACKGROUND_PAUSE)[0]:
+            if wake in ready or select.select([wake], [], [], _FOREGROUND_POLL_INTERVAL)[0]:
                 return None
 
-    def _read_blindly(self) -> bytes:
+    def _read_uninterruptibly(self) -> bytes:
         """Read on a platform where a blocking read cannot be interrupted."""
-        self._is_blind = True
+        self._is_in_blocking_read = True
         try:
-            return machine.read(self._fd, CHUNK)
+            return machine.read(self._fd, CHUNK_SIZE)
         except OSError:
             return b""
         finally:
-            self._is_blind = False
+            self._is_in_blocking_read = False
 
     def _in_background(self) -> bool:
         if sys.platform == "win32":
@@ -140,9 +140,9 @@ class Stdin:
             # This is not the controlling terminal (as after su -c), so reading it does not raise SIGTTIN.
             return False
 
-    def _hand_over(self) -> None:
+    def _deliver_chunk(self) -> None:
         if self._chunks:
-            self._give(self._chunks.popleft())
+            self._on_chunk(self._chunks.popleft())
 
 
 def _line_max(fd: int) -> int | None:

@@ -33,7 +33,7 @@ from twisted_p2p.sim import fuzz, natscenarios  # noqa: F401  # registers the NA
 from twisted_p2p.sim.attacks import ATTACKS
 from twisted_p2p.sim.eclipse import eclipse
 from twisted_p2p.sim.faults import FAULTS
-from twisted_p2p.sim.outcome import SHOWN, play, report
+from twisted_p2p.sim.outcome import MAX_VIOLATIONS_SHOWN, play, report
 from twisted_p2p.sim.paper import report as papers
 from twisted_p2p.sim.paper.plots import NoMatplotlib, draw
 from twisted_p2p.sim.plan import describe
@@ -67,7 +67,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         "--peers",
         type=int,
         default=1_000,
-        help=f"number of peers (at least {papers.LEAST}; default: 1000; the papers use 10000)",
+        help=f"number of peers (at least {papers.MIN_PEERS}; default: 1000; the papers use 10000)",
     )
     paper.add_argument("--seed", type=int, default=0, help="random seed (default: 0)")
     paper.add_argument("--cycles", type=int, default=50, help="stabilisation cycles (default: 50, as in the papers)")
@@ -94,8 +94,8 @@ def main(argv: Sequence[str] | None = None) -> int:
         print("\n".join(SCENARIOS))
         return 0
     if options.command == "paper":
-        if options.peers < papers.LEAST or options.cycles < 1:
-            parser.error(f"--peers must be at least {papers.LEAST}, and --cycles at least 1")
+        if options.peers < papers.MIN_PEERS or options.cycles < 1:
+            parser.error(f"--peers must be at least {papers.MIN_PEERS}, and --cycles at least 1")
         return _paper(options)
     if options.peers < 4:
         parser.error("--peers must be at least 4, so that the network can be partitioned")
@@ -124,12 +124,12 @@ def _fuzz(first: int, seeds: int, peers: int) -> int:
     occurred: Counter[str] = Counter(dict.fromkeys((*FAULTS, *fuzz.OUTCOMES), 0))
     bad, events, begin = 0, 0, time.perf_counter()
     for seed in range(first, first + seeds):
-        result = fuzz.play(fuzz.draw(seed, peers))
+        result = fuzz.play(fuzz.generate_plan(seed, peers))
         occurred.update({what: 1 for what, times in result.happened.items() if times})
         events += result.events
         if result.violations:
             bad += 1
-            print(_failed(seed, peers, result), flush=True)
+            print(_format_failure(seed, peers, result), flush=True)
         if (seed - first) % 50 == 49:
             took = time.perf_counter() - begin
             print(f"  {seed - first + 1} of {seeds} seeds, {events / took:,.0f} events a second", file=sys.stderr)
@@ -175,11 +175,11 @@ def _paper(options: argparse.Namespace) -> int:
     return int(bool(found))
 
 
-def _failed(seed: int, peers: int, result: fuzz.Result) -> str:
+def _format_failure(seed: int, peers: int, result: fuzz.FuzzResult) -> str:
     short = fuzz.play(fuzz.shrink(result.plan))
-    lines = [f"seed {seed}", *(f"  VIOLATED {violation}" for violation in result.violations[:SHOWN])]
+    lines = [f"seed {seed}", *(f"  VIOLATED {violation}" for violation in result.violations[:MAX_VIOLATIONS_SHOWN])]
     lines += ["  minimal plan:", describe(short.plan)]
-    lines += [f"  VIOLATED {violation}" for violation in short.violations[:SHOWN]]
+    lines += [f"  VIOLATED {violation}" for violation in short.violations[:MAX_VIOLATIONS_SHOWN]]
     lines += [f"  to reproduce: python -m twisted_p2p.sim fuzz --first {seed} --seeds 1 --peers {peers}"]
     return "\n".join(lines)
 

@@ -8,18 +8,18 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import partial
 
-from twisted_p2p.core.actions import Asked, Polled
-from twisted_p2p.core.shell import Told
+from twisted_p2p.core.actions import PollUpdate, RequestReceived
+from twisted_p2p.core.shell import ApplicationEvent
 from twisted_p2p.core.wire import GROUP_ID
 from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.streams import delivered
 from twisted_p2p.sim.world import World
 
-ANSWERED = 10.0
+RESPONSE_TIMEOUT = 10.0
 """Virtual seconds within which every peer must respond to a receipt query or a poll."""
 
 
-def receipts_true(world: World, members: Sequence[SimPeer]) -> list[str]:
+def receipts_accurate(world: World, members: Sequence[SimPeer]) -> list[str]:
     """Check that every peer that a receipt lists as having a message has received that message.
 
     The check is skipped if there are hostile peers, because they can claim to have any message.
@@ -35,7 +35,7 @@ def receipts_true(world: World, members: Sequence[SimPeer]) -> list[str]:
             handed.update(messages)
     excused = {peer.peer for peer in world.peers if peer.is_old_copy}
     for peer in asking:
-        said = {message[GROUP_ID].decode(): message for _, message in peer.said}
+        said = {message[GROUP_ID].decode(): message for _, message in peer.sent}
         for caller, receipt in peer.seen.items():
             message = said.get(peer.asked.get(caller, ""))
             for other in receipt.has if receipt is not None and message is not None else ():
@@ -49,51 +49,51 @@ def receipts_complete(world: World, members: Sequence[SimPeer]) -> list[str]:
 
     This holds only once the network has settled.
     """
-    asked = {peer: peer.ask_who_has(peer.said[-1][1], ANSWERED) for peer in members if peer.said}
+    asked = {peer: peer.ask_who_has(peer.sent[-1][1], RESPONSE_TIMEOUT) for peer in members if peer.sent}
     lives = {peer: peer.lives for peer in asked}
-    world.run(ANSWERED)
+    world.run(RESPONSE_TIMEOUT)
     # A commit failure that was scheduled earlier can still restart a peer, which ends its open `who_has` calls.
     receipts = {peer: peer.seen.get(caller) for peer, caller in asked.items() if peer.lives == lives[peer]}
     found = [
         f"receipts: {peer} has {receipt}" for peer, receipt in receipts.items() if receipt and not receipt.complete
     ]
-    return found + receipts_true(world, members)
+    return found + receipts_accurate(world, members)
 
 
-def everybody_answers(world: World, members: Sequence[SimPeer]) -> list[str]:
+def all_members_respond(world: World, members: Sequence[SimPeer]) -> list[str]:
     """Check that every member of a settled network responds to a poll before its timeout."""
     asking, *others = members
-    results = list[Polled]()
+    results = list[PollUpdate]()
 
-    def note(told: Told) -> None:
-        if isinstance(told, Polled) and told.caller == 0:
-            results.append(told)
+    def note(event: ApplicationEvent) -> None:
+        if isinstance(event, PollUpdate) and event.caller == 0:
+            results.append(event)
 
-    def answer(peer: SimPeer, asked: Asked) -> None:
+    def answer(peer: SimPeer, asked: RequestReceived) -> None:
         peer.run(lambda core, now: core.answer(asked.peer, asked.number, b"1", "", now))
 
     for peer in others:
         peer.on_asked = partial(answer, peer)
     asking.listeners = [*asking.listeners, note]
-    asking.run(lambda core, now: core.ask_all(0, "", b"1", ANSWERED, now))
-    world.run_until(lambda: results, ANSWERED - 1)
+    asking.run(lambda core, now: core.ask_all(0, "", b"1", RESPONSE_TIMEOUT, now))
+    world.run_until(lambda: results, RESPONSE_TIMEOUT - 1)
     if len(results) != 1:
         return [f"requests: {asking} has {len(results)} results for one poll"]
     silent = [peer.name for peer in others if peer.peer not in results[0].answers]
     return [f"requests: {asking} has no response from {', '.join(silent)}"] if silent else []
 
 
-def questions_ended(world: World, members: Sequence[SimPeer]) -> list[str]:
+def requests_completed(world: World, members: Sequence[SimPeer]) -> list[str]:
     """Check that each direct request has exactly one result, and that no request was delivered twice."""
     found = [
         f"requests: {peer} has the results {ends} for request {key}"
         for peer in members
-        for key, ends in peer.ends.items()
+        for key, ends in peer.request_results.items()
         if len(ends) != 1
     ]
     return found + [
         f"requests: {peer} received request {n} {times} times"
         for peer in members
-        for n, times in peer.heard.items()
+        for n, times in peer.request_counts.items()
         if times > 1
     ]

@@ -14,12 +14,12 @@ if TYPE_CHECKING:
 CHUNK = 65_536
 """Bytes that a peer reads from one connection before it reads from the next connection."""
 
-Write = tuple[int, Callable[[], object]]
+_QueuedWrite = tuple[int, Callable[[], object]]
 """The size of a write in bytes, and the function that delivers it to the peer."""
 
 
 @attrs.define(eq=False)
-class Backlog:
+class ReadBacklog:
     """The data that a peer's current process has received but not yet read.
 
     The event loop reads one chunk from each connection in turn, and then runs the timers that are due. Data on a quiet
@@ -28,10 +28,10 @@ class Backlog:
 
     peer: SimPeer
     is_busy: bool = False
-    _waiting: dict[int, deque[Write]] = attrs.field(factory=dict)
+    _waiting: dict[int, deque[_QueuedWrite]] = attrs.field(factory=dict)
     """The queued writes, by connection number."""
 
-    def add(self, connection: int, write: Write) -> None:
+    def add(self, connection: int, write: _QueuedWrite) -> None:
         """Queue a write that has arrived on a connection."""
         self._waiting.setdefault(connection, deque()).append(write)
         self._begin_turn()

@@ -7,15 +7,15 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from twisted_p2p.sim.answers import receipts_true
+from twisted_p2p.sim.answers import receipts_accurate
 from twisted_p2p.sim.contract import agreement, fifo, integrity, no_gaps, no_invented_gaps, no_silent_loss, validity
 from twisted_p2p.sim.cores import (
     directories_equal,
     links_agreed,
     members_known,
-    nobody_blamed,
-    nothing_left,
+    no_honest_peer_penalised,
     positions_equal,
+    queues_drained,
     views_symmetric,
 )
 from twisted_p2p.sim.peer import SimPeer
@@ -23,7 +23,7 @@ from twisted_p2p.sim.world import World
 
 Check = Callable[[World, Sequence[SimPeer]], list[str]]
 
-ALWAYS: Sequence[Check] = (integrity, fifo, no_silent_loss, receipts_true, nobody_blamed)
+ALWAYS: Sequence[Check] = (integrity, fifo, no_silent_loss, receipts_accurate, no_honest_peer_penalised)
 AT_REST: Sequence[Check] = (
     validity,
     agreement,
@@ -31,7 +31,7 @@ AT_REST: Sequence[Check] = (
     directories_equal,
     views_symmetric,
     links_agreed,
-    nothing_left,
+    queues_drained,
 )
 UNDER_ATTACK: Sequence[Check] = (validity, agreement, no_gaps, members_known)
 """Replaces `AT_REST` when there are hostile peers, but no other faults that cause gaps."""

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 
 from twisted_p2p.core.interfaces import Stream
 from twisted_p2p.sim.peer import SimPeer
-from twisted_p2p.sim.streams import Spoken, delivered, spoken
+from twisted_p2p.sim.streams import SentStream, delivered, sent_streams
 from twisted_p2p.sim.world import World
 
 # Safety properties, which hold for every honest peer at all times.
@@ -19,7 +19,7 @@ from twisted_p2p.sim.world import World
 def integrity(world: World, members: Sequence[SimPeer]) -> list[str]:
     """Check that no message is delivered twice, and that every delivered message was broadcast by its origin."""
     found: list[str] = []
-    said = {stream: {message for _, message in of.said} for stream, of in spoken(world.peers).items()}
+    sent = {stream: {message for _, message in of.sent} for stream, of in sent_streams(world.peers).items()}
     honest = world.honest_ids
     for peer in world.all_honest:
         for stream, messages in delivered(peer).items():
@@ -29,9 +29,9 @@ def integrity(world: World, members: Sequence[SimPeer]) -> list[str]:
                 continue
             if len(set(messages)) < len(messages):
                 found.append(f"integrity: {peer} received {len(messages) - len(set(messages))} messages twice")
-            strange = [message for message in messages if message not in said.get(stream, ())]
-            if strange:
-                found.append(f"integrity: {peer} received {len(strange)} messages that {stream[0][:6]} never broadcast")
+            unknown = [message for message in messages if message not in sent.get(stream, ())]
+            if unknown:
+                found.append(f"integrity: {peer} received {len(unknown)} messages that {stream[0][:6]} never broadcast")
     return found
 
 
@@ -40,8 +40,8 @@ def fifo(world: World, members: Sequence[SimPeer]) -> list[str]:
     found: list[str] = []
     honest = world.honest_ids
     place = {
-        stream: {message: n for n, (_, message) in enumerate(of.said)}
-        for stream, of in spoken(world.peers).items()
+        stream: {message: n for n, (_, message) in enumerate(of.sent)}
+        for stream, of in sent_streams(world.peers).items()
         if not of.is_forked and stream[0] in honest
     }
     for peer in world.all_honest:
@@ -56,13 +56,13 @@ def no_silent_loss(world: World, members: Sequence[SimPeer]) -> list[str]:
     """Check that every sequence number that is skipped in a stream is covered by a reported gap."""
     found: list[str] = []
     for peer in world.all_honest:
-        told = {(gap.origin, gap.epoch, gap.first): gap.last for gap in peer.gaps}
+        reported = {(gap.origin, gap.epoch, gap.first): gap.last for gap in peer.gaps}
         last: dict[tuple[str, int], int] = {}
         for bundle in peer.received:
             stream = (bundle.origin, bundle.epoch)
             expected = last.get(stream, bundle.seq - 1) + 1
-            while (hole := (*stream, expected)) in told:
-                expected = told[hole] + 1
+            while (hole := (*stream, expected)) in reported:
+                expected = reported[hole] + 1
             if bundle.seq != expected:
                 found.append(f"silent loss: {peer} received bundle {bundle.seq} of {bundle.origin[:6]}, not {expected}")
             last[stream] = bundle.seq
@@ -78,10 +78,10 @@ def validity(world: World, members: Sequence[SimPeer]) -> list[str]:
     Messages that the origin may have lost when its disk was restored from an old copy are excluded, because they may
     never have been sent.
     """
-    said = spoken(members)
-    for of in said.values():
-        of.said = [(at, message) for at, message in of.said if message not in of.origin.doubtful]
-    return _missing("validity", members, said, _forked(spoken(world.peers)))
+    sent = sent_streams(members)
+    for of in sent.values():
+        of.sent = [(at, message) for at, message in of.sent if message not in of.origin.maybe_lost]
+    return _missing("validity", members, sent, _forked(sent_streams(world.peers)))
 
 
 def agreement(world: World, members: Sequence[SimPeer]) -> list[str]:
@@ -90,14 +90,14 @@ def agreement(world: World, members: Sequence[SimPeer]) -> list[str]:
     for peer in members:
         for stream, messages in delivered(peer).items():
             known.setdefault(stream, {}).update(dict.fromkeys(messages))
-    everything, honest = spoken(world.peers), world.honest_ids
-    said = {stream: of for stream, of in everything.items() if stream[0] in honest}
-    for stream, of in said.items():
-        of.said = [(at, message) for at, message in of.said if message in known.get(stream, ())]
-    return _missing("agreement", members, said, _forked(everything))
+    everything, honest = sent_streams(world.peers), world.honest_ids
+    sent = {stream: of for stream, of in everything.items() if stream[0] in honest}
+    for stream, of in sent.items():
+        of.sent = [(at, message) for at, message in of.sent if message in known.get(stream, ())]
+    return _missing("agreement", members, sent, _forked(everything))
 
 
-def _missing(name: str, members: Sequence[SimPeer], said: dict[Stream, Spoken], forked: set[Stream]) -> list[str]:
+def _missing(name: str, members: Sequence[SimPeer], sent: dict[Stream, SentStream], forked: set[Stream]) -> list[str]:
     """Return a violation for each member and stream with missing messages.
 
     Forked streams are skipped, because peers may hold different bundles for one sequence number.
@@ -107,14 +107,14 @@ def _missing(name: str, members: Sequence[SimPeer], said: dict[Stream, Spoken], 
         if peer.member_since is None:
             found.append(f"{name}: {peer} has not joined")
             continue
-        handed = delivered(peer)
-        for stream, of in said.items():
+        received = delivered(peer)
+        for stream, of in sent.items():
             if stream[0] != peer.peer and stream not in forked:
-                has = set(handed.get(stream, ()))
+                has = set(received.get(stream, ()))
                 lacks = [
                     at
-                    for at, message in of.said
-                    if at > peer.member_since and message not in has and not _told_of(peer, of.origin, message)
+                    for at, message in of.sent
+                    if at > peer.member_since and message not in has and not _is_in_gap(peer, of.origin, message)
                 ]
                 if lacks:
                     since = lacks[0] - peer.member_since
@@ -122,7 +122,7 @@ def _missing(name: str, members: Sequence[SimPeer], said: dict[Stream, Spoken], 
     return found
 
 
-def _told_of(peer: SimPeer, origin: SimPeer, message: bytes) -> bool:
+def _is_in_gap(peer: SimPeer, origin: SimPeer, message: bytes) -> bool:
     """Return whether the peer's application was notified of a gap that covers `message`."""
     stream, seqs = origin.places[message]
     return any(
@@ -130,8 +130,8 @@ def _told_of(peer: SimPeer, origin: SimPeer, message: bytes) -> bool:
     )
 
 
-def _forked(said: dict[Stream, Spoken]) -> set[Stream]:
-    return {stream for stream, of in said.items() if of.is_forked}
+def _forked(sent: dict[Stream, SentStream]) -> set[Stream]:
+    return {stream for stream, of in sent.items() if of.is_forked}
 
 
 # Properties that hold for honest peers while other peers are hostile.
@@ -153,7 +153,7 @@ def no_invented_gaps(world: World, members: Sequence[SimPeer]) -> list[str]:
 
     Only origins that are running, have lost no stored data, and share their key with no other process are checked.
     """
-    of = {peer.stream: peer for peer in world.honest if not (peer.is_old_copy or _has_twin(world, peer))}
+    of = {peer.stream: peer for peer in world.honest if not (peer.is_old_copy or _has_duplicate_identity(world, peer))}
     return [
         f"gaps: {peer} reported a gap in the stream of {of[gap.origin, gap.epoch]}, up to {gap.last}"
         for peer in members
@@ -163,6 +163,6 @@ def no_invented_gaps(world: World, members: Sequence[SimPeer]) -> list[str]:
     ]
 
 
-def _has_twin(world: World, peer: SimPeer) -> bool:
+def _has_duplicate_identity(world: World, peer: SimPeer) -> bool:
     """Return whether another process has the same key as `peer`."""
     return any(other is not peer and other.peer == peer.peer for other in world.peers)

@@ -11,13 +11,13 @@ from twisted_p2p.core.interfaces import Stream
 from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.world import World
 
-TIMERS = 12
+IDLE_TIMERS = 12
 TIMERS_PER_LINK = 6
 """The number of timers that an idle peer may have for its periodic tasks, and per link.
 
 A link has timers for its pings and for closing it once it is unused.
 """
-BLAME = 5.0
+MAX_PENALTY = 5.0
 """Penalty points tolerated against an honest peer, which may have been paused in the middle of a handshake."""
 
 
@@ -45,9 +45,9 @@ def directories_equal(world: World, members: Sequence[SimPeer]) -> list[str]:
             core = peer.core
             if core.membership.living > core.config.max_known:
                 found.append(f"directory: {peer} knows {core.membership.living}")
-            strangers = [other[:6] for other in core.overlay.active if not core.membership.is_alive(other)]
-            if strangers:
-                found.append(f"directory: {peer} does not know its neighbours {', '.join(strangers)}")
+            unknown = [other[:6] for other in core.overlay.active if not core.membership.is_alive(other)]
+            if unknown:
+                found.append(f"directory: {peer} does not know its neighbours {', '.join(unknown)}")
         return found
     ids = {peer.peer for peer in members}
     real, hostile = {peer.peer for peer in world.peers}, world.hostile_ids
@@ -78,17 +78,19 @@ def views_symmetric(world: World, members: Sequence[SimPeer]) -> list[str]:
     """Check that the active views are symmetric, are within their size limits, and form a connected overlay."""
     found: list[str] = []
     by_id = {peer.peer: peer for peer in members}
-    dialable = [peer for peer in members if peer not in world.routers.homes or peer in world.routers.opened.values()]
+    dialable = [
+        peer for peer in members if peer not in world.routers.public_ips or peer in world.routers.opened.values()
+    ]
     for peer in members:
         overlay, config = peer.core.overlay, peer.core.config
-        active, view, guests = overlay.active, overlay.view, overlay.guests
+        active, view, relay_clients = overlay.active, overlay.view, overlay.nat_neighbours
         others = len(dialable) - (peer in dialable)
         # A peer that is reachable only through a relay may be refused by peers whose views are full.
         least = min(3, config.active_target, others) if peer in dialable else min(1, others)
-        if not least <= len(view) <= overlay.room:
+        if not least <= len(view) <= overlay.capacity:
             found.append(f"views: {peer} has {len(view)} neighbours")
-        if len(guests) > config.guests_max:
-            found.append(f"views: {peer} has {len(guests)} relay clients")
+        if len(relay_clients) > config.guests_max:
+            found.append(f"views: {peer} has {len(relay_clients)} relay clients")
         for other in active:
             if other not in by_id or peer.peer not in by_id[other].core.overlay.active:
                 found.append(f"views: {peer} has the neighbour {other[:6]}, but not vice versa")
@@ -108,7 +110,7 @@ def links_agreed(world: World, members: Sequence[SimPeer]) -> list[str]:
     ]
 
 
-def tree_whole(world: World, members: Sequence[SimPeer]) -> list[str]:
+def tree_connected(world: World, members: Sequence[SimPeer]) -> list[str]:
     """Check that the eager links connect all members. After a failure, this needs a broadcast first."""
     by_id = {peer.peer: peer for peer in members}
     if len(members) > 1 and len(_reachable(members[0], by_id, eager_neighbours)) < len(members):
@@ -118,7 +120,7 @@ def tree_whole(world: World, members: Sequence[SimPeer]) -> list[str]:
 
 def eager_neighbours(peer: SimPeer) -> list[str]:
     """Return the neighbours to which `peer` pushes bundles."""
-    return [flow.link.peer for flow in peer.core.spread.flows.values() if flow.eager]
+    return [flow.link.peer for flow in peer.core.eager_push.flows.values() if flow.eager]
 
 
 def _reachable(
@@ -133,7 +135,7 @@ def _reachable(
     return seen
 
 
-def nothing_left(world: World, members: Sequence[SimPeer]) -> list[str]:
+def queues_drained(world: World, members: Sequence[SimPeer]) -> list[str]:
     """Check that all queues are empty, and that no more timers are set than an idle peer needs.
 
     Suspicions are ignored if directories are samples, which can always contain a departed peer. Streams of hostile
@@ -142,7 +144,7 @@ def nothing_left(world: World, members: Sequence[SimPeer]) -> list[str]:
     found: list[str] = []
     hostile = world.hostile_ids
 
-    def lies(stream: Stream) -> bool:
+    def is_hostile(stream: Stream) -> bool:
         return stream[0] in hostile
 
     def is_over(peer: SimPeer, stream: Stream) -> bool:
@@ -151,25 +153,25 @@ def nothing_left(world: World, members: Sequence[SimPeer]) -> list[str]:
 
     for peer in members:
         core = peer.core
-        flows = list(core.spread.flows.values())
+        flows = list(core.eager_push.flows.values())
         left: list[tuple[str, int]] = [
-            ("early bundles", core.spread.early.count),
-            ("wanted streams", sum(not lies(stream) for stream in core.catchup.wants)),
+            ("early bundles", core.eager_push.reorder_buffer.count),
+            ("wanted streams", sum(not is_hostile(stream) for stream in core.catchup.wants)),
             ("owed streams", sum(len(flow.owed) for flow in flows)),
             (
                 "unsynchronised streams",
-                sum(not (lies(stream) or is_over(peer, stream)) for flow in flows for stream in flow.cursor),
+                sum(not (is_hostile(stream) or is_over(peer, stream)) for flow in flows for stream in flow.cursor),
             ),
             ("neighbour links that are not live", sum(not flow.live for flow in flows)),
-            ("unannounced positions", sum(len(flow.moved) for flow in flows)),
+            ("unannounced positions", sum(len(flow.unannounced) for flow in flows)),
             ("suspicions", 0 if core.membership.is_sample else len(core.detection.suspicions)),
-            ("excess timers", len(core.turn.timers) - TIMERS - TIMERS_PER_LINK * len(core.links.by_id)),
+            ("excess timers", len(core.turn.timers) - IDLE_TIMERS - TIMERS_PER_LINK * len(core.links.by_id)),
         ]
         found += [f"left over: {peer} has {number} {what}" for what, number in left if number > 0]
     return found
 
 
-def nobody_blamed(world: World, members: Sequence[SimPeer]) -> list[str]:
+def no_honest_peer_penalised(world: World, members: Sequence[SimPeer]) -> list[str]:
     """Check that no honest peer has penalised or banned another honest peer, whatever faults occurred."""
     found: list[str] = []
     honest = {subject: peer for peer in world.all_honest for subject in (peer.peer, peer.address[0])}
@@ -178,12 +180,12 @@ def nobody_blamed(world: World, members: Sequence[SimPeer]) -> list[str]:
             honest.pop(peer.peer, None)
             honest.pop(peer.address[0], None)
     for peer in world.all_honest:
-        conduct = peer.core.conduct
-        blamed = {subject: conduct.points(subject) for subject in conduct.held() if subject in honest}
+        conduct = peer.core.penalties
+        blamed = {subject: conduct.points(subject) for subject in conduct.penalised() if subject in honest}
         blamed.update((subject, 100.0) for subject in conduct.banned if subject in honest)
         found += [
             f"blame: {peer} holds {points:.0f} points against {honest[subject]}, {subject[:15]}"
             for subject, points in blamed.items()
-            if points > BLAME
+            if points > MAX_PENALTY
         ]
     return found

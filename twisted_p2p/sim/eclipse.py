@@ -14,12 +14,12 @@ import attrs
 from twisted_p2p.core.config import LAN, Config
 from twisted_p2p.sim.checks import settles
 from twisted_p2p.sim.peer import Address, SimPeer
-from twisted_p2p.sim.stage import JOIN_LIMIT, SPEAKERS, Violated, say
+from twisted_p2p.sim.stage import JOIN_LIMIT, MAX_SENDERS, InvariantViolated, broadcast_from
 from twisted_p2p.sim.streams import delivered
-from twisted_p2p.sim.swarm import Swarm
+from twisted_p2p.sim.swarm import SybilAttacker
 from twisted_p2p.sim.world import World
 
-JOINS, DIES, RETURNS = 10, 15, 20
+JOIN_TIME, CRASH_TIME, RESTART_TIME = 10, 15, 20
 """Seconds into the attack at which a new honest peer joins, an existing one crashes, and that peer restarts."""
 CATCH_UP = 30.0
 """Seconds that the honest peers have at the end to receive the last messages, while the attack continues."""
@@ -31,7 +31,7 @@ def own_range(number: int) -> Address:
 
 
 @attrs.define(eq=False)
-class Views:
+class ViewStatistics:
     """Statistics over samples of the active views of a group of peers.
 
     Attributes:
@@ -45,7 +45,7 @@ class Views:
     longest: int = 0
     _row: dict[str, int] = attrs.field(factory=dict)
 
-    def look(self, peer: SimPeer, ids: set[str]) -> None:
+    def sample(self, peer: SimPeer, ids: set[str]) -> None:
         """Sample the active view of `peer`. `ids` are the attacker's peer ids."""
         active = peer.core.overlay.active
         hostile = sum(other in ids for other in active)
@@ -65,7 +65,7 @@ class Views:
 
 
 @attrs.define(eq=False)
-class Eclipse:
+class EclipseAttack:
     """One eclipse attack and its results.
 
     Attributes:
@@ -77,43 +77,43 @@ class Eclipse:
     """
 
     world: World
-    swarm: Swarm
+    swarm: SybilAttacker
     members: list[SimPeer]
     joined: SimPeer
     returned: SimPeer
-    old: Views = attrs.field(factory=Views)
-    new: Views = attrs.field(factory=Views)
-    back: Views = attrs.field(factory=Views)
-    looks: int = 0
-    pieces: int = 0
+    old: ViewStatistics = attrs.field(factory=ViewStatistics)
+    new: ViewStatistics = attrs.field(factory=ViewStatistics)
+    back: ViewStatistics = attrs.field(factory=ViewStatistics)
+    samples: int = 0
+    disconnected: int = 0
 
     @property
     def honest(self) -> list[SimPeer]:
         """The honest peers that are running and have joined."""
         return [peer for peer in self.world.running if peer.member_since is not None]
 
-    def look(self) -> None:
+    def sample(self) -> None:
         """Sample the active views and the connectivity of the honest peers."""
         ids, honest = self.swarm.ids, self.honest
         for peer in self.world.running:
             if peer is self.joined:
-                self.new.look(peer, ids)
+                self.new.sample(peer, ids)
             elif peer is self.returned and peer.lives > 1:
-                self.back.look(peer, ids)
+                self.back.sample(peer, ids)
             elif peer is not self.returned:
-                self.old.look(peer, ids)
-        self.looks += 1
-        self.pieces += not is_connected(honest)
+                self.old.sample(peer, ids)
+        self.samples += 1
+        self.disconnected += not is_connected(honest)
 
     def missing(self) -> tuple[int, int]:
         """Return the number of expected deliveries between honest peers, and how many of them are missing."""
         wanted = lacking = 0
         for peer in self.honest:
-            handed = delivered(peer)
+            received = delivered(peer)
             for origin in self.honest:
                 if origin is not peer:
-                    has = {message for stream in handed if stream[0] == origin.peer for message in handed[stream]}
-                    due = [message for at, message in origin.said if at > (peer.member_since or 0.0)]
+                    has = {message for stream in received if stream[0] == origin.peer for message in received[stream]}
+                    due = [message for at, message in origin.sent if at > (peer.member_since or 0.0)]
                     wanted += len(due)
                     lacking += sum(message not in has for message in due)
         return wanted, lacking
@@ -134,7 +134,7 @@ class Eclipse:
     @property
     def is_withstood(self) -> bool:
         """Whether the attack failed: no honest peer was isolated, or lacks a message or directory entry."""
-        return not (self.pieces or self.missing()[1] or self.old.lost or self.directories()[1])
+        return not (self.disconnected or self.missing()[1] or self.old.lost or self.directories()[1])
 
     def text(self) -> str:
         """Format the results as a report."""
@@ -148,7 +148,7 @@ class Eclipse:
                 f"  views of the existing members: {self.old.text()}",
                 f"  view of the peer that joined: {self.new.text()}",
                 f"  view of the peer that restarted: {self.back.text()}",
-                f"  the honest overlay was disconnected in {self.pieces} of {self.looks} samples",
+                f"  the honest overlay was disconnected in {self.disconnected} of {self.samples} samples",
                 f"  delivered among honest peers: {wanted - lacking} of {wanted}",
                 f"  directories: {100 * share:.0f} % hostile, lacking {unknown} entries of honest peers",
             )
@@ -167,7 +167,9 @@ def is_connected(peers: Sequence[SimPeer]) -> bool:
     return len(seen) == len(by_id)
 
 
-def eclipse(peers: int, keys: int, ranges: int = 1, seed: int = 0, seconds: int = 60, config: Config = LAN) -> Eclipse:
+def eclipse(
+    peers: int, keys: int, ranges: int = 1, seed: int = 0, seconds: int = 60, config: Config = LAN
+) -> EclipseAttack:
     """Run an eclipse attack on a network of honest peers.
 
     Args:
@@ -185,23 +187,23 @@ def eclipse(peers: int, keys: int, ranges: int = 1, seed: int = 0, seconds: int 
         world.newcomer(address=own_range(number))
     found = settles(world, JOIN_LIMIT)
     if found:
-        raise Violated(*found)
+        raise InvariantViolated(*found)
     members = list(world.peers)
-    swarm = Swarm(world, keys, ranges)
+    swarm = SybilAttacker(world, keys, ranges)
     victim = world.add(address=own_range(peers))
-    result = Eclipse(world, swarm, members, victim, members[-1])
+    result = EclipseAttack(world, swarm, members, victim, members[-1])
     swarm.attack(*members)
     for second in range(seconds):
-        if second == JOINS:
+        if second == JOIN_TIME:
             victim.start()
             victim.join([members[0].address])
             swarm.attack(victim)
-        elif second == DIES:
+        elif second == CRASH_TIME:
             result.returned.kill()
-        elif second == RETURNS:
+        elif second == RESTART_TIME:
             result.returned.restart()
-        say(world.rng.sample(result.honest, min(SPEAKERS, len(result.honest))))
+        broadcast_from(world.rng.sample(result.honest, min(MAX_SENDERS, len(result.honest))))
         world.run(1)
-        result.look()
+        result.sample()
     world.run(CATCH_UP)
     return result

@@ -6,20 +6,20 @@ import random
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from twisted_p2p.core.actions import Asked
+from twisted_p2p.core.actions import RequestReceived
 from twisted_p2p.core.wire import History
-from twisted_p2p.sim.hostile import KINDS, turn
-from twisted_p2p.sim.peer import Commit, SimPeer
-from twisted_p2p.sim.plan import Play, Step
+from twisted_p2p.sim.hostile import KINDS, make_hostile
+from twisted_p2p.sim.peer import CommitOutcome, SimPeer
+from twisted_p2p.sim.plan import FaultStep, PlanRunner
 from twisted_p2p.sim.signing import CheapSigner
-from twisted_p2p.sim.stage import say
+from twisted_p2p.sim.stage import broadcast_from
 
 HOSTILE = tuple(kind for kind in KINDS if kind not in ("inventor", "introducer", "chatterbox", "shouter", "wave-maker"))
 """The kinds of hostile peer that the fuzzer uses. Expensive kinds run only in `attacks`."""
 CHURN = 10
 """The number of crashes, and of joins, in one churn fault; also its duration in seconds."""
 
-Fault = Callable[[Play, random.Random], None]
+Fault = Callable[[PlanRunner, random.Random], None]
 FAULTS: dict[str, Fault] = {}
 
 
@@ -29,42 +29,42 @@ def fault(function: Fault) -> Fault:
     return function
 
 
-def strike(play: Play, step: Step) -> None:
+def inject_fault(play: PlanRunner, step: FaultStep) -> None:
     """Inject the fault of `step`."""
     play.happened[step.what] += 1
     first = play.world.peers[0]
     if first.address not in play.world.listening and len(play.world.running) < 3:
-        play.again(first, same_key=False)
+        play.replace_peer(first, same_key=False)
     while len(play.world.running) < 3:
         play.join(play.world.add())
     FAULTS[step.what](play, random.Random(f"{play.plan.seed} {step.chance}"))
 
 
 @fault
-def _one_talks(play: Play, rng: random.Random) -> None:
-    say([play.someone(rng)], rng.randint(1, 30), at_once=rng.choice((1, 1, 10)))
+def _one_talks(play: PlanRunner, rng: random.Random) -> None:
+    broadcast_from([play.random_peer(rng)], rng.randint(1, 30), at_once=rng.choice((1, 1, 10)))
 
 
 @fault
-def _all_talk(play: Play, rng: random.Random) -> None:
-    say(play.world.running, rng.randint(1, 3))
+def _all_talk(play: PlanRunner, rng: random.Random) -> None:
+    broadcast_from(play.world.running, rng.randint(1, 3))
 
 
 @fault
-def _some_ask_each_other(play: Play, rng: random.Random) -> None:
+def _some_ask_each_other(play: PlanRunner, rng: random.Random) -> None:
     """Send direct requests, each of which is answered immediately, later, or never."""
-    _talk_in_pairs(play, rng, (1.0, 30.0))
+    _send_direct_requests(play, rng, (1.0, 30.0))
 
 
 @fault
-def _one_asks_everybody(play: Play, rng: random.Random) -> None:
+def _one_asks_everybody(play: PlanRunner, rng: random.Random) -> None:
     """Start polls, to which each peer responds immediately, later, or never."""
     _answer_sometimes(play, rng)
     for _ in range(rng.choice((1, 1, 3, 15))):
-        play.ask_all(play.someone(rng), rng.choice((0.3, 1.0, 5.0)))
+        play.ask_all(play.random_peer(rng), rng.choice((0.3, 1.0, 5.0)))
 
 
-def _talk_in_pairs(play: Play, rng: random.Random, timeouts: Sequence[float | None]) -> None:
+def _send_direct_requests(play: PlanRunner, rng: random.Random, timeouts: Sequence[float | None]) -> None:
     _answer_sometimes(play, rng)
     for _ in range(rng.randint(1, 100)):
         one, other = rng.sample(play.world.running, 2)
@@ -72,8 +72,8 @@ def _talk_in_pairs(play: Play, rng: random.Random, timeouts: Sequence[float | No
             one.ask(other.peer, rng.choice(timeouts))
 
 
-def _answer_sometimes(play: Play, rng: random.Random) -> None:
-    def answer(peer: SimPeer, asked: Asked) -> None:
+def _answer_sometimes(play: PlanRunner, rng: random.Random) -> None:
+    def answer(peer: SimPeer, asked: RequestReceived) -> None:
         delay = rng.choice((0.0, 0.0, 0.01, 5.0, None) if asked.answer else (0.0, 5.0, 20.0))
         if delay is not None:
             said = asked.peer, asked.number, asked.value, ""
@@ -84,83 +84,83 @@ def _answer_sometimes(play: Play, rng: random.Random) -> None:
 
 
 @fault
-def _one_talks_and_asks_who_has_it(play: Play, rng: random.Random) -> None:
-    peer = play.someone(rng)
-    say([peer], rng.randint(1, 3))
-    if peer.said:
-        peer.ask_who_has(rng.choice(peer.said[-10:])[1], rng.choice((1.0, 10.0, 60.0)))
+def _one_talks_and_asks_who_has_it(play: PlanRunner, rng: random.Random) -> None:
+    peer = play.random_peer(rng)
+    broadcast_from([peer], rng.randint(1, 3))
+    if peer.sent:
+        peer.ask_who_has(rng.choice(peer.sent[-10:])[1], rng.choice((1.0, 10.0, 60.0)))
 
 
 @fault
-def _long_speech(play: Play, rng: random.Random) -> None:
-    say([play.someone(rng)], rng.randint(5, 40), "x" * rng.choice((500, 5_000, 20_000)))
+def _long_speech(play: PlanRunner, rng: random.Random) -> None:
+    broadcast_from([play.random_peer(rng)], rng.randint(5, 40), "x" * rng.choice((500, 5_000, 20_000)))
 
 
 @fault
-def _crash(play: Play, rng: random.Random) -> None:
+def _crash(play: PlanRunner, rng: random.Random) -> None:
     running = play.world.running
     if len(running) > 2:
         rng.choice(running).kill()
 
 
 @fault
-def _crash_of_many(play: Play, rng: random.Random) -> None:
+def _crash_of_many(play: PlanRunner, rng: random.Random) -> None:
     running = play.world.running
     for peer in rng.sample(running, int(len(running) * rng.choice((0.3, 0.5, 0.8)))):
         peer.kill()
 
 
 @fault
-def _churn(play: Play, rng: random.Random) -> None:
+def _churn(play: PlanRunner, rng: random.Random) -> None:
     for _ in range(CHURN):
         play.later(rng.uniform(0, CHURN), lambda: _crash(play, rng))
         play.later(rng.uniform(0, CHURN), lambda: play.join(play.world.add()))
 
 
 @fault
-def _restart(play: Play, rng: random.Random) -> None:
-    peer = play.someone(rng)
+def _restart(play: PlanRunner, rng: random.Random) -> None:
+    peer = play.random_peer(rng)
     peer.kill()
-    play.later(rng.uniform(0, 8), lambda: play.again(peer, same_key=False))
+    play.later(rng.uniform(0, 8), lambda: play.replace_peer(peer, same_key=False))
 
 
 @fault
-def _restart_with_the_same_key(play: Play, rng: random.Random) -> None:
-    peer = play.someone(rng)
+def _restart_with_the_same_key(play: PlanRunner, rng: random.Random) -> None:
+    peer = play.random_peer(rng)
     peer.kill()
-    play.later(rng.uniform(0.1, 8), lambda: play.again(peer, same_key=True))
+    play.later(rng.uniform(0.1, 8), lambda: play.replace_peer(peer, same_key=True))
 
 
 @fault
-def _restart_with_the_log(play: Play, rng: random.Random) -> None:
-    peer = play.someone(rng)
-    say([peer], rng.randint(0, 3))
+def _restart_with_the_log(play: PlanRunner, rng: random.Random) -> None:
+    peer = play.random_peer(rng)
+    broadcast_from([peer], rng.randint(0, 3))
     peer.kill()
-    play.later(rng.uniform(0.1, 20), lambda: play.back(peer))
+    play.later(rng.uniform(0.1, 20), lambda: play.restart_peer(peer))
 
 
 @fault
-def _restart_of_all_with_their_logs(play: Play, rng: random.Random) -> None:
+def _restart_of_all_with_their_logs(play: PlanRunner, rng: random.Random) -> None:
     running = play.world.running
-    say(running)
+    broadcast_from(running)
     for peer in running:
         peer.kill()
-        play.later(rng.uniform(0.1, 5), partial(play.back, peer))
+        play.later(rng.uniform(0.1, 5), partial(play.restart_peer, peer))
 
 
 @fault
-def _restart_with_an_old_copy_of_the_log(play: Play, rng: random.Random) -> None:
+def _restart_with_an_old_copy_of_the_log(play: PlanRunner, rng: random.Random) -> None:
     _lose_the_newest(play, rng, rng.uniform(5, 8), is_known=False)
 
 
 @fault
-def _power_failure(play: Play, rng: random.Random) -> None:
+def _power_failure(play: PlanRunner, rng: random.Random) -> None:
     """Lose the newest log entries, and mark the log as possibly incomplete."""
     _lose_the_newest(play, rng, rng.uniform(0.5, 2), is_known=True)
 
 
-def _lose_the_newest(play: Play, rng: random.Random, after: float, is_known: bool) -> None:
-    peer = play.someone(rng)
+def _lose_the_newest(play: PlanRunner, rng: random.Random, after: float, is_known: bool) -> None:
+    peer = play.random_peer(rng)
     if peer.log.saved.values.get("unproven"):
         return  # its broadcasts since the restart would be republished, although other peers may have them
     old, words = peer.snapshot(), rng.randint(0, 3)
@@ -170,99 +170,99 @@ def _lose_the_newest(play: Play, rng: random.Random, after: float, is_known: boo
         if peer.running:
             peer.kill()
             peer.restore(old)
-            play.back(peer)
-            say([peer], words)
+            play.restart_peer(peer)
+            broadcast_from([peer], words)
 
-    play.later(rng.uniform(0.1, after), lambda: say([peer], rng.randint(0, 3)))
+    play.later(rng.uniform(0.1, after), lambda: broadcast_from([peer], rng.randint(0, 3)))
     play.later(after, swap)
 
 
 @fault
-def _commit_is_the_last_thing(play: Play, rng: random.Random) -> None:
-    _at_a_commit(play, rng, rng.choice((Commit.DIES_BEFORE, Commit.DIES_AFTER)))
+def _commit_is_the_last_thing(play: PlanRunner, rng: random.Random) -> None:
+    _at_a_commit(play, rng, rng.choice((CommitOutcome.DIES_BEFORE, CommitOutcome.DIES_AFTER)))
 
 
 @fault
-def _commit_fails(play: Play, rng: random.Random) -> None:
-    _at_a_commit(play, rng, Commit.FAILS)
+def _commit_fails(play: PlanRunner, rng: random.Random) -> None:
+    _at_a_commit(play, rng, CommitOutcome.FAILS)
 
 
-def _at_a_commit(play: Play, rng: random.Random, ends: Commit) -> None:
+def _at_a_commit(play: PlanRunner, rng: random.Random, ends: CommitOutcome) -> None:
     """Give an upcoming commit of a random peer the outcome `ends`, and restart the process if it crashes."""
-    peer, left = play.someone(rng), rng.randint(0, 60)
+    peer, left = play.random_peer(rng), rng.randint(0, 60)
 
-    def commit() -> Commit:
+    def commit() -> CommitOutcome:
         nonlocal left
         left -= 1
         if left > 0:
-            return Commit.WORKS
-        peer.on_commit = lambda: Commit.WORKS
-        if ends is not Commit.FAILS:
-            play.later(rng.uniform(0.1, 5), lambda: play.back(peer))
+            return CommitOutcome.WORKS
+        peer.on_commit = lambda: CommitOutcome.WORKS
+        if ends is not CommitOutcome.FAILS:
+            play.later(rng.uniform(0.1, 5), lambda: play.restart_peer(peer))
         return ends
 
     peer.on_commit = commit
 
 
 @fault
-def _newcomer_with_history(play: Play, rng: random.Random) -> None:
+def _newcomer_with_history(play: PlanRunner, rng: random.Random) -> None:
     peer = play.world.add()
     peer.history = rng.choice((History(), History(age=10.0), History(count=rng.randint(0, 100))))
     play.join(peer)
 
 
 @fault
-def _flapping(play: Play, rng: random.Random) -> None:
-    peer = play.someone(rng)
+def _flapping(play: PlanRunner, rng: random.Random) -> None:
+    peer = play.random_peer(rng)
     address = peer.address
     for n in range(4):
         play.later(1.5 * n, lambda: _kill_at(play, address))
-        play.later(1.5 * n + 0.7, lambda: play.again(peer, same_key=False))
+        play.later(1.5 * n + 0.7, lambda: play.replace_peer(peer, same_key=False))
 
 
-def _kill_at(play: Play, address: tuple[str, int]) -> None:
+def _kill_at(play: PlanRunner, address: tuple[str, int]) -> None:
     there = play.world.listening.get(address)
     if there is not None:
         there.kill()
 
 
 @fault
-def _two_with_one_key(play: Play, rng: random.Random) -> None:
+def _two_with_one_key(play: PlanRunner, rng: random.Random) -> None:
     """Start two peers with one key in the same millisecond, so that they share a stream; later kill one."""
     one = play.world.add()
     other = play.world.add(signer=CheapSigner(one.peer))
-    for twin in (one, other):
-        play.join(twin)
+    for duplicate in (one, other):
+        play.join(duplicate)
         if rng.random() < 0.5:
-            say([twin], rng.randint(1, 3))
+            broadcast_from([duplicate], rng.randint(1, 3))
     for _ in range(3):
-        play.later(rng.uniform(0, 5), lambda: say([rng.choice((one, other))], rng.randint(1, 5)))
+        play.later(rng.uniform(0, 5), lambda: broadcast_from([rng.choice((one, other))], rng.randint(1, 5)))
     play.later(rng.uniform(1, 10), rng.choice((one, other)).kill)
 
 
 @fault
-def _leave(play: Play, rng: random.Random) -> None:
+def _leave(play: PlanRunner, rng: random.Random) -> None:
     running = [peer for peer in play.world.running[1:] if not peer.frozen]
     if len(running) > 2:
         rng.choice(running).leave()
 
 
 @fault
-def _newcomer(play: Play, rng: random.Random) -> None:
+def _newcomer(play: PlanRunner, rng: random.Random) -> None:
     play.join(play.world.add())
 
 
 @fault
-def _freeze(play: Play, rng: random.Random) -> None:
-    peer = play.someone(rng)
+def _freeze(play: PlanRunner, rng: random.Random) -> None:
+    peer = play.random_peer(rng)
     peer.freeze()
     play.later(rng.choice((1, 3, 20)), peer.thaw)
 
 
 @fault
-def _busy_program_asks_everybody(play: Play, rng: random.Random) -> None:
+def _busy_program_asks_everybody(play: PlanRunner, rng: random.Random) -> None:
     """Start many polls, and repeatedly block the polling peer's event loop for less than a second."""
-    peer = play.someone(rng)
+    peer = play.random_peer(rng)
     for _ in range(20):
         play.ask_all(peer, rng.choice((1.1, 1.5, 3.2)))
     for second in range(5):
@@ -272,21 +272,21 @@ def _busy_program_asks_everybody(play: Play, rng: random.Random) -> None:
 
 
 @fault
-def _cut(play: Play, rng: random.Random) -> None:
+def _cut(play: PlanRunner, rng: random.Random) -> None:
     one, other = rng.sample(play.world.running, 2)
     play.world.cut(one, other)
     play.later(rng.choice((1, 5, 20)), lambda: play.world.heal([one], [other]))
 
 
 @fault
-def _cut_one_way(play: Play, rng: random.Random) -> None:
+def _cut_one_way(play: PlanRunner, rng: random.Random) -> None:
     one, other = rng.sample(play.world.running, 2)
     play.world.cut(one, other, both=False)
     play.later(rng.choice((1, 5, 20)), lambda: play.world.heal([one], [other]))
 
 
 @fault
-def _flapping_link(play: Play, rng: random.Random) -> None:
+def _flapping_link(play: PlanRunner, rng: random.Random) -> None:
     one, other = rng.sample(play.world.running, 2)
     both, seconds = rng.random() < 0.5, rng.choice((0.3, 2.0))
     for n in range(4):
@@ -295,7 +295,7 @@ def _flapping_link(play: Play, rng: random.Random) -> None:
 
 
 @fault
-def _partition(play: Play, rng: random.Random) -> None:
+def _partition(play: PlanRunner, rng: random.Random) -> None:
     running = play.world.running
     left = rng.sample(running, rng.randint(1, len(running) - 1))
     right = [peer for peer in running if peer not in left]
@@ -304,67 +304,67 @@ def _partition(play: Play, rng: random.Random) -> None:
 
 
 @fault
-def _long_delays(play: Play, rng: random.Random) -> None:
+def _long_delays(play: PlanRunner, rng: random.Random) -> None:
     play.world.latency = rng.choice(((0.0, 1.0), (0.5, 0.6), (0.2, 2.0)))
     play.later(rng.choice((3, 15)), lambda: setattr(play.world, "latency", play.plan.latency))
 
 
 @fault
-def _narrow_links(play: Play, rng: random.Random) -> None:
+def _narrow_links(play: PlanRunner, rng: random.Random) -> None:
     play.world.bandwidth = rng.choice((20_000.0, 50_000.0))
     play.later(rng.choice((3, 15)), lambda: setattr(play.world, "bandwidth", play.plan.bandwidth))
 
 
 @fault
-def _unplug(play: Play, rng: random.Random) -> None:
-    peer = play.someone(rng)
+def _unplug(play: PlanRunner, rng: random.Random) -> None:
+    peer = play.random_peer(rng)
     play.world.unplug(peer)
     play.later(rng.choice((1, 10, 30)), lambda: play.world.plug(peer))
 
 
 @fault
-def _slow_reader(play: Play, rng: random.Random) -> None:
-    peer = play.someone(rng)
+def _slow_reader(play: PlanRunner, rng: random.Random) -> None:
+    peer = play.random_peer(rng)
     peer.read_rate = rng.choice((3_000, 30_000))
     play.later(rng.choice((3, 15)), lambda: setattr(peer, "read_rate", 0.0))
 
 
 @fault
-def _clock_step(play: Play, rng: random.Random) -> None:
-    _wrong_clock(play, rng, play.someone(rng))
+def _clock_step(play: PlanRunner, rng: random.Random) -> None:
+    _wrong_clock(play, rng, play.random_peer(rng))
 
 
 @fault
-def _restart_with_a_wrong_clock(play: Play, rng: random.Random) -> None:
-    peer = play.someone(rng)
-    say([peer], rng.randint(0, 3))
+def _restart_with_a_wrong_clock(play: PlanRunner, rng: random.Random) -> None:
+    peer = play.random_peer(rng)
+    broadcast_from([peer], rng.randint(0, 3))
     peer.kill()
     _wrong_clock(play, rng, peer)
-    play.later(rng.uniform(0.1, 20), lambda: play.back(peer))
+    play.later(rng.uniform(0.1, 20), lambda: play.restart_peer(peer))
 
 
-def _wrong_clock(play: Play, rng: random.Random, peer: SimPeer) -> None:
+def _wrong_clock(play: PlanRunner, rng: random.Random, peer: SimPeer) -> None:
     """Set the peer's clock behind or ahead by between one second and 30 years, and correct it soon after."""
     peer.clock_error = rng.choice((-1, 1)) * 10 ** rng.uniform(0, 9)
     play.later(rng.uniform(0, 30), lambda: setattr(peer, "clock_error", 0.0))
 
 
 @fault
-def _clock_drift(play: Play, rng: random.Random) -> None:
-    play.someone(rng).drift(rng.choice((-0.2, -0.01, 0.01, 0.2)))
+def _clock_drift(play: PlanRunner, rng: random.Random) -> None:
+    play.random_peer(rng).drift(rng.choice((-0.2, -0.01, 0.01, 0.2)))
 
 
 @fault
-def _hostile_members(play: Play, rng: random.Random) -> None:
+def _hostile_members(play: PlanRunner, rng: random.Random) -> None:
     """Turn some peers hostile, up to three in ten. They are killed at the end of the run."""
     running = play.world.running
     honest = [peer for peer in play.world.honest[1:] if not peer.frozen]
     kind, room = rng.choice(HOSTILE), 3 * len(running) // 10 - sum(peer.mask is not None for peer in running)
     for peer in rng.sample(honest, max(0, min(rng.choice((1, 1, 2)), room, len(honest)))):
-        turn(peer, kind)
+        make_hostile(peer, kind)
 
 
 @fault
-def _some_write_to_each_other(play: Play, rng: random.Random) -> None:
+def _some_write_to_each_other(play: PlanRunner, rng: random.Random) -> None:
     """Send direct messages without a timeout. Each is eventually acknowledged or reported as lost."""
-    _talk_in_pairs(play, rng, (None,))
+    _send_direct_requests(play, rng, (None,))

@@ -13,22 +13,22 @@ from collections.abc import Callable, Sequence
 import attrs
 
 from twisted_p2p.core.config import LAN
-from twisted_p2p.sim.answers import everybody_answers, questions_ended, receipts_complete
+from twisted_p2p.sim.answers import all_members_respond, receipts_complete, requests_completed
 from twisted_p2p.sim.checks import UNDER_FAULTS, settles
-from twisted_p2p.sim.faults import FAULTS, strike
-from twisted_p2p.sim.plan import Plan, Play, Step
-from twisted_p2p.sim.stage import say
+from twisted_p2p.sim.faults import FAULTS, inject_fault
+from twisted_p2p.sim.plan import FaultPlan, FaultStep, PlanRunner
+from twisted_p2p.sim.stage import broadcast_from
 from twisted_p2p.sim.world import World
 
 PEERS = 8
 """The default initial number of peers."""
-PATIENCE = 30.0
+RESPONSE_TIMEOUT = 30.0
 """Seconds to wait for the last responses after the network has settled. Some applications respond after 20 s."""
-TALKS_AT_HOME = 10
+NAT_PLAN_INTERVAL = 10
 """One plan in this many comes from `_nat_plan`."""
-SECONDS = 30.0
+PLAN_DURATION = 30.0
 """Virtual seconds over which the steps of a plan are spread."""
-REST = 150.0
+SETTLE_LIMIT = 150.0
 """Virtual seconds within which the network must settle after the last fault."""
 
 
@@ -55,7 +55,7 @@ OUTCOMES: dict[str, Callable[[World], int]] = {
     "bundles replayed": lambda world: sum(bundle.replayed for peer in world.peers for bundle in peer.received),
     "forks of own streams": _counted("own_forks"),
     "requests answered": lambda world: sum(
-        end.fault is None for peer in world.peers for ends in peer.ends.values() for end in ends
+        end.fault is None for peer in world.peers for ends in peer.request_results.values() for end in ends
     ),
     "peers named by receipts": lambda world: sum(
         len(receipt.has) for peer in world.peers for receipt in peer.seen.values() if receipt is not None
@@ -64,21 +64,23 @@ OUTCOMES: dict[str, Callable[[World], int]] = {
 """Events that a large batch of seeds must produce, each with the function that counts them in a world."""
 
 
-def _talk_at_home(seed: int, peers: int) -> Plan:
+def _nat_plan(seed: int, peers: int) -> FaultPlan:
     """Return a plan in which most peers are behind NAT and exchange direct messages over unstable links."""
     rng = random.Random(f"home {seed}")
     names = ["some write to each other"] * 3 + [
         *("cut", "flapping link", "freeze", "unplug", "cut one way", "narrow links", "long delays", "newcomer", "churn")
     ]
-    steps = [Step(round(rng.uniform(0, SECONDS), 2), rng.choice(names), rng.getrandbits(32)) for _ in range(20)]
+    steps = [
+        FaultStep(round(rng.uniform(0, PLAN_DURATION), 2), rng.choice(names), rng.getrandbits(32)) for _ in range(20)
+    ]
     config = attrs.evolve(LAN, active_target=2, active_max=4)
-    return Plan(seed, peers, config, (0.01, 0.1), 0.0, 0.0, tuple(sorted(steps, key=lambda step: step.at)), 0.7)
+    return FaultPlan(seed, peers, config, (0.01, 0.1), 0.0, 0.0, tuple(sorted(steps, key=lambda step: step.at)), 0.7)
 
 
-def draw(seed: int, peers: int = PEERS) -> Plan:
+def generate_plan(seed: int, peers: int = PEERS) -> FaultPlan:
     """Generate the plan for `seed`."""
-    if seed % TALKS_AT_HOME == TALKS_AT_HOME - 1:
-        return _talk_at_home(seed, peers)
+    if seed % NAT_PLAN_INTERVAL == NAT_PLAN_INTERVAL - 1:
+        return _nat_plan(seed, peers)
     rng = random.Random(f"plan {seed}")
     target = rng.choice((2, 3, 4))
     config = attrs.evolve(
@@ -101,10 +103,14 @@ def draw(seed: int, peers: int = PEERS) -> Plan:
         names = [name for name in names if "clock" not in name] or ["crash"]
     talk = [name for name in FAULTS if "talk" in name]
     steps = [
-        Step(round(rng.uniform(0, SECONDS), 2), rng.choice(names if rng.random() < 0.5 else talk), rng.getrandbits(32))
+        FaultStep(
+            round(rng.uniform(0, PLAN_DURATION), 2),
+            rng.choice(names if rng.random() < 0.5 else talk),
+            rng.getrandbits(32),
+        )
         for _ in range(rng.randint(5, 40))
     ]
-    return Plan(
+    return FaultPlan(
         seed,
         peers,
         config,
@@ -119,53 +125,53 @@ def draw(seed: int, peers: int = PEERS) -> Plan:
 
 
 @attrs.frozen
-class Result:
+class FuzzResult:
     """The result of running a plan."""
 
-    plan: Plan
+    plan: FaultPlan
     violations: Sequence[str]
     happened: Counter[str]
     """How often each fault, and each of `OUTCOMES`, occurred."""
     events: int
 
 
-def play(plan: Plan) -> Result:
+def play(plan: FaultPlan) -> FuzzResult:
     """Run a plan, and check the contract once the network has settled."""
     network = {name: getattr(plan, name) for name in ("config", "latency", "bandwidth", "loss", "at_home")}
     world = World(plan.seed, **network)
-    playing = Play(world, plan)
+    playing = PlanRunner(world, plan)
     playing.begin()
     world.run(2)
     begin = world.now
     for step in plan.steps:
         world.run(max(0.0, begin + step.at - world.now))
-        strike(playing, step)
-    playing.one_of_each_key()
+        inject_fault(playing, step)
+    playing.kill_duplicates()
     world.run(31)
     if plan.pause:
         playing.pause()
     if world.peers[0].address not in world.listening:
-        playing.again(world.peers[0], same_key=False)
-    say(world.honest)
+        playing.replace_peer(world.peers[0], same_key=False)
+    broadcast_from(world.honest)
     found = list[str]()
     if world.honest != world.running:
-        found = [f"under attack: {each}" for each in settles(world, REST, checks=UNDER_FAULTS)]
+        found = [f"under attack: {each}" for each in settles(world, SETTLE_LIMIT, checks=UNDER_FAULTS)]
         for peer in world.running:
             if peer.mask is not None:
                 peer.kill()
-        say(world.honest)
-    found += _comes_to_rest(world)
-    found += everybody_answers(world, world.honest)
+        broadcast_from(world.honest)
+    found += _wait_until_settled(world)
+    found += all_members_respond(world, world.honest)
     found += receipts_complete(world, world.honest)
     # A request that was resent after its link closed is the last thing to complete.
-    world.run_until(lambda: not questions_ended(world, world.honest), PATIENCE)
-    found += questions_ended(world, world.honest) + playing.polls_ended()
+    world.run_until(lambda: not requests_completed(world, world.honest), RESPONSE_TIMEOUT)
+    found += requests_completed(world, world.honest) + playing.polls_ended()
     for name, counted in OUTCOMES.items():
         playing.happened[name] += counted(world)
-    return Result(plan, found, playing.happened, world.events)
+    return FuzzResult(plan, found, playing.happened, world.events)
 
 
-def _comes_to_rest(world: World) -> list[str]:
+def _wait_until_settled(world: World) -> list[str]:
     """Wait `SETTLE_LIMIT` seconds, up to four times while new gaps are reported, and return the violations.
 
     If a stream has expired everywhere, confirming its gap needs a link to its origin. A peer opens one such link per
@@ -173,13 +179,13 @@ def _comes_to_rest(world: World) -> list[str]:
     """
     gaps = _counted("gaps")
     for _ in range(4):
-        before, left = gaps(world), settles(world, REST)
+        before, left = gaps(world), settles(world, SETTLE_LIMIT)
         if not left or gaps(world) == before:
             break
     return left
 
 
-def shrink(plan: Plan) -> Plan:
+def shrink(plan: FaultPlan) -> FaultPlan:
     """Return the plan without the steps that are not needed to violate the contract."""
     size = max(1, len(plan.steps) // 2)
     while size:

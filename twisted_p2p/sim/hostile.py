@@ -16,10 +16,10 @@ import attrs
 import msgspec
 
 from twisted_p2p.core import wire
-from twisted_p2p.core.actions import Actions, Write
-from twisted_p2p.core.broadcast.flow import Flow
-from twisted_p2p.core.broadcast.waves import short
-from twisted_p2p.core.directory.reachability import hidden
+from twisted_p2p.core.actions import Actions, WriteLines
+from twisted_p2p.core.broadcast.flow import LinkFlow
+from twisted_p2p.core.broadcast.waves import short_id
+from twisted_p2p.core.directory.reachability import behind_nat
 from twisted_p2p.core.interfaces import Stream
 from twisted_p2p.core.wire import Claim, Floor, Frame, Frontier, Graft, Position, Prune, Record
 from twisted_p2p.sim.peer import SimPeer
@@ -27,19 +27,19 @@ from twisted_p2p.sim.signing import CheapSigner
 
 Lines = list[bytes]
 
-FAR = 5_000
+FALSE_LEAD = 5_000
 """The distance by which a false position is ahead of the true one."""
-MANY = 1_000
+INVENTED_COUNT = 1_000
 """The number of streams or peers that are invented at once."""
 MAX_QUEUED = 8 * 2**20
 """Unread bytes per link at which an attacker skips writes. The link stays saturated, and memory use is bounded."""
 YEAR = 365 * 86_400.0
 _BUNDLE = b'{"title":"#BROADCAST","origin":"'
-_WORD = b'{"id":"%b","time":1.5,"values":["%b"]}'
+_MESSAGE = b'{"id":"%b","time":1.5,"values":["%b"]}'
 
 
 @attrs.define(eq=False)
-class Hostile:
+class HostileFilter:
     """Intercepts the traffic between a hostile peer's core and the network.
 
     Each kind of attack sets `on_out` and `on_into`, which rewrite the lines that the core sends and receives.
@@ -70,9 +70,9 @@ class Hostile:
         again()
 
     @property
-    def flows(self) -> list[Flow]:
+    def flows(self) -> list[LinkFlow]:
         """The links to neighbours that carry payload."""
-        return [flow for flow in self.peer.core.spread.flows.values() if flow.live]
+        return [flow for flow in self.peer.core.eager_push.flows.values() if flow.live]
 
     def send(self, link: int, *frames: Frame) -> None:
         """Send frames on a link, bypassing the core and the filter."""
@@ -82,7 +82,7 @@ class Hostile:
         """Send lines on a link, bypassing the core and the filter. Drop them if `MAX_QUEUED` bytes are unread."""
         connection = self.peer.connections.get(link)
         if connection is not None and connection.out_of(link).unread < MAX_QUEUED:
-            self.peer.world.write(self.peer, Write(link, lines))
+            self.peer.world.write(self.peer, WriteLines(link, lines))
 
     def send_all(self, *frames: Frame) -> None:
         """Send frames to all neighbours."""
@@ -91,7 +91,7 @@ class Hostile:
 
     def bundle(self, stream: Stream, seq: int, text: bytes = b"a lie") -> bytes:
         """Encode a new bundle. Its signature is valid only if the stream belongs to the hostile peer."""
-        body = b"[%b]" % (_WORD % (b"%064x" % self.rng.getrandbits(256), text))
+        body = b"[%b]" % (_MESSAGE % (b"%064x" % self.rng.getrandbits(256), text))
         data = wire.bundle_bytes(self.peer.world.network, *stream, seq, body)
         return wire.bundle_line(*stream, seq, self.peer.signer.sign(data), body)
 
@@ -105,31 +105,31 @@ class Hostile:
 
     def ahead(self) -> list[Position]:
         """Return false positions, far ahead of the true ones, for all streams of other peers."""
-        return [(*stream, self.peer.core.positions.of(stream) + FAR) for stream in self.streams()]
+        return [(*stream, self.peer.core.positions.of(stream) + FALSE_LEAD) for stream in self.streams()]
 
 
-Kind = Callable[[Hostile], None]
-KINDS: dict[str, Kind] = {}
+AttackKind = Callable[[HostileFilter], None]
+KINDS: dict[str, AttackKind] = {}
 
 
-def kind(function: Kind) -> Kind:
+def kind(function: AttackKind) -> AttackKind:
     """Register an attack in `KINDS` under its function name, with hyphens for underscores."""
     KINDS[function.__name__.replace("_", "-")] = function
     return function
 
 
-def turn(peer: SimPeer, name: str) -> Hostile:
+def make_hostile(peer: SimPeer, name: str) -> HostileFilter:
     """Make a peer run the attack `name` from now on, even across restarts."""
-    mask = peer.mask = Hostile(peer, random.Random(f"hostile {peer.world.seed} {peer.name}"))
+    mask = peer.mask = HostileFilter(peer, random.Random(f"hostile {peer.world.seed} {peer.name}"))
     KINDS[name](mask)
     return mask
 
 
-def _is_bundle_of_others(hostile: Hostile, line: bytes) -> bool:
+def _is_bundle_of_others(hostile: HostileFilter, line: bytes) -> bool:
     return line.startswith(_BUNDLE) and not line.startswith(hostile.peer.peer.encode(), len(_BUNDLE))
 
 
-def _drop(hostile: Hostile, drops: Callable[[bytes], bool]) -> None:
+def _drop(hostile: HostileFilter, drops: Callable[[bytes], bool]) -> None:
     hostile.on_out = lambda link, lines: [line for line in lines if not drops(line)]
 
 
@@ -137,36 +137,36 @@ def _drop(hostile: Hostile, drops: Callable[[bytes], bool]) -> None:
 
 
 @kind
-def black_hole(hostile: Hostile) -> None:
+def black_hole(hostile: HostileFilter) -> None:
     """Accepts and truthfully announces bundles, but sends only its own."""
     _drop(hostile, lambda line: _is_bundle_of_others(hostile, line))
 
 
 @kind
-def silent_hole(hostile: Hostile) -> None:
+def silent_hole(hostile: HostileFilter) -> None:
     """Accepts bundles, never announces them, and sends only its own."""
     _drop(hostile, lambda line: _is_bundle_of_others(hostile, line) or line.startswith(b'{"title":"#FRONTIER"'))
 
 
 @kind
-def half_hole(hostile: Hostile) -> None:
+def half_hole(hostile: HostileFilter) -> None:
     """Forwards a random half of the bundles, so that it stays in the broadcast tree."""
     _drop(hostile, lambda line: _is_bundle_of_others(hostile, line) and hostile.rng.random() < 0.5)
 
 
 @kind
-def leak(hostile: Hostile) -> None:
+def leak(hostile: HostileFilter) -> None:
     """Drops one bundle in a hundred at random, and forwards the rest."""
     _drop(hostile, lambda line: _is_bundle_of_others(hostile, line) and hostile.rng.random() < 0.01)
 
 
 @kind
-def pruner(hostile: Hostile) -> None:
+def pruner(hostile: HostileFilter) -> None:
     """Sends PRUNE to all its neighbours ten times a second."""
 
     def prune() -> None:
         for flow in hostile.flows:
-            hostile.send(flow.link.id, Prune(flow.grafts_heard))
+            hostile.send(flow.link.id, Prune(flow.grafts_received))
 
     hostile.every(0.1, prune)
 
@@ -175,28 +175,28 @@ def pruner(hostile: Hostile) -> None:
 
 
 @kind
-def promiser(hostile: Hostile) -> None:
+def promiser(hostile: HostileFilter) -> None:
     """Announces positions far ahead in the streams of all other peers, without having the bundles."""
     hostile.every(1.0, lambda: hostile.send_all(Frontier(hostile.ahead())))
 
 
 @kind
-def inventor(hostile: Hostile) -> None:
+def inventor(hostile: HostileFilter) -> None:
     """Announces a thousand new streams of nonexistent peers every second."""
 
     def invent() -> None:
-        names = islice(hostile.numbers, MANY)
+        names = islice(hostile.numbers, INVENTED_COUNT)
         hostile.send_all(Frontier([(_invented(hostile, n), 1, 2) for n in names]))
 
     hostile.every(1.0, invent)
 
 
 @kind
-def silent_inventor(hostile: Hostile) -> None:
+def silent_inventor(hostile: HostileFilter) -> None:
     """Announces new streams of nonexistent peers every half second, and ignores requests for them."""
 
     def invent() -> None:
-        names = islice(hostile.numbers, MANY // 2)
+        names = islice(hostile.numbers, INVENTED_COUNT // 2)
         hostile.send_all(Frontier([(_invented(hostile, n), 1, 2) for n in names]))
 
     hostile.on_into = lambda link, lines: [line for line in lines if not line.startswith(b'{"title":"#GRAFT"')]
@@ -204,7 +204,7 @@ def silent_inventor(hostile: Hostile) -> None:
 
 
 @kind
-def floor_liar(hostile: Hostile) -> None:
+def floor_liar(hostile: HostileFilter) -> None:
     """Announces positions far ahead in all streams, then reports every requested bundle as expired."""
 
     def into(link: int, lines: Lines) -> Lines:
@@ -213,7 +213,8 @@ def floor_liar(hostile: Hostile) -> None:
             frame = wire.decode(line) if line.startswith(b'{"title":"#GRAFT"') else None
             if isinstance(frame, Graft) and frame.streams:
                 floors = [
-                    Floor(origin, epoch, asked, asked + FAR, asked + FAR) for origin, epoch, asked in frame.streams
+                    Floor(origin, epoch, asked, asked + FALSE_LEAD, asked + FALSE_LEAD)
+                    for origin, epoch, asked in frame.streams
                 ]
                 hostile.send(link, *floors)
             else:
@@ -228,7 +229,7 @@ def floor_liar(hostile: Hostile) -> None:
 
 
 @kind
-def grafter(hostile: Hostile) -> None:
+def grafter(hostile: HostileFilter) -> None:
     """Requests all streams from the beginning from all its neighbours, ten times a second."""
 
     def graft() -> None:
@@ -241,9 +242,9 @@ def grafter(hostile: Hostile) -> None:
 
 
 @kind
-def asker(hostile: Hostile) -> None:
+def asker(hostile: HostileFilter) -> None:
     """Sends all its neighbours every request that has a large response, ten times a second."""
-    questions: Sequence[Frame] = (
+    requests: Sequence[Frame] = (
         wire.Digest("nodes", {}),
         wire.Digest("streams", {}),
         wire.GiveNodesInNetwork(),
@@ -253,11 +254,11 @@ def asker(hostile: Hostile) -> None:
         wire.Roots("0" * 16, "0" * 16, answer=True),
         wire.Ping(1),
     )
-    hostile.every(0.1, lambda: hostile.send_all(*questions))
+    hostile.every(0.1, lambda: hostile.send_all(*requests))
 
 
 @kind
-def questioner(hostile: Hostile) -> None:
+def questioner(hostile: HostileFilter) -> None:
     """Sends each neighbour eight hundred large requests a second, cancels some, and sends unsolicited responses."""
     value = msgspec.Raw(b'"%b"' % (b"x" * 10_000))
 
@@ -270,18 +271,20 @@ def questioner(hostile: Hostile) -> None:
 
 
 @kind
-def wave_maker(hostile: Hostile) -> None:
+def wave_maker(hostile: HostileFilter) -> None:
     """Starts two hundred receipt waves a second for bundles that do not exist."""
 
     def ask() -> None:
         for n in islice(hostile.numbers, 20):
-            hostile.send_all(wire.Wave(f"{n:016x}", 60.0, (_invented(hostile, n), 1, 1, "0" * wire.MARK)))
+            hostile.send_all(
+                wire.Wave(f"{n:016x}", 60.0, (_invented(hostile, n), 1, 1, "0" * wire.SIGNATURE_PREFIX_LENGTH))
+            )
 
     hostile.every(0.1, ask)
 
 
 @kind
-def echo_liar(hostile: Hostile) -> None:
+def echo_liar(hostile: HostileFilter) -> None:
     """Answers receipt waves by reporting that all other peers lost the message, and lists a thousand invented peers."""
 
     def into(link: int, lines: Lines) -> Lines:
@@ -289,8 +292,8 @@ def echo_liar(hostile: Hostile) -> None:
         for line in lines:
             frame = wire.decode(line) if line.startswith(b'{"title":"#WAVE"') else None
             if isinstance(frame, wire.Wave):
-                names = [short(record.peer) for record in hostile.others()]
-                hostile.send(link, wire.Echo(frame.wave, "nobody--" * MANY, "".join(names), more=True))
+                names = [short_id(record.peer) for record in hostile.others()]
+                hostile.send(link, wire.Echo(frame.wave, "nobody--" * INVENTED_COUNT, "".join(names), more=True))
             else:
                 left.append(line)
         return left
@@ -302,7 +305,7 @@ def echo_liar(hostile: Hostile) -> None:
 
 
 @kind
-def accuser(hostile: Hostile) -> None:
+def accuser(hostile: HostileFilter) -> None:
     """Claims every second that all other peers have failed."""
 
     def accuse() -> None:
@@ -312,13 +315,13 @@ def accuser(hostile: Hostile) -> None:
     hostile.every(1.0, accuse)
 
 
-def _claim(hostile: Hostile, record: Record) -> Claim:
-    said = (record.peer, record.incarnation, hostile.peer.peer, int(hostile.peer.world.now * 1000))
-    return Claim(*said, hostile.peer.signer.sign(wire.claim_bytes(hostile.peer.world.network, *said)))
+def _claim(hostile: HostileFilter, record: Record) -> Claim:
+    fields = (record.peer, record.incarnation, hostile.peer.peer, int(hostile.peer.world.now * 1000))
+    return Claim(*fields, hostile.peer.signer.sign(wire.claim_bytes(hostile.peer.world.network, *fields)))
 
 
 @kind
-def verdict_liar(hostile: Hostile) -> None:
+def verdict_liar(hostile: HostileFilter) -> None:
     """Raises a suspicion about every other peer each second, and reports every peer as unreachable."""
 
     def out(link: int, lines: Lines) -> Lines:
@@ -334,7 +337,7 @@ def verdict_liar(hostile: Hostile) -> None:
 
 
 @kind
-def suspecter(hostile: Hostile) -> None:
+def suspecter(hostile: HostileFilter) -> None:
     """Sends its neighbours two hundred suspicions a second about one peer, so that they all probe that peer."""
 
     def ask() -> None:
@@ -347,70 +350,70 @@ def suspecter(hostile: Hostile) -> None:
 
 
 @kind
-def introducer(hostile: Hostile) -> None:
+def introducer(hostile: HostileFilter) -> None:
     """Introduces a hundred invented peers a second, half of them at the addresses of real peers."""
 
     def introduce() -> None:
         addresses = [(record.ip_addr, record.port) for record in hostile.others()]
-        made = [_stranger(hostile, n, hostile.rng.choice(addresses)) for n in islice(hostile.numbers, 100)]
+        made = [_invented_record(hostile, n, hostile.rng.choice(addresses)) for n in islice(hostile.numbers, 100)]
         hostile.send_all(wire.NodesInNetwork(made))
 
     hostile.every(1.0, introduce)
 
 
-def _stranger(hostile: Hostile, number: int, address: tuple[str, int]) -> Record:
+def _invented_record(hostile: HostileFilter, number: int, address: tuple[str, int]) -> Record:
     """Return the record of an invented peer, at `address` if `number` is odd and otherwise at an unused address."""
     peer = _invented(hostile, number)
     host, port = address if number % 2 else (f"10.{number >> 16 & 255}.{number >> 8 & 255}.{number & 255}", 9)
-    said = (peer, int(hostile.peer.world.now * 1000), "alive", host, port, "")
-    sig = CheapSigner(peer).sign(wire.record_bytes(hostile.peer.world.network, *said))
-    return Record(*said[:2], "alive", host, port, sig)
+    fields = (peer, int(hostile.peer.world.now * 1000), "alive", host, port, "")
+    sig = CheapSigner(peer).sign(wire.record_bytes(hostile.peer.world.network, *fields))
+    return Record(*fields[:2], "alive", host, port, sig)
 
 
-def _invented(hostile: Hostile, number: int) -> str:
+def _invented(hostile: HostileFilter, number: int) -> str:
     """Return the id of a nonexistent peer. Each hostile peer generates different ids."""
     return blake2b(f"{hostile.peer.peer} {number}".encode(), digest_size=32).hexdigest()
 
 
 @kind
-def restless(hostile: Hostile) -> None:
+def restless(hostile: HostileFilter) -> None:
     """Publishes a new record of itself twenty times a second."""
 
     def introduce(now: float) -> Actions:
         membership = hostile.peer.core.membership
-        membership.introduce(*hostile.peer.address, above=membership.own.incarnation)
+        membership.sign_own_record(*hostile.peer.address, above=membership.own.incarnation)
         return hostile.peer.core.wake(now)
 
     hostile.every(0.05, lambda: hostile.peer.do(introduce))
 
 
 @kind
-def naysayer(hostile: Hostile) -> None:
+def naysayer(hostile: HostileFilter) -> None:
     """Notifies all its neighbours every second that they are unreachable."""
     hostile.every(1.0, lambda: hostile.send_all(wire.NotReached()))
 
 
 @kind
-def recluse(hostile: Hostile) -> None:
+def recluse(hostile: HostileFilter) -> None:
     """Claims to be unreachable, and lists different peers as its relays every ten seconds."""
 
     def hide(now: float) -> Actions:
         membership = hostile.peer.core.membership
-        doors = hostile.rng.sample(hostile.others(), min(3, len(hostile.others())))
-        membership.stand(hidden(door.peer for door in doors), hostile.peer.address)
+        relays = hostile.rng.sample(hostile.others(), min(3, len(hostile.others())))
+        membership.set_reachability(behind_nat(relay.peer for relay in relays), hostile.peer.address)
         return hostile.peer.core.wake(now)
 
     hostile.every(10.0, lambda: hostile.peer.do(hide))
 
 
 @kind
-def clock_ahead(hostile: Hostile) -> None:
+def clock_ahead(hostile: HostileFilter) -> None:
     """Runs with a clock that is a year ahead, which affects its epochs, incarnations and claims."""
     hostile.peer.clock_error += YEAR
 
 
 @kind
-def clock_behind(hostile: Hostile) -> None:
+def clock_behind(hostile: HostileFilter) -> None:
     """Runs with a clock that is a year behind."""
     hostile.peer.clock_error -= YEAR
 
@@ -419,7 +422,7 @@ def clock_behind(hostile: Hostile) -> None:
 
 
 @kind
-def forger(hostile: Hostile) -> None:
+def forger(hostile: HostileFilter) -> None:
     """Forges bundles in the streams of other peers every second, and alters the bundles that it forwards."""
 
     def forge() -> None:
@@ -436,24 +439,24 @@ def forger(hostile: Hostile) -> None:
 
 
 @kind
-def replayer(hostile: Hostile) -> None:
+def replayer(hostile: HostileFilter) -> None:
     """Replays every bundle that it has ever received, once a second."""
-    heard: dict[bytes, None] = {}
+    captured: dict[bytes, None] = {}
 
     def into(link: int, lines: Lines) -> Lines:
-        heard.update(dict.fromkeys(line for line in lines if line.startswith(_BUNDLE)))
+        captured.update(dict.fromkeys(line for line in lines if line.startswith(_BUNDLE)))
         return lines
 
     def replay() -> None:
         for flow in hostile.flows:
-            hostile.send_lines(flow.link.id, list(heard))
+            hostile.send_lines(flow.link.id, list(captured))
 
     hostile.on_into = into
     hostile.every(1.0, replay)
 
 
 @kind
-def forker(hostile: Hostile) -> None:
+def forker(hostile: HostileFilter) -> None:
     """Signs two bundles with the same sequence number every second, and sends each to half of its neighbours."""
     stream = (hostile.peer.peer, 7)
 
@@ -467,7 +470,7 @@ def forker(hostile: Hostile) -> None:
 
 
 @kind
-def early_bird(hostile: Hostile) -> None:
+def early_bird(hostile: HostileFilter) -> None:
     """Sends two hundred bundles a second in its own streams, but never the start of those streams."""
 
     def send() -> None:
@@ -480,18 +483,18 @@ def early_bird(hostile: Hostile) -> None:
 
 
 @kind
-def chatterbox(hostile: Hostile) -> None:
+def chatterbox(hostile: HostileFilter) -> None:
     """Broadcasts two hundred almost empty bundles a second."""
-    word = _WORD % (b"0" * 64, b"")
+    word = _MESSAGE % (b"0" * 64, b"")
     hostile.every(
         0.1, lambda: [hostile.peer.do(lambda now: hostile.peer.core.broadcast([word], now)) for _ in range(20)]
     )
 
 
 @kind
-def shouter(hostile: Hostile) -> None:
+def shouter(hostile: HostileFilter) -> None:
     """Broadcasts five messages of the maximum size a second."""
-    word = _WORD % (b"0" * 64, b"x" * 262_000)
+    word = _MESSAGE % (b"0" * 64, b"x" * 262_000)
     hostile.every(0.2, lambda: hostile.peer.do(lambda now: hostile.peer.core.broadcast([word], now)))
 
 
@@ -510,7 +513,7 @@ BOMBS: Sequence[bytes] = (
 
 
 @kind
-def bomber(hostile: Hostile) -> None:
+def bomber(hostile: HostileFilter) -> None:
     """Sends an invalid frame every second: deeply nested, oversized, huge numbers, invalid UTF-8 or duplicate keys."""
 
     def throw() -> None:

@@ -10,15 +10,15 @@ import attrs
 
 from twisted_p2p.sim.checks import settles
 from twisted_p2p.sim.scenarios import SCENARIOS
-from twisted_p2p.sim.stage import Violated
-from twisted_p2p.sim.world import BEGINNING, World
+from twisted_p2p.sim.stage import InvariantViolated
+from twisted_p2p.sim.world import START_TIME, World
 
-SHOWN = 10
+MAX_VIOLATIONS_SHOWN = 10
 """The maximum number of violations to print. The rest are only counted."""
 
 
 @attrs.frozen
-class Outcome:
+class ScenarioOutcome:
     """The result of a run.
 
     Attributes:
@@ -34,16 +34,16 @@ class Outcome:
     limit: float
 
 
-def play(name: str, peers: int, seed: int, at_home: float = 0.0) -> Outcome:
+def play(name: str, peers: int, seed: int, at_home: float = 0.0) -> ScenarioOutcome:
     """Run a scenario, and continue until the network settles or the scenario's time limit expires."""
     world = World(seed, at_home=at_home)
     try:
         limit = SCENARIOS[name](world, peers)
-    except Violated as error:
-        return Outcome(world, [str(violation) for violation in error.args], world.now, world.now, 0.0)
+    except InvariantViolated as error:
+        return ScenarioOutcome(world, [str(violation) for violation in error.args], world.now, world.now, 0.0)
     happened = world.now
     found = settles(world, limit)
-    return Outcome(world, found, happened, world.now, limit)
+    return ScenarioOutcome(world, found, happened, world.now, limit)
 
 
 def fingerprint(world: World) -> str:
@@ -52,13 +52,13 @@ def fingerprint(world: World) -> str:
     for peer in world.peers:
         for bundle in peer.received:
             whole.update(f"{peer.name} {bundle.origin} {bundle.epoch} {bundle.seq}\n".encode())
-        for told in (*peer.changes, *peer.gaps):
-            whole.update(f"{peer.name} {told!r}\n".encode())
+        for event in (*peer.changes, *peer.gaps):
+            whole.update(f"{peer.name} {event!r}\n".encode())
     whole.update(f"{world.now!r} {world.events}".encode())
     return whole.hexdigest()[:16]
 
 
-def report(name: str, peers: int, seed: int, outcome: Outcome) -> str:
+def report(name: str, peers: int, seed: int, outcome: ScenarioOutcome) -> str:
     """Return the summary of a run: its statistics, and whether the contract holds."""
     world = outcome.world
     counts: Counter[str] = Counter()
@@ -68,20 +68,20 @@ def report(name: str, peers: int, seed: int, outcome: Outcome) -> str:
     doc = SCENARIOS[name].__doc__ or ""
     lines = [
         f"{name}, {peers} peers, seed {seed}: {doc.splitlines()[0]}",
-        f"  duration: {outcome.happened - BEGINNING:.2f} s, {world.events} events, fingerprint {fingerprint(world)}",
+        f"  duration: {outcome.happened - START_TIME:.2f} s, {world.events} events, fingerprint {fingerprint(world)}",
         f"  peers: {len(world.peers)} in all, {len(world.running)} up at the end, degrees {_range(degrees)}",
-        f"  sent: {sum(len(peer.said) for peer in world.peers)} messages; delivered: "
+        f"  sent: {sum(len(peer.sent) for peer in world.peers)} messages; delivered: "
         f"{sum(len(peer.received) for peer in world.peers)} bundles; gaps: "
         f"{sum(len(peer.gaps) for peer in world.peers)}",
         *(f"  {what}: {counts[what]}" for what in sorted(counts) if counts[what]),
     ]
     lines += [f"  {note}" for note in world.notes]
-    lines += [f"  VIOLATED {violation}" for violation in outcome.violations[:SHOWN]]
-    if len(outcome.violations) > SHOWN:
-        lines.append(f"  VIOLATED and {len(outcome.violations) - SHOWN} more")
+    lines += [f"  VIOLATED {violation}" for violation in outcome.violations[:MAX_VIOLATIONS_SHOWN]]
+    if len(outcome.violations) > MAX_VIOLATIONS_SHOWN:
+        lines.append(f"  VIOLATED and {len(outcome.violations) - MAX_VIOLATIONS_SHOWN} more")
     if outcome.violations:
-        home = f" --at-home {world.at_home:g}" if world.at_home else ""
-        lines.append(f"  to reproduce: python -m twisted_p2p.sim run {name} --peers {peers} --seed {seed}{home}")
+        nat_option = f" --at-home {world.at_home:g}" if world.at_home else ""
+        lines.append(f"  to reproduce: python -m twisted_p2p.sim run {name} --peers {peers} --seed {seed}{nat_option}")
     else:
         lines.append(
             f"  the contract holds; settled after {outcome.rested - outcome.happened:.2f} s (limit {outcome.limit:g} s)"

@@ -17,52 +17,52 @@ from zope.interface import implementer
 
 from twisted_p2p.core.actions import (
     Actions,
-    Answered,
-    Asked,
+    AdmissionRefused,
     Banned,
     Bundle,
     Changed,
     Deliver,
     Dial,
-    Fault,
     Finished,
     Fork,
     Gap,
     HandOver,
     Hangup,
-    Pause,
+    JoinCircuit,
+    OpenTunnel,
+    PauseReading,
     Receipt,
-    Refused,
-    Relay,
-    Renew,
-    Seen,
-    Within,
-    Write,
-    around_commit,
+    ReceiptUpdate,
+    ReplaceCore,
+    RequestFault,
+    RequestOutcome,
+    RequestReceived,
+    WriteLines,
+    split_at_commit,
 )
 from twisted_p2p.core.config import Config
-from twisted_p2p.core.direct.asking import Question
+from twisted_p2p.core.direct.asking import OutgoingRequest
 from twisted_p2p.core.interfaces import ISigner, LogEntry, Stream
 from twisted_p2p.core.invitation import Invitation
-from twisted_p2p.core.links.access import Access
+from twisted_p2p.core.links.access import AccessRules
 from twisted_p2p.core.peer import PeerCore
-from twisted_p2p.core.shell import IPeerShell, Tally, Told
+from twisted_p2p.core.shell import ApplicationEvent, IPeerShell, ShellCounters
 from twisted_p2p.core.wire import GROUP_ID, History, groups_of, read_bundle
-from twisted_p2p.sim.backlog import Backlog
+from twisted_p2p.sim.backlog import ReadBacklog
 from twisted_p2p.sim.signing import CountingVerifier
 from twisted_p2p.sim.steadyclock import SteadyClock
-from twisted_p2p.store.dictionarydb import KeptEntries
+from twisted_p2p.store.dictionarydb import DictionaryDatabase
 from twisted_p2p.store.log.streamlog import MemoryLog
 
 if TYPE_CHECKING:
-    from twisted_p2p.sim.world import Call, Connection, World
+    from twisted_p2p.sim.world import SimConnection, SimDelayedCall, World
 
 Address = tuple[str, int]
-RETRY = 1.0
+RESTART_DELAY = 1.0
 """Seconds after which a peer restarts when its log has failed."""
 
 
-class Commit(enum.Enum):
+class CommitOutcome(enum.Enum):
     """The outcome of a simulated commit."""
 
     WORKS = enum.auto()
@@ -72,18 +72,18 @@ class Commit(enum.Enum):
 
 
 @attrs.frozen
-class Snapshot:
+class DiskSnapshot:
     """A copy of a peer's disk at time `at`. `received`, `gaps` and `request_counts` are the application's data."""
 
     at: float
     log: MemoryLog
     received: list[Bundle]
     gaps: list[Gap]
-    heard: Counter[tuple[str, int]]
+    request_counts: Counter[tuple[str, int]]
 
 
 @attrs.define
-class Traffic:
+class TrafficCounters:
     """Counts the lines and bytes that a peer has sent and received."""
 
     lines_in: int = 0
@@ -92,7 +92,7 @@ class Traffic:
     bytes_out: int = 0
 
 
-class Mask(Protocol):
+class TrafficFilter(Protocol):
     """Intercepts the traffic between a hostile peer's core and the network."""
 
     def out(self, link: int, lines: list[bytes]) -> list[bytes]:
@@ -112,50 +112,50 @@ class SimPeer:
         self._rng = random.Random(f"{world.seed} {name}")
         self.log = MemoryLog(config)
         """The peer's disk, which survives restarts."""
-        self.dictionaries = KeptEntries()
+        self.dictionaries = DictionaryDatabase()
         self._history: History | None = None
         self._access = world.access
         self._about = ""
         self.verifier = CountingVerifier(world.verifier)
-        self.traffic = Traffic()
-        self.mask: Mask | None = None
+        self.traffic = TrafficCounters()
+        self.mask: TrafficFilter | None = None
         """The traffic filter of a hostile peer, or None for an honest peer."""
         self.core = self._make_core()
         self.peer = signer.peer
         self.near: list[Address] = []
         """The addresses on the peer's LAN at which `look_around` can discover peers."""
-        self.connections: dict[int, Connection] = {}
-        self.joined: dict[int, int] = {}
+        self.connections: dict[int, SimConnection] = {}
+        self.circuits: dict[int, int] = {}
         """The relay circuits: maps each relayed link to the link on which its data is forwarded."""
         self.handed: list[HandOver] = []
         """The links for file transfers, including failed attempts. The simulator sends nothing on them."""
-        self.listeners: list[Callable[[Told], object]] = []
+        self.listeners: list[Callable[[ApplicationEvent], object]] = []
         self.received: list[Bundle] = []
         self.gaps: list[Gap] = []
         self.forks: list[Fork] = []
         self.banned: list[Banned] = []
         self.changes: list[Changed] = []
-        self.refused: list[Refused] = []
+        self.refused: list[AdmissionRefused] = []
         self.asked: dict[int, str] = {}
         """The message id of each `ask_who_has` call, by caller number."""
         self.seen: dict[int, Receipt | None] = {}
         """The latest receipt of each `ask_who_has` call, by caller number."""
-        self.ends: dict[int, list[Answered]] = {}
+        self.request_results: dict[int, list[RequestOutcome]] = {}
         """The results of this peer's direct requests, by key.
 
         A request that is pending when the process exits never gets a response. After the restart, its result is
         `RequestFault.LOST`.
         """
-        self.heard: Counter[tuple[str, int]] = Counter()
+        self.request_counts: Counter[tuple[str, int]] = Counter()
         """How often each request was delivered to this peer, by requester id and request number."""
-        self.on_asked: Callable[[Asked], object] = lambda asked: None
-        self.on_commit: Callable[[], Commit] = lambda: Commit.WORKS
+        self.on_asked: Callable[[RequestReceived], object] = lambda asked: None
+        self.on_commit: Callable[[], CommitOutcome] = lambda: CommitOutcome.WORKS
         """Decides the outcome of the next commit."""
         self._joins: dict[Address, bool] = {}
         """The seed addresses, each with the `genesis` argument that was passed to `join`."""
         self._genesis = False
         self._epoch = 0
-        self._retry: Call | None = None
+        self._retry: SimDelayedCall | None = None
         self.lives = 1
         """The number of processes that have run this peer, including the current one."""
         self._returns = False
@@ -163,33 +163,33 @@ class SimPeer:
         self.running = self.frozen = self.finished = False
         self.clock_error = 0.0
         """Seconds by which the peer's wall clock is ahead of the true time. It may be changed at any time."""
-        self._told_error = 0.0
+        self._reported_error = 0.0
         """The `clock_error` that was last reported to the core."""
         self.steady = SteadyClock(world)
         self.read_rate = 0.0
         """Bytes per second that the peer has the CPU to read, or 0 for no limit."""
-        self.said: list[tuple[float, bytes]] = []
+        self.sent: list[tuple[float, bytes]] = []
         """The messages that the peer has broadcast, each with the time of its broadcast."""
         self.places: dict[bytes, tuple[Stream, range]] = {}
         """For each message of this peer, its stream and a range of sequence numbers that contains it."""
-        self.doubtful: dict[bytes, None] = {}
+        self.maybe_lost: dict[bytes, None] = {}
         """The messages that the peer has broadcast, and that may be missing on its disk."""
         self.is_old_copy = False
         """Whether the peer's disk was restored from an old copy."""
         self.member_since: float | None = None
         """The virtual time at which the peer became a member of the network."""
         self._since: float | None = None
-        self.backlog = Backlog(self)
+        self.backlog = ReadBacklog(self)
         self._is_due = False
         """Whether the core is to be woken once the event loop has read from all connections."""
         self.left: Deferred[None] = Deferred()
         self._waiting: list[Callable[[], object]] = []
-        self._timer: Call | None = None
+        self._timer: SimDelayedCall | None = None
 
     @property
     def stream(self) -> Stream:
         """The stream in which this peer broadcasts."""
-        return self.core.spread.own
+        return self.core.eager_push.own
 
     def __repr__(self) -> str:
         return f"<{self.name} {self.peer[:6]}>"
@@ -218,7 +218,7 @@ class SimPeer:
     def history(self, history: History) -> None:
         self._history = self.core.baseline.wanted = history
 
-    def admit(self, access: Access) -> None:
+    def admit(self, access: AccessRules) -> None:
         """Replace the access rules, which decide which peers may join."""
         self._access = access
         if self.running:
@@ -251,7 +251,7 @@ class SimPeer:
 
     def adopt(self, invitation: Invitation) -> None:
         """Adopt the key of an invitation. A world has a single network name, so only the key can differ."""
-        self.admit(Access(keys=(invitation.key,) if invitation.key else ()))
+        self.admit(AccessRules(keys=(invitation.key,) if invitation.key else ()))
 
     def has_joined(self, invitation: Invitation) -> bool:
         """Return whether this peer has the key of an invitation."""
@@ -267,10 +267,10 @@ class SimPeer:
         return False
 
     @property
-    def tally(self) -> Tally:
+    def tally(self) -> ShellCounters:
         """The peer's traffic counters, and the counts of refused links."""
         refused = Counter(refused.why for refused in self.refused)
-        return Tally(self.traffic.bytes_in, self.traffic.bytes_out, refused=refused)
+        return ShellCounters(self.traffic.bytes_in, self.traffic.bytes_out, refused=refused)
 
     def broadcast(self, encoded: Sequence[bytes]) -> None:
         """Broadcast encoded messages. Do nothing if the process is down or paused."""
@@ -278,7 +278,7 @@ class SimPeer:
             stream = self.stream
             first = self.core.positions.of(stream)
             if self.do(lambda now: self.core.broadcast(list(encoded), now)):
-                self.said += [(self.world.now, message) for message in encoded]
+                self.sent += [(self.world.now, message) for message in encoded]
                 places = range(first, self.log.saved.positions[stream])
                 self.places.update(dict.fromkeys(encoded, (stream, places)))
 
@@ -330,9 +330,13 @@ class SimPeer:
 
         Without a timeout, send a direct message, which has no response.
         """
-        key = len(self.ends) + 1
-        self.ends[key] = []
-        self.run(lambda core, now: core.ask(peer, Question(key, b"%d" % key, answer=timeout is not None), timeout, now))
+        key = len(self.request_results) + 1
+        self.request_results[key] = []
+        self.run(
+            lambda core, now: core.ask(
+                peer, OutgoingRequest(key, b"%d" % key, answer=timeout is not None), timeout, now
+            )
+        )
 
     def reload(self) -> None:
         """Do nothing, because a simulated peer has no access files. Use `admit` to set the rules."""
@@ -344,7 +348,7 @@ class SimPeer:
 
     def bans(self) -> list[Banned]:
         """Return the current bans of peers and addresses."""
-        return [ban for ban in self.banned if self.core.conduct.is_banned(ban.subject)]
+        return [ban for ban in self.banned if self.core.penalties.is_banned(ban.subject)]
 
     def lift(self, subject: str) -> bool:
         """Lift a ban, and return whether there was one."""
@@ -378,37 +382,43 @@ class SimPeer:
 
     def load(self) -> None:
         """Create a new process on the existing disk, without starting it."""
-        self.dictionaries = self.dictionaries.handed_over()
+        self.dictionaries = self.dictionaries.hand_over()
         self.core = self._make_core()
         self.finished, self.left = False, Deferred()
         self.frozen, self.lives, self._since = False, self.lives + 1, None
         self._returns = bool(self.log.saved.values.get("member"))
         if not self._returns:
             self.member_since = None
-        self._told_error = 0.0
-        self.ends = {key: ends or [Answered(key, fault=Fault.LOST)] for key, ends in self.ends.items()}
-        self.backlog, self._is_due = Backlog(self), False
+        self._reported_error = 0.0
+        self.request_results = {
+            key: ends or [RequestOutcome(key, fault=RequestFault.LOST)] for key, ends in self.request_results.items()
+        }
+        self.backlog, self._is_due = ReadBacklog(self), False
         self._waiting.clear()
         for entry in self.log.entries(self._number(), sys.maxsize):
             self._read(entry)
 
-    def snapshot(self) -> Snapshot:
+    def snapshot(self) -> DiskSnapshot:
         """Return a copy of the peer's disk, including the application's data."""
-        return Snapshot(self.world.now, copy.deepcopy(self.log), [*self.received], [*self.gaps], self.heard.copy())
+        return DiskSnapshot(
+            self.world.now, copy.deepcopy(self.log), [*self.received], [*self.gaps], self.request_counts.copy()
+        )
 
-    def restore(self, snapshot: Snapshot) -> None:
+    def restore(self, snapshot: DiskSnapshot) -> None:
         """Replace the peer's disk with an old copy. The peer must be down."""
         self.log, self.received, self.gaps = snapshot.log, snapshot.received, snapshot.gaps
         # The log's record of recent requests is lost too. Duplicates from before the restore are still reported.
-        self.heard = snapshot.heard | Counter({question: n for question, n in self.heard.items() if n > 1})
+        self.request_counts = snapshot.request_counts | Counter(
+            {question: n for question, n in self.request_counts.items() if n > 1}
+        )
         self.is_old_copy = True
-        self.doubtful.update(dict.fromkeys(message for at, message in self.said if at >= snapshot.at))
+        self.maybe_lost.update(dict.fromkeys(message for at, message in self.sent if at >= snapshot.at))
 
     def forget(self) -> None:
         """Reset the application to that of a newcomer. Its earlier broadcasts may not reach other peers."""
         self.received, self.gaps, self._returns = [], [], False
         self.member_since = None if self.core.member_since is None else self.world.now
-        self.doubtful.update(dict.fromkeys(message for _, message in self.said))
+        self.maybe_lost.update(dict.fromkeys(message for _, message in self.sent))
 
     def _number(self) -> int:
         """Return the number of the last log entry that the application has received."""
@@ -458,19 +468,19 @@ class SimPeer:
         if self.frozen:
             self.when_thawed(lambda: self.do(call))
             return False
-        if self.clock_error != self._told_error:
-            self._told_error = self.clock_error
+        if self.clock_error != self._reported_error:
+            self._reported_error = self.clock_error
             self.core.clock_set(self.clock_error)
         now = self.steady.seconds()
         if self.core.is_outdated(now):
             self._renew()
             return False
         actions = call(now)
-        before, after = around_commit(actions)
+        before, after = split_at_commit(actions)
         self._perform(before)
-        is_kept = not (actions or self.log.is_changed) or self._commit()
+        is_stored = not (actions or self.log.is_changed) or self._commit()
         if not self.running:
-            return is_kept
+            return is_stored
         self._note_republished()
         self._perform(after)
         if self.core.member_since != self._since:
@@ -478,7 +488,7 @@ class SimPeer:
             if not self._returns or self.member_since is None:
                 self.member_since = None if self._since is None else self.world.now
         self._set_timer()
-        return is_kept
+        return is_stored
 
     def _commit(self) -> bool:
         """Commit the log, and return whether the changes of this turn are stored.
@@ -486,16 +496,16 @@ class SimPeer:
         The process may end here, before the rest of the turn.
         """
         ends = self.on_commit()
-        if ends in (Commit.FAILS, Commit.DIES_BEFORE):
+        if ends in (CommitOutcome.FAILS, CommitOutcome.DIES_BEFORE):
             self.log.rollback()
         else:
             self.log.commit()
-        if ends is not Commit.WORKS:
+        if ends is not CommitOutcome.WORKS:
             self.kill()
-        if ends is Commit.FAILS:
+        if ends is CommitOutcome.FAILS:
             # A real shell also starts a new core, once the disk can be written again.
-            self._retry = self.world.callLater(RETRY, self.restart)
-        return ends in (Commit.WORKS, Commit.DIES_AFTER)
+            self._retry = self.world.callLater(RESTART_DELAY, self.restart)
+        return ends in (CommitOutcome.WORKS, CommitOutcome.DIES_AFTER)
 
     def _note_republished(self) -> None:
         """Record the new positions of the peer's own messages if the core has republished them in a new stream."""
@@ -542,8 +552,8 @@ class SimPeer:
 
     def _perform(self, actions: Actions) -> None:
         for action in actions:
-            if isinstance(action, Write):
-                if action.link not in self.joined:
+            if isinstance(action, WriteLines):
+                if action.link not in self.circuits:
                     self.world.write(self, action if self.mask is None else self._masked(self.mask, action))
             elif isinstance(action, Dial):
                 self.world.dial(self, action)
@@ -551,24 +561,24 @@ class SimPeer:
                 connection = self.connections.pop(action.link, None)
                 if connection is not None:
                     self.world.close(connection, self, action.link)
-            elif isinstance(action, Pause):
+            elif isinstance(action, PauseReading):
                 self.world.pause(self, action)
             elif isinstance(action, Banned):
                 self.banned.append(action)
             elif isinstance(action, Finished):
                 self._finish()
-            elif isinstance(action, Renew):
+            elif isinstance(action, ReplaceCore):
                 self._renew()
-            elif isinstance(action, Refused):
+            elif isinstance(action, AdmissionRefused):
                 self.refused.append(action)
             elif isinstance(action, HandOver):
                 self.handed.append(action)
-            elif isinstance(action, Relay):
-                self.joined |= {action.link: action.other, action.other: action.link}
-            elif isinstance(action, Within):
-                self.world.go_on_within(self, action)
+            elif isinstance(action, JoinCircuit):
+                self.circuits |= {action.link: action.other, action.other: action.link}
+            elif isinstance(action, OpenTunnel):
+                self.world.open_circuit(self, action)
             else:
-                self._keep(action)
+                self._record_event(action)
                 for listener in self.listeners:
                     listener(action)
 
@@ -577,13 +587,13 @@ class SimPeer:
         self.kill()
         self.restart()
 
-    def _masked(self, mask: Mask, action: Write) -> Write:
-        return Write(action.link, mask.out(action.link, action.lines))
+    def _masked(self, mask: TrafficFilter, action: WriteLines) -> WriteLines:
+        return WriteLines(action.link, mask.out(action.link, action.lines))
 
     def receive(self, link: int, lines: list[bytes]) -> None:
         """Handle lines that have arrived on a link."""
-        if link in self.joined:
-            self.world.write(self, Write(self.joined[link], lines))
+        if link in self.circuits:
+            self.world.write(self, WriteLines(self.circuits[link], lines))
             return
         if self.mask is not None:
             lines = self.mask.into(link, lines)
@@ -595,19 +605,19 @@ class SimPeer:
         if not self.left.called:
             self.left.callback(None)
 
-    def _keep(self, told: Told) -> None:
-        if isinstance(told, Deliver):
-            self.received.extend(told.bundles)
-        elif isinstance(told, Gap):
-            self.gaps.append(told)
-        elif isinstance(told, Fork):
-            self.forks.append(told)
-        elif isinstance(told, Seen):
-            self.seen[told.caller] = told.receipt
-        elif isinstance(told, Answered) and told.key in self.ends:
-            self.ends[told.key].append(told)
-        elif isinstance(told, Asked):
-            self.heard[told.peer, told.number] += 1
-            self.on_asked(told)
-        elif isinstance(told, Changed):
-            self.changes.append(told)
+    def _record_event(self, event: ApplicationEvent) -> None:
+        if isinstance(event, Deliver):
+            self.received.extend(event.bundles)
+        elif isinstance(event, Gap):
+            self.gaps.append(event)
+        elif isinstance(event, Fork):
+            self.forks.append(event)
+        elif isinstance(event, ReceiptUpdate):
+            self.seen[event.caller] = event.receipt
+        elif isinstance(event, RequestOutcome) and event.key in self.request_results:
+            self.request_results[event.key].append(event)
+        elif isinstance(event, RequestReceived):
+            self.request_counts[event.peer, event.number] += 1
+            self.on_asked(event)
+        elif isinstance(event, Changed):
+            self.changes.append(event)

@@ -8,17 +8,17 @@ from collections.abc import Callable
 
 import attrs
 
-from twisted_p2p.core.actions import Polled
+from twisted_p2p.core.actions import PollUpdate
 from twisted_p2p.core.config import LAN, Config
-from twisted_p2p.core.shell import Told
+from twisted_p2p.core.shell import ApplicationEvent
 from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.signing import CheapSigner
-from twisted_p2p.sim.stage import say
+from twisted_p2p.sim.stage import broadcast_from
 from twisted_p2p.sim.world import World
 
 
 @attrs.frozen
-class Step:
+class FaultStep:
     """A fault and its time. `chance` seeds its random choices, such as which peers it affects."""
 
     at: float
@@ -30,7 +30,7 @@ class Step:
 
 
 @attrs.frozen
-class Plan:
+class FaultPlan:
     """The parameters of a network, and the faults to inject into it."""
 
     seed: int
@@ -39,7 +39,7 @@ class Plan:
     latency: tuple[float, float]
     bandwidth: float
     loss: float
-    steps: tuple[Step, ...]
+    steps: tuple[FaultStep, ...]
     at_home: float = 0.0
     equals: bool = False
     """Whether each initial peer may create the network, and broadcasts before it has met the other peers."""
@@ -48,7 +48,7 @@ class Plan:
     """
 
 
-def describe(plan: Plan) -> str:
+def describe(plan: FaultPlan) -> str:
     """Format a plan: its non-default settings and its steps."""
     unusual = [
         f"{field.name}={getattr(plan.config, field.name):g}"
@@ -79,13 +79,13 @@ def _unacquainted_parts(peers: list[SimPeer]) -> list[list[SimPeer]]:
 
 
 @attrs.define(eq=False)
-class Play:
+class PlanRunner:
     """The state of a running plan."""
 
     world: World
-    plan: Plan
+    plan: FaultPlan
     happened: Counter[str] = attrs.field(factory=Counter)
-    polls: dict[tuple[SimPeer, int, int], list[Polled]] = attrs.field(factory=dict)
+    polls: dict[tuple[SimPeer, int, int], list[PollUpdate]] = attrs.field(factory=dict)
     """The results of each poll, by requesting peer, its process number, and the poll number."""
 
     def begin(self) -> None:
@@ -100,7 +100,7 @@ class Play:
             peer.start()
             peer.join([other.address for other in peers[:3]], genesis=True)
         self.world.run(self.world.rng.choice((0.001, 0.02, 0.5)))
-        say(peers)
+        broadcast_from(peers)
 
     def pause(self) -> None:
         """Run until the network has forgotten the crashed peers, and then restart them with their logs.
@@ -120,7 +120,7 @@ class Play:
                 peer.kill()
         self.world.run(self.plan.pause)
         for peer in dead:
-            self.back(peer)
+            self.restart_peer(peer)
             peer.forget()
         # A forgotten hostile peer may broadcast everything again, which harms only its own stream. If a running honest
         # peer shares its key, the key was not forgotten, and the honest peer's messages are still checked.
@@ -140,9 +140,9 @@ class Play:
         key = (peer, peer.lives, len(self.polls) + 1)
         self.polls[key] = []
 
-        def note(told: Told) -> None:
-            if isinstance(told, Polled) and told.caller == key[-1] and peer.lives == key[1]:
-                self.polls[key].append(told)
+        def note(event: ApplicationEvent) -> None:
+            if isinstance(event, PollUpdate) and event.caller == key[-1] and peer.lives == key[1]:
+                self.polls[key].append(event)
 
         peer.listeners = [*peer.listeners, note]
         peer.run(lambda core, now: core.ask_all(key[-1], "", b'"?"', timeout, now))
@@ -151,11 +151,11 @@ class Play:
         """Check that each poll has exactly one result, or none if the requesting peer has crashed since."""
         return [
             f"requests: {peer} has {len(polled)} results for poll {number}"
-            for (peer, life, number), polled in self.polls.items()
-            if len(polled) != 1 and (polled or (peer.running and peer.lives == life))
+            for (peer, run_id, number), polled in self.polls.items()
+            if len(polled) != 1 and (polled or (peer.running and peer.lives == run_id))
         ]
 
-    def someone(self, rng: random.Random) -> SimPeer:
+    def random_peer(self, rng: random.Random) -> SimPeer:
         """Return a random running peer."""
         return rng.choice(self.world.running)
 
@@ -165,34 +165,34 @@ class Play:
         peer.start()
         peer.join([self.world.peers[0].address, *addresses])
 
-    def again(self, peer: SimPeer, same_key: bool) -> None:
+    def replace_peer(self, peer: SimPeer, same_key: bool) -> None:
         """Start a new peer with an empty log at the address of a crashed peer."""
         if peer.address in self.world.listening:
             return
         if same_key and any(other.peer == peer.peer for other in self.world.running):
             return
         signer = CheapSigner(peer.peer) if same_key else None
-        home = self.world.routers.homes.get(peer, "")
-        new = self.world.add(name=f"{peer.name}+", signer=signer, address=peer.address, home=home)
+        public_ip = self.world.routers.public_ips.get(peer, "")
+        new = self.world.add(name=f"{peer.name}+", signer=signer, address=peer.address, home=public_ip)
         if peer.address == self.world.peers[0].address:
             new.start()
             new.join([other.address for other in self.world.running if other is not new][:3], genesis=True)
         else:
             self.join(new)
 
-    def back(self, peer: SimPeer) -> None:
+    def restart_peer(self, peer: SimPeer) -> None:
         """Restart a crashed peer with its log, unless another peer now has its address or key."""
-        twin = any(other.peer == peer.peer for other in self.world.running)
-        if not (peer.running or peer.finished or twin or peer.address in self.world.listening):
+        has_duplicate = any(other.peer == peer.peer for other in self.world.running)
+        if not (peer.running or peer.finished or has_duplicate or peer.address in self.world.listening):
             peer.restart()
 
-    def one_of_each_key(self) -> None:
+    def kill_duplicates(self) -> None:
         """Kill all but the first running peer with each key, because they would conflict forever."""
-        kept: dict[str, SimPeer] = {}
+        survivors: dict[str, SimPeer] = {}
         for peer in self.world.running:
-            kept.setdefault(peer.peer, peer)
+            survivors.setdefault(peer.peer, peer)
         for peer in self.world.peers:
-            if kept.get(peer.peer, peer) is not peer:
+            if survivors.get(peer.peer, peer) is not peer:
                 peer.kill()
 
     def later(self, seconds: float, call: Callable[[], object]) -> None:

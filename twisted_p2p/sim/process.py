@@ -9,14 +9,14 @@ from typing import TYPE_CHECKING, Any
 from twisted.internet.defer import Deferred, succeed
 from zope.interface import implementer
 
-from twisted_p2p.core.shell import IPeerShell, Told
+from twisted_p2p.core.shell import ApplicationEvent, IPeerShell
 from twisted_p2p.sim.peer import SimPeer
 
 if TYPE_CHECKING:
-    from twisted_p2p.sim.world import Call, World
+    from twisted_p2p.sim.world import SimDelayedCall, World
 
 
-class Timers:
+class ProcessClock:
     """The clock of one simulated process. Its timers stop when the process ends."""
 
     def __init__(self, world: World) -> None:
@@ -27,7 +27,7 @@ class Timers:
         """See `IReactorTime.seconds`."""
         return self._world.seconds()
 
-    def callLater(self, delay: float, function: Callable[..., object], *args: Any, **kwargs: Any) -> Call:
+    def callLater(self, delay: float, function: Callable[..., object], *args: Any, **kwargs: Any) -> SimDelayedCall:
         """See `IReactorTime.callLater`."""
 
         def call() -> None:
@@ -41,7 +41,7 @@ class Timers:
 
 
 @implementer(IPeerShell)
-class Process:
+class SimProcess:
     """A process that runs a simulated peer.
 
     A restart keeps the `SimPeer` but creates a new node. Each node therefore has its own `SimProcess`, which proxies
@@ -53,16 +53,16 @@ class Process:
     """
 
     def __init__(self, peer: SimPeer) -> None:
-        self._peer, self.clock = peer, Timers(peer.world)
-        self.listeners: list[Callable[[Told], object]] = []
-        peer.listeners.append(self._tell)
+        self._peer, self.clock = peer, ProcessClock(peer.world)
+        self.listeners: list[Callable[[ApplicationEvent], object]] = []
+        peer.listeners.append(self._notify)
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._peer, name)
 
-    def _tell(self, told: Told) -> None:
+    def _notify(self, event: ApplicationEvent) -> None:
         for listener in self.listeners:
-            listener(told)
+            listener(event)
 
     def start(self) -> None:
         """Start listening. Raises ValueError after `end`."""
@@ -77,6 +77,6 @@ class Process:
     def end(self) -> None:
         """End the process. Its peer must be down."""
         self.clock.is_over = True
-        self._peer.listeners.remove(self._tell)
+        self._peer.listeners.remove(self._notify)
         # The copy stays down, and lets the old node still query its last state.
         self._peer = copy.copy(self._peer)

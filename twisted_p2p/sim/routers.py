@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from twisted_p2p.sim.peer import Address, SimPeer
 
 
-class Ports(enum.Enum):
+class NatPortPolicy(enum.Enum):
     """How a NAT chooses the public port for connections from one private port.
 
     RFC 4787, section 4.1, calls `KEEPS` and `CHOOSES` endpoint-independent.
@@ -24,11 +24,11 @@ class Ports(enum.Enum):
     DRAWS = enum.auto()  # a new port for each connection (symmetric NAT)
 
 
-_REMEMBERED = 1.0
+_MAPPING_LIFETIME = 1.0
 
 
 @attrs.define(eq=False)
-class Routers:
+class NatRouters:
     """The NAT routers of a simulated network, and the peers behind them.
 
     A peer with a public address behind a firewall is modelled in the same way.
@@ -40,24 +40,28 @@ class Routers:
         ports: The port policies of individual routers, by public IP address.
     """
 
-    homes: dict[SimPeer, str] = attrs.field(factory=dict)
+    public_ips: dict[SimPeer, str] = attrs.field(factory=dict)
     opened: dict[Address, SimPeer] = attrs.field(factory=dict)
     """The forwarded ports, each with the peer that it leads to."""
-    usual: Ports = Ports.KEEPS
+    usual: NatPortPolicy = NatPortPolicy.KEEPS
     refuse: bool = False
-    ports: dict[str, Ports] = attrs.field(factory=dict)
+    ports: dict[str, NatPortPolicy] = attrs.field(factory=dict)
     _chosen: dict[tuple[SimPeer, int], tuple[int, float]] = attrs.field(factory=dict)
     """The public port for each private port, and when the mapping was last used."""
     _last: int = 0
 
-    def outside(self, peer: SimPeer, port: int, now: float) -> int:
+    def public_port(self, peer: SimPeer, port: int, now: float) -> int:
         """Return the public source port of a connection that `peer` opens from `port`."""
-        home = self.homes.get(peer)
-        kind = Ports.KEEPS if home is None else self.ports.get(home, self.usual)
-        if kind is Ports.KEEPS:
+        public_ip = self.public_ips.get(peer)
+        kind = NatPortPolicy.KEEPS if public_ip is None else self.ports.get(public_ip, self.usual)
+        if kind is NatPortPolicy.KEEPS:
             return port
         chosen, used = self._chosen.get((peer, port), (0, 0.0))
-        if not chosen or kind is Ports.DRAWS or (kind is Ports.FORGETS and now - used > _REMEMBERED):
+        if (
+            not chosen
+            or kind is NatPortPolicy.DRAWS
+            or (kind is NatPortPolicy.FORGETS and now - used > _MAPPING_LIFETIME)
+        ):
             self._last += 1
             chosen = 1024 + self._last % 15_000
         self._chosen[peer, port] = chosen, now
@@ -65,11 +69,11 @@ class Routers:
 
     def lets_in(self, dialler: SimPeer, target: SimPeer, dialled: Sequence[Address]) -> bool:
         """Return whether a connection reaches `target`, which was found at one of the `dialled` addresses."""
-        home = self.homes.get(target)
+        public_ip = self.public_ips.get(target)
         is_forwarded = any(self.opened.get(address) is target for address in dialled)
-        return home is None or home == self.homes.get(dialler) or is_forwarded
+        return public_ip is None or public_ip == self.public_ips.get(dialler) or is_forwarded
 
-    def seen(self, peer: SimPeer, by: SimPeer) -> str:
+    def observed_ip(self, peer: SimPeer, by: SimPeer) -> str:
         """Return the IP address of `peer` as observed by the peer `by`."""
-        home = self.homes.get(peer)
-        return peer.address[0] if home is None or home == self.homes.get(by) else home
+        public_ip = self.public_ips.get(peer)
+        return peer.address[0] if public_ip is None or public_ip == self.public_ips.get(by) else public_ip

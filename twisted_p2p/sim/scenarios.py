@@ -12,12 +12,12 @@ from functools import partial
 import attrs
 from nacl.signing import SigningKey
 
-from twisted_p2p.core.links.access import Access, PeerList, derive_key
+from twisted_p2p.core.links.access import AccessRules, PeerList, derive_key
 from twisted_p2p.core.wire import History
-from twisted_p2p.sim.peer import Address, Commit, SimPeer
+from twisted_p2p.sim.peer import Address, CommitOutcome, SimPeer
 from twisted_p2p.sim.signing import CheapSigner
-from twisted_p2p.sim.stage import JOIN_LIMIT, SPEAKERS, build, say, settle, talk
-from twisted_p2p.sim.stage import Violated as Violated  # re-exported for applications
+from twisted_p2p.sim.stage import JOIN_LIMIT, MAX_SENDERS, broadcast_for, broadcast_from, build, settle
+from twisted_p2p.sim.stage import InvariantViolated as InvariantViolated  # re-exported for applications
 from twisted_p2p.sim.world import World
 from twisted_p2p.store.identity import Ed25519Signer, Ed25519Verifier
 
@@ -39,8 +39,8 @@ def join_one_by_one(world: World, peers: int) -> float:
     for _ in range(peers - 1):
         newcomer = world.newcomer()
         world.run_until(lambda: world.peers[-1].member_since is not None, JOIN_LIMIT)
-        if len(world.peers) % max(1, peers // SPEAKERS) == 0:
-            say([newcomer])
+        if len(world.peers) % max(1, peers // MAX_SENDERS) == 0:
+            broadcast_from([newcomer])
     return 10
 
 
@@ -52,7 +52,7 @@ def join_at_once(world: World, peers: int) -> float:
         world.newcomer()
     for _ in range(5):
         world.run(0.5)
-        say([peer for peer in world.peers if peer.member_since is not None][-SPEAKERS:])
+        broadcast_from([peer for peer in world.peers if peer.member_since is not None][-MAX_SENDERS:])
     return JOIN_LIMIT
 
 
@@ -60,14 +60,14 @@ def join_at_once(world: World, peers: int) -> float:
 def newcomers_through_each_other(world: World, peers: int) -> float:
     """Two newcomers join simultaneously through each other and through the genesis."""
     members = build(world, peers)
-    say(members)
+    broadcast_from(members)
     world.run(1)
     one, other = world.add(), world.add()
     one.start()
     other.start()
     one.join([other.address, members[0].address])
     other.join([one.address, members[0].address])
-    say(members)
+    broadcast_from(members)
     return 15
 
 
@@ -86,7 +86,7 @@ def genesis_comes_late(world: World, peers: int) -> float:
 @scenario
 def everyone_talks(world: World, peers: int) -> float:
     """Every peer broadcasts ten messages, all at the same time."""
-    say(build(world, peers), 10)
+    broadcast_from(build(world, peers), 10)
     return 10
 
 
@@ -94,9 +94,9 @@ def everyone_talks(world: World, peers: int) -> float:
 def one_talks_much(world: World, peers: int) -> float:
     """One peer broadcasts a thousand messages in ten bursts."""
     members = build(world, peers)
-    speaker = world.rng.choice(members)
+    sender = world.rng.choice(members)
     for _ in range(10):
-        say([speaker], 100)
+        broadcast_from([sender], 100)
         world.run(0.1)
     return 10
 
@@ -112,11 +112,11 @@ def third_dies(world: World, peers: int) -> float:
         victim = queue.pop(0)
         victims[victim] = None
         queue += [other for other in by_id[victim].core.overlay.active if other not in victims]
-    say(members[:SPEAKERS])
+    broadcast_from(members[:MAX_SENDERS])
     world.run(0.003)
     for victim in victims:
         by_id[victim].kill()
-    talk(world, world.running, 3)
+    broadcast_for(world, world.running, 3)
     return 40
 
 
@@ -127,9 +127,9 @@ def freeze_and_thaw(world: World, peers: int) -> float:
     long, short = world.rng.sample(members, 2)
     long.freeze()
     short.freeze()
-    talk(world, members, 3)
+    broadcast_for(world, members, 3)
     short.thaw()
-    talk(world, members, 57)
+    broadcast_for(world, members, 57)
     long.thaw()
     return 30
 
@@ -151,7 +151,7 @@ def _cut(world: World, peers: int, both: bool) -> float:
     one = world.rng.choice(members)
     neighbour = world.rng.choice(list(one.core.overlay.active))
     world.cut(one, next(peer for peer in members if peer.peer == neighbour), both)
-    talk(world, members, 30)
+    broadcast_for(world, members, 30)
     world.heal()
     return 20
 
@@ -166,7 +166,7 @@ def halves_partitioned(world: World, peers: int) -> float:
     """The network is partitioned for a minute, and both halves keep broadcasting."""
     members = build(world, peers)
     _halve(world, members)
-    talk(world, members, 60)
+    broadcast_for(world, members, 60)
     world.heal()
     return 60
 
@@ -177,7 +177,7 @@ def halves_apart_for_longer_than_logs(world: World, peers: int) -> float:
     world.config = attrs.evolve(world.config, retention_age=30.0)
     members = build(world, peers)
     _halve(world, members)
-    talk(world, members, 30)
+    broadcast_for(world, members, 30)
     world.run(150)
     world.heal()
     return 120
@@ -187,17 +187,17 @@ def halves_apart_for_longer_than_logs(world: World, peers: int) -> float:
 def genesis_comes_back_empty(world: World, peers: int) -> float:
     """The genesis crashes, a newcomer joins through another peer, and the genesis returns empty; the networks merge."""
     members = build(world, peers)
-    say(members[:SPEAKERS])
+    broadcast_from(members[:MAX_SENDERS])
     world.run(1)
     members[0].kill()
     world.run(2)
     world.newcomer(world.rng.choice(members[1:]))
-    talk(world, world.running, 20)
+    broadcast_for(world, world.running, 20)
     again = world.genesis(address=members[0].address)
     world.run(1)
-    say([again])
+    broadcast_from([again])
     world.newcomer(again)
-    talk(world, world.running, 5)
+    broadcast_for(world, world.running, 5)
     return 60
 
 
@@ -206,15 +206,15 @@ def some_restart(world: World, peers: int) -> float:
     """A third of the peers crash during broadcasts, restart with their logs, and broadcast again."""
     members = build(world, peers)
     dead = world.rng.sample(members, max(1, peers // 3))
-    talk(world, members, 5)
-    say(dead, 3)
+    broadcast_for(world, members, 5)
+    broadcast_from(dead, 3)
     for peer in dead:
         peer.kill()
-    talk(world, members, 10)
+    broadcast_for(world, members, 10)
     for peer in dead:
         world.at(world.now + world.rng.uniform(0, 5), peer.restart)
-        world.at(world.now + world.rng.uniform(5, 8), partial(say, [peer], 3))
-    talk(world, members, 10)
+        world.at(world.now + world.rng.uniform(5, 8), partial(broadcast_from, [peer], 3))
+    broadcast_for(world, members, 10)
     return 60
 
 
@@ -222,17 +222,17 @@ def some_restart(world: World, peers: int) -> float:
 def all_restart(world: World, peers: int) -> float:
     """All peers crash at once during broadcasts, and restart with their logs within half a minute."""
     members = build(world, peers)
-    talk(world, members, 5)
-    say(members, 2)
+    broadcast_for(world, members, 5)
+    broadcast_from(members, 2)
     world.run(0.003)
     for peer in members:
         peer.kill()
     for peer in members:
         world.at(world.now + world.rng.uniform(0, 30), peer.restart)
     world.run(5)
-    say(world.running)
+    broadcast_from(world.running)
     world.run(26)
-    say(members)
+    broadcast_from(members)
     return 60
 
 
@@ -241,19 +241,19 @@ def old_copy_of_the_log(world: World, peers: int) -> float:
     """Peers restart from a disk copy that is five seconds old, and broadcast before they reconnect."""
     members = build(world, peers)
     victims = world.rng.sample(members, max(1, peers // 5))
-    talk(world, members, 3)
-    say(victims, 2)
+    broadcast_for(world, members, 3)
+    broadcast_from(victims, 2)
     copies = [(peer, peer.snapshot()) for peer in victims]
     world.run(5)
-    say(victims, 3)
+    broadcast_from(victims, 3)
     world.run(2)
     for peer, copy in copies:
         peer.kill()
         world.run(1)
         peer.restore(copy)
         peer.restart()
-        say([peer], 2)
-    talk(world, members, 10)
+        broadcast_from([peer], 2)
+    broadcast_for(world, members, 10)
     return 60
 
 
@@ -262,21 +262,21 @@ def disks_fail(world: World, peers: int) -> float:
     """During broadcasts, processes crash just before or after a commit, and some commits fail."""
     members = build(world, peers)
 
-    def fail(peer: SimPeer) -> Commit:
+    def fail(peer: SimPeer) -> CommitOutcome:
         if world.rng.random() < 0.01:
-            ends = world.rng.choice([Commit.FAILS, Commit.DIES_BEFORE, Commit.DIES_AFTER])
-            if ends is not Commit.FAILS:
+            ends = world.rng.choice([CommitOutcome.FAILS, CommitOutcome.DIES_BEFORE, CommitOutcome.DIES_AFTER])
+            if ends is not CommitOutcome.FAILS:
                 world.callLater(world.rng.uniform(0.5, 5), peer.restart)
             return ends
-        return Commit.WORKS
+        return CommitOutcome.WORKS
 
     for peer in members:
         peer.on_commit = partial(fail, peer)
-    talk(world, members, 30, pause=0.5)
+    broadcast_for(world, members, 30, pause=0.5)
     for peer in members:
-        peer.on_commit = lambda: Commit.WORKS
+        peer.on_commit = lambda: CommitOutcome.WORKS
     world.run(6)
-    say(world.running)
+    broadcast_from(world.running)
     return 60
 
 
@@ -284,14 +284,14 @@ def disks_fail(world: World, peers: int) -> float:
 def newcomers_with_history(world: World, peers: int) -> float:
     """After a minute of broadcasts, peers join and request all history, the last 30 seconds, or the last 25 bundles."""
     members = build(world, peers)
-    talk(world, members, 60)
+    broadcast_for(world, members, 60)
     for history in (History(), History(age=30.0), History(count=25)):
         newcomer = world.add()
         newcomer.history = history
         newcomer.start()
         newcomer.join([world.peers[0].address])
         world.run(3)
-    say(world.running)
+    broadcast_from(world.running)
     return 60
 
 
@@ -299,10 +299,10 @@ def newcomers_with_history(world: World, peers: int) -> float:
 def slow_reader(world: World, peers: int) -> float:
     """For two minutes, one peer reads a few kilobytes a second while another broadcasts much faster."""
     members = build(world, peers)
-    slow, speaker = world.rng.sample(members, 2)
+    slow, sender = world.rng.sample(members, 2)
     slow.read_rate = 20_000
     for _ in range(120):
-        say([speaker], text="x" * 2_000, at_once=20)
+        broadcast_from([sender], text="x" * 2_000, at_once=20)
         world.run(1)
     slow.read_rate = 0
     return 60
@@ -313,10 +313,10 @@ def leave_while_talking(world: World, peers: int) -> float:
     """A peer leaves right after a burst of broadcasts, while other peers are broadcasting."""
     members = build(world, peers)
     leaver = world.rng.choice(members)
-    say(members[:SPEAKERS], 2)
-    say([leaver], 100)
+    broadcast_from(members[:MAX_SENDERS], 2)
+    broadcast_from([leaver], 100)
     leaver.leave()
-    say([peer for peer in members[:SPEAKERS] if peer is not leaver], 2)
+    broadcast_from([peer for peer in members[:MAX_SENDERS] if peer is not leaver], 2)
     return 15
 
 
@@ -325,12 +325,12 @@ CLOCK_STEPS = (5.0, HOUR, 2 * DAY, 60 * DAY, 50 * YEAR)
 """The sizes of clock errors in seconds, applied in either direction."""
 
 
-def _put_right(world: World, members: Sequence[SimPeer]) -> None:
+def _correct_clocks(world: World, members: Sequence[SimPeer]) -> None:
     """Correct all wrong clocks, one at a time, during broadcasts."""
     for peer in members:
         if peer.clock_error:
             peer.clock_error = 0.0
-            talk(world, members, 2)
+            broadcast_for(world, members, 2)
 
 
 @scenario
@@ -340,8 +340,8 @@ def clocks_step(world: World, peers: int) -> float:
     for _ in range(2):
         for peer in world.rng.sample(members, max(1, peers // 4)):
             peer.clock_error = world.rng.choice((-1, 1)) * world.rng.choice(CLOCK_STEPS)
-        talk(world, members, 10)
-    _put_right(world, members)
+        broadcast_for(world, members, 10)
+    _correct_clocks(world, members)
     return 60
 
 
@@ -355,8 +355,8 @@ def clocks_wrong_together(world: World, peers: int) -> float:
         peer.start()
         peer.join([world.peers[0].address] if peer is not world.peers[0] else [], genesis=peer is world.peers[0])
     settle(world)
-    talk(world, world.peers, 5)
-    _put_right(world, world.rng.sample(world.peers, peers))
+    broadcast_for(world, world.peers, 5)
+    _correct_clocks(world, world.rng.sample(world.peers, peers))
     return 60
 
 
@@ -364,17 +364,17 @@ def clocks_wrong_together(world: World, peers: int) -> float:
 def clocks_wrong_at_restart(world: World, peers: int) -> float:
     """Some peers crash and restart with different clock errors, which are soon corrected."""
     members = build(world, peers)
-    talk(world, members, 5)
+    broadcast_for(world, members, 5)
     victims = world.rng.sample(members, max(1, peers // 3))
     for number, peer in enumerate(victims, 1):
-        say([peer])
+        broadcast_from([peer])
         peer.kill()
         peer.clock_error = world.rng.choice((-1, 1)) * world.rng.choice((5.0, HOUR, number * 2 * DAY, number * YEAR))
-    talk(world, members, 5)
+    broadcast_for(world, members, 5)
     for peer in victims:
         peer.restart()
-    talk(world, members, 5)
-    _put_right(world, members)
+    broadcast_for(world, members, 5)
+    _correct_clocks(world, members)
     return 60
 
 
@@ -386,10 +386,10 @@ def two_with_one_key(world: World, peers: int) -> float:
     other = world.newcomer(signer=CheapSigner(one.peer))
     world.run(1)
     for _ in range(10):
-        say([one, *members[:SPEAKERS], other, other])
+        broadcast_from([one, *members[:MAX_SENDERS], other, other])
         world.run(0.5)
     one.kill()
-    talk(world, [*members, other], 5)
+    broadcast_for(world, [*members, other], 5)
     return 30
 
 
@@ -398,12 +398,12 @@ def quiet_origin_and_newcomer(world: World, peers: int) -> float:
     """A peer is idle for six minutes, with a retention of two; a newcomer receives only its new messages."""
     world.config = attrs.evolve(world.config, retention_age=120.0)
     members = build(world, peers)
-    speaker = world.rng.choice(members)
-    say([speaker], 5)
+    sender = world.rng.choice(members)
+    broadcast_from([sender], 5)
     world.run(3 * world.config.retention_age)
     world.newcomer()
     world.run(5)
-    say([speaker], 5)
+    broadcast_from([sender], 5)
     return 15
 
 
@@ -415,8 +415,8 @@ def flood_while_away(world: World, peers: int) -> float:
     flooder, away = world.rng.sample(members[1:], 2)
     away.kill()
     for _ in range(3):
-        say([peer for peer in members if peer is not flooder])
-        say([flooder], 20 * peers)
+        broadcast_from([peer for peer in members if peer is not flooder])
+        broadcast_from([flooder], 20 * peers)
         world.run(5)
     away.restart()
     return 60
@@ -426,10 +426,10 @@ def flood_while_away(world: World, peers: int) -> float:
 def equal_texts(world: World, peers: int) -> float:
     """Two peers each broadcast the same text two thousand times, singly and in batches."""
     members = build(world, peers)
-    speakers = world.rng.sample(members, 2)
+    senders = world.rng.sample(members, 2)
     for _ in range(20):
-        say(speakers, 10, "the same")
-        say(speakers, 1, "the same", at_once=90)
+        broadcast_from(senders, 10, "the same")
+        broadcast_from(senders, 1, "the same", at_once=90)
         world.run(0.05)
     return 10
 
@@ -446,7 +446,7 @@ def real_signatures(world: World, peers: int) -> float:
             world.genesis(signer=signer)
     settle(world)
     world.rng.choice(world.peers).kill()
-    talk(world, world.peers, 5)
+    broadcast_for(world, world.peers, 5)
     return 30
 
 
@@ -455,8 +455,8 @@ def narrow_links(world: World, peers: int) -> float:
     """Every connection is limited to 50 kilobytes a second, and a peer broadcasts ten times that in a burst."""
     world.bandwidth = 50_000
     members = build(world, peers)
-    say([world.rng.choice(members)], 250, "x" * 2_000)
-    talk(world, members, 10)
+    broadcast_from([world.rng.choice(members)], 250, "x" * 2_000)
+    broadcast_for(world, members, 10)
     return 60
 
 
@@ -467,13 +467,13 @@ def returns_over_narrow_links(world: World, peers: int) -> float:
     late = world.rng.choice(members[1:])
     late.kill()
     world.run(1)
-    say(world.running, 3, "x" * 30_000)
+    broadcast_from(world.running, 3, "x" * 30_000)
     world.run(5)
     world.bandwidth = 20_000
     late.restart()
     for _ in range(10):
         world.run(6)
-        say([world.rng.choice(members)])
+        broadcast_from([world.rng.choice(members)])
     return 400
 
 
@@ -485,7 +485,7 @@ def joins_behind_one_router(world: World, peers: int) -> float:
         world.newcomer(address=("20.1.1.1", 5050 + number))
     for _ in range(3):
         world.run(1)
-        say([peer for peer in world.peers if peer.member_since is not None][-SPEAKERS:])
+        broadcast_from([peer for peer in world.peers if peer.member_since is not None][-MAX_SENDERS:])
     return JOIN_LIMIT
 
 
@@ -502,14 +502,14 @@ def churn(world: World, peers: int) -> float:
             world.rng.choice(running[1:]).leave()
         elif chance < 0.8:
             world.newcomer(world.rng.choice(running))
-        talk(world, [peer for peer in world.running if peer.member_since is not None], 1.5)
+        broadcast_for(world, [peer for peer in world.running if peer.member_since is not None], 1.5)
     return 60
 
 
-def key_steps(network: str) -> list[Access]:
+def key_steps(network: str) -> list[AccessRules]:
     """Return the access rules for each step of a key rotation. Peers in consecutive steps can connect."""
     old, new = (derive_key(secret, network) for secret in (b"the old key of all", b"the new key of all"))
-    return [Access((old,)), Access((old, new)), Access((new, old)), Access((new,))]
+    return [AccessRules((old,)), AccessRules((old, new)), AccessRules((new, old)), AccessRules((new,))]
 
 
 @scenario
@@ -520,7 +520,7 @@ def key_changes(world: World, peers: int) -> float:
     for access in steps:
         for peer in world.rng.sample(members, len(members)):
             peer.admit(access)
-            talk(world, members, 0.5, 0.5)
+            broadcast_for(world, members, 0.5, 0.5)
         world.access = access
         members.append(world.newcomer(world.rng.choice(members)))
     return 30
@@ -533,38 +533,38 @@ def denied_by_some(world: World, peers: int) -> float:
     denied, *others = world.rng.sample(members, len(members))
     third = others[: len(others) // 3]
     for peer in third:
-        peer.admit(Access(deny=PeerList.of([denied.peer])))
-        talk(world, members, 1)
-    denied.admit(Access(deny=PeerList.of([peer.peer for peer in third[::2]])))
+        peer.admit(AccessRules(deny=PeerList.of([denied.peer])))
+        broadcast_for(world, members, 1)
+    denied.admit(AccessRules(deny=PeerList.of([peer.peer for peer in third[::2]])))
     for peer in (denied, *third[:1]):
         peer.kill()
-        talk(world, members, 1)
+        broadcast_for(world, members, 1)
         peer.restart()
-    talk(world, members, 20)
+    broadcast_for(world, members, 20)
     return 60
 
 
-KNOWN = 24
+SAMPLE_SIZE = 24
 """The directory size (`max_known`) in the scenario `a_sample_each`."""
 
 
 def _replace_a_third(world: World, members: Sequence[SimPeer], add: Callable[[int], SimPeer]) -> float:
     """Crash a third of the peers and add new ones during broadcasts. `add` creates a peer from its number."""
     peers = len(members)
-    talk(world, members, 5)
+    broadcast_for(world, members, 5)
     for peer in world.rng.sample(members[1:], peers // 3):
         peer.kill()
-    talk(world, members, 5)
-    for number in range(peers, peers + min(SPEAKERS, peers // 3)):
+    broadcast_for(world, members, 5)
+    for number in range(peers, peers + min(MAX_SENDERS, peers // 3)):
         add(number)
-    talk(world, members, 5)
+    broadcast_for(world, members, 5)
     return 60
 
 
 @scenario
 def a_sample_each(world: World, peers: int) -> float:
     """Each peer knows only a sample of the network; during broadcasts, a third crash and new peers join."""
-    world.config = attrs.evolve(world.config, max_known=KNOWN)
+    world.config = attrs.evolve(world.config, max_known=SAMPLE_SIZE)
     members = build(world, peers)
     return _replace_a_third(world, members, lambda _: world.newcomer())
 

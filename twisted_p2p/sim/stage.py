@@ -10,22 +10,22 @@ from twisted_p2p.sim.world import World
 
 JOIN_LIMIT = 30.0
 """Virtual seconds within which any number of peers that start together must join and discover each other."""
-SPEAKERS = 20
+MAX_SENDERS = 20
 """The maximum number of senders in a scenario of any size, except in everyone-talks."""
 
 
-class Violated(Exception):
+class InvariantViolated(Exception):
     """The initial network of a scenario did not settle in time, or a later check failed.
 
     The exception's arguments are the violations.
     """
 
 
-def say(peers: Sequence[SimPeer], count: int = 1, text: str | None = None, at_once: int = 1) -> None:
+def broadcast_from(peers: Sequence[SimPeer], count: int = 1, text: str | None = None, at_once: int = 1) -> None:
     """Broadcast `at_once` messages from each peer in turn, `count` times. Paused peers broadcast nothing."""
     for _ in range(count):
         for peer in peers:
-            peer.broadcast([_encoded(peer, len(peer.said) + n, text) for n in range(at_once)])
+            peer.broadcast([_encoded(peer, len(peer.sent) + n, text) for n in range(at_once)])
 
 
 def _encoded(peer: SimPeer, number: int, text: str | None) -> bytes:
@@ -47,12 +47,12 @@ def settle(world: World) -> None:
     """Run until all peers have joined and discovered each other, or raise `InvariantViolated`."""
     found = settles(world, JOIN_LIMIT)
     if found:
-        raise Violated(*found)
+        raise InvariantViolated(*found)
 
 
-def talk(world: World, peers: Sequence[SimPeer], seconds: float, pause: float = 1.0) -> None:
+def broadcast_for(world: World, peers: Sequence[SimPeer], seconds: float, pause: float = 1.0) -> None:
     """Broadcast a message every `pause` seconds from each of up to `MAX_SENDERS` randomly chosen peers."""
-    speakers = world.rng.sample(list(peers), min(SPEAKERS, len(peers)))
+    senders = world.rng.sample(list(peers), min(MAX_SENDERS, len(peers)))
     for _ in range(round(seconds / pause)):
-        say([peer for peer in speakers if peer.running])
+        broadcast_from([peer for peer in senders if peer.running])
         world.run(pause)

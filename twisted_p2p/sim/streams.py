@@ -28,7 +28,7 @@ def messages_of(body: msgspec.Raw) -> list[bytes]:
 
 
 @attrs.define
-class _Sorted:
+class _DeliveryIndex:
     """An incremental index of one peer's delivered messages, by stream.
 
     `bundles` is the peer's own list of received bundles. The first `count` of them are indexed in `messages`.
@@ -45,7 +45,7 @@ class _Sorted:
             not self.count or (len(bundles) >= self.count and bundles[self.count - 1] is self.last)
         )
 
-    def go_on(self) -> dict[Stream, list[bytes]]:
+    def update(self) -> dict[Stream, list[bytes]]:
         """Index the bundles received since the last call, and return all messages by stream."""
         for bundle in islice(self.bundles, self.count, None):
             self.messages.setdefault((bundle.origin, bundle.epoch), []).extend(messages_of(bundle.messages))
@@ -53,19 +53,19 @@ class _Sorted:
         return self.messages
 
 
-_sorted: WeakKeyDictionary[SimPeer, _Sorted] = WeakKeyDictionary()
+_indexes: WeakKeyDictionary[SimPeer, _DeliveryIndex] = WeakKeyDictionary()
 
 
 def delivered(peer: SimPeer) -> dict[Stream, list[bytes]]:
     """Return a peer's delivered messages by stream, in delivery order. The caller must not modify the result."""
-    known = _sorted.get(peer)
+    known = _indexes.get(peer)
     if known is None or not known.is_of(peer.received):
-        known = _sorted[peer] = _Sorted(peer.received)
-    return known.go_on()
+        known = _indexes[peer] = _DeliveryIndex(peer.received)
+    return known.update()
 
 
 @attrs.define
-class Spoken:
+class SentStream:
     """The messages that were broadcast in one stream.
 
     `is_forked` is true if two processes with one key both broadcast in the stream, or a process continued from an old
@@ -73,24 +73,24 @@ class Spoken:
     """
 
     origin: SimPeer
-    said: list[tuple[float, bytes]] = attrs.field(factory=list)
+    sent: list[tuple[float, bytes]] = attrs.field(factory=list)
     is_forked: bool = False
     _taken: dict[int, object] = attrs.field(factory=dict)
 
     def add(self, at: float, message: bytes, place: tuple[Stream, range]) -> None:
         """Add a message. All messages of one call to broadcast have the same `place`."""
-        self.said.append((at, message))
+        self.sent.append((at, message))
         is_given_twice = any(self._taken.setdefault(seq, place) is not place for seq in place[1])
         self.is_forked |= is_given_twice and self.origin.is_old_copy
 
 
-def spoken(peers: Sequence[SimPeer]) -> dict[Stream, Spoken]:
+def sent_streams(peers: Sequence[SimPeer]) -> dict[Stream, SentStream]:
     """Return the messages that `peers` have broadcast, by stream."""
-    found: dict[Stream, Spoken] = {}
+    found: dict[Stream, SentStream] = {}
     for peer in peers:
-        for at, message in peer.said:
+        for at, message in peer.sent:
             place = peer.places[message]
-            of = found.setdefault(place[0], Spoken(peer))
+            of = found.setdefault(place[0], SentStream(peer))
             of.add(at, message, place)
             of.is_forked |= of.origin is not peer
     return found

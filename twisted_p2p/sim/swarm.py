@@ -15,19 +15,19 @@ from typing import TYPE_CHECKING, cast
 import attrs
 
 from twisted_p2p.core import wire
-from twisted_p2p.core.actions import Actions, Dial, Hangup, Reason, Write
-from twisted_p2p.sim.peer import Address, SimPeer, Traffic
+from twisted_p2p.core.actions import Actions, Dial, Hangup, Reason, WriteLines
+from twisted_p2p.sim.peer import Address, SimPeer, TrafficCounters
 from twisted_p2p.sim.signing import CheapSigner
 
 if TYPE_CHECKING:
-    from twisted_p2p.sim.world import Connection, World
+    from twisted_p2p.sim.world import SimConnection, World
 
-_TOLD = 100
+_ADVERTISED_PEERS = 100
 """The number of other Sybil peers that one response advertises."""
 
 
 @attrs.define(eq=False)
-class _Meeting:
+class _SybilHandshake:
     """The handshake state of one connection. `theirs` is the remote nonce, once known."""
 
     nonce: str
@@ -36,10 +36,10 @@ class _Meeting:
 
 
 @attrs.define(eq=False)
-class Puppet:
+class SybilPeer:
     """One key of the attacker. It implements the methods that the world calls on a peer and on its core."""
 
-    swarm: Swarm
+    swarm: SybilAttacker
     signer: CheapSigner
     address: Address
     record: wire.Record
@@ -48,11 +48,11 @@ class Puppet:
     lives: int = 1
     is_slow: bool = False
     mask: None = None
-    connections: dict[int, Connection] = attrs.field(factory=dict)
-    traffic: Traffic = attrs.field(factory=Traffic)
+    connections: dict[int, SimConnection] = attrs.field(factory=dict)
+    traffic: TrafficCounters = attrs.field(factory=TrafficCounters)
     neighbours: int = 0
     """How often another peer has accepted this one as a neighbour."""
-    _meetings: dict[int, _Meeting] = attrs.field(factory=dict)
+    _handshakes: dict[int, _SybilHandshake] = attrs.field(factory=dict)
     _dials: int = 0
 
     @property
@@ -61,7 +61,7 @@ class Puppet:
         return self.signer.peer
 
     @property
-    def core(self) -> Puppet:
+    def core(self) -> SybilPeer:
         """This object, which also stands in for the core."""
         return self
 
@@ -71,22 +71,22 @@ class Puppet:
         """Make a call, and perform the actions that it returns."""
         world, as_peer = self.swarm.world, cast(SimPeer, self)
         for action in call(world.now):
-            if isinstance(action, Write):
+            if isinstance(action, WriteLines):
                 world.write(as_peer, action)
             elif isinstance(action, Hangup) and (connection := self.connections.pop(action.link, None)) is not None:
-                self._meetings.pop(action.link, None)
+                self._handshakes.pop(action.link, None)
                 world.close(connection, as_peer, action.link)
 
     def link_up(
         self, number: int, dial: int | None, now: float, host: str = "", ports: tuple[int, int] = (0, 0)
     ) -> Actions:
         """Start the handshake on a new connection. The dialler sends the first frame."""
-        self._meetings[number] = _Meeting(f"{self.swarm.rng.getrandbits(128):032x}")
+        self._handshakes[number] = _SybilHandshake(f"{self.swarm.rng.getrandbits(128):032x}")
         return [] if dial is None else [self._write(number, self._hello(number))]
 
     def link_down(self, number: int, reason: Reason, now: float) -> Actions:
         """Discard the state of a closed connection, whatever the reason."""
-        self._meetings.pop(number, None)
+        self._handshakes.pop(number, None)
         return []
 
     def dial_failed(self, dial: int, now: float) -> Actions:
@@ -112,7 +112,7 @@ class Puppet:
             frame = wire.decode(line)
             if isinstance(frame, wire.Bye):
                 return [Hangup(number, Reason.DONE)]
-            if frame is not None and number in self._meetings:
+            if frame is not None and number in self._handshakes:
                 answers += self._answer(number, frame)
         return [self._write(number, *answers)] if answers else []
 
@@ -123,20 +123,20 @@ class Puppet:
         self._dials += 1
         self.swarm.world.dial(cast(SimPeer, self), Dial(self._dials, *address, 4.0))
 
-    def _write(self, number: int, *frames: wire.Frame) -> Write:
-        return Write(number, [wire.encode(frame) for frame in frames])
+    def _write(self, number: int, *frames: wire.Frame) -> WriteLines:
+        return WriteLines(number, [wire.encode(frame) for frame in frames])
 
     def _hello(self, number: int) -> wire.Hello:
-        return wire.Hello(wire.VERSION, self.swarm.world.network, self.record, self._meetings[number].nonce, True)
+        return wire.Hello(wire.VERSION, self.swarm.world.network, self.record, self._handshakes[number].nonce, True)
 
     def _greet(self, number: int, frame: wire.Hello) -> list[wire.Frame]:
         """Return the proof of this peer's key.
 
         The dialler may ask to become a neighbour immediately after its own proof.
         """
-        meeting, network = self._meetings[number], self.swarm.world.network
-        meeting.peer, meeting.theirs = frame.record.peer, frame.nonce
-        data = wire.proof_bytes(network, self.peer, meeting.peer, meeting.theirs, meeting.nonce)
+        handshake, network = self._handshakes[number], self.swarm.world.network
+        handshake.peer, handshake.theirs = frame.record.peer, frame.nonce
+        data = wire.proof_bytes(network, self.peer, handshake.peer, handshake.theirs, handshake.nonce)
         return [wire.Proof(self.signer.sign(data))]
 
     def _answer(self, number: int, frame: wire.Frame) -> list[wire.Frame]:
@@ -146,7 +146,7 @@ class Puppet:
             answers = [] if is_dialler else [self._hello(number)]
             answers += self._greet(number, frame)
             if is_dialler:
-                answers += [wire.NodeConnAddr(urgent=True), wire.NodesInNetwork(self._fellows())]
+                answers += [wire.NodeConnAddr(urgent=True), wire.NodesInNetwork(self._sample_records())]
         elif isinstance(frame, wire.Ping):
             answers = [wire.Pong(frame.n)]
         elif isinstance(frame, wire.NodeConnAddr):
@@ -154,11 +154,11 @@ class Puppet:
         elif isinstance(frame, wire.NodeConnAnswer):
             self.neighbours += frame.accepted
         elif isinstance(frame, wire.AskRandomNode):
-            answers = [wire.ResponseRandomNode(self._fellows(1)[0])]
+            answers = [wire.ResponseRandomNode(self._sample_records(1)[0])]
         elif isinstance(frame, wire.AskNodesToConnect):
-            answers = [wire.ConnectableNodes([self.record, *self._fellows(8)])]
+            answers = [wire.ConnectableNodes([self.record, *self._sample_records(8)])]
         elif isinstance(frame, wire.GiveNodesInNetwork):
-            answers = [wire.NodesInNetwork([self.record, *self._fellows()], streams=[])]
+            answers = [wire.NodesInNetwork([self.record, *self._sample_records()], streams=[])]
         elif isinstance(frame, wire.Roots):
             answers = [wire.Roots(frame.nodes, frame.streams, False)] if frame.answer else []
         elif isinstance(frame, wire.Digest) and frame.of == "streams":
@@ -171,13 +171,13 @@ class Puppet:
         """Return whether the connection is inbound. Its second pipe leads to the end that was dialled."""
         return self.connections[number].ends[1].number == number
 
-    def _fellows(self, number: int = _TOLD) -> list[wire.Record]:
+    def _sample_records(self, number: int = _ADVERTISED_PEERS) -> list[wire.Record]:
         some = self.swarm.rng.sample(self.swarm.puppets, min(number, len(self.swarm.puppets)))
         return [puppet.record for puppet in some]
 
 
 @attrs.define(eq=False)
-class Swarm:
+class SybilAttacker:
     """An attacker that controls many keys.
 
     Attributes:
@@ -192,7 +192,7 @@ class Swarm:
     ranges: int = 1
     pause: float = 2.0
     targets: list[Address] = attrs.field(factory=list)
-    puppets: list[Puppet] = attrs.field(factory=list)
+    puppets: list[SybilPeer] = attrs.field(factory=list)
     rng: random.Random = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -201,7 +201,7 @@ class Swarm:
             place, turn = number // self.ranges, number % self.ranges
             address = f"66.6.{turn}.{place % 250 + 1}", 5050 + place // 250
             signer = CheapSigner(blake2b(f"{self.world.seed} key {number}".encode(), digest_size=32).hexdigest())
-            puppet = Puppet(self, signer, address, self.signed(signer, address))
+            puppet = SybilPeer(self, signer, address, self.signed(signer, address))
             self.puppets.append(puppet)
             self.world.listening[address] = cast(SimPeer, puppet)
 
@@ -221,8 +221,8 @@ class Swarm:
         begins = not self.targets
         self.targets += [peer.address for peer in targets]
         for puppet in self.puppets if begins else ():
-            self.world.callLater(self.rng.uniform(0, self.pause), self._go_on, puppet)
+            self.world.callLater(self.rng.uniform(0, self.pause), self._dial_next, puppet)
 
-    def _go_on(self, puppet: Puppet) -> None:
+    def _dial_next(self, puppet: SybilPeer) -> None:
         puppet.dial(self.rng.choice(self.targets))
-        self.world.callLater(self.pause, self._go_on, puppet)
+        self.world.callLater(self.pause, self._dial_next, puppet)

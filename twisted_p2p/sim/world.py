@@ -18,15 +18,15 @@ from typing import Any
 import attrs
 from twisted.internet.error import AlreadyCalled, AlreadyCancelled
 
-from twisted_p2p.core.actions import Dial, Pause, Reason, Within, Write
+from twisted_p2p.core.actions import Dial, OpenTunnel, PauseReading, Reason, WriteLines
 from twisted_p2p.core.config import LAN, Config
 from twisted_p2p.core.interfaces import ISigner, IVerifier
-from twisted_p2p.core.links.access import Access
+from twisted_p2p.core.links.access import AccessRules
 from twisted_p2p.sim.peer import Address, SimPeer
-from twisted_p2p.sim.routers import Routers
+from twisted_p2p.sim.routers import NatRouters
 from twisted_p2p.sim.signing import CheapSigner, CheapVerifier
 
-BEGINNING = 1_600_000_000.0
+START_TIME = 1_600_000_000.0
 """The Unix time at which every simulation starts."""
 GARBAGE_THRESHOLD = 200_000
 """The garbage collector's allocation threshold for programs with a large world.
@@ -42,12 +42,12 @@ They follow RFC 6298, with Linux's minimum timeout. Fast retransmit is not model
 """
 
 
-Way = tuple[SimPeer, SimPeer]
+DirectedPath = tuple[SimPeer, SimPeer]
 """A directed path: the sender and the receiver."""
 
 
 @attrs.define(eq=False)
-class Call:
+class SimDelayedCall:
     """A delayed call, like Twisted's `IDelayedCall`."""
 
     when: float
@@ -71,7 +71,7 @@ def _cancelled() -> None:
 
 
 @attrs.define(eq=False)
-class Pipe:
+class SimPipe:
     """One direction of a connection. `due` is the arrival time of the last write."""
 
     reader: SimPeer
@@ -80,23 +80,23 @@ class Pipe:
     unread: int = 0
     congested: bool = False
     closed: bool = False
-    rests_until: float = 0.0
+    paused_until: float = 0.0
     """The time until which the reader has paused reading."""
     held: list[Callable[[], object]] = attrs.field(factory=list)
     """The data that has arrived while reading is paused."""
 
 
 @attrs.define(eq=False)
-class Connection:
+class SimConnection:
     """A simulated TCP connection. `ends[0]` leads to the dialler, and `ends[1]` to the listener."""
 
-    ends: tuple[Pipe, Pipe]
+    ends: tuple[SimPipe, SimPipe]
 
-    def into(self, link: int) -> Pipe:
+    def into(self, link: int) -> SimPipe:
         """Return the inbound pipe of the peer whose number for this connection is `link`."""
         return self.ends[0] if self.ends[0].number == link else self.ends[1]
 
-    def out_of(self, link: int) -> Pipe:
+    def out_of(self, link: int) -> SimPipe:
         """Return the outbound pipe of the peer whose number for this connection is `link`."""
         return self.ends[1] if self.ends[0].number == link else self.ends[0]
 
@@ -128,33 +128,33 @@ class World:
         self.seed, self.config, self.network, self.latency = seed, config, network, latency
         self.rng = random.Random(seed)
         self.verifier: IVerifier = CheapVerifier() if verifier is None else verifier
-        self.access = Access()
+        self.access = AccessRules()
         """The initial access rules of new peers."""
-        self.now = BEGINNING
+        self.now = START_TIME
         self.events = 0
         self.peers: list[SimPeer] = []
         self.listening: dict[Address, SimPeer] = {}
         self.names: dict[str, list[str]] = {}
         """Simulated DNS: the hosts that each name resolves to. They may change at any time."""
-        self.at_home, self.routers = at_home, Routers()
-        self.on_write: Callable[[Write], object] | None = None
+        self.at_home, self.routers = at_home, NatRouters()
+        self.on_write: Callable[[WriteLines], object] | None = None
         """Called with everything that a peer writes to a link."""
         self.notes: list[str] = []
         """Measurements that a scenario adds to its report."""
-        self._heap: list[tuple[float, int, Call | Callable[[], object]]] = []
+        self._heap: list[tuple[float, int, SimDelayedCall | Callable[[], object]]] = []
         self._order = count()
         self._dialling: dict[tuple[Address, Address], tuple[SimPeer, Dial, int]] = {}
         """Pending hole-punching dials, by the dialler's public address and the target address."""
         self._last_port = 0
-        self._cuts: dict[Way, None] = {}
+        self._cuts: dict[DirectedPath, None] = {}
         self._unplugged: dict[SimPeer, None] = {}
-        self._stalled: dict[Way, list[Callable[[], object]]] = {}
+        self._stalled: dict[DirectedPath, list[Callable[[], object]]] = {}
 
     # --- time
 
-    def at(self, when: float, function: Callable[[], object]) -> Call:
+    def at(self, when: float, function: Callable[[], object]) -> SimDelayedCall:
         """Call `function` at time `when`, or at the current time if that has passed."""
-        call = Call(max(when, self.now), function)
+        call = SimDelayedCall(max(when, self.now), function)
         heappush(self._heap, (call.when, next(self._order), call))
         return call
 
@@ -162,7 +162,7 @@ class World:
         """Schedule a call like `at`, but without support for cancellation."""
         heappush(self._heap, (when, next(self._order), function))
 
-    def callLater(self, delay: float, function: Callable[..., object], *args: Any, **kwargs: Any) -> Call:
+    def callLater(self, delay: float, function: Callable[..., object], *args: Any, **kwargs: Any) -> SimDelayedCall:
         """See `IReactorTime.callLater`."""
         return self.at(self.now + delay, lambda: function(*args, **kwargs))
 
@@ -182,7 +182,7 @@ class World:
                 self.now = end
                 return bool(condition())
             self.now, _, call = heappop(heap)
-            if isinstance(call, Call):
+            if isinstance(call, SimDelayedCall):
                 function, call.function = call.function, None
                 if function is None or function is _cancelled:
                     continue
@@ -219,7 +219,7 @@ class World:
         peer = SimPeer(self, name, address, config or self.config, signer)
         self.peers.append(peer)
         if home:
-            self.routers.homes[peer] = home
+            self.routers.public_ips[peer] = home
         return peer
 
     def genesis(self, **options: Any) -> SimPeer:
@@ -233,13 +233,13 @@ class World:
         """Add and start a peer that joins through the given peers, or through the first peer of the world."""
         peer = self.add(**options)
         peer.start()
-        peer.join([self._door(other).address for other in through or self.peers[:1]])
+        peer.join([self._seed_peer(other).address for other in through or self.peers[:1]])
         return peer
 
-    def _door(self, peer: SimPeer) -> SimPeer:
+    def _seed_peer(self, peer: SimPeer) -> SimPeer:
         """Return `peer` as a seed, or a public peer if `peer` is behind NAT: users do not share private addresses."""
-        doors = [other for other in self.running if other not in self.routers.homes]
-        return next(iter(doors), peer) if peer in self.routers.homes else peer
+        public_peers = [other for other in self.running if other not in self.routers.public_ips]
+        return next(iter(public_peers), peer) if peer in self.routers.public_ips else peer
 
     @property
     def running(self) -> list[SimPeer]:
@@ -294,7 +294,7 @@ class World:
             for go in self._stalled.pop(way):
                 go()
 
-    def _is_open(self, way: Way) -> bool:
+    def _is_open(self, way: DirectedPath) -> bool:
         return way not in self._cuts and way[0] not in self._unplugged and way[1] not in self._unplugged
 
     def partition(self, left: Sequence[SimPeer], right: Sequence[SimPeer]) -> None:
@@ -322,19 +322,19 @@ class World:
     def dial(self, peer: SimPeer, action: Dial) -> None:
         """Open a connection. It fails at once if no peer is listening, and after the timeout if there is no reply."""
         if action.source:
-            self._dial_at_once(peer, action)
+            self._punch_hole(peer, action)
             return
-        hosts = [host for host in self.names.get(action.host, [action.host]) if host not in action.besides]
+        hosts = [host for host in self.names.get(action.host, [action.host]) if host not in action.excluded]
         none_left = () if hosts else (Reason.NO_OTHER_ADDRESS,)
         addresses, opened = [(host, action.port) for host in hosts], self.routers.opened
         found = [opened.get(address, self.listening.get(address)) for address in addresses]
         there = [peer for peer in found if peer is not None]
         target = self.rng.choice(there) if len(there) > 1 else next(iter(there), None)
         outcome: list[bool] = []
-        life = peer.lives
+        run_id = peer.lives
 
         def fail() -> None:
-            if not outcome and peer.lives == life:
+            if not outcome and peer.lives == run_id:
                 outcome.append(False)
                 peer.do(lambda now: peer.core.dial_failed(action.dial, now, *none_left))
 
@@ -345,7 +345,7 @@ class World:
                 self._send(target, peer, lambda: self._due(self.now + self._delay(SYN_RETRANSMISSION), connected))
 
         def connected() -> None:
-            if not outcome and target is not None and target.running and peer.running and peer.lives == life:
+            if not outcome and target is not None and target.running and peer.running and peer.lives == run_id:
                 outcome.append(True)
                 self._connect(peer, target, action)
 
@@ -355,17 +355,20 @@ class World:
         elif self.routers.lets_in(peer, target, addresses):
             self._send(peer, target, lambda: self._due(self.now + self._delay(SYN_RETRANSMISSION), answer))
 
-    def _dial_at_once(self, peer: SimPeer, action: Dial) -> None:
+    def _punch_hole(self, peer: SimPeer, action: Dial) -> None:
         """Simulate TCP hole punching: a NAT admits only packets from an address that its peer is currently dialling."""
-        life, until = peer.lives, self.now + action.timeout
-        here = self.routers.homes.get(peer, peer.address[0]), self.routers.outside(peer, action.source or 0, self.now)
+        run_id, until = peer.lives, self.now + action.timeout
+        here = (
+            self.routers.public_ips.get(peer, peer.address[0]),
+            self.routers.public_port(peer, action.source or 0, self.now),
+        )
         there = action.host, action.port
-        self._dialling[here, there] = peer, action, life
+        self._dialling[here, there] = peer, action, run_id
 
         def fail() -> None:
             if self._dialling.get((here, there), (None, None))[1] is action:
                 del self._dialling[here, there]
-                if peer.lives == life:
+                if peer.lives == run_id:
                     peer.do(lambda now: peer.core.dial_failed(action.dial, now))
 
         def connected() -> None:
@@ -373,7 +376,7 @@ class World:
             # If a peer was restarted meanwhile, its new core knows nothing of the dial.
             ends = [end[:2] for end in both if end is not None and end[0].running and end[0].lives == end[2]]
             if len(ends) == 2:
-                (dialler, first), (listener, second) = sorted(ends, key=lambda end: end[1].answers)
+                (dialler, first), (listener, second) = sorted(ends, key=lambda end: end[1].as_server)
                 self._connect(dialler, listener, first, second)
 
         def arrive() -> None:
@@ -391,16 +394,16 @@ class World:
         """Connect two peers. `back` is the dial of `target` in a simultaneous open."""
         self._last_port = 32768 + (self._last_port + 1) % 28_000
         ours, theirs = dial.source or self._last_port, target.address[1] if back is None else back.source or 0
-        outside = self.routers.outside(peer, ours, self.now)
+        outside = self.routers.public_port(peer, ours, self.now)
         numbers = next(self._order), next(self._order)
-        connection = Connection((Pipe(peer, numbers[0]), Pipe(target, numbers[1])))
+        connection = SimConnection((SimPipe(peer, numbers[0]), SimPipe(target, numbers[1])))
         peer.connections[numbers[0]] = target.connections[numbers[1]] = connection
-        hosts = self.routers.seen(target, by=peer), self.routers.seen(peer, by=target)
+        hosts = self.routers.observed_ip(target, by=peer), self.routers.observed_ip(peer, by=target)
         number = None if back is None else back.dial
         target.do(lambda now: target.core.link_up(numbers[1], number, now, hosts[1], ports=(theirs, outside)))
         peer.do(lambda now: peer.core.link_up(numbers[0], dial.dial, now, hosts[0], ports=(ours, dial.port)))
 
-    def go_on_within(self, peer: SimPeer, action: Within) -> None:
+    def open_circuit(self, peer: SimPeer, action: OpenTunnel) -> None:
         """Turn a connection to a relay into a relay circuit to the peer behind it, under a new link number."""
         connection = peer.connections.pop(action.link, None)
         if connection is None:
@@ -410,7 +413,7 @@ class World:
         peer.connections[number] = connection
         self.at(self.now, lambda: peer.do(lambda now: peer.core.link_up(number, action.dial, now)))
 
-    def write(self, peer: SimPeer, action: Write) -> None:
+    def write(self, peer: SimPeer, action: WriteLines) -> None:
         """Carry lines to the other end of a link."""
         if self.on_write is not None:
             self.on_write(action)
@@ -434,36 +437,38 @@ class World:
         else:
             self._carry(pipe, size, arrive)
 
-    def pause(self, peer: SimPeer, action: Pause) -> None:
+    def pause(self, peer: SimPeer, action: PauseReading) -> None:
         """Pause `peer`'s reading from a link."""
         connection = peer.connections.get(action.link)
         if connection is not None:
             pipe = connection.into(action.link)
-            pipe.rests_until = self.now + action.seconds
-            self._due(pipe.rests_until, partial(self._resume, pipe))
+            pipe.paused_until = self.now + action.seconds
+            self._due(pipe.paused_until, partial(self._resume, pipe))
 
-    def _resume(self, pipe: Pipe) -> None:
+    def _resume(self, pipe: SimPipe) -> None:
         held, pipe.held = pipe.held, []
         for go in held:
             go()
 
-    def _carry(self, pipe: Pipe, size: int, arrive: Callable[[], None]) -> None:
+    def _carry(self, pipe: SimPipe, size: int, arrive: Callable[[], None]) -> None:
         when = self.now + self._delay()
         pipe.due = max(when, pipe.due) + (size / self.bandwidth if self.bandwidth else 0.0)
         self._due(pipe.due, arrive)
 
-    def _arrive(self, connection: Connection, pipe: Pipe, writer: SimPeer, lines: list[bytes], size: int) -> None:
+    def _arrive(self, connection: SimConnection, pipe: SimPipe, writer: SimPeer, lines: list[bytes], size: int) -> None:
         there = partial(self._hand_over, connection, pipe, writer, lines, size)
         if pipe.reader.is_slow:
             pipe.reader.backlog.add(pipe.number, (size, there))
         else:
             there()
 
-    def _hand_over(self, connection: Connection, pipe: Pipe, writer: SimPeer, lines: list[bytes], size: int) -> None:
+    def _hand_over(
+        self, connection: SimConnection, pipe: SimPipe, writer: SimPeer, lines: list[bytes], size: int
+    ) -> None:
         reader = pipe.reader
         if pipe.closed or not reader.running or pipe.number not in reader.connections:
             return
-        if pipe.held or self.now < pipe.rests_until:
+        if pipe.held or self.now < pipe.paused_until:
             pipe.held.append(lambda: self._hand_over(connection, pipe, writer, lines, size))
             return
         if reader.frozen:
@@ -478,7 +483,7 @@ class World:
             back = connection.out_of(pipe.number).number
             writer.do(lambda now: writer.core.drained(back, now))
 
-    def close(self, connection: Connection, peer: SimPeer, link: int) -> None:
+    def close(self, connection: SimConnection, peer: SimPeer, link: int) -> None:
         """Close a link. The other end receives the earlier writes and then EOF, and its own later writes are lost."""
         pipe = connection.out_of(link)
         connection.into(link).closed = True

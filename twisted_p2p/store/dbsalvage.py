@@ -13,7 +13,7 @@ import attrs
 from twisted_p2p.store.log.database import is_damage
 from twisted_p2p.system import disk
 
-_DAMAGE = "not a database", "unsupported file format", "has no column named"
+_DAMAGE_MESSAGES = "not a database", "unsupported file format", "has no column named"
 
 
 class DamagedRow(sqlite3.DatabaseError):
@@ -24,7 +24,7 @@ def is_damaged(error: Exception) -> bool:
     """Return whether `error` indicates damaged content, as opposed to a full disk, a lock or an I/O error."""
     if not isinstance(error, sqlite3.Error):
         return False
-    return isinstance(error, DamagedRow) or is_damage(error) or any(words in str(error) for words in _DAMAGE)
+    return isinstance(error, DamagedRow) or is_damage(error) or any(words in str(error) for words in _DAMAGE_MESSAGES)
 
 
 def move_database(source: Path, target: Path) -> None:

@@ -21,12 +21,12 @@ from zope.interface import implementer
 
 from twisted_p2p.core.interfaces import ISigner, IVerifier
 
-_CACHED_KEYS = 10_000
+_MAX_CACHED_KEYS = 10_000
 _ORDER = 2**252 + 27742317777372353535851937790883648493
 """The order of the prime-order subgroup. The curve has eight times as many points."""
-_ZERO = (1).to_bytes(32, "little")
+_NEUTRAL_POINT = (1).to_bytes(32, "little")
 """The neutral element of the group."""
-_EIGHTFOLD_ONLY = bytes.fromhex(
+_COFACTORED_ONLY = bytes.fromhex(
     "03a107bff3ce10be1d70dd18e74bc09967e4d6309ba50d5f1ddc8664125531b8"
     "a9fca4116d542a952caa41dec9999eb49b52b86a5f31ff0ae73838c26ba5bc8a"
     "9f9a11fd3a82d3a549b9fe4d131a04d2c7438477a4c5cefc6ddb67b4dced410c"
@@ -91,7 +91,9 @@ class Ed25519Verifier:
     """Verifies signatures, with a bounded cache of public keys."""
 
     _keys: dict[str, VerifyKey] = attrs.field(factory=dict)
-    _is_exact: bool = attrs.field(factory=lambda: not _is_taken(_EIGHTFOLD_ONLY[:32], b"", _EIGHTFOLD_ONLY[32:]))
+    _is_exact: bool = attrs.field(
+        factory=lambda: not _libsodium_accepts(_COFACTORED_ONLY[:32], b"", _COFACTORED_ONLY[32:])
+    )
     """Whether libsodium uses the cofactorless equation, as it did up to 1.0.18. If not, OpenSSL verifies as well."""
 
     def verify(self, peer: str, data: bytes, signature: str) -> bool:
@@ -100,24 +102,24 @@ class Ed25519Verifier:
             key = self._keys.get(peer)
             if key is None:
                 key = VerifyKey(bytes.fromhex(peer))
-                if len(self._keys) >= _CACHED_KEYS:
+                if len(self._keys) >= _MAX_CACHED_KEYS:
                     self._keys.clear()
                 self._keys[peer] = key
             signed = bytes.fromhex(signature)
             key.verify(data, signed)
         except (BadSignatureError, CryptoError, ValueError):
             return False
-        return self._is_exact or is_exact(bytes(key), data, signed)
+        return self._is_exact or verify_cofactorless(bytes(key), data, signed)
 
     def is_disputed(self, peer: str, data: bytes, signature: str) -> bool:
         """Return whether a signature that `verify` rejects satisfies the cofactored equation, allowing small orders."""
         try:
-            return _is_good_eightfold(bytes.fromhex(peer), data, bytes.fromhex(signature))
+            return _verify_cofactored(bytes.fromhex(peer), data, bytes.fromhex(signature))
         except (CryptoError, ValueError):
             return False
 
 
-def _is_taken(key: bytes, data: bytes, signature: bytes) -> bool:
+def _libsodium_accepts(key: bytes, data: bytes, signature: bytes) -> bool:
     try:
         VerifyKey(key).verify(data, signature)
     except BadSignatureError:
@@ -125,7 +127,7 @@ def _is_taken(key: bytes, data: bytes, signature: bytes) -> bool:
     return True
 
 
-def is_exact(key: bytes, data: bytes, signature: bytes) -> bool:
+def verify_cofactorless(key: bytes, data: bytes, signature: bytes) -> bool:
     """Return whether a signature satisfies the stricter, cofactorless equation, as in OpenSSL: [S]B = R + [k]A."""
     try:
         Ed25519PublicKey.from_public_bytes(key).verify(signature, data)
@@ -134,27 +136,27 @@ def is_exact(key: bytes, data: bytes, signature: bytes) -> bool:
     return True
 
 
-def _is_good_eightfold(key: bytes, data: bytes, signature: bytes) -> bool:
+def _verify_cofactored(key: bytes, data: bytes, signature: bytes) -> bool:
     """Check the cofactored equation, [8][S]B = [8]R + [8][k]A, which accepts all that any other rule accepts."""
     point, factor = signature[:32], int.from_bytes(signature[32:], "little")
     if len(signature) != 64 or factor >= _ORDER:
         return False
     hashed = int.from_bytes(sha512(point + key + data).digest(), "little")
-    right = bindings.crypto_core_ed25519_add(_eightfold(point), _times(hashed, _eightfold(key)))
-    return _times(8 * factor) == right
+    right = bindings.crypto_core_ed25519_add(_clear_cofactor(point), _scalar_multiply(hashed, _clear_cofactor(key)))
+    return _scalar_multiply(8 * factor) == right
 
 
-def _eightfold(point: bytes) -> bytes:
+def _clear_cofactor(point: bytes) -> bytes:
     for _ in range(3):
         point = bindings.crypto_core_ed25519_add(point, point)
     return point
 
 
-def _times(number: int, point: bytes | None = None) -> bytes:
+def _scalar_multiply(number: int, point: bytes | None = None) -> bytes:
     """Multiply a subgroup point, by default the base point, by `number`. libsodium rejects neutral results."""
     factor = (number % _ORDER).to_bytes(32, "little")
-    if not any(factor) or point == _ZERO:
-        return _ZERO
+    if not any(factor) or point == _NEUTRAL_POINT:
+        return _NEUTRAL_POINT
     if point is None:
         return bindings.crypto_scalarmult_ed25519_base_noclamp(factor)
     return bindings.crypto_scalarmult_ed25519_noclamp(factor, point)

@@ -6,13 +6,13 @@ from pathlib import Path
 
 from twisted_p2p.core.invitation import FOUNDER_BYTES, Invitation, read_invitation
 from twisted_p2p.errors import BadAddress, DataDirError
-from twisted_p2p.store.datadir import ours, write_file
+from twisted_p2p.store.datadir import data_dir_errors, write_file
 from twisted_p2p.store.identity import Ed25519Signer
 
 _INVITATION, _FOUNDER = "invitation", "founder.key"
 
 
-class Invited:
+class InvitationStore:
     """A peer's invitation, and the founder key if this peer created the network.
 
     Args:
@@ -25,9 +25,9 @@ class Invited:
     def __init__(self, folder: Path | None) -> None:
         self._folder = folder
         self.invitation: Invitation | None = None
-        self._own = b""
+        self._own_founder_id = b""
         if folder is not None:
-            with ours(folder):
+            with data_dir_errors(folder):
                 file, own = folder / _INVITATION, folder / _FOUNDER
                 try:
                     if file.exists():
@@ -35,21 +35,21 @@ class Invited:
                 except BadAddress as error:
                     raise DataDirError(f"Cannot read the file {file}. {error}") from None
                 if own.exists():
-                    self._own = self._name_of(own)
+                    self._own_founder_id = self._read_founder_id(own)
 
     @staticmethod
-    def _name_of(file: Path) -> bytes:
+    def _read_founder_id(file: Path) -> bytes:
         try:
             signer = Ed25519Signer.from_seed(bytes.fromhex(file.read_text(encoding="ascii", errors="replace")))
         except ValueError:
             raise DataDirError(f"The key {file} is damaged. Restore it from a backup, or remove it.") from None
         return bytes.fromhex(signer.peer)[:FOUNDER_BYTES]
 
-    def keep(self, invitation: Invitation) -> None:
+    def save(self, invitation: Invitation) -> None:
         """Store the invitation with which this peer joined. After a DataDirError it is held in memory only."""
         is_new, self.invitation = invitation != self.invitation, invitation
         if is_new and self._folder is not None:
-            with ours(self._folder):
+            with data_dir_errors(self._folder):
                 write_file(self._folder / _INVITATION, f"{invitation.line()}\n", 0o600)
 
     def founder(self, has_begun: bool) -> bytes:
@@ -60,10 +60,10 @@ class Invited:
         """
         if self.invitation is not None:
             return self.invitation.founder
-        if not self._own and has_begun:
+        if not self._own_founder_id and has_begun:
             signer = Ed25519Signer()
             if self._folder is not None:
-                with ours(self._folder):
+                with data_dir_errors(self._folder):
                     write_file(self._folder / _FOUNDER, f"{signer.seed.hex()}\n", 0o600)
-            self._own = bytes.fromhex(signer.peer)[:FOUNDER_BYTES]
-        return self._own
+            self._own_founder_id = bytes.fromhex(signer.peer)[:FOUNDER_BYTES]
+        return self._own_founder_id

@@ -17,12 +17,12 @@ from platformdirs import user_state_path
 from twisted_p2p.store.datadir import folder_name
 from twisted_p2p.system import disk
 
-MOST = 16
+MAX_ADDRESSES = 16
 """Maximum number of addresses that a lookup returns. Any one of them is enough to join the network."""
-_LONGEST = 300
+_MAX_FILE_BYTES = 300
 
 
-class Here:
+class LocalPeerRegistry:
     """The registry, and one peer's entry in it. An unreadable or unwritable registry behaves as if it were empty.
 
     Args:
@@ -34,14 +34,14 @@ class Here:
         self._own: Path | None = None
         self._lock = -1
 
-    def _files(self, network: str) -> tuple[Path, str]:
+    def _folder_and_prefix(self, network: str) -> tuple[Path, str]:
         """Return the folder and the file name prefix for a network. Raises OSError or RuntimeError."""
         folder = self._folder or user_state_path("twisted-p2p", appauthor=False) / "here"
         if not folder.is_absolute():
             raise FileNotFoundError(folder)
         return folder, folder_name(network, "")
 
-    def enter(self, network: str, mark: str, address: tuple[str, int]) -> None:
+    def register(self, network: str, mark: str, address: tuple[str, int]) -> None:
         """Add this peer to the registry.
 
         Args:
@@ -49,38 +49,38 @@ class Here:
             address: Where programs on this machine can reach the peer.
         """
         with contextlib.suppress(OSError, RuntimeError):
-            folder, begin = self._files(network)
+            folder, prefix = self._folder_and_prefix(network)
             disk.make_folder(folder)
-            own = folder / f"{begin}{address[1]}-{secrets.token_hex(4)}"
+            own = folder / f"{prefix}{address[1]}-{secrets.token_hex(4)}"
             self._lock = disk.open_file(own, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o600)
             self._own = own
             disk.lock(self._lock)
             disk.write_at(self._lock, f"{address[0]} {address[1]} {mark}".encode(), 0)
 
-    def others(self, network: str, marks: Container[str]) -> list[tuple[str, int]]:
+    def find_peers(self, network: str, marks: Container[str]) -> list[tuple[str, int]]:
         """Return the addresses of the network's other peers that have one of `marks`, newest first.
 
         This also removes the files of killed peers.
         """
         found = list[tuple[float, str, int]]()
         with contextlib.suppress(OSError, RuntimeError):
-            folder, begin = self._files(network)
+            folder, prefix = self._folder_and_prefix(network)
             for file in folder.glob("*"):
-                if file != self._own and file.name.startswith(begin) and file.name.count("-") == begin.count("-") + 1:
+                if file != self._own and file.name.startswith(prefix) and file.name.count("-") == prefix.count("-") + 1:
                     with contextlib.suppress(OSError, ValueError):
                         host, port, mark = _read(file)
                         if mark in marks:
                             found.append((file.stat().st_mtime, host, int(port)))
-        return [(host, port) for _, host, port in sorted(found, reverse=True)[:MOST]]
+        return [(host, port) for _, host, port in sorted(found, reverse=True)[:MAX_ADDRESSES]]
 
-    def leave(self) -> None:
+    def unregister(self) -> None:
         """Remove this peer from the registry."""
         if self._own is not None:
             with contextlib.suppress(OSError):
                 self._own.unlink()
-        self.forsake()
+        self.close_after_fork()
 
-    def forsake(self) -> None:
+    def close_after_fork(self) -> None:
         """Close a forked child's copy of the lock descriptor, and leave the entry to the parent."""
         lock, self._lock, self._own = self._lock, -1, None
         if lock >= 0:
@@ -93,6 +93,6 @@ def _read(file: Path) -> list[str]:
         try:
             disk.lock(opened.fileno(), is_shared=True)
         except BlockingIOError:
-            return opened.read(_LONGEST).decode("ascii").split()
+            return opened.read(_MAX_FILE_BYTES).decode("ascii").split()
     file.unlink()
     raise FileNotFoundError(file)

@@ -12,18 +12,18 @@ from collections.abc import Iterable, Sequence
 from twisted_p2p.core.links.access import derive_key
 from twisted_p2p.system import machine
 
-KEY_BYTES = 16
+MIN_KEY_BYTES = 16
 """Minimum length of a key. A handshake allows offline guessing, which a random key withstands but a password does not.
 """
-HOW = f"generate one with: {machine.MAKE_KEY}"
+KEYGEN_ADVICE = f"generate one with: {machine.MAKE_KEY_COMMAND}"
 _ASCII = re.compile("[ -~]+")
 # Typographic quotes from word processors
 _QUOTES = {'"': '"', "'": "'", "`": "`", "“": "”", "„": "“”", "‘": "’", "«": "»"}  # noqa: RUF001
-_WITH_COMMENT = re.compile(rf"""(\S{{{KEY_BYTES},}}|".+"|'.+')\s+#.*""")
+_WITH_COMMENT = re.compile(rf"""(\S{{{MIN_KEY_BYTES},}}|".+"|'.+')\s+#.*""")
 _JOINED_MAX = 1_000
 """Maximum length of a key that is checked for having another key appended to it."""
 _TWO_KEYS = re.compile("[0-9a-f]{128}")
-_KNOWN = (
+_GUESSABLE_LINES = (
     (re.compile(r"-----(BEGIN|END)\b.*"), "a line of a PEM file is not a network key"),
     (re.compile(r"\{\\rtf.*"), "the file is in a rich text format; save it as plain text"),
     (re.compile(r"<(!|\?xml|/?(html|head|body)\b).*", re.IGNORECASE), "a line of a web page is not a network key"),
@@ -54,7 +54,7 @@ def find_keys(lines: Iterable[tuple[int, str]]) -> list[tuple[int, bytes]]:
         lines: Line numbers and stripped lines.
     """
     keys = list[tuple[int, bytes]]()
-    loose = list[int]()
+    unquoted_phrases = list[int]()
     for number, line in lines:
         if line.startswith("#"):
             continue
@@ -64,11 +64,12 @@ def find_keys(lines: Iterable[tuple[int, str]]) -> list[tuple[int, bytes]]:
         key = text[1:-1] if is_quoted else text
         _check(number, key)
         if " " in key and not is_quoted:
-            loose.append(number)
+            unquoted_phrases.append(number)
         keys.append((number, key.encode()))
-    if loose and len(loose) < len(keys):
+    if unquoted_phrases and len(unquoted_phrases) < len(keys):
         raise BadKey(
-            loose[0], "a line of several words next to another key: put # before it, or quote it if it is a key."
+            unquoted_phrases[0],
+            "a line of several words next to another key: put # before it, or quote it if it is a key.",
         )
     return keys
 
@@ -76,14 +77,14 @@ def find_keys(lines: Iterable[tuple[int, str]]) -> list[tuple[int, bytes]]:
 def _check(number: int, key: str) -> None:
     if not _ASCII.fullmatch(key):
         raise BadKey(number, "a key must contain only printable ASCII characters.")
-    for known, why in _KNOWN:
+    for known, why in _GUESSABLE_LINES:
         if known.fullmatch(key):
             raise BadKey(number, f"{why}.")
-    if len(key) < KEY_BYTES:
-        raise BadKey(number, f"a key must have at least {KEY_BYTES} characters; {HOW}")
+    if len(key) < MIN_KEY_BYTES:
+        raise BadKey(number, f"a key must have at least {MIN_KEY_BYTES} characters; {KEYGEN_ADVICE}")
 
 
-def check_whole(keys: Iterable[tuple[int, bytes]], network: str, known: Sequence[bytes]) -> None:
+def check_not_concatenated(keys: Iterable[tuple[int, bytes]], network: str, known: Sequence[bytes]) -> None:
     """Raise BadKey if a previously valid key is a prefix or suffix of a longer line.
 
     This happens when a key is appended to a file that does not end with a newline.
@@ -94,11 +95,11 @@ def check_whole(keys: Iterable[tuple[int, bytes]], network: str, known: Sequence
     for number, key in keys:
         if not known or derive_key(key, network) in known:
             continue
-        for cut in range(KEY_BYTES, min(len(key), _JOINED_MAX)):
+        for cut in range(MIN_KEY_BYTES, min(len(key), _JOINED_MAX)):
             if derive_key(key[:cut], network) in known or derive_key(key[-cut:], network) in known:
                 raise BadKey(number, "a previously valid key is joined to other text: put each key on its own line.")
 
 
-def may_be_two(key: bytes) -> bool:
+def may_be_two_keys(key: bytes) -> bool:
     """Return whether this may be two keys of 64 hex digits with the newline between them missing."""
     return _TWO_KEYS.fullmatch(key.decode()) is not None

@@ -10,7 +10,7 @@ import msgspec
 from twisted.logger import Logger
 
 from twisted_p2p.errors import DataDirError
-from twisted_p2p.store.datadir import ours, write_file
+from twisted_p2p.store.datadir import data_dir_errors, write_file
 
 FILE_NAME = "network.json"
 
@@ -51,7 +51,7 @@ class NetworkStateFile:
         self.path = None if folder is None else folder / FILE_NAME
         self.state = NetworkState()
         if self.path is not None:
-            with ours(self.path.parent):
+            with data_dir_errors(self.path.parent):
                 if self.path.exists():
                     self.state = _decode(self.path)
 
@@ -60,7 +60,7 @@ class NetworkStateFile:
         before, self.state = self.state, msgspec.structs.replace(self.state, **changes)
         if self.path is not None and self.state != before:
             try:
-                with ours(self.path.parent):
+                with data_dir_errors(self.path.parent):
                     write_file(self.path, msgspec.json.encode(self.state).decode() + "\n", 0o600)
             except DataDirError as error:
                 _log.warn("Cannot update {path}. {error}", path=str(self.path), error=error)

@@ -11,10 +11,10 @@ from typing import Any
 
 import attrs
 
-from twisted_p2p.core.files.manifest import HASH, Manifest, count_of
+from twisted_p2p.core.files.manifest import HASH_SIZE, Manifest, piece_count
 from twisted_p2p.store.dbsalvage import DamagedDatabase, DamagedRow
-from twisted_p2p.store.offers import FileOnDisk, State
-from twisted_p2p.store.sidedatabase import KeptDatabase
+from twisted_p2p.store.offers import FileOnDisk, FileStat
+from twisted_p2p.store.sidedatabase import SideDatabase
 
 FILES_MAX = 100_000
 """Maximum number of stored offers. Beyond it, the oldest are deleted."""
@@ -30,15 +30,15 @@ CREATE TABLE IF NOT EXISTS files (
 _TYPES = int, str, bytes, str, int, int, int, bytes
 
 
-def _offer_of(row: tuple[Any, ...]) -> FileOnDisk:
+def _offer_from_row(row: tuple[Any, ...]) -> FileOnDisk:
     """Convert a row. The file id is a hash of the size and the piece hashes, and verifies them. Raises DamagedRow."""
     if tuple(map(type, row)) == _TYPES:
         _, file, path, name, size, modified, changed, hashes = row
-        if size >= 0 and len(hashes) == HASH * count_of(size) and b"\0" not in path:
+        if size >= 0 and len(hashes) == HASH_SIZE * piece_count(size) and b"\0" not in path:
             with contextlib.suppress(ValueError):
                 manifest = Manifest(size, hashes)
                 if manifest.id == file:
-                    return FileOnDisk(os.fsdecode(path), State(0, size, modified, changed), manifest, name)
+                    return FileOnDisk(os.fsdecode(path), FileStat(0, size, modified, changed), manifest, name)
     raise DamagedRow("a shared file does not match its id")
 
 
@@ -46,7 +46,7 @@ def _salvage(damaged: DamagedDatabase, database: sqlite3.Connection) -> None:
     """Copy the intact offers."""
     for row in _readable_rows(damaged):
         with contextlib.suppress(DamagedRow):
-            _offer_of(row)
+            _offer_from_row(row)
             database.execute("REPLACE INTO files VALUES (?, ?, ?, ?, ?, ?, ?, ?)", row)
 
 
@@ -67,20 +67,20 @@ def _readable_rows(damaged: DamagedDatabase) -> Iterator[tuple[Any, ...]]:
 
 
 @attrs.define(eq=False, repr=False)
-class KeptOffers:
+class SharedFilesDatabase:
     """The files that a peer offers, in a small SQLite database that is created when the first file is shared."""
 
     path: Path
     files_max: int = FILES_MAX
     lists_max: int = LISTS_MAX
     synchronous: str = attrs.field(default="NORMAL", kw_only=True)
-    _database: KeptDatabase = attrs.field(init=False)
+    _database: SideDatabase = attrs.field(init=False)
     _lists: dict[str, int] = attrs.field(factory=dict)
     """The size in bytes of each file's hash list, by file id, oldest offer first."""
 
     @_database.default
-    def _make_database(self) -> KeptDatabase:
-        return KeptDatabase(self.path, _TABLE, _VERSION, synchronous=self.synchronous, salvage=_salvage)
+    def _make_database(self) -> SideDatabase:
+        return SideDatabase(self.path, _TABLE, _VERSION, synchronous=self.synchronous, salvage=_salvage)
 
     def read(self) -> list[FileOnDisk]:
         """Read all files that were offered when the peer last ran, the oldest offer first. Raises DataDirError."""
@@ -88,7 +88,7 @@ class KeptOffers:
             return []
         found = self._database.run(
             lambda database: [
-                _offer_of(row) for row in database.execute("SELECT * FROM files ORDER BY number").fetchall()
+                _offer_from_row(row) for row in database.execute("SELECT * FROM files ORDER BY number").fetchall()
             ]
         )
         self._lists = {offer.manifest.id: len(offer.manifest.hashes) for offer in found}

@@ -14,7 +14,7 @@ from twisted.logger import Logger
 
 from twisted_p2p.errors import DataDirError
 from twisted_p2p.store.dbsalvage import DamagedDatabase, is_damaged, keep_damaged, move_database, open_damaged
-from twisted_p2p.store.log.database import wait_for_disk
+from twisted_p2p.store.log.database import set_synchronous
 
 T = TypeVar("T")
 
@@ -35,7 +35,7 @@ def transaction(database: sqlite3.Connection) -> Iterator[None]:
 
 
 @attrs.define(eq=False, repr=False)
-class KeptDatabase:
+class SideDatabase:
     """An SQLite database that only this process uses. It is created on first use.
 
     It may be the only copy of its data. A damaged file is therefore renamed to `.salvaging`. The next use copies its
@@ -128,7 +128,7 @@ class KeptDatabase:
                 raise DataDirError(f"{self.path} was written by a newer version of this program.")
             database.execute("PRAGMA journal_mode = WAL")
             database.execute("PRAGMA cell_size_check = ON")
-            self._wait_for_disk(database)
+            self._set_synchronous(database)
             if version < self.version:
                 self._upgrade(database)
             if self.path is not None and self._salvaging.exists():
@@ -138,9 +138,9 @@ class KeptDatabase:
             raise
         return database
 
-    def _wait_for_disk(self, database: sqlite3.Connection) -> None:
+    def _set_synchronous(self, database: sqlite3.Connection) -> None:
         # With OFF, a power failure could damage the file, and unlike the log's index it can't be rebuilt.
-        wait_for_disk(database, "FULL" if self.synchronous == "FULL" else "NORMAL")
+        set_synchronous(database, "FULL" if self.synchronous == "FULL" else "NORMAL")
 
     def _upgrade(self, database: sqlite3.Connection) -> None:
         """Create the tables, or migrate them, in one transaction."""
@@ -155,11 +155,11 @@ class KeptDatabase:
 
     def _salvage(self, path: Path, database: sqlite3.Connection) -> None:
         # The new rows must be on the disk before the rename marks the salvage as finished.
-        wait_for_disk(database, "FULL")
+        set_synchronous(database, "FULL")
         if self.salvage is not None:
             with open_damaged(self._salvaging) as damaged, transaction(database):
                 self.salvage(damaged, database)
-        self._wait_for_disk(database)
+        self._set_synchronous(database)
         _log.error(
             "{path} was damaged. Its intact rows were salvaged; the damaged file is kept as {kept}. Check the disk.",
             path=path,

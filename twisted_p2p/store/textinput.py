@@ -16,14 +16,14 @@ from typing import NamedTuple
 
 from twisted_p2p.system import machine
 
-_MARKS = (
+_BOM_ENCODINGS = (
     (codecs.BOM_UTF32_LE, "utf-32-le"),
     (codecs.BOM_UTF32_BE, "utf-32-be"),
     (codecs.BOM_UTF16_LE, "utf-16-le"),
     (codecs.BOM_UTF16_BE, "utf-16-be"),
 )
 """The BOMs of encodings other than UTF-8. UTF-32 comes first, because its BOM starts with that of UTF-16."""
-MARK = "\ufeff"
+BOM = "\ufeff"
 """The BOM has no meaning in UTF-8. In concatenated files it can appear at the start of any line."""
 LINE_END = re.compile(rb"\r\n|\r|\n")
 _INVALID = "twisted_p2p.invalid"
@@ -31,7 +31,7 @@ _INVALID = "twisted_p2p.invalid"
 codecs.register_error(_INVALID, lambda error: ("\udcff", error.end))  # type: ignore[attr-defined]
 
 
-def as_typed(word: str) -> str:
+def decode_argument(word: str) -> str:
     """Decode a command-line argument as UTF-8, even in an ASCII locale such as that of cron.
 
     Raises:
@@ -44,7 +44,7 @@ def as_typed(word: str) -> str:
         return word
 
 
-class Recoder:
+class Utf8Transcoder:
     """Incrementally converts text to UTF-8, according to its BOM."""
 
     def __init__(self) -> None:
@@ -58,28 +58,28 @@ class Recoder:
         if not self._is_begun:
             self._head += data
             # No UTF-8 text starts like one of these BOMs, so buffering never delays interactive input.
-            if data and any(mark.startswith(self._head) and mark != self._head for mark, _ in _MARKS):
+            if data and any(mark.startswith(self._head) and mark != self._head for mark, _ in _BOM_ENCODINGS):
                 return b""
-            data = self._begin()
+            data = self._detect_encoding()
         if self._decoder is None:
             return data
         return self._decoder.decode(data, final=is_end).encode("utf-8", "surrogatepass")
 
     @property
-    def is_marked(self) -> bool:
+    def has_bom(self) -> bool:
         """Whether the text starts with the BOM of UTF-16 or UTF-32."""
         return self._decoder is not None
 
-    def _begin(self) -> bytes:
+    def _detect_encoding(self) -> bytes:
         self._is_begun = True
-        for mark, encoding in _MARKS:
+        for mark, encoding in _BOM_ENCODINGS:
             if self._head.startswith(mark):
                 self._decoder = codecs.getincrementaldecoder(encoding)(_INVALID)
                 return self._head[len(mark) :]
         return self._head
 
 
-class Line(NamedTuple):
+class InputLine(NamedTuple):
     """A non-empty line of input.
 
     Attributes:
@@ -92,14 +92,14 @@ class Line(NamedTuple):
     fault: str = ""
 
 
-FOREIGN = f"not valid UTF-8. Convert the text first{machine.CONVERT_FOREIGN}"
+NOT_UTF8 = f"not valid UTF-8. Convert the text first{machine.CONVERT_UNKNOWN_HINT}"
 DAMAGED = "damaged: some characters are incomplete. Save or copy the text again."
-ZEROS = f"not text (found zero bytes).{machine.SPLIT_ZEROS}"
-UNMARKED = f"probably UTF-16 without a byte order mark. Convert the text first{machine.CONVERT}"
+HAS_ZERO_BYTES = f"not text (found zero bytes).{machine.SPLIT_NUL_HINT}"
+UTF16_WITHOUT_BOM = f"probably UTF-16 without a byte order mark. Convert the text first{machine.CONVERT_HINT}"
 TOO_LONG = "longer than {} bytes. Send it in smaller parts."
 
 
-def faults_text(lines: Sequence[Line]) -> Iterator[str]:
+def describe_faults(lines: Sequence[InputLine]) -> Iterator[str]:
     """Yield one message for each kind of fault among `lines`: the affected lines, the cause, and advice."""
     found = dict[str, list[int]]()
     for line in lines:
@@ -110,7 +110,7 @@ def faults_text(lines: Sequence[Line]) -> Iterator[str]:
         yield f"line {numbers[0]} {f'and {more} more are' if more else 'is'} {fault}"
 
 
-class Lines:
+class InputLineDecoder:
     """Splits typed or piped input into decoded lines."""
 
     def __init__(self, limit: int | None = None, encoding: str = "utf-8") -> None:
@@ -122,14 +122,14 @@ class Lines:
         """
         self._limit = limit
         self._encoding = encoding
-        self._recoder = Recoder()
+        self._recoder = Utf8Transcoder()
         self._tail = b""
         self._number = 0
         self._skipping = self._after_return = False
-        self._unmarked = ""
+        self._guessed_encoding = ""
         """The probable encoding of a text that has zero bytes but no BOM."""
 
-    def feed(self, data: bytes) -> list[Line]:
+    def feed(self, data: bytes) -> list[InputLine]:
         """Return the non-empty lines that `data` completes. b"" marks the end of the input, and ends the last line."""
         text = self._recoder.feed(data)
         if text:
@@ -137,11 +137,11 @@ class Lines:
             self._after_return = text.endswith(b"\r")
             text = text[is_second_half:]
         *ends, rest = LINE_END.split(text if data else text + b"\n")
-        lines = list[Line]()
-        for place, end in enumerate(ends):
+        lines = list[InputLine]()
+        for index, end in enumerate(ends):
             if self._number == 0:
-                self._look_behind(ends[place + 1] if place + 1 < len(ends) else rest)
-            lines += self._end(end)
+                self._detect_utf16le(ends[index + 1] if index + 1 < len(ends) else rest)
+            lines += self._finish_line(end)
         if not self._skipping:
             self._tail += rest
             if self._is_too_long(self._tail):
@@ -149,18 +149,18 @@ class Lines:
                 self._tail, self._skipping = b"", True
         return lines
 
-    def _look_behind(self, second: bytes) -> None:
+    def _detect_utf16le(self, second: bytes) -> None:
         """Detect UTF-16LE by the zero byte after the first line ending. A Cyrillic line, for example, has no other."""
         if second[:1] == b"\0" != second[1:2]:
-            self._unmarked = "UTF-16LE"
+            self._guessed_encoding = "UTF-16LE"
 
     def _is_too_long(self, line: bytes) -> bool:
         return self._limit is not None and len(line) > self._limit
 
-    def _too_long(self, number: int) -> Line:
-        return Line(number, "", TOO_LONG.format(self._limit))
+    def _too_long(self, number: int) -> InputLine:
+        return InputLine(number, "", TOO_LONG.format(self._limit))
 
-    def _end(self, end: bytes) -> list[Line]:
+    def _finish_line(self, end: bytes) -> list[InputLine]:
         self._number += 1
         if self._skipping:
             self._skipping = False
@@ -168,25 +168,31 @@ class Lines:
         line, self._tail = self._tail + end, b""
         if self._is_too_long(line):
             return [self._too_long(self._number)]
-        if b"\0" in line or (self._unmarked and self._number == 1):
+        if b"\0" in line or (self._guessed_encoding and self._number == 1):
             return self._with_zeros(line)
-        for encoding in ("utf-8",) if self._recoder.is_marked else ("utf-8", self._encoding):
+        for encoding in ("utf-8",) if self._recoder.has_bom else ("utf-8", self._encoding):
             with contextlib.suppress(UnicodeDecodeError):
-                text = line.decode(encoding).removeprefix(MARK)
-                return [Line(self._number, text)] if text else []
-        return [Line(self._number, "", DAMAGED if self._recoder.is_marked else FOREIGN)]
+                text = line.decode(encoding).removeprefix(BOM)
+                return [InputLine(self._number, text)] if text else []
+        return [InputLine(self._number, "", DAMAGED if self._recoder.has_bom else NOT_UTF8)]
 
-    def _with_zeros(self, line: bytes) -> list[Line]:
+    def _with_zeros(self, line: bytes) -> list[InputLine]:
         if self._number == 1:
-            self._unmarked = _unmarked_encoding(line) or self._unmarked
-        if self._unmarked and line == b"\0":
+            self._guessed_encoding = _guess_utf16(line) or self._guessed_encoding
+        if self._guessed_encoding and line == b"\0":
             # This is the other half of a CR or LF in UTF-16, not a line.
             self._number -= 1
             return []
-        return [Line(self._number, "", UNMARKED.format(self._unmarked) if self._unmarked else ZEROS)]
+        return [
+            InputLine(
+                self._number,
+                "",
+                UTF16_WITHOUT_BOM.format(self._guessed_encoding) if self._guessed_encoding else HAS_ZERO_BYTES,
+            )
+        ]
 
 
-def _unmarked_encoding(line: bytes) -> str:
+def _guess_utf16(line: bytes) -> str:
     """Return "UTF-16BE" or "UTF-16LE" if every second byte of the first line is zero, and otherwise ""."""
     if line and not line[::2].strip(b"\0") and b"\0" not in line[1::2]:
         return "UTF-16BE"
@@ -194,7 +200,7 @@ def _unmarked_encoding(line: bytes) -> str:
     return "UTF-16LE" if is_little else ""
 
 
-def whole_text(data: bytes, encoding: str = "utf-8") -> str:
+def decode_text(data: bytes, encoding: str = "utf-8") -> str:
     """Decode a complete text, and preserve its line endings.
 
     Args:
@@ -203,13 +209,13 @@ def whole_text(data: bytes, encoding: str = "utf-8") -> str:
     Raises:
         ValueError: The data is not valid text. The message gives the line and advice.
     """
-    lines = Lines(encoding=encoding)
-    for fault in faults_text([*lines.feed(data), *lines.feed(b"")]):
+    lines = InputLineDecoder(encoding=encoding)
+    for fault in describe_faults([*lines.feed(data), *lines.feed(b"")]):
         raise ValueError(fault)
-    recoder = Recoder()
+    recoder = Utf8Transcoder()
     text = recoder.feed(data) + recoder.feed(b"")
     try:
-        return text.decode().removeprefix(MARK)
+        return text.decode().removeprefix(BOM)
     except UnicodeDecodeError:
         return text.decode(encoding)
 
@@ -222,11 +228,11 @@ def numbered_lines(data: bytes) -> Iterator[tuple[int, str]]:
     Raises:
         ValueError: The data contains zero bytes.
     """
-    recoder = Recoder()
+    recoder = Utf8Transcoder()
     text = recoder.feed(data) + recoder.feed(b"")
     if b"\0" in text:
         raise ValueError("it contains zero bytes, like UTF-16 without a byte order mark; save it as UTF-8")
     for number, line in enumerate(LINE_END.split(text), 1):
-        stripped = line.decode("utf-8", "replace").strip().strip(MARK).strip()
+        stripped = line.decode("utf-8", "replace").strip().strip(BOM).strip()
         if stripped:
             yield number, stripped

@@ -9,7 +9,7 @@ import sys
 from typing import Protocol
 
 
-class Poll(Protocol):
+class DescriptorPoller(Protocol):
     """The interface of the object that `select.poll` returns."""
 
     def register(self, fd: int, eventmask: int, /) -> object:
@@ -51,7 +51,7 @@ class DeviceSafePoll:
     only descriptors below 1,024.
     """
 
-    def __init__(self, native: Poll) -> None:
+    def __init__(self, native: DescriptorPoller) -> None:
         self._native, self._select = native, SelectPoll()
         self._has_device = False
 
@@ -74,7 +74,7 @@ def _mode(fd: int) -> int:
         return 0
 
 
-def make_poll() -> Poll:
+def make_poll() -> DescriptorPoller:
     """Create an empty poll object."""
-    made: Poll = getattr(select, "poll", SelectPoll)()
+    made: DescriptorPoller = getattr(select, "poll", SelectPoll)()
     return DeviceSafePoll(made) if sys.platform == "darwin" else made

@@ -49,7 +49,7 @@ def make_folder(folder: Path) -> None:
         folder.chmod(0o700)
 
 
-def user() -> int:
+def user_id() -> int:
     """Return the effective user id, for comparison with a file's `st_uid`."""
     return os.geteuid()
 
@@ -107,7 +107,7 @@ def rename_new(old: str, new: str) -> None:
         os.unlink(old)
 
 
-def changed(file: int | str, found: os.stat_result) -> int:
+def change_time(file: int | str, found: os.stat_result) -> int:
     """Return a file's last change time in nanoseconds since 1970, or 0 if unknown. Programs do not reset it, unlike
     mtime.
 

@@ -41,7 +41,7 @@ def open_file(path: str | os.PathLike[str], flags: int, mode: int = 0o777) -> in
     with contextlib.ExitStack() as stack:
         is_private = flags & os.O_CREAT and not mode & _GROUP_AND_OTHERS
         # An address does not keep a ctypes object alive, so this variable must refer to it until CreateFile returns.
-        attributes = stack.enter_context(winrights.user_alone()) if is_private else None
+        attributes = stack.enter_context(winrights.private_attributes()) if is_private else None
         rights = 0 if attributes is None else ctypes.addressof(attributes)
         try:
             handle = _winapi.CreateFile(os.fspath(path), access, _SHARE_ALL, rights, disposition, options, 0)
@@ -55,18 +55,18 @@ def open_file(path: str | os.PathLike[str], flags: int, mode: int = 0o777) -> in
         raise
 
 
-_seeking = [threading.Lock() for _ in range(64)]
+_seek_locks = [threading.Lock() for _ in range(64)]
 """Striped locks: two threads must not seek in one file at once, but a slow disk should block few other files."""
 
 
 def read_at(file: int, length: int, begin: int) -> bytes:
-    with _seeking[file % len(_seeking)]:
+    with _seek_locks[file % len(_seek_locks)]:
         os.lseek(file, begin, os.SEEK_SET)
         return os.read(file, length)
 
 
 def write_at(file: int, data: bytes | memoryview, begin: int) -> int:
-    with _seeking[file % len(_seeking)]:
+    with _seek_locks[file % len(_seek_locks)]:
         os.lseek(file, begin, os.SEEK_SET)
         return os.write(file, data)
 
@@ -86,7 +86,7 @@ def make_folder(folder: Path) -> None:
                 raise
 
 
-def user() -> int:
+def user_id() -> int:
     return 0
 
 
@@ -100,7 +100,7 @@ class _Overlapped(ctypes.Structure):
     ]
 
 
-def _far() -> object:
+def _lock_offset() -> object:
     """Return an offset beyond the end of any file. Locks are mandatory, so locking real data would block readers."""
     return ctypes.byref(_Overlapped(offset_high=0x7FFF_FFFF))
 
@@ -113,13 +113,13 @@ _LOCK_VIOLATION = 33
 
 
 def lock(file: int, is_shared: bool = False) -> None:
-    if not _kernel32.LockFileEx(_handle(file), 1 if is_shared else 3, 0, 1, 0, _far()):
+    if not _kernel32.LockFileEx(_handle(file), 1 if is_shared else 3, 0, 1, 0, _lock_offset()):
         error = ctypes.WinError(ctypes.get_last_error())
         raise BlockingIOError(errno.EAGAIN, error.strerror) if error.winerror == _LOCK_VIOLATION else error
 
 
 def unlock(file: int) -> None:
-    _kernel32.UnlockFileEx(_handle(file), 0, 1, 0, _far())
+    _kernel32.UnlockFileEx(_handle(file), 0, 1, 0, _lock_offset())
 
 
 def sync(file: int) -> None:
@@ -130,33 +130,33 @@ def sync_folder(folder: Path) -> None:
     """Do nothing: NTFS journals directory entries, and offers no way to flush them."""
 
 
-_HELD = (5, 32, _LOCK_VIOLATION)
+_IN_USE_ERRORS = (5, 32, _LOCK_VIOLATION)
 """The errors for a file that another program has open: access denied, sharing violation and lock violation."""
-_TRIES = 8
+_MAX_ATTEMPTS = 8
 """The attempts span 1.3 s. Virus scanners and search indexers hold a new file open for a few milliseconds."""
 
 
-def _patiently(call: Callable[[], object]) -> None:
+def _retry_while_in_use(call: Callable[[], object]) -> None:
     """Call a file operation, retrying with exponential backoff while another program holds the file open."""
-    for number in range(_TRIES):
+    for number in range(_MAX_ATTEMPTS):
         try:
             call()
             return
         except OSError as error:
-            if error.winerror not in _HELD or number == _TRIES - 1:
+            if error.winerror not in _IN_USE_ERRORS or number == _MAX_ATTEMPTS - 1:
                 raise
         time.sleep(0.01 * 2**number)
 
 
 def replace(old: str | os.PathLike[str], new: str | os.PathLike[str]) -> None:
-    _patiently(lambda: os.replace(old, new))
+    _retry_while_in_use(lambda: os.replace(old, new))
 
 
 def rename_new(old: str, new: str) -> None:
-    _patiently(lambda: os.rename(old, new))
+    _retry_while_in_use(lambda: os.rename(old, new))
 
 
-class _Times(ctypes.Structure):
+class _FileBasicInfo(ctypes.Structure):
     """FILE_BASIC_INFO, in units of 100 nanoseconds since 1601."""
 
     _fields_ = [
@@ -171,7 +171,7 @@ class _Times(ctypes.Structure):
 _UNIX_EPOCH = 116_444_736_000_000_000
 
 
-def changed(file: int | str, found: os.stat_result) -> int:
+def change_time(file: int | str, found: os.stat_result) -> int:
     """Query the change time directly, because `st_ctime_ns` is the creation time on Windows."""
     if isinstance(file, str):
         try:
@@ -179,24 +179,28 @@ def changed(file: int | str, found: os.stat_result) -> int:
         except OSError:
             return 0
         try:
-            return changed(opened, found)
+            return change_time(opened, found)
         finally:
             os.close(opened)
-    times, basic_info = _Times(), 0
+    times, basic_info = _FileBasicInfo(), 0
     if not _kernel32.GetFileInformationByHandleEx(_handle(file), basic_info, ctypes.byref(times), ctypes.sizeof(times)):
         return 0
     return max(0, int(times.changed) - _UNIX_EPOCH) * 100
 
 
-def _control(file: int, code: int, given: ctypes.Array[ctypes.c_int64] | None, told: object, size: int) -> int | None:
+def _control(
+    file: int, code: int, input_buffer: ctypes.Array[ctypes.c_int64] | None, output: object, size: int
+) -> int | None:
     """Send a file system control code for an open file.
 
     Returns:
         The size of the output in bytes, or None if the file system does not support the code.
     """
     length, more_data = wintypes.DWORD(), 234
-    given_size = 0 if given is None else ctypes.sizeof(given)
-    done = _kernel32.DeviceIoControl(_handle(file), code, given, given_size, told, size, ctypes.byref(length), None)
+    input_size = 0 if input_buffer is None else ctypes.sizeof(input_buffer)
+    done = _kernel32.DeviceIoControl(
+        _handle(file), code, input_buffer, input_size, output, size, ctypes.byref(length), None
+    )
     return length.value if done or ctypes.get_last_error() == more_data else None
 
 
@@ -209,12 +213,12 @@ def make_sparse(file: int) -> None:
 def next_data(file: int, begin: int) -> int:
     """Query the allocated ranges. If the file system does not report them, assume that the file has no holes."""
     query_ranges, end = 0x0009_40CF, os.fstat(file).st_size
-    asked, told = (ctypes.c_int64 * 2)(begin, max(0, end - begin)), (ctypes.c_int64 * 2)()
+    query, output = (ctypes.c_int64 * 2)(begin, max(0, end - begin)), (ctypes.c_int64 * 2)()
     # The first range is enough. If there are more, the call reports ERROR_MORE_DATA but still returns the first.
-    found = _control(file, query_ranges, asked, told, ctypes.sizeof(told))
+    found = _control(file, query_ranges, query, output, ctypes.sizeof(output))
     if found == 0:
         raise OSError(errno.ENXIO, os.strerror(errno.ENXIO))
-    return begin if found is None else max(begin, told[0])
+    return begin if found is None else max(begin, output[0])
 
 
 def size_on_disk(path: str) -> int:

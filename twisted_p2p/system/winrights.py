@@ -19,7 +19,7 @@ _kernel32 = ctypes.WinDLL("kernel32", use_last_error=True)
 _advapi32 = ctypes.WinDLL("advapi32", use_last_error=True)
 _kernel32.LocalFree.argtypes = [ctypes.c_void_p]
 
-_USER_ALONE = "D:P(A;OICI;FA;;;{})(A;OICI;FA;;;SY)(A;OICI;FA;;;BA)"
+_PRIVATE_SDDL = "D:P(A;OICI;FA;;;{})(A;OICI;FA;;;SY)(A;OICI;FA;;;BA)"
 """A private ACL in Microsoft's Security Descriptor Definition Language (SDDL).
 
 Nothing is inherited from the parent directory. The user, the system and the administrators (who could take any right
@@ -43,7 +43,7 @@ class SecurityAttributes(ctypes.Structure):
 
 
 @contextlib.contextmanager
-def user_alone() -> Iterator[SecurityAttributes]:
+def private_attributes() -> Iterator[SecurityAttributes]:
     """Yield security attributes that restrict a new file to the current user. They are valid only in the context.
 
     Raises:
@@ -51,7 +51,7 @@ def user_alone() -> Iterator[SecurityAttributes]:
     """
     descriptor = ctypes.c_void_p()
     if not _advapi32.ConvertStringSecurityDescriptorToSecurityDescriptorW(
-        _USER_ALONE.format(_own_sid()), _SDDL_REVISION, ctypes.byref(descriptor), None
+        _PRIVATE_SDDL.format(_own_sid()), _SDDL_REVISION, ctypes.byref(descriptor), None
     ):
         raise ctypes.WinError(ctypes.get_last_error())
     try:
@@ -64,13 +64,13 @@ def user_alone() -> Iterator[SecurityAttributes]:
 
 def make_folder(folder: Path) -> None:
     """Create a directory for the current user only, as `mkdir` does in newer Python versions. Raises OSError."""
-    with user_alone() as attributes:
+    with private_attributes() as attributes:
         if not _kernel32.CreateDirectoryW(str(folder), ctypes.byref(attributes)):
             raise ctypes.WinError(ctypes.get_last_error())
 
 
 @attrs.frozen
-class Right:
+class AclEntry:
     """One entry of a file's ACL.
 
     Attributes:
@@ -102,7 +102,7 @@ class _Ace(ctypes.Structure):
     ]
 
 
-def strangers(file: int) -> list[Right]:
+def untrusted_readers(file: int) -> list[AclEntry]:
     """Return the ACL entries that let users other than the owner and administrators read an open file.
 
     A file on a file system without ACLs, such as a USB stick, is readable by everyone. Raises OSError.
@@ -116,14 +116,14 @@ def strangers(file: int) -> list[Right]:
         raise ctypes.WinError(error)
     try:
         if not access_list:
-            return [Right(_EVERYONE, is_inherited=True)]
+            return [AclEntry(_EVERYONE, is_inherited=True)]
         ours = {*_TRUSTED, _own_sid()}
         return [right for right in _readers(access_list) if right.sid not in ours]
     finally:
         _kernel32.LocalFree(descriptor)
 
 
-def _readers(access_list: ctypes._Pointer[_Acl]) -> Iterator[Right]:
+def _readers(access_list: ctypes._Pointer[_Acl]) -> Iterator[AclEntry]:
     for number in range(access_list.contents.count):
         entry = ctypes.POINTER(_Ace)()
         if not _advapi32.GetAce(access_list, number, ctypes.byref(entry)):
@@ -131,10 +131,10 @@ def _readers(access_list: ctypes._Pointer[_Acl]) -> Iterator[Right]:
         found = entry.contents
         if found.kind == _ALLOWED and found.mask & _READ and not found.flags & _INHERIT_ONLY:
             sid = ctypes.c_void_p(ctypes.addressof(found) + _Ace.sid.offset)
-            yield Right(_text_of(sid), bool(found.flags & _INHERITED))
+            yield AclEntry(_sid_to_string(sid), bool(found.flags & _INHERITED))
 
 
-def _text_of(sid: ctypes.c_void_p) -> str:
+def _sid_to_string(sid: ctypes.c_void_p) -> str:
     text = wintypes.LPWSTR()
     if not _advapi32.ConvertSidToStringSidW(sid, ctypes.byref(text)):
         raise ctypes.WinError(ctypes.get_last_error())
@@ -153,21 +153,21 @@ def _own_sid() -> str:
         raise ctypes.WinError(ctypes.get_last_error())
     try:
         _advapi32.GetTokenInformation(token, _TOKEN_USER, None, 0, ctypes.byref(size))
-        told = ctypes.create_string_buffer(size.value)
-        if not _advapi32.GetTokenInformation(token, _TOKEN_USER, told, size, ctypes.byref(size)):
+        token_user = ctypes.create_string_buffer(size.value)
+        if not _advapi32.GetTokenInformation(token, _TOKEN_USER, token_user, size, ctypes.byref(size)):
             raise ctypes.WinError(ctypes.get_last_error())
         # TOKEN_USER starts with a pointer to the SID, which follows in the same buffer.
-        return _text_of(ctypes.c_void_p.from_buffer(told))
+        return _sid_to_string(ctypes.c_void_p.from_buffer(token_user))
     finally:
         _kernel32.CloseHandle(token)
 
 
 def advice(file: int, path: str) -> str:
     """Return advice on restricting an open file that other users can read, or "" if it is private. Raises OSError."""
-    rights = strangers(file)
+    rights = untrusted_readers(file)
     if not rights:
         return ""
-    if rights == [Right(_EVERYONE, is_inherited=True)]:
+    if rights == [AclEntry(_EVERYONE, is_inherited=True)]:
         return "keep it on a file system with access control, such as NTFS, in a folder that you own"
     own = "".join(f" /remove:g *{right.sid}" for right in rights if not right.is_inherited)
     return f'restrict it to your user with: icacls "{path}" /inheritance:r /grant:r "{getpass.getuser()}:F"{own}'

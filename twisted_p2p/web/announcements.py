@@ -6,7 +6,7 @@ from typing import Any
 
 import attrs
 
-from twisted_p2p.nodes.files.progress import Wanted
+from twisted_p2p.nodes.files.progress import FileDescriptor
 from twisted_p2p.nodes.messages import Message
 from twisted_p2p.store.filenames import safe_name
 
@@ -20,7 +20,7 @@ class _NameHistory:
         authors: by file id, the origin that announced this version first. In log order.
     """
 
-    newest: dict[str, tuple[float, Wanted]] = attrs.field(factory=dict)
+    newest: dict[str, tuple[float, FileDescriptor]] = attrs.field(factory=dict)
     authors: dict[str, str] = attrs.field(factory=dict)
 
 
@@ -39,7 +39,7 @@ class AnnouncementIndex:
     _names: dict[str, _NameHistory] = attrs.field(factory=dict)
     _named_files: set[str] = attrs.field(factory=set)
 
-    def add(self, message: Message, wanted: Wanted) -> None:
+    def add(self, message: Message, wanted: FileDescriptor) -> None:
         """Record an announcement. Call this in log order."""
         history = self._names.setdefault(safe_name(wanted.name, wanted.file[:16]), _NameHistory())
         earlier, _ = history.newest.get(message.origin, (message.time, wanted))

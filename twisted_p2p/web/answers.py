@@ -24,16 +24,16 @@ from twisted_p2p.errors import (
 )
 from twisted_p2p.net.boundedlog import RateLimitedLog
 from twisted_p2p.nodes.events import escaped
-from twisted_p2p.nodes.names import NobodyCalled
+from twisted_p2p.nodes.names import PeerLookupError
 
-Answer = Callable[[Request], Any]
+RequestHandler = Callable[[Request], Any]
 """A request handler. Returns bytes, a value to send as JSON, or a coroutine that returns either.
 
 It may raise P2PError, ValueError or TypeError, whose message is sent to the client.
 """
 
 
-class TooLarge(P2PError, ValueError):
+class RequestLimitExceeded(P2PError, ValueError):
     __doc__ = "The request exceeds a limit."
 
 
@@ -41,10 +41,10 @@ class Overloaded(P2PError):
     __doc__ = "The peer has too much work queued."
 
 
-_STATUS: tuple[tuple[type[Exception], int], ...] = (
-    (NobodyCalled, 404),
+_STATUS_BY_ERROR: tuple[tuple[type[Exception], int], ...] = (
+    (PeerLookupError, 404),
     (MessageTooBig, 413),
-    (TooLarge, 413),
+    (RequestLimitExceeded, 413),
     (Overloaded, 503),
     (NoAnswer, 504),
     (PeerAway, 503),
@@ -56,7 +56,7 @@ _STATUS: tuple[tuple[type[Exception], int], ...] = (
     (ValueError, 400),
     (TypeError, 400),
 )
-_PASSING: dict[type[Exception], dict[str, bool]] = {
+_TRANSIENT_ERROR_FIELDS: dict[type[Exception], dict[str, bool]] = {
     NotRunning: {"ended": True},
     LogError: {"later": True},
     Overloaded: {"later": True},
@@ -67,29 +67,29 @@ _encode = msgspec.json.encode
 T = TypeVar("T")
 
 
-class WrongRequest(P2PError, ValueError):
+class BadRequest(P2PError, ValueError):
     __doc__ = "The request is invalid."
 
 
-class Place(Resource):
+class ApiParentResource(Resource):
     """A parent resource that responds to unknown paths with a 404 in JSON."""
 
     def getChild(self, path: bytes, request: Request) -> Resource:
         """Return the 404 resource for an unknown child."""
-        return NOTHING
+        return NOT_FOUND
 
     def render(self, request: Request) -> bytes:
         """Respond with 404, because the parent has no content of its own."""
-        return NOTHING.render(request)
+        return NOT_FOUND.render(request)
 
 
-class _Nothing(Resource):
+class _NotFoundResource(Resource):
     isLeaf = True
 
     def render(self, request: Request) -> bytes:
         """Respond with 404."""
         path = request.path.decode("ascii", "replace")
-        return _refuse(
+        return _render_error(
             request,
             404,
             f"Not found: {path}. Some routes exist only on the control socket; docs/reference/http-api.md lists all "
@@ -97,10 +97,10 @@ class _Nothing(Resource):
         )
 
 
-NOTHING = _Nothing()
+NOT_FOUND = _NotFoundResource()
 
 
-class Answers(Resource):
+class ApiEndpoint(Resource):
     """One API endpoint.
 
     Args:
@@ -114,7 +114,7 @@ class Answers(Resource):
 
     isLeaf = True
 
-    def __init__(self, methods: Mapping[str, Answer], has_names: bool = False) -> None:
+    def __init__(self, methods: Mapping[str, RequestHandler], has_names: bool = False) -> None:
         super().__init__()
         self._has_names = has_names
         self.check: Callable[[Request], None] = lambda request: None
@@ -123,18 +123,18 @@ class Answers(Resource):
     def render(self, request: Request) -> Any:
         """Run the handler and respond when it finishes. A coroutine is cancelled if the client disconnects."""
         if not (self._has_names or request.method == b"DELETE") and any(request.postpath or ()):
-            return NOTHING.render(request)
+            return NOT_FOUND.render(request)
         answer = self._methods.get(request.method)
         if answer is None:
             request.setHeader(b"Allow", b", ".join(self._methods))
-            return _refuse(
+            return _render_error(
                 request, 405, f"Method not allowed. This route supports {', '.join(map(bytes.decode, self._methods))}."
             )
         try:
             self.check(request)
             result = answer(request)
         except Exception:  # noqa: BLE001  # sent to the client, and logged if unexpected
-            return _explain(request, Failure())
+            return _render_failure(request, Failure())
         if result is NOT_DONE_YET:
             return result
         if isinstance(result, bytes):
@@ -144,7 +144,7 @@ class Answers(Resource):
         waiting: Deferred[Any] = Deferred.fromCoroutine(result)
         request.notifyFinish().addErrback(lambda _: waiting.cancel())
         waiting.addCallback(lambda value: value if isinstance(value, bytes) else write_json(request, value))
-        waiting.addErrback(lambda failure: _explain(request, failure))
+        waiting.addErrback(lambda failure: _render_failure(request, failure))
         waiting.addCallback(lambda body: _finish(request, body))
         waiting.addErrback(lambda failure: log_of(request).failure("Failed to send an HTTP response", failure))
         return NOT_DONE_YET
@@ -176,7 +176,7 @@ def write_json(request: Request, value: object) -> bytes:
 _EVENTS = b"text/event-stream"
 
 
-def begin_events(request: Request) -> None:
+def start_event_stream(request: Request) -> None:
     """Set the headers of a server-sent event stream.
 
     X-Accel-Buffering stops nginx and its derivatives from buffering several kilobytes before forwarding them.
@@ -192,20 +192,20 @@ def is_stream(request: Request) -> bool:
     return request.responseHeaders.getRawHeaders(b"Content-Type") == [_EVENTS]
 
 
-def _refuse(request: Request, status: int, text: str, **more: bool) -> bytes:
+def _render_error(request: Request, status: int, text: str, **more: bool) -> bytes:
     request.setResponseCode(status)
     return write_json(request, {"error": text, **more})
 
 
-def _explain(request: Request, failure: Failure) -> bytes | None:
+def _render_failure(request: Request, failure: Failure) -> bytes | None:
     """Return the error response for a failed request, or None if the client has disconnected."""
     if failure.check(CancelledError):
         return None
-    for kind, status in _STATUS:
+    for kind, status in _STATUS_BY_ERROR:
         if failure.check(kind):
-            return _refuse(request, status, str(failure.value), **_PASSING.get(kind, {}))
+            return _render_error(request, status, str(failure.value), **_TRANSIENT_ERROR_FIELDS.get(kind, {}))
     log_of(request).failure("Unhandled error in an HTTP request", failure)
-    return _refuse(request, 500, "Internal error. See the peer's log for details.")
+    return _render_error(request, 500, "Internal error. See the peer's log for details.")
 
 
 def read_body(request: Request, kind: type[T]) -> T:
@@ -213,34 +213,34 @@ def read_body(request: Request, kind: type[T]) -> T:
 
     Requiring JSON prevents CSRF: another site can make a browser send forms and plain text, but not JSON.
     """
-    said = request.getHeader("content-type") or ""
-    if said.partition(";")[0].strip().lower() != "application/json":
-        raise WrongRequest("The body must be JSON, with the header Content-Type: application/json.")
+    content_type = request.getHeader("content-type") or ""
+    if content_type.partition(";")[0].strip().lower() != "application/json":
+        raise BadRequest("The body must be JSON, with the header Content-Type: application/json.")
     assert request.content is not None
     try:
         return msgspec.json.decode(request.content.read(), type=kind)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        raise WrongRequest(f"Invalid request body: {error}.") from None
+        raise BadRequest(f"Invalid request body: {error}.") from None
 
 
-def argument(request: Request, name: str) -> str | None:
+def query_parameter(request: Request, name: str) -> str | None:
     """Return the value of a query parameter, or None if it is absent. Raises BadRequest."""
     values = request.args.get(name.encode())
     if not values:
         return None
     if len({*values}) > 1:
-        raise WrongRequest(f"The query parameter {name} is repeated with different values: give it once.")
+        raise BadRequest(f"The query parameter {name} is repeated with different values: give it once.")
     try:
         return str(values[0], "utf-8")
     except UnicodeDecodeError:
-        raise WrongRequest(f"The query parameter {name} is not valid UTF-8.") from None
+        raise BadRequest(f"The query parameter {name} is not valid UTF-8.") from None
 
 
-def flag(request: Request, name: str) -> bool:
+def query_flag(request: Request, name: str) -> bool:
     """Read a boolean query parameter, such as `own=1` or `own=true`; False if it is absent. Raises BadRequest."""
-    value = argument(request, name)
+    value = query_parameter(request, name)
     if value is None:
         return False
     if value.lower() not in _BOOLEANS:
-        raise WrongRequest(f"The query parameter {name} is a boolean, but got {value[:20]!r}: use 1, true, 0 or false.")
+        raise BadRequest(f"The query parameter {name} is a boolean, but got {value[:20]!r}: use 1, true, 0 or false.")
     return _BOOLEANS[value.lower()]

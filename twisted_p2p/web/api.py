@@ -9,19 +9,19 @@ from twisted.web.resource import Resource
 from twisted.web.server import Request
 
 from twisted_p2p.web import metrics
-from twisted_p2p.web.answers import Answers, Place, read_body
+from twisted_p2p.web.answers import ApiEndpoint, ApiParentResource, read_body
 from twisted_p2p.web.dictionaries import dictionary_routes
 from twisted_p2p.web.files import file_routes
-from twisted_p2p.web.messages import Asked, PendingBytes, Said, ask, say
-from twisted_p2p.web.monitor.doctor import examine
-from twisted_p2p.web.monitor.overview import Overview
-from twisted_p2p.web.owner import Owner
+from twisted_p2p.web.messages import MessagesRequestBody, PendingBytes, QuestionRequestBody, ask, send_messages
+from twisted_p2p.web.monitor.doctor import run_checks
+from twisted_p2p.web.monitor.overview import NodeOverview
+from twisted_p2p.web.owner import AdminHandlers
 from twisted_p2p.web.parameters import check_request
 from twisted_p2p.web.receipts import follow_receipt
-from twisted_p2p.web.stream import stream
+from twisted_p2p.web.stream import serve_events
 
 
-def make_api(overview: Overview, owner: Owner | None = None) -> Resource:
+def make_api(overview: NodeOverview, owner: AdminHandlers | None = None) -> Resource:
     """Build the `/api` resource.
 
     It does no authentication; that is left to the control socket's file permissions or the web page's guard.
@@ -29,37 +29,39 @@ def make_api(overview: Overview, owner: Owner | None = None) -> Resource:
     Args:
         owner: Adds the routes reserved for the peer's owner: reload, leave, bans, invitations and files.
     """
-    api, pending = Place(), PendingBytes()
-    answers = {
-        "status": Answers({"GET": lambda request: overview.status()}),
-        "peers": Answers({"GET": lambda request: overview.peers()}),
-        "map": Answers({"GET": lambda request: overview.map.show()}),
-        "figures": Answers({"GET": lambda request: overview.figures.facts()}),
-        "receipts": Answers({"GET": lambda request: follow_receipt(overview, request)}),
-        "events": Answers({"GET": lambda request: stream(overview, request)}),
-        "messages": Answers({"POST": lambda request: say(overview, read_body(request, Said), pending)}),
-        "questions": Answers({"POST": lambda request: ask(overview, read_body(request, Asked))}),
-        "doctor": Answers({"GET": lambda request: examine(overview.findings)}),
+    api, pending = ApiParentResource(), PendingBytes()
+    endpoints = {
+        "status": ApiEndpoint({"GET": lambda request: overview.status()}),
+        "peers": ApiEndpoint({"GET": lambda request: overview.peers()}),
+        "map": ApiEndpoint({"GET": lambda request: overview.map.to_json()}),
+        "figures": ApiEndpoint({"GET": lambda request: overview.figures.to_json()}),
+        "receipts": ApiEndpoint({"GET": lambda request: follow_receipt(overview, request)}),
+        "events": ApiEndpoint({"GET": lambda request: serve_events(overview, request)}),
+        "messages": ApiEndpoint(
+            {"POST": lambda request: send_messages(overview, read_body(request, MessagesRequestBody), pending)}
+        ),
+        "questions": ApiEndpoint({"POST": lambda request: ask(overview, read_body(request, QuestionRequestBody))}),
+        "doctor": ApiEndpoint({"GET": lambda request: run_checks(overview.findings)}),
         **dictionary_routes(overview.node),
         **({} if owner is None else {**owner.routes(), **file_routes(overview.node)}),
     }
-    for name, answer in answers.items():
+    for name, answer in endpoints.items():
         answer.check = partial(check_request, name)
         api.putChild(name.encode(), answer)
     return api
 
 
-def make_root(overview: Overview, owner: Owner | None = None) -> Resource:
+def make_root(overview: NodeOverview, owner: AdminHandlers | None = None) -> Resource:
     """Build the root resource, with the API, the metrics and the health probes."""
-    root = Place()
+    root = ApiParentResource()
     root.putChild(b"api", make_api(overview, owner))
-    root.putChild(b"metrics", Answers({"GET": lambda request: metrics.answer(overview.findings, request)}))
-    root.putChild(b"healthz", Answers({"GET": lambda request: {"well": True}}))
-    root.putChild(b"readyz", Answers({"GET": lambda request: _readiness(overview, request)}))
+    root.putChild(b"metrics", ApiEndpoint({"GET": lambda request: metrics.serve_metrics(overview.findings, request)}))
+    root.putChild(b"healthz", ApiEndpoint({"GET": lambda request: {"well": True}}))
+    root.putChild(b"readyz", ApiEndpoint({"GET": lambda request: _readiness(overview, request)}))
     return root
 
 
-def _readiness(overview: Overview, request: Request) -> dict[str, Any]:
+def _readiness(overview: NodeOverview, request: Request) -> dict[str, Any]:
     """Respond with 200 if the peer has joined and has caught up at least once since it started, or else with 503."""
     is_ready = overview.findings.is_ready
     if not is_ready:

@@ -17,7 +17,7 @@ EXCESS_MAX = 50
 """The number of additional connections that are accepted briefly, to send a 503 or serve a health probe."""
 
 
-class Bounded(WrappingFactory):
+class HttpConnectionLimiter(WrappingFactory):
     """Marks the connections beyond `CONNECTIONS_MAX` as excess. A new excess connection evicts the oldest one."""
 
     noisy = False

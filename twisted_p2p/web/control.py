@@ -14,28 +14,28 @@ from twisted.internet.interfaces import IListeningPort
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
-from twisted_p2p.net.listening import bounded
+from twisted_p2p.net.listening import limit_connections
 from twisted_p2p.store.privacy import is_public
 from twisted_p2p.system import disk
 from twisted_p2p.web.api import make_root
-from twisted_p2p.web.guard import Guard, Guarded
-from twisted_p2p.web.owner import Owner
+from twisted_p2p.web.guard import GuardedResource, HttpGuard
+from twisted_p2p.web.owner import AdminHandlers
 from twisted_p2p.web.running import (
     HOST,
     SOCKET,
     folder_of,
-    is_answered,
+    is_peer_running,
     make_entry,
     private_port_folder,
+    publish_port_file,
     remove_entry,
     running_folder,
-    said_port,
     socket_address,
-    takes_socket,
+    supports_socket,
 )
 from twisted_p2p.web.server import QuietSite
 
-_TRIES = 100
+_MAX_ENTRY_SUFFIX = 100
 
 
 class ControlSocket:
@@ -52,7 +52,7 @@ class ControlSocket:
 
     log = Logger()
 
-    def __init__(self, reactor: Any, owner: Owner, running: Path | None = None) -> None:
+    def __init__(self, reactor: Any, owner: AdminHandlers, running: Path | None = None) -> None:
         self._reactor, self._owner, self._data_dir = reactor, owner, owner.overview.data_dir
         self._root = make_root(owner.overview, owner)
         self._running = running
@@ -64,7 +64,7 @@ class ControlSocket:
         """Listen on the socket, and create the registry entry `name` (NETWORK-PORT). Never raises."""
         self._owner.overview.start()
         try:
-            entry = self._enter(name)
+            entry = self._register(name)
             folder = self._data_dir or entry
             if folder is None:
                 return
@@ -72,37 +72,37 @@ class ControlSocket:
             (folder / SOCKET).unlink(missing_ok=True)
             self._port = self._listen(folder)
         except (OSError, RuntimeError, CannotListenError) as error:
-            self._leave()
+            self._unregister()
             why = getattr(error, "socketError", error)
             self.log.warn(
                 "Cannot create the control socket ({error}), so the p2p command cannot reach this peer.", error=why
             )
 
     def _listen(self, folder: Path) -> Any:
-        if takes_socket(folder):
+        if supports_socket(folder):
             address = self._open.enter_context(socket_address(folder))
             try:
                 return self._reactor.listenUNIX(address, QuietSite(self._root, self._reactor), mode=0o600)
             except CannotListenError:
                 # The file system does not support sockets. FUSE exFAT leaves a regular file behind.
                 (folder / SOCKET).unlink(missing_ok=True)
-        if not _keeps_secrets(folder):
+        if not _supports_private_files(folder):
             # The token gives access to all files of this user, through `p2p share`.
             folder = private_port_folder(folder)
             disk.make_folder(folder)
             self._open.callback(remove_entry, folder)
         # Any local user can connect to a TCP port, so require a token, which is stored in the port file.
         token = secrets.token_urlsafe(24)
-        site = QuietSite(Guarded(self._root, Guard(token)), self._reactor)
-        port = self._reactor.listenTCP(0, bounded(site, self._reactor), interface=HOST)
+        site = QuietSite(GuardedResource(self._root, HttpGuard(token)), self._reactor)
+        port = self._reactor.listenTCP(0, limit_connections(site, self._reactor), interface=HOST)
         try:
-            self._open.enter_context(said_port(folder, port.getHost().port, token))
+            self._open.enter_context(publish_port_file(folder, port.getHost().port, token))
         except OSError:
             port.stopListening()
             raise
         return port
 
-    def _enter(self, name: str) -> Path | None:
+    def _register(self, name: str) -> Path | None:
         """Create the registry entry: a link to the data directory, or a new folder if the peer has none."""
         try:
             running = self._running or running_folder()
@@ -110,9 +110,9 @@ class ControlSocket:
         except (OSError, RuntimeError):
             # A service account may have no home directory. `p2p` then needs --data-dir.
             return None
-        for number in range(1, _TRIES):
+        for number in range(1, _MAX_ENTRY_SUFFIX):
             entry = running / (name if number == 1 else f"{name}.{number}")
-            if (entry.is_symlink() or entry.exists()) and is_answered(entry) and not self._is_ours(entry):
+            if (entry.is_symlink() or entry.exists()) and is_peer_running(entry) and not self._is_ours(entry):
                 continue
             remove_entry(entry)
             try:
@@ -136,7 +136,7 @@ class ControlSocket:
         return Deferred.fromCoroutine(self._stop())
 
     async def _stop(self) -> None:
-        self._owner.has_left()
+        self._owner.on_left()
         port, self._port = self._port, None
         if port is not None:
             # The last responses need two more reactor turns to be written.
@@ -145,16 +145,16 @@ class ControlSocket:
             # This fails if the socket file has been removed.
             with contextlib.suppress(OSError):
                 await maybeDeferred(port.stopListening)
-        self._leave()
+        self._unregister()
 
-    def _leave(self) -> None:
+    def _unregister(self) -> None:
         entry, self._entry = self._entry, None
         if entry is not None:
             remove_entry(entry)
         self._open.close()
 
 
-def _keeps_secrets(folder: Path) -> bool:
+def _supports_private_files(folder: Path) -> bool:
     """Return whether a port file in this folder would be private. Raises OSError."""
     file = folder / SOCKET
     opened = disk.open_file(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)

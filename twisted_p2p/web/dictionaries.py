@@ -18,52 +18,52 @@ from twisted_p2p.errors import NotCaughtUp
 from twisted_p2p.nodes.completion import RETRY_ADVICE
 from twisted_p2p.nodes.dictionary.changes import Change
 from twisted_p2p.nodes.dictionary.mapping import NodeDictionary
-from twisted_p2p.nodes.dictionary.opened import Opened
+from twisted_p2p.nodes.dictionary.opened import LoadedDictionary
 from twisted_p2p.nodes.dictionary.replica import Replica
 from twisted_p2p.nodes.events import encode_lines, escaped
 from twisted_p2p.nodes.files.waiting import pause
-from twisted_p2p.nodes.names import NobodyCalled
+from twisted_p2p.nodes.names import PeerLookupError
 from twisted_p2p.nodes.node import Node
-from twisted_p2p.web.answers import Answers, WrongRequest, begin_events, flag, read_body
-from twisted_p2p.web.stream import PULSE
+from twisted_p2p.web.answers import ApiEndpoint, BadRequest, query_flag, read_body, start_event_stream
+from twisted_p2p.web.stream import KEEPALIVE_INTERVAL
 
-PATIENCE = 18.0
+SYNC_TIMEOUT = 18.0
 """Seconds for which a read waits for a dictionary to become complete. A round skips a silent member after 10 seconds.
 Before these, it may wait for the neighbours (2), for an earlier round (2), and for a poll (3)."""
 WRITE_TIMEOUT = 10.0
 """The same for a write or a watch, which then continues with the incomplete copy."""
 MEMBERS_MAX = 100
 """The maximum number of unknown or skipped members that a response lists."""
-_CHUNK = 65_536
+_CHUNK_SIZE = 65_536
 """The number of bytes of a dictionary to write at once."""
 _encode = msgspec.json.encode
 
 
-def dictionary_routes(node: Node) -> dict[str, Answers]:
+def dictionary_routes(node: Node) -> dict[str, ApiEndpoint]:
     """Return the dictionary endpoints, by their path below `/api`."""
-    routes = _Routes(node)
+    routes = _DictionaryHandlers(node)
     methods = {"GET": routes.get, "PUT": routes.set, "DELETE": routes.delete}
-    return {"dictionaries": Answers(methods, has_names=True), "replicas": Answers({"DELETE": routes.remove})}
+    return {"dictionaries": ApiEndpoint(methods, has_names=True), "replicas": ApiEndpoint({"DELETE": routes.remove})}
 
 
-class _Routes:
+class _DictionaryHandlers:
     def __init__(self, node: Node) -> None:
         self._node = node
-        self._awaited = WeakSet[Opened]()
+        self._awaited = WeakSet[LoadedDictionary]()
         """Dictionaries that a request has already waited for. Writes and watches do not wait for them again."""
 
     async def get(self, request: Request) -> Any:
         """Return a dictionary, one value or a stream of changes. Without a name, list the dictionaries."""
-        name, key = _names_of(request)
-        is_watch, is_partial = flag(request, "watch"), flag(request, "partial")
+        name, key = _parse_name_and_key(request)
+        is_watch, is_partial = query_flag(request, "watch"), query_flag(request, "partial")
         if is_watch and (key or not name):
-            raise WrongRequest("Only a whole dictionary can be watched: GET /api/dictionaries/NAME?watch=1.")
-        if flag(request, "deleted") and not is_watch:
-            raise WrongRequest("The query parameter deleted requires watch=1.")
+            raise BadRequest("Only a whole dictionary can be watched: GET /api/dictionaries/NAME?watch=1.")
+        if query_flag(request, "deleted") and not is_watch:
+            raise BadRequest("The query parameter deleted requires watch=1.")
         if is_partial and (is_watch or not name):
-            raise WrongRequest("The query parameter partial is only for reading a dictionary or one of its keys.")
+            raise BadRequest("The query parameter partial is only for reading a dictionary or one of its keys.")
         if key and not name:
-            raise WrongRequest("The name of the dictionary is empty: GET /api/dictionaries/NAME/KEY.")
+            raise BadRequest("The name of the dictionary is empty: GET /api/dictionaries/NAME/KEY.")
         if not name:
             return _list_dictionaries(self._node)
         async with self._borrow(name, keep_blank=not key) as opened:
@@ -78,9 +78,9 @@ class _Routes:
 
     async def set(self, request: Request) -> dict[str, str]:
         """Set a key. The response contains the message id, for use with `/api/receipts`."""
-        name, key = _names_of(request)
+        name, key = _parse_name_and_key(request)
         if not key:
-            raise WrongRequest("The key is missing: PUT /api/dictionaries/NAME/KEY.")
+            raise BadRequest("The key is missing: PUT /api/dictionaries/NAME/KEY.")
         value = read_body(request, object)
         async with self._borrow(name) as opened:
             await self._wait_once(opened)
@@ -88,45 +88,45 @@ class _Routes:
 
     async def delete(self, request: Request) -> dict[str, Any]:
         """Delete a key."""
-        name, key = _names_of(request)
+        name, key = _parse_name_and_key(request)
         if not key:
-            raise WrongRequest("The key is missing: DELETE /api/dictionaries/NAME/KEY.")
+            raise BadRequest("The key is missing: DELETE /api/dictionaries/NAME/KEY.")
         async with self._borrow(name) as opened:
-            there = NodeDictionary(opened)
-            if key in there:
+            dictionary = NodeDictionary(opened)
+            if key in dictionary:
                 await self._wait_once(opened)
             elif error := await self._wait(opened):
                 return _report_incomplete(request, error)
-            _value_of(there, key)
-            del there[key]
+            _value_of(dictionary, key)
+            del dictionary[key]
             return {"deleted": key}
 
     def remove(self, request: Request) -> dict[str, str]:
         """Delete this peer's copy of a dictionary."""
-        name, key = _names_of(request)
+        name, key = _parse_name_and_key(request)
         if key or not name:
-            raise WrongRequest("Name one dictionary: DELETE /api/replicas/NAME.")
+            raise BadRequest("Name one dictionary: DELETE /api/replicas/NAME.")
         if not self._node.dictionaries.remove(name):
-            raise NobodyCalled(f"This peer has no copy of the dictionary {name}.")
+            raise PeerLookupError(f"This peer has no copy of the dictionary {name}.")
         return {"removed": name}
 
     @contextlib.asynccontextmanager
-    async def _borrow(self, name: str, keep_blank: bool = False) -> AsyncIterator[Opened]:
+    async def _borrow(self, name: str, keep_blank: bool = False) -> AsyncIterator[LoadedDictionary]:
         """Load a dictionary, and keep it afterwards if it has entries."""
         dictionaries = self._node.dictionaries
         async with dictionaries.borrow(name) as opened:
             if keep_blank:
-                dictionaries.keep(opened)
+                dictionaries.pin(opened)
             try:
                 yield opened
             finally:
                 if not (opened.replica.entries.is_blank or opened.replica.is_ended()):
-                    dictionaries.keep(opened)
+                    dictionaries.pin(opened)
 
-    async def _wait(self, opened: Opened, timeout: float = PATIENCE) -> NotCaughtUp | None:
+    async def _wait(self, opened: LoadedDictionary, timeout: float = SYNC_TIMEOUT) -> NotCaughtUp | None:
         """Wait for the dictionary to become complete. Return the error if that takes too long."""
         try:
-            if not opened.comparing.is_current:
+            if not opened.rounds.is_current:
                 await opened.when_complete(timeout)
         except NotCaughtUp as error:
             self._awaited.add(opened)
@@ -134,7 +134,7 @@ class _Routes:
         self._awaited.add(opened)
         return None
 
-    async def _wait_once(self, opened: Opened) -> None:
+    async def _wait_once(self, opened: LoadedDictionary) -> None:
         """Wait once for synchronisation, so that a write supersedes the current value. Proceed during a partition."""
         if opened not in self._awaited:
             await self._wait(opened, WRITE_TIMEOUT)
@@ -142,7 +142,7 @@ class _Routes:
 
 def _report_incomplete(request: Request, error: NotCaughtUp) -> dict[str, Any]:
     request.setResponseCode(503)
-    request.setHeader(b"Retry-After", b"%d" % PATIENCE)
+    request.setHeader(b"Retry-After", b"%d" % SYNC_TIMEOUT)
     cause = str(error).removesuffix(RETRY_ADVICE)
     advice = "Retry, or read the local copy, which may lack keys: p2p get --partial, or ?partial=1."
     return {"error": f"{cause} {advice}", "unknown": dict(islice(error.unknown.items(), MEMBERS_MAX))}
@@ -152,32 +152,32 @@ def _list_dictionaries(node: Node) -> list[dict[str, Any]]:
     found = []
     for opened in sorted(node.dictionaries.list_open(), key=lambda each: each.replica.name):
         item: dict[str, Any] = {"name": opened.replica.name, "keys": len(opened.replica.entries)}
-        if not opened.comparing.is_current:
+        if not opened.rounds.is_current:
             item["partial"] = True
-        if opened.comparing.skipped:
-            item["skipped"] = dict(islice(opened.comparing.skipped.items(), MEMBERS_MAX))
+        if opened.rounds.skipped:
+            item["skipped"] = dict(islice(opened.rounds.skipped.items(), MEMBERS_MAX))
         if item["keys"] or "skipped" in item:
             found.append(item)
     return found
 
 
-def _names_of(request: Request) -> tuple[str, str]:
+def _parse_name_and_key(request: Request) -> tuple[str, str]:
     """Return the dictionary name and key from the URL, with "" for a missing part. Raises BadRequest."""
     try:
         name, *key = [part.decode() for part in request.postpath or (b"",)]
     except UnicodeDecodeError:
-        raise WrongRequest("The URL path is not valid UTF-8.") from None
+        raise BadRequest("The URL path is not valid UTF-8.") from None
     return name, "/".join(key)
 
 
-def _value_of(there: NodeDictionary, key: str) -> Any:
-    if key not in there:
-        raise NobodyCalled(f"The dictionary {there.name} has no key {key}.")
-    return there[key]
+def _value_of(dictionary: NodeDictionary, key: str) -> Any:
+    if key not in dictionary:
+        raise PeerLookupError(f"The dictionary {dictionary.name} has no key {key}.")
+    return dictionary[key]
 
 
 @implementer(IPushProducer)
-class _Flow:
+class _ResponseFlowControl:
     """Tracks a client's backpressure, so that a response is written only as fast as the client reads it."""
 
     def __init__(self, request: Request) -> None:
@@ -218,12 +218,12 @@ async def _write_all(replica: Replica, request: Request) -> bytes:
     request.setHeader(b"Content-Type", b"application/json")
     request.setHeader(b"Cache-Control", b"no-store")
     request.setHeader(b"X-Content-Type-Options", b"nosniff")
-    flow, chunk, comma = _Flow(request), bytearray(b"{"), b""
+    flow, chunk, comma = _ResponseFlowControl(request), bytearray(b"{"), b""
     for key in replica.entries.keys():  # noqa: SIM118  # not a dict
         if value := replica.entries.value(key):
             chunk += b"%b%b:%b" % (comma, _encode(key), value)
             comma = b","
-        if len(chunk) >= _CHUNK:
+        if len(chunk) >= _CHUNK_SIZE:
             request.write(escaped(bytes(chunk)))
             chunk.clear()
             await flow.ready()
@@ -238,11 +238,11 @@ async def _watch(replica: Replica, request: Request) -> bytes:
 
     A client that reconnects also gets the deleted keys, because it may have missed their deletion.
     """
-    is_resumed = request.getHeader("last-event-id") is not None or flag(request, "deleted")
-    begin_events(request)
-    clock, flow = replica.clock, _Flow(request)
+    is_resumed = request.getHeader("last-event-id") is not None or query_flag(request, "deleted")
+    start_event_stream(request)
+    clock, flow = replica.clock, _ResponseFlowControl(request)
 
-    def tell(change: Change) -> None:
+    def send_change(change: Change) -> None:
         event = {"key": change.key, "peer": change.writer}
         event |= {} if change.is_deleted else {"value": change.value}
         request.write(b"data: " + encode_lines([event]) + b"\n")
@@ -252,14 +252,14 @@ async def _watch(replica: Replica, request: Request) -> bytes:
 
     # The id makes a browser send Last-Event-ID when it reconnects. Without data, it is not an event.
     request.write(b"id: 0\n\n")
-    changes = replica.listen(tell, later, own=True)
+    changes = replica.listen(send_change, later, own=True)
     changes.is_paused = lambda: flow.is_paused
     for key in replica.entries.all_keys() if is_resumed else replica.entries.keys():
         changes.add(key)
     try:
         while not replica.is_ended():
-            await pause(clock, PULSE)
+            await pause(clock, KEEPALIVE_INTERVAL)
             request.write(b":\n\n")
     finally:
-        replica.forget(tell)
+        replica.remove_listener(send_change)
     return b""

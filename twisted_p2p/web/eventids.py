@@ -9,7 +9,7 @@ import attrs
 
 from twisted_p2p.nodes.node import Node
 
-_CURSOR, _DATE, _LOG = 16, 13, 8
+_CURSOR_DIGITS, _DATE_DIGITS, _LOG_DIGITS = 16, 13, 8
 """The widths in digits of the cursor, the Unix time in milliseconds, and the log number."""
 
 
@@ -35,19 +35,19 @@ class EventId:
         """Parse an id or a bare cursor. Return None if the text is neither."""
         if not (text.isascii() and text.isdigit()):
             return None
-        if len(text) <= _CURSOR:
+        if len(text) <= _CURSOR_DIGITS:
             return cls(int(text))
-        if len(text) != 1 + _LOG + _DATE + _CURSOR:
+        if len(text) != 1 + _LOG_DIGITS + _DATE_DIGITS + _CURSOR_DIGITS:
             return None
-        log, rest = text[1 : 1 + _LOG], text[1 + _LOG :]
-        return cls(int(rest[_DATE:]), int(log), int(rest[:_DATE]), text[0] == "2")
+        log, rest = text[1 : 1 + _LOG_DIGITS], text[1 + _LOG_DIGITS :]
+        return cls(int(rest[_DATE_DIGITS:]), int(log), int(rest[:_DATE_DIGITS]), text[0] == "2")
 
     def __str__(self) -> str:
-        return f"{2 if self.is_live else 1}{self.log:0{_LOG}}{self.date:0{_DATE}}{self.cursor:0{_CURSOR}}"
+        return f"{2 if self.is_live else 1}{self.log:0{_LOG_DIGITS}}{self.date:0{_DATE_DIGITS}}{self.cursor:0{_CURSOR_DIGITS}}"
 
 
 def log_number(node: Node) -> int:
     """Return a number that identifies a node's log. It differs for another peer, and for a new log of the same peer."""
-    begun: int = node.shell.core.lives.begun
-    number: int = (int(node.peer[:16], 16) + begun) % 10**_LOG
+    begun: int = node.shell.core.restart_state.created_at
+    number: int = (int(node.peer[:16], 16) + begun) % 10**_LOG_DIGITS
     return number

@@ -13,21 +13,21 @@ from twisted_p2p.core.actions import Bundle
 from twisted_p2p.core.wire import read_bundle
 from twisted_p2p.errors import LogError
 from twisted_p2p.nodes.arguments import read_topic
-from twisted_p2p.nodes.files.files import listed
-from twisted_p2p.nodes.files.progress import Progress, Wanted, read_wanted
-from twisted_p2p.nodes.files.waiting import in_steps
+from twisted_p2p.nodes.files.files import listing_entry
+from twisted_p2p.nodes.files.progress import FileDescriptor, Progress, parse_file_descriptor
+from twisted_p2p.nodes.files.waiting import run_in_steps
 from twisted_p2p.nodes.messages import Message, decode
-from twisted_p2p.nodes.names import NobodyCalled
+from twisted_p2p.nodes.names import PeerLookupError
 from twisted_p2p.nodes.node import Node
-from twisted_p2p.nodes.reader import BATCH
-from twisted_p2p.nodes.wording import is_same
+from twisted_p2p.nodes.reader import BATCH_BYTES
+from twisted_p2p.nodes.wording import is_same_name
 from twisted_p2p.web.announcements import AnnouncementIndex
-from twisted_p2p.web.answers import Answers, WrongRequest, argument, flag, read_body
-from twisted_p2p.web.monitor.overview import Facts
-from twisted_p2p.web.reports import Reports
+from twisted_p2p.web.answers import ApiEndpoint, BadRequest, query_flag, query_parameter, read_body
+from twisted_p2p.web.monitor.overview import JsonObject
+from twisted_p2p.web.reports import TaskEventStream
 
 
-class Shared(msgspec.Struct, forbid_unknown_fields=True):
+class ShareRequestBody(msgspec.Struct, forbid_unknown_fields=True):
     """The body of `POST /api/files`. The peer's process must be able to read the file.
 
     Attributes:
@@ -39,7 +39,7 @@ class Shared(msgspec.Struct, forbid_unknown_fields=True):
     topic: str | None = None
 
 
-class Fetched(msgspec.Struct, forbid_unknown_fields=True):
+class FetchRequestBody(msgspec.Struct, forbid_unknown_fields=True):
     """The body of `POST /api/fetches`. `file` and `path` are as for `Node.fetch`."""
 
     file: Any
@@ -48,17 +48,17 @@ class Fetched(msgspec.Struct, forbid_unknown_fields=True):
     overwrite: bool = False
 
 
-def file_routes(node: Node) -> dict[str, Answers]:
+def file_routes(node: Node) -> dict[str, ApiEndpoint]:
     """Return the file endpoints, by their path below `/api`."""
     return {
-        "files": Answers(
+        "files": ApiEndpoint(
             {
-                "GET": lambda request: _shown(node, request),
-                "POST": lambda request: share(node, read_body(request, Shared)),
+                "GET": lambda request: _list_files(node, request),
+                "POST": lambda request: share(node, read_body(request, ShareRequestBody)),
                 "DELETE": lambda request: unshare(node, _file_in_path(request)),
             }
         ),
-        "fetches": Answers({"POST": lambda request: fetch(node, read_body(request, Fetched), request)}),
+        "fetches": ApiEndpoint({"POST": lambda request: fetch(node, read_body(request, FetchRequestBody), request)}),
     }
 
 
@@ -66,17 +66,17 @@ def _file_in_path(request: Request) -> str:
     return b"/".join(request.postpath or ()).rstrip(b"/").decode("ascii", "replace")
 
 
-async def share(node: Node, shared: Shared) -> Facts:
+async def share(node: Node, shared: ShareRequestBody) -> JsonObject:
     """Share a file and return the description that other peers need to fetch it. Raises P2PError, ValueError."""
     # An invalid topic must fail the request before the file is offered.
     read_topic(shared.topic)
-    said = await node.share(shared.path)
+    description = await node.share(shared.path)
     if shared.topic is not None:
-        await node.broadcast(said, shared.topic)
-    return said
+        await node.broadcast(description, shared.topic)
+    return description
 
 
-def shared(node: Node, with_absent: bool = False) -> list[Facts]:
+def shared(node: Node, with_absent: bool = False) -> list[JsonObject]:
     """Return the files that this peer shares, with their paths.
 
     Args:
@@ -84,7 +84,7 @@ def shared(node: Node, with_absent: bool = False) -> list[Facts]:
     """
     files = node.shared
     if with_absent:
-        files = files + [listed(offer) | {"absent": True} for offer in node.serving.absent()]
+        files = files + [listing_entry(offer) | {"absent": True} for offer in node.serving.absent()]
     # A path may contain undecodable bytes, which JSON cannot represent.
     return [
         {name: value.encode(errors="replace").decode() if name == "path" else value for name, value in file.items()}
@@ -92,58 +92,62 @@ def shared(node: Node, with_absent: bool = False) -> list[Facts]:
     ]
 
 
-def _shown(node: Node, request: Request) -> Any:
+def _list_files(node: Node, request: Request) -> Any:
     """Return the shared files or, with the parameter `known` or `topic`, the matching announced files."""
-    known, topic, with_absent = argument(request, "known"), argument(request, "topic"), flag(request, "absent")
+    known, topic, with_absent = (
+        query_parameter(request, "known"),
+        query_parameter(request, "topic"),
+        query_flag(request, "absent"),
+    )
     if (known is not None) + (topic is not None) + with_absent > 1:
-        raise WrongRequest("The query parameters known, topic and absent are mutually exclusive: give only one.")
+        raise BadRequest("The query parameters known, topic and absent are mutually exclusive: give only one.")
     if known == "":
-        raise WrongRequest("The query parameter known is empty: give a file name, or the first digits of an id.")
+        raise BadRequest("The query parameter known is empty: give a file name, or the first digits of an id.")
     if known is not None:
-        return heard_of(node, known)
+        return find_known_files(node, known)
     if topic is not None:
-        return announced(node, topic)
+        return find_announced_files(node, topic)
     return shared(node, with_absent)
 
 
-async def heard_of(node: Node, word: str) -> list[Facts]:
+async def find_known_files(node: Node, word: str) -> list[JsonObject]:
     """Search this peer's shared files, and the files announced in its log.
 
     Args:
         word: An id prefix or a file name.
     """
-    found = {each["file"]: each for each in shared(node) if _is_meant(word, each["file"], each.get("name", ""))}
+    found = {each["file"]: each for each in shared(node) if _matches(word, each["file"], each.get("name", ""))}
     names = dict[str, str]()
 
-    def collect(_: Message, wanted: Wanted) -> None:
-        if _is_meant(word, wanted.file, wanted.name):
+    def collect(_: Message, wanted: FileDescriptor) -> None:
+        if _matches(word, wanted.file, wanted.name):
             names[wanted.file] = wanted.name or names.get(wanted.file, "")
 
-    await in_steps(node.shell.clock, _scan_announcements(node, collect))
+    await run_in_steps(node.shell.clock, _scan_announcements(node, collect))
     return [*({file: {"file": file, "name": name} for file, name in names.items()} | found).values()]
 
 
-async def announced(node: Node, topic: str) -> list[Facts]:
+async def find_announced_files(node: Node, topic: str) -> list[JsonObject]:
     """Find the current version of each file name that messages in the log announce on a topic."""
     index = AnnouncementIndex(node.peer)
 
-    def collect(message: Message, wanted: Wanted) -> None:
-        if is_same(message.topic, topic):
+    def collect(message: Message, wanted: FileDescriptor) -> None:
+        if is_same_name(message.topic, topic):
             index.add(message, wanted)
 
-    await in_steps(node.shell.clock, _scan_announcements(node, collect))
+    await run_in_steps(node.shell.clock, _scan_announcements(node, collect))
     return index.current_versions()
 
 
-def _is_meant(word: str, file: str, name: str) -> bool:
-    return file.startswith(word) or is_same(name, word)
+def _matches(word: str, file: str, name: str) -> bool:
+    return file.startswith(word) or is_same_name(name, word)
 
 
-def _scan_announcements(node: Node, collect: Callable[[Message, Wanted], None]) -> Generator[None, None, None]:
+def _scan_announcements(node: Node, collect: Callable[[Message, FileDescriptor], None]) -> Generator[None, None, None]:
     """Read the log in steps, and call `collect` with each message that announces a file."""
     log, number = node.shell.core.log, 0
     with contextlib.suppress(LogError):
-        while entries := log.entries(number, BATCH):
+        while entries := log.entries(number, BATCH_BYTES):
             number = entries[-1].number
             for entry in entries:
                 if entry.line is None or b'"file"' not in entry.line:
@@ -151,27 +155,27 @@ def _scan_announcements(node: Node, collect: Callable[[Message, Wanted], None]) 
                 frame = read_bundle(entry.line)
                 for message in decode(Bundle(frame.origin, frame.epoch, entry.seq, frame.messages)):
                     with contextlib.suppress(TypeError, ValueError):
-                        collect(message, read_wanted(message.message))
+                        collect(message, parse_file_descriptor(message.message))
             yield
 
 
-def unshare(node: Node, file: str) -> Facts:
+def unshare(node: Node, file: str) -> JsonObject:
     """Stop sharing a file. Raises NobodyCalled, ValueError."""
     if not node.unshare(file):
-        raise NobodyCalled(f"{file} is not shared. Run p2p share to list the shared files.")
+        raise PeerLookupError(f"{file} is not shared. Run p2p share to list the shared files.")
     return {"file": file}
 
 
-def fetch(node: Node, fetched: Fetched, request: Request) -> Any:
+def fetch(node: Node, body: FetchRequestBody, request: Request) -> Any:
     """Download a file and report the progress as server-sent events. The last event has `path` or `error`.
 
     If the client disconnects, the download is cancelled, and the pieces received so far are kept for a retry.
     """
-    reports = Reports(node.shell.clock, request)
+    reports = TaskEventStream(node.shell.clock, request)
 
-    def tell(progress: Progress) -> None:
-        reports.tell({"done": progress.done, "size": progress.size, "peers": progress.peers})
+    def report_progress(progress: Progress) -> None:
+        reports.send({"done": progress.done, "size": progress.size, "peers": progress.peers})
 
-    fetching = node.fetch(fetched.file, fetched.path, fetched.timeout, tell, fetched.overwrite)
+    fetching = node.fetch(body.file, body.path, body.timeout, report_progress, body.overwrite)
     reports.follow(fetching, lambda path: {"path": path})
     return NOT_DONE_YET

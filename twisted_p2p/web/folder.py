@@ -26,9 +26,14 @@ with warnings.catch_warnings():
     warnings.simplefilter("ignore", DeprecationWarning)
     from twisted.web.static import File, getTypeAndEncoding
 
-OWN = "own"
+USER_PAGES_PATH = "own"
 """The folder is served at /own/."""
-_TYPES = {".js": "text/javascript", ".mjs": "text/javascript", ".json": "application/json", ".wasm": "application/wasm"}
+_MIME_TYPES = {
+    ".js": "text/javascript",
+    ".mjs": "text/javascript",
+    ".json": "application/json",
+    ".wasm": "application/wasm",
+}
 """Overrides for MIME types that some systems get wrong. Browsers reject scripts and modules with other types."""
 _DECLARED_CHARSET = re.compile(rb"<meta[^>]*charset|^@charset", re.IGNORECASE)
 _SNIFF_BYTES = 65_536
@@ -62,7 +67,7 @@ def _is_undeclared_utf8(path: str) -> bool:
 
 
 @implementer(IPushProducer)
-class _Sending:
+class _PushProducerAdapter:
     """Adapts one of Twisted's static file producers into a push producer.
 
     Those pull producers are driven by the global reactor, but a `Network` runs its own reactor. This object therefore
@@ -100,10 +105,10 @@ class _Sending:
         self._chunks.stopProducing()
 
 
-class OwnFolder(File):
+class UserPagesFolder(File):
     """Serves a folder tree, without hidden files or directory listings."""
 
-    contentTypes = File.contentTypes | _TYPES
+    contentTypes = File.contentTypes | _MIME_TYPES
 
     def __init__(self, path: str, defaultType: str = "application/octet-stream", *others: Any) -> None:
         super().__init__(path, defaultType, *others)
@@ -121,9 +126,9 @@ class OwnFolder(File):
         is_special = isinstance(found, File) and found.exists() and not (found.isfile() or found.isdir())
         return notFound() if is_special else found
 
-    def makeProducer(self, request: Request, fileForReading: Any) -> _Sending:
+    def makeProducer(self, request: Request, fileForReading: Any) -> _PushProducerAdapter:
         """Return a producer for the file or the requested range."""
-        return _Sending(request, super().makeProducer(request, fileForReading))
+        return _PushProducerAdapter(request, super().makeProducer(request, fileForReading))
 
     def directoryListing(self) -> IResource:
         """Respond with 404 for a folder without index.html, instead of listing it."""

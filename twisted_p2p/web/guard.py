@@ -15,15 +15,15 @@ from zope.interface import implementer
 
 from twisted_p2p.core.hosts import address_text, read_host
 from twisted_p2p.errors import BadAddress
-from twisted_p2p.nodes.wording import readable
+from twisted_p2p.nodes.wording import sanitise_text
 
-_READS = (b"GET", b"HEAD")
-_POLICY = (
+_SAFE_METHODS = (b"GET", b"HEAD")
+_CONTENT_SECURITY_POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; base-uri 'none'; "
     "form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'"
 )
-HEADERS = {
-    "Content-Security-Policy": _POLICY,
+SECURITY_HEADERS = {
+    "Content-Security-Policy": _CONTENT_SECURITY_POLICY,
     "Cross-Origin-Opener-Policy": "same-origin",
     "Cross-Origin-Resource-Policy": "same-origin",
     "Referrer-Policy": "no-referrer",
@@ -34,15 +34,15 @@ HEADERS = {
 
 
 @attrs.frozen
-class Refusal:
+class HttpRefusal:
     """The HTTP status and message for a refused request."""
 
     status: int
     text: str
 
 
-_FOREIGN = Refusal(403, "Cross-origin requests are refused. Allow the site with --web-origin.")
-_PREFLIGHT = {
+_CROSS_ORIGIN_REFUSAL = HttpRefusal(403, "Cross-origin requests are refused. Allow the site with --web-origin.")
+_PREFLIGHT_HEADERS = {
     "Access-Control-Allow-Methods": "GET, POST, PUT, DELETE",
     "Access-Control-Allow-Headers": "Content-Type, Authorization, P2P-Token, Last-Event-ID",
     "Access-Control-Max-Age": "600",
@@ -83,9 +83,9 @@ def read_origin(text: str) -> str:
     except ValueError:
         host, port, parts = None, None, urlsplit("")
     if parts.scheme not in ("http", "https") or not host or parts.username is not None:
-        raise BadAddress(f"{readable(text)!r} is not a valid origin. Example: http://localhost:3000.")
-    usual = 443 if parts.scheme == "https" else 80
-    return f"{parts.scheme}://{address_text(read_host(host), port or usual).removesuffix(f':{usual}')}"
+        raise BadAddress(f"{sanitise_text(text)!r} is not a valid origin. Example: http://localhost:3000.")
+    default_port = 443 if parts.scheme == "https" else 80
+    return f"{parts.scheme}://{address_text(read_host(host), port or default_port).removesuffix(f':{default_port}')}"
 
 
 def is_loopback(host: str) -> bool:
@@ -99,7 +99,7 @@ def is_loopback(host: str) -> bool:
 
 
 @attrs.frozen
-class Guard:
+class HttpGuard:
     """The access rules of one web port.
 
     Attributes:
@@ -111,7 +111,7 @@ class Guard:
     token: str = attrs.field(default="", repr=False)
     origins: frozenset[str] = frozenset()
 
-    def judge(self, request: Request, path: bytes) -> Refusal | None:
+    def check(self, request: Request, path: bytes) -> HttpRefusal | None:
         """Return the reason to refuse a request, or None if it is allowed.
 
         Args:
@@ -121,20 +121,20 @@ class Guard:
         # In a DNS rebinding attack, another site's name resolves to this machine, and the browser sends that name as
         # Host. With a token any name is safe, because the attacking page does not know the token.
         if not host_of(authority) or not (self.token or is_loopback(host_of(authority))):
-            return Refusal(403, f"The host {authority[:100]!r} is not allowed. Use localhost or 127.0.0.1.")
-        if not self.permits(request) and self._is_foreign(request, path, authority.lower()):
-            return _FOREIGN
-        if request.method not in _READS and not self._is_json(request):
-            return Refusal(415, "The body must be JSON, with the header Content-Type: application/json.")
+            return HttpRefusal(403, f"The host {authority[:100]!r} is not allowed. Use localhost or 127.0.0.1.")
+        if not self.allows_origin(request) and self._is_cross_origin(request, path, authority.lower()):
+            return _CROSS_ORIGIN_REFUSAL
+        if request.method not in _SAFE_METHODS and not self._is_json(request):
+            return HttpRefusal(415, "The body must be JSON, with the header Content-Type: application/json.")
         if path == b"api" and self.token and not self._has_token(request):
-            return Refusal(401, "The access token is missing or wrong. Send it in the header P2P-Token: TOKEN.")
+            return HttpRefusal(401, "The access token is missing or wrong. Send it in the header P2P-Token: TOKEN.")
         return None
 
-    def permits(self, request: Request) -> bool:
+    def allows_origin(self, request: Request) -> bool:
         """Return whether the request comes from an allowed foreign origin."""
         return request.getHeader("origin") in self.origins
 
-    def _is_foreign(self, request: Request, path: bytes, authority: str) -> bool:
+    def _is_cross_origin(self, request: Request, path: bytes, authority: str) -> bool:
         """Return whether a page of another origin sent the request.
 
         Browsers send Sec-Fetch-Site only over HTTPS and to localhost. They send Origin with every request that could
@@ -143,10 +143,10 @@ class Guard:
         Args:
             authority: The Host header. A reverse proxy may have replaced the name or omitted the port.
         """
-        origin, said = request.getHeader("origin"), request.getHeader("sec-fetch-site")
-        if said not in (None, "same-origin", "none") and path == b"api":
+        origin, header = request.getHeader("origin"), request.getHeader("sec-fetch-site")
+        if header not in (None, "same-origin", "none") and path == b"api":
             return True
-        if origin is None or (self.token and said == "same-origin"):
+        if origin is None or (self.token and header == "same-origin"):
             return False
         site = site_of(origin)
         has_port = authority.rpartition(":")[2].isdigit()
@@ -154,8 +154,8 @@ class Guard:
 
     def _is_json(self, request: Request) -> bool:
         """Return whether the body is JSON. Other sites can make a browser send forms and plain text, but not JSON."""
-        said = request.getHeader("content-type") or ""
-        return said.partition(";")[0].strip().lower() == "application/json" or request.method == b"DELETE"
+        header = request.getHeader("content-type") or ""
+        return header.partition(";")[0].strip().lower() == "application/json" or request.method == b"DELETE"
 
     def _has_token(self, request: Request) -> bool:
         """Return whether the request has the token in the P2P-Token or Authorization header.
@@ -168,27 +168,27 @@ class Guard:
 
 
 @implementer(IResource)
-class Guarded:
+class GuardedResource:
     """Wraps the resource `root`, and serves only the requests that `guard` allows."""
 
     isLeaf = False
 
-    def __init__(self, root: Resource, guard: Guard) -> None:
+    def __init__(self, root: Resource, guard: HttpGuard) -> None:
         self._root, self._guard = root, guard
 
     def getChildWithDefault(self, path: bytes, request: Request) -> IResource:
         """Return the child resource, or a resource that refuses the request."""
-        for name, value in HEADERS.items():
+        for name, value in SECURITY_HEADERS.items():
             request.setHeader(name, value)
         if self._guard.origins:
             request.setHeader("Vary", "Origin")
-        if self._guard.permits(request):
+        if self._guard.allows_origin(request):
             request.setHeader("Access-Control-Allow-Origin", request.getHeader("origin") or "")
             if request.method == b"OPTIONS":
-                return Preflight()
-        refusal = self._guard.judge(request, path)
+                return PreflightResource()
+        refusal = self._guard.check(request, path)
         if refusal is not None:
-            return Refused(refusal)
+            return RefusalResource(refusal)
         child: IResource = self._root.getChildWithDefault(path, request)
         return child
 
@@ -198,10 +198,10 @@ class Guarded:
 
     def render(self, request: Request) -> bytes:
         """Respond with 404. Twisted never calls this, because every path has a first segment, even if it is empty."""
-        return Refused(Refusal(404, "Not found.")).render(request)
+        return RefusalResource(HttpRefusal(404, "Not found.")).render(request)
 
 
-class Preflight(Resource):
+class PreflightResource(Resource):
     """Responds to CORS preflight requests from allowed origins. The actual requests are still checked."""
 
     isLeaf = True
@@ -209,17 +209,17 @@ class Preflight(Resource):
     def render(self, request: Request) -> bytes:
         """Send the CORS headers with an empty body."""
         request.setResponseCode(204)
-        for name, value in _PREFLIGHT.items():
+        for name, value in _PREFLIGHT_HEADERS.items():
             request.setHeader(name, value)
         return b""
 
 
-class Refused(Resource):
+class RefusalResource(Resource):
     """Responds to every request with the given refusal."""
 
     isLeaf = True
 
-    def __init__(self, refusal: Refusal) -> None:
+    def __init__(self, refusal: HttpRefusal) -> None:
         super().__init__()
         self._refusal = refusal
 

@@ -16,25 +16,25 @@ from twisted_p2p.errors import AskError, NoAnswer, NotRunning
 from twisted_p2p.nodes.arguments import read_seconds
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.wireerrors import NO_HANDLER
-from twisted_p2p.web.answers import Overloaded, TooLarge, WrongRequest
-from twisted_p2p.web.monitor.overview import Facts, Overview
+from twisted_p2p.web.answers import BadRequest, Overloaded, RequestLimitExceeded
+from twisted_p2p.web.monitor.overview import JsonObject, NodeOverview
 
-PATIENCE = 10.0
+DEFAULT_RECEIPT_TIMEOUT = 10.0
 """Seconds to wait for receipts, if the request has no `timeout`."""
 VALUES_MAX = 100_000
 """The maximum number of messages in one request."""
 PENDING_BYTES_MAX = 64 * 1024 * 1024
 """The limit on unsent message bytes across all requests, as counted by `Prepared.size`."""
 
-_SLICE = 1_000
+_DIRECT_BATCH_SIZE = 1_000
 """The number of direct messages passed to the node at once. Each takes about 1 KB there."""
-_AT_ONCE = 0.05
+_MIN_RECEIPT_TIMEOUT = 0.05
 """The minimum wait for receipts, in seconds. The peer needs this time to determine the recipients."""
 
 T = TypeVar("T")
 
 
-class Said(msgspec.Struct, forbid_unknown_fields=True):
+class MessagesRequestBody(msgspec.Struct, forbid_unknown_fields=True):
     """The body of `POST /api/messages`.
 
     Attributes:
@@ -51,10 +51,10 @@ class Said(msgspec.Struct, forbid_unknown_fields=True):
     topic: str = ""
     to: str | UnsetType = UNSET
     wait: Literal["", "one", "all"] = ""
-    timeout: float = PATIENCE
+    timeout: float = DEFAULT_RECEIPT_TIMEOUT
 
 
-class Asked(msgspec.Struct, forbid_unknown_fields=True):
+class QuestionRequestBody(msgspec.Struct, forbid_unknown_fields=True):
     """The body of `POST /api/questions`. `to` selects one peer; if it is absent, the request goes to all peers."""
 
     value: Any = None
@@ -84,22 +84,24 @@ class PendingBytes:
         return result
 
 
-async def say(overview: Overview, said: Said, pending: PendingBytes) -> Facts:
+async def send_messages(overview: NodeOverview, body: MessagesRequestBody, pending: PendingBytes) -> JsonObject:
     """Send the messages and return the response body. Raises P2PError, ValueError."""
     node = overview.node
-    if (said.value is UNSET) is (said.values is UNSET) or said.values == []:
-        raise WrongRequest("Give either value (one message) or values (a non-empty list of messages).")
-    values = [said.value] if isinstance(said.values, UnsetType) else said.values
+    if (body.value is UNSET) is (body.values is UNSET) or body.values == []:
+        raise BadRequest("Give either value (one message) or values (a non-empty list of messages).")
+    values = [body.value] if isinstance(body.values, UnsetType) else body.values
     if len(values) > VALUES_MAX:
-        raise TooLarge(f"The request has {len(values):,} values; the limit is {VALUES_MAX:,}. Send fewer at once.")
-    peer = None if isinstance(said.to, UnsetType) else _find_recipient(overview, said.to)
+        raise RequestLimitExceeded(
+            f"The request has {len(values):,} values; the limit is {VALUES_MAX:,}. Send fewer at once."
+        )
+    peer = None if isinstance(body.to, UnsetType) else _find_recipient(overview, body.to)
     # Validate all values before sending any, so that a client can retry a rejected request in parts.
-    prepared = [node.prepare(value, said.topic) for value in values]
+    prepared = [node.prepare(value, body.topic) for value in values]
     size = sum(message.size for message in prepared)
     if peer is not None:
-        timeout = read_seconds("timeout", said.timeout) or 0.0
-        sent = pending.hold(size, lambda: Deferred.fromCoroutine(_send_direct(node, peer, values, said.topic)))
-        await sent.addTimeout(timeout, node.shell.clock, _no_answer)
+        timeout = read_seconds("timeout", body.timeout) or 0.0
+        sent = pending.hold(size, lambda: Deferred.fromCoroutine(_send_direct(node, peer, values, body.topic)))
+        await sent.addTimeout(timeout, node.shell.clock, _raise_timeout)
         return {"has": 1, "of": 1, "waiting": [], "silent": [], "lost": []}
     # Delivery is ordered, so a receipt for the last message covers all of them.
     accepted: Deferred[None] = Deferred()
@@ -107,10 +109,10 @@ async def say(overview: Overview, said: Said, pending: PendingBytes) -> Facts:
     pending.hold(size, lambda: node.broadcast_prepared(prepared)).chainDeferred(accepted)
     await accepted
     message = prepared[-1].id
-    if not said.wait:
+    if not body.wait:
         return {"id": message}
     try:
-        receipt = await _receipt(node, message, said)
+        receipt = await _wait_for_receipt(node, message, body)
     except NotRunning:
         # The message was accepted before the peer stopped, so other peers can still get it from the log.
         return {"id": message, "has": 0, "of": 0, "waiting": [], "silent": [], "lost": []}
@@ -121,29 +123,33 @@ async def say(overview: Overview, said: Said, pending: PendingBytes) -> Facts:
 
 async def _send_direct(node: Node, peer: str, values: Sequence[Any], topic: str) -> None:
     """Send values to one peer in batches. After a failure, no further batch is sent."""
-    for begin in range(0, len(values), _SLICE):
-        sending = [node.send(peer, value, topic) for value in values[begin : begin + _SLICE]]
+    for begin in range(0, len(values), _DIRECT_BATCH_SIZE):
+        sending = [node.send(peer, value, topic) for value in values[begin : begin + _DIRECT_BATCH_SIZE]]
         # Unwrap FirstError, which hides the actual error.
-        await gatherResults(sending, consumeErrors=True).addErrback(_first_of).addErrback(_unread)
+        await (
+            gatherResults(sending, consumeErrors=True)
+            .addErrback(_unwrap_first_error)
+            .addErrback(_explain_missing_handler)
+        )
 
 
-def _find_recipient(overview: Overview, to: str) -> str:
+def _find_recipient(overview: NodeOverview, to: str) -> str:
     """Return the id of the peer that the field `to` names. Raises BadRequest, NobodyCalled."""
     if not to:
-        raise WrongRequest(
+        raise BadRequest(
             'The recipient "to" is empty, so nothing was sent. Name a peer, or omit the field to reach all peers. '
             "If this error comes from the p2p command, upgrade it to the peer's version."
         )
     return overview.find(to)
 
 
-def _first_of(failure: Failure) -> Failure:
+def _unwrap_first_error(failure: Failure) -> Failure:
     """Return the failure wrapped in a FirstError, or any other failure unchanged."""
     first: Failure = failure.value.subFailure if isinstance(failure.value, FirstError) else failure
     return first
 
 
-def _unread(failure: Failure) -> Failure:
+def _explain_missing_handler(failure: Failure) -> Failure:
     """Replace the recipient's "no handler" error with a message that includes advice."""
     if failure.check(AskError) and str(failure.value) == NO_HANDLER:
         return Failure(
@@ -152,19 +158,19 @@ def _unread(failure: Failure) -> Failure:
     return failure
 
 
-def _no_answer(result: object, timeout: float) -> NoReturn:
+def _raise_timeout(result: object, timeout: float) -> NoReturn:
     raise NoAnswer(f"The recipient did not acknowledge the message within {timeout:g} s.")
 
 
-async def _receipt(node: Node, message: str, said: Said) -> Receipt:
+async def _wait_for_receipt(node: Node, message: str, body: MessagesRequestBody) -> Receipt:
     """Return the message's receipt once the request's `wait` condition is met or its timeout expires."""
     enough: Deferred[Receipt] = Deferred()
 
     def progress(receipt: Receipt) -> None:
-        if said.wait == "one" and receipt.has and not enough.called:
+        if body.wait == "one" and receipt.has and not enough.called:
             enough.callback(receipt)
 
-    asked = node.who_has(message, max(said.timeout, _AT_ONCE), progress)
+    asked = node.who_has(message, max(body.timeout, _MIN_RECEIPT_TIMEOUT), progress)
     asked.addCallbacks(
         lambda receipt: None if enough.called else enough.callback(receipt),
         lambda failure: None if enough.called else enough.errback(failure),
@@ -175,7 +181,7 @@ async def _receipt(node: Node, message: str, said: Said) -> Receipt:
         asked.cancel()
 
 
-async def ask(overview: Overview, asked: Asked) -> list[Facts]:
+async def ask(overview: NodeOverview, asked: QuestionRequestBody) -> list[JsonObject]:
     """Send a request to one peer or to all peers, and return the responses. Raises P2PError, ValueError."""
     node = overview.node
     if not isinstance(asked.to, UnsetType):

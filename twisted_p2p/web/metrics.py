@@ -17,8 +17,8 @@ from twisted.web.server import Request
 from twisted_p2p.nodes.pull.health import EVENTS
 from twisted_p2p.nodes.version import installed_version
 from twisted_p2p.system import machine
-from twisted_p2p.web.monitor.findings import CODES, Findings
-from twisted_p2p.web.monitor.vitals import BUCKETS
+from twisted_p2p.web.monitor.findings import WARNING_DELAYS, HealthMonitor
+from twisted_p2p.web.monitor.vitals import LAG_BUCKETS
 
 CONTENT_TYPE = b"text/plain; version=0.0.4; charset=utf-8"
 _FEATURES = ("archive", "dictionary", "file")
@@ -65,27 +65,27 @@ def counter(name: str, text: str, samples: float | Samples) -> Metric:
     return Metric(name, "counter", text, samples if isinstance(samples, Mapping) else {(): samples})
 
 
-def answer(findings: Findings, request: Request) -> bytes:
+def serve_metrics(findings: HealthMonitor, request: Request) -> bytes:
     """Handle `GET /metrics`."""
     request.setHeader(b"Content-Type", CONTENT_TYPE)
-    return page(findings)
+    return render_metrics(findings)
 
 
-def page(findings: Findings) -> bytes:
+def render_metrics(findings: HealthMonitor) -> bytes:
     """Render all metrics of a peer."""
     version = installed_version()
     metrics = (
-        *_network(findings),
-        *_messages(findings),
-        *_jobs(findings),
-        *_log(findings),
-        *_machine(findings, version),
-        *_process(),
+        *_network_metrics(findings),
+        *_message_metrics(findings),
+        *_job_metrics(findings),
+        *_log_metrics(findings),
+        *_machine_metrics(findings, version),
+        *_process_metrics(),
     )
     return "".join(f"{line}\n" for metric in metrics if metric.samples for line in metric.lines()).encode()
 
 
-def _network(findings: Findings) -> Iterator[Metric]:
+def _network_metrics(findings: HealthMonitor) -> Iterator[Metric]:
     node = findings.vitals.node
     state = findings.vitals.state
     codes = findings.codes()
@@ -93,7 +93,7 @@ def _network(findings: Findings) -> Iterator[Metric]:
         "p2p_warning",
         "gauge",
         "Whether the warning with this code is active.",
-        by_label("code", {code: code in codes for code in CODES}),
+        by_label("code", {code: code in codes for code in WARNING_DELAYS}),
     )
     yield gauge("p2p_ready", "Whether the peer has joined its network.", state.is_member)
     yield gauge("p2p_peers", "Number of peers in the network, including this peer.", len(node.nodes_in_network))
@@ -105,7 +105,7 @@ def _network(findings: Findings) -> Iterator[Metric]:
     yield counter("p2p_refused_total", "Links refused by either end, by reason.", refused)
 
 
-def _messages(findings: Findings) -> Iterator[Metric]:
+def _message_metrics(findings: HealthMonitor) -> Iterator[Metric]:
     vitals, node = findings.vitals, findings.vitals.node
     state, tally = vitals.state, node.shell.tally
     yield gauge(
@@ -119,7 +119,7 @@ def _messages(findings: Findings) -> Iterator[Metric]:
     yield counter(
         "p2p_streams_refused_total", "Streams refused because the stream limit was reached.", state.streams_refused
     )
-    messages = by_label("direction", {"in": vitals.figures.heard, "out": node.said})
+    messages = by_label("direction", {"in": vitals.figures.received_count, "out": node.said})
     yield counter("p2p_messages_total", "Messages received (in) and broadcast (out).", messages)
     sizes = by_label("direction", {"in": tally.bytes_in, "out": tally.bytes_out})
     yield counter("p2p_link_bytes_total", "Bytes received and sent on links, excluding encryption overhead.", sizes)
@@ -128,11 +128,11 @@ def _messages(findings: Findings) -> Iterator[Metric]:
     yield gauge(
         "p2p_clock_offset_seconds",
         "Median offset of the local clock from the neighbours' clocks; positive if it is ahead.",
-        vitals.ahead,
+        vitals.clock_offset,
     )
 
 
-def _jobs(findings: Findings) -> Iterator[Metric]:
+def _job_metrics(findings: HealthMonitor) -> Iterator[Metric]:
     health = findings.vitals.node.puller.health
     stalled = Counter(problem.feature for problem in health.problems())
     text = "Transfers from other peers that are stalled or fail repeatedly."
@@ -150,16 +150,16 @@ def _jobs(findings: Findings) -> Iterator[Metric]:
     yield counter("p2p_sync_bytes_total", "New, verified bytes of transfers from other peers.", sizes)
 
 
-def _log(findings: Findings) -> Iterator[Metric]:
+def _log_metrics(findings: HealthMonitor) -> Iterator[Metric]:
     vitals = findings.vitals
     yield gauge("p2p_log_bytes", "Size of the retained messages in bytes.", vitals.node.shell.core.log.size)
     yield gauge("p2p_log_span_seconds", "Age of the oldest retained message in seconds.", vitals.span)
     yield gauge("p2p_disk_free_bytes", "Free bytes on the file system of the data directory.", vitals.disk.free)
 
 
-def _machine(findings: Findings, version: str) -> Iterator[Metric]:
+def _machine_metrics(findings: HealthMonitor, version: str) -> Iterator[Metric]:
     lag = findings.vitals.lag
-    counts = dict(zip((*map(str, BUCKETS), "+Inf"), accumulate(lag.counts), strict=True))
+    counts = dict(zip((*map(str, LAG_BUCKETS), "+Inf"), accumulate(lag.counts), strict=True))
     totals = {"sum": lag.total, "count": counts["+Inf"]}
     text = "Event loop lag in seconds."
     yield Metric("p2p_loop_lag_seconds", "histogram", text, by_label("le", counts), totals)
@@ -171,7 +171,7 @@ def _escaped(text: str) -> str:
     return text.replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n")
 
 
-def _process() -> Iterator[Metric]:
+def _process_metrics() -> Iterator[Metric]:
     """Yield the standard Prometheus process metrics.
 
     Source: https://prometheus.io/docs/instrumenting/writing_clientlibs/#process-metrics

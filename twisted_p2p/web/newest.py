@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 import attrs
 
-from twisted_p2p.core.actions import CURSOR_BITS, cursor_behind
+from twisted_p2p.core.actions import CURSOR_BITS, cursor_after
 from twisted_p2p.core.interfaces import IMessageLog
 from twisted_p2p.errors import LogDamaged
 from twisted_p2p.nodes.messages import Message
@@ -102,14 +102,14 @@ async def find_newest(node: Node, read: Callable[[int], MessageReader], count: i
         read: Returns a filtered reader that starts after a given cursor.
         after: Only messages after this cursor are considered.
     """
-    look = INITIAL_WINDOW
+    window = INITIAL_WINDOW
     while True:
         log = node.shell.core.log
         first = max(log.first - 1, after >> CURSOR_BITS)
-        begin = max(count_back(log, look), first)
+        begin = max(count_back(log, window), first)
         found = Newest(read, count)
-        async for cursors in _read_cursors(read(max(after, cursor_behind(begin) if begin else 0))):
+        async for cursors in _read_cursors(read(max(after, cursor_after(begin) if begin else 0))):
             found.add(cursors)
-        if len(found) == count or begin == first or look == MAX_WINDOW:
+        if len(found) == count or begin == first or window == MAX_WINDOW:
             return found
-        look = min(10 * look, MAX_WINDOW)
+        window = min(10 * window, MAX_WINDOW)

@@ -19,22 +19,22 @@ from twisted.web.server import Request
 
 from twisted_p2p.core.hosts import address_text
 from twisted_p2p.errors import AccessError, CannotListen
-from twisted_p2p.net.listening import bounded
-from twisted_p2p.store.privacy import advice
+from twisted_p2p.net.listening import limit_connections
+from twisted_p2p.store.privacy import permission_advice
 from twisted_p2p.store.textinput import numbered_lines
 from twisted_p2p.system import machine
 from twisted_p2p.web.api import make_root
-from twisted_p2p.web.connections import Bounded
-from twisted_p2p.web.folder import OWN, OwnFolder
-from twisted_p2p.web.guard import Guard, Guarded, is_loopback
-from twisted_p2p.web.monitor.overview import Overview
+from twisted_p2p.web.connections import HttpConnectionLimiter
+from twisted_p2p.web.folder import USER_PAGES_PATH, UserPagesFolder
+from twisted_p2p.web.guard import GuardedResource, HttpGuard, is_loopback
+from twisted_p2p.web.monitor.overview import NodeOverview
 from twisted_p2p.web.server import QuietSite
 
 HOST = "127.0.0.1"
-TOKEN_LEAST = 16
+MIN_TOKEN_LENGTH = 16
 """The minimum length of a token read from a file."""
-_HOW = f"generate one with: {machine.MAKE_KEY}"
-_TYPES = {"html": "text/html", "css": "text/css", "js": "text/javascript", "svg": "image/svg+xml"}
+_TOKEN_ADVICE = f"generate one with: {machine.MAKE_KEY_COMMAND}"
+_MIME_TYPES = {"html": "text/html", "css": "text/css", "js": "text/javascript", "svg": "image/svg+xml"}
 
 
 def read_token(path: str | os.PathLike[str]) -> str:
@@ -45,7 +45,7 @@ def read_token(path: str | os.PathLike[str]) -> str:
     """
     try:
         with open(path, "rb") as file:
-            if todo := advice(file.fileno(), path):
+            if todo := permission_advice(file.fileno(), path):
                 raise AccessError(f"Other users can read the token in {path}: {todo}")
             lines = [line for _, line in numbered_lines(file.read()) if not line.startswith("#")]
     except OSError as error:
@@ -53,32 +53,34 @@ def read_token(path: str | os.PathLike[str]) -> str:
     except ValueError as error:
         raise AccessError(f"The token file {path} is not a text file: {error}.") from None
     token = lines[0] if lines else ""
-    if len(token) < TOKEN_LEAST or not (token.isascii() and token.isprintable()) or " " in token:
+    if len(token) < MIN_TOKEN_LENGTH or not (token.isascii() and token.isprintable()) or " " in token:
         raise AccessError(
-            f"{path} does not contain a token of at least {TOKEN_LEAST} ASCII characters without spaces; {_HOW}"
+            f"{path} does not contain a token of at least {MIN_TOKEN_LENGTH} ASCII characters without spaces; {_TOKEN_ADVICE}"
         )
     return token
 
 
-class Files(Resource):
+class StaticFolder(Resource):
     """Serves the page's static files, which are installed with the package."""
 
     def __init__(self) -> None:
         super().__init__()
         self._folder = files("twisted_p2p.web") / "static"
-        self._names = {each.name: each for each in self._folder.iterdir() if each.name.rpartition(".")[2] in _TYPES}
+        self._names = {
+            each.name: each for each in self._folder.iterdir() if each.name.rpartition(".")[2] in _MIME_TYPES
+        }
 
     def getChild(self, path: bytes, request: Request) -> IResource:
         """Return the resource for a static file, or a 404."""
         name = path.decode("ascii", "replace")
         return self.file(name) if name in self._names else notFound()
 
-    def file(self, name: str) -> File:
+    def file(self, name: str) -> StaticFile:
         """Return the resource for a static file that is known to exist."""
-        return File(self._names[name])
+        return StaticFile(self._names[name])
 
 
-class File(Resource):
+class StaticFile(Resource):
     """Serves one static file. Browsers must revalidate it on every use, because the peer may have been upgraded."""
 
     isLeaf = True
@@ -89,7 +91,7 @@ class File(Resource):
 
     def render_GET(self, request: Request) -> bytes:
         """Return the file's content."""
-        kind = _TYPES[self._file.name.rpartition(".")[2]]
+        kind = _MIME_TYPES[self._file.name.rpartition(".")[2]]
         request.setHeader("Content-Type", f"{kind}; charset=utf-8")
         request.setHeader("Cache-Control", "no-cache")
         data: bytes = self._file.read_bytes()
@@ -122,25 +124,25 @@ class WebPage:
     def __attrs_post_init__(self) -> None:
         if not (self.token or is_loopback(self.interface)):
             self.token = secrets.token_urlsafe(24)
-        static = Files()
+        static = StaticFolder()
         self.root.putChild(b"", static.file("index.html"))
         self.root.putChild(b"static", static)
         if self.folder is not None:
-            self.root.putChild(OWN.encode(), OwnFolder(self.folder))
+            self.root.putChild(USER_PAGES_PATH.encode(), UserPagesFolder(self.folder))
 
     def start(self) -> None:
         """Start listening. Raises CannotListen."""
         if self._listening is not None:
             return
-        site = QuietSite(Guarded(self.root, Guard(self.token, frozenset(self.origins))), self.reactor)
+        site = QuietSite(GuardedResource(self.root, HttpGuard(self.token, frozenset(self.origins))), self.reactor)
         try:
             self._listening = self.reactor.listenTCP(
-                self.port, bounded(Bounded(site), self.reactor), interface=self.interface
+                self.port, limit_connections(HttpConnectionLimiter(site), self.reactor), interface=self.interface
             )
         except CannotListenError as error:
             why = getattr(error.socketError, "strerror", None) or error.socketError
-            place = address_text(self.interface, self.port)
-            raise CannotListen(f"Cannot serve the web page on {place}: {why}. Choose another port.") from error
+            listen_address = address_text(self.interface, self.port)
+            raise CannotListen(f"Cannot serve the web page on {listen_address}: {why}. Choose another port.") from error
         assert self._listening is not None
         self.port = self._listening.getHost().port  # type: ignore[union-attr]  # a TCP address has a port
 
@@ -151,7 +153,7 @@ class WebPage:
         return f"http://{address_text(host, self.port)}/"
 
     @property
-    def key(self) -> str:
+    def token_fragment(self) -> str:
         """The token as a URL fragment, such as "#0123abcd", or "" if there is no token."""
         return f"#{quote(self.token, safe='')}" if self.token else ""
 
@@ -163,7 +165,7 @@ class WebPage:
 
 
 def serve_page(
-    overview: Overview, reactor: Any, interface: str, port: int, origins: Collection[str], folder: str | None
+    overview: NodeOverview, reactor: Any, interface: str, port: int, origins: Collection[str], folder: str | None
 ) -> str:
     """Serve the web page of a running node for as long as the reactor runs.
 
@@ -180,5 +182,5 @@ def serve_page(
     page = WebPage(reactor, make_root(overview), interface, port, "", host, origins, folder)
     page.start()
     overview.start()
-    overview.has_page(lambda: page.address + page.key)
+    overview.set_page_url(lambda: page.address + page.token_fragment)
     return overview.page()

@@ -9,7 +9,7 @@ from urllib.parse import unquote_plus
 
 from twisted.web.server import Request
 
-from twisted_p2p.web.answers import WrongRequest
+from twisted_p2p.web.answers import BadRequest
 
 QUERY_PARAMETERS = {
     "events": ("after", "last", "history", "progress", "topic", "own", "most"),
@@ -40,12 +40,12 @@ def check_request(route: str, request: Request) -> None:
     for name, has_value in _parameters(request):
         if method != "GET":
             advice = "put the field into the JSON body" if takes_body else "remove it"
-            raise WrongRequest(f"{endpoint} takes no query parameters, but got {name!r}: {advice}.")
+            raise BadRequest(f"{endpoint} takes no query parameters, but got {name!r}: {advice}.")
         _check_parameter(endpoint, name, has_value, QUERY_PARAMETERS.get(route, ()))
     if not takes_body and request.content is not None:
         body = request.content.read()
         if b"".join(body.split()) not in (b"", b"{}", b"null"):
-            raise WrongRequest(f"{endpoint} takes no request body: remove it.")
+            raise BadRequest(f"{endpoint} takes no request body: remove it.")
 
 
 def _parameters(request: Request) -> Iterator[tuple[str, bool]]:
@@ -62,9 +62,9 @@ def _parameters(request: Request) -> Iterator[tuple[str, bool]]:
 def _check_parameter(endpoint: str, name: str, has_value: bool, accepted: Collection[str]) -> None:
     if name in accepted:
         if not has_value:
-            raise WrongRequest(f"The query parameter {name} has no value: write {name}=VALUE.")
+            raise BadRequest(f"The query parameter {name} has no value: write {name}=VALUE.")
         return
     similar = get_close_matches(name.lower(), accepted, 1, cutoff=0.75)
     if similar or name in _API_TERMS:
         advice = f"Did you mean {similar[0]}?" if similar else f"It takes {', '.join(accepted) or 'none'}."
-        raise WrongRequest(f"{endpoint} has no query parameter {name!r}. {advice}")
+        raise BadRequest(f"{endpoint} has no query parameter {name!r}. {advice}")

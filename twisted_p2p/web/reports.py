@@ -13,58 +13,58 @@ from twisted.web.server import Request
 
 from twisted_p2p.errors import P2PError
 from twisted_p2p.nodes.events import encode_lines
-from twisted_p2p.web.answers import begin_events, log_of
-from twisted_p2p.web.monitor.overview import Facts
+from twisted_p2p.web.answers import log_of, start_event_stream
+from twisted_p2p.web.monitor.overview import JsonObject
 
-PULSE = 15.0
+KEEPALIVE_INTERVAL = 15.0
 """Seconds between keepalives."""
 
 
 @attrs.define(eq=False, repr=False)
-class Reports:
+class TaskEventStream:
     """The event stream for one task, such as a download."""
 
     clock: Any
     request: Request
-    _pulse: IDelayedCall | None = None
-    _is_over: bool = False
+    _keepalive_call: IDelayedCall | None = None
+    _is_finished: bool = False
 
-    def follow(self, task: Deferred[Any], last: Callable[[Any], Facts]) -> None:
+    def follow(self, task: Deferred[Any], last: Callable[[Any], JsonObject]) -> None:
         """Start the response, and finish it when the task does. If the client disconnects, the task is cancelled.
 
         Args:
             last: Converts the task's result into the final event. If the task fails, the final event has `error`.
         """
-        begin_events(self.request)
-        self._beat()
+        start_event_stream(self.request)
+        self._send_keepalive()
         self.request.notifyFinish().addErrback(lambda _: self._end(task.cancel))
-        task.addCallbacks(lambda result: self._last(last(result)), self._failed)
+        task.addCallbacks(lambda result: self._send_final(last(result)), self._on_failure)
 
-    def _beat(self) -> None:
+    def _send_keepalive(self) -> None:
         self.request.write(b":\n\n")
-        self._pulse = self.clock.callLater(PULSE, self._beat)
+        self._keepalive_call = self.clock.callLater(KEEPALIVE_INTERVAL, self._send_keepalive)
 
-    def tell(self, event: Facts) -> None:
+    def send(self, event: JsonObject) -> None:
         """Send an event."""
-        if not self._is_over:
+        if not self._is_finished:
             self.request.write(b"data: " + encode_lines([event]) + b"\n")
 
-    def _last(self, event: Facts) -> None:
-        self.tell(event)
+    def _send_final(self, event: JsonObject) -> None:
+        self.send(event)
         self._end(self.request.finish)
 
-    def _failed(self, failure: Failure) -> None:
+    def _on_failure(self, failure: Failure) -> None:
         if failure.check(P2PError):
-            self._last({"error": str(failure.value)})
+            self._send_final({"error": str(failure.value)})
         elif not failure.check(CancelledError):
             log_of(self.request).failure("Unhandled error in a task for an HTTP client", failure)
-            self._last({"error": "Internal error. See the peer's log for details."})
+            self._send_final({"error": "Internal error. See the peer's log for details."})
 
     def _end(self, last: Callable[[], object]) -> None:
         """Stop the keepalives and call `last`, unless the response has already ended."""
-        if self._is_over:
+        if self._is_finished:
             return
-        self._is_over = True
-        if self._pulse is not None and self._pulse.active():
-            self._pulse.cancel()
+        self._is_finished = True
+        if self._keepalive_call is not None and self._keepalive_call.active():
+            self._keepalive_call.cancel()
         last()

@@ -21,11 +21,11 @@ SOCKET = "control"
 HOST = "127.0.0.1"
 BODY_MAX = 2 * 1024 * 1024
 """The maximum size of a request body in bytes: a maximum-size message with every character escaped."""
-_STARTING = 5.0
+_STARTUP_GRACE = 5.0
 """Seconds that a peer may take to start listening after it creates its registry entry."""
 _PATH_MAX = 100
 """The longest portable Unix socket path in bytes. Linux accepts 107 and macOS 103."""
-_NUMBERS = "/proc/self/fd"
+_PROC_FD_FOLDER = "/proc/self/fd"
 """On Linux, this gives a short path to any open folder."""
 
 
@@ -63,16 +63,16 @@ def socket_address(folder: Path) -> Iterator[str]:
         return
     opened = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
-        yield f"{_NUMBERS}/{opened}/{SOCKET}"
+        yield f"{_PROC_FD_FOLDER}/{opened}/{SOCKET}"
     finally:
         os.close(opened)
 
 
-def takes_socket(folder: Path) -> bool:
+def supports_socket(folder: Path) -> bool:
     """Return whether a Unix socket can be addressed in this folder: never on Windows, nor on macOS for a long path."""
     if sys.platform == "win32":
         return False
-    return len(os.fsencode(folder / SOCKET)) <= _PATH_MAX or os.path.exists(_NUMBERS)
+    return len(os.fsencode(folder / SOCKET)) <= _PATH_MAX or os.path.exists(_PROC_FD_FOLDER)
 
 
 def private_port_folder(folder: Path) -> Path:
@@ -96,7 +96,7 @@ def _control_file(folder: Path) -> Path:
 
 
 @contextlib.contextmanager
-def said_port(folder: Path, port: int, token: str) -> Iterator[None]:
+def publish_port_file(folder: Path, port: int, token: str) -> Iterator[None]:
     """Keep a locked file with the peer's port and token in place of the socket, for the duration of the context."""
     file = folder / SOCKET
     opened = disk.open_file(file, os.O_RDWR | os.O_CREAT, 0o600)
@@ -111,23 +111,23 @@ def said_port(folder: Path, port: int, token: str) -> Iterator[None]:
         file.unlink(missing_ok=True)
 
 
-def port_in(folder: Path) -> tuple[int, str] | None:
+def read_port_file(folder: Path) -> tuple[int, str] | None:
     """Return the port and token from the port file, or None if there is none. Raises OSError if the peer is stopped."""
     file = _control_file(folder)
     if sys.platform != "win32" and not file.is_file():
         return None
-    if not is_answered(folder):
+    if not is_peer_running(folder):
         raise FileNotFoundError(folder)
     port, _, token = file.read_text(encoding="ascii").partition(" ")
     return int(port), token
 
 
-def is_answered(folder: Path) -> bool:
+def is_peer_running(folder: Path) -> bool:
     """Return whether a peer appears to be running in this folder. Another user's socket counts as running."""
-    said = _control_file(folder)
-    if sys.platform == "win32" or said.is_file():
+    control_file = _control_file(folder)
+    if sys.platform == "win32" or control_file.is_file():
         try:
-            with open(said, "rb") as file:
+            with open(control_file, "rb") as file:
                 disk.lock(file.fileno(), is_shared=True)
         except BlockingIOError:
             return True
@@ -166,7 +166,7 @@ def folder_of(entry: Path) -> Path:
     return entry.resolve()
 
 
-def made_at(entry: Path) -> float:
+def entry_created_at(entry: Path) -> float:
     """Return the Unix time at which an entry was created, or infinity if it no longer exists."""
     try:
         return entry.lstat().st_mtime
@@ -174,9 +174,9 @@ def made_at(entry: Path) -> float:
         return float("inf")
 
 
-def is_left_over(entry: Path) -> bool:
+def is_stale_entry(entry: Path) -> bool:
     """Return whether an entry without a running peer is stale. A recent entry may belong to a peer that is starting."""
-    return time.time() - made_at(entry) > _STARTING
+    return time.time() - entry_created_at(entry) > _STARTUP_GRACE
 
 
 def remove_entry(entry: Path) -> None:

@@ -39,15 +39,15 @@ _TOO_LARGE = _refusal(
 _HEAD_TOO_LARGE = _refusal(
     "431 Request Header Fields Too Large", f"The URL and the headers exceed {HEAD_MAX} bytes. Shorten them."
 )
-_TOO_MANY = _refusal(
+_TOO_MANY_CONNECTIONS = _refusal(
     "503 Service Unavailable",
     "The peer has reached its limit of HTTP connections. Close some pages or streams, or retry later.",
     later=True,
 )
-_NO_HTTP = b"HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
+_NOT_HTTP_RESPONSE = b"HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
 
 
-class _Head:
+class _HeadAdapter:
     """Implements HEAD for a resource without `render_HEAD`, by sending the headers of GET."""
 
     def __init__(self, resource: IResource) -> None:
@@ -97,15 +97,15 @@ class BoundedRequest(Request):
 
     def render(self, resrc: Any) -> None:
         """Render the resource. Twisted's own HEAD fallback logs each request, which would let clients flood the log."""
-        is_answered = isinstance(resrc, Resource) and "render_HEAD" in type(resrc).__dict__
-        super().render(_Head(resrc) if self.method == b"HEAD" and not is_answered else resrc)
+        handles_head = isinstance(resrc, Resource) and "render_HEAD" in type(resrc).__dict__
+        super().render(_HeadAdapter(resrc) if self.method == b"HEAD" and not handles_head else resrc)
 
     def process(self) -> None:
         """Find the resource and render it. An excess connection is served one request, and only if it is a probe."""
         channel: Any = self.channel
         if channel.is_excess:
             if self.path not in _PROBES:
-                channel.refuse(_TOO_MANY)
+                channel.refuse(_TOO_MANY_CONNECTIONS)
                 return
             channel.persistent = False
             self.setHeader(b"Connection", b"close")
@@ -198,7 +198,7 @@ class QuietChannel(HTTPChannel):
             self._has_begun = True
             if not data[:1].isalpha() and data[:1] not in b"\r\n":
                 transport: Any = self.transport
-                transport.write(_NO_HTTP)
+                transport.write(_NOT_HTTP_RESPONSE)
                 transport.loseConnection()
                 return
         super().dataReceived(data)

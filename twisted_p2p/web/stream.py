@@ -14,68 +14,72 @@ from zope.interface import implementer
 from twisted_p2p.core.actions import CURSOR_BITS, Changed, Fork, Gap
 from twisted_p2p.errors import LogDamaged, P2PError
 from twisted_p2p.nodes.archive.newcomer import HistoryProgress, HistoryReader
-from twisted_p2p.nodes.backlog import Place
+from twisted_p2p.nodes.backlog import CursorCheckpoint
 from twisted_p2p.nodes.direct import Direct
-from twisted_p2p.nodes.events import TOLD_OF_PEERS, TOLD_OF_US, encode_lines, events_of
+from twisted_p2p.nodes.events import OWN_CHANGE_KINDS, PEER_CHANGE_KINDS, encode_lines, events_of
 from twisted_p2p.nodes.messages import Message
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.reader import MessageReader
-from twisted_p2p.nodes.wording import is_same
-from twisted_p2p.web.answers import WrongRequest, argument, begin_events, flag, log_of
+from twisted_p2p.nodes.wording import is_same_name
+from twisted_p2p.web.answers import BadRequest, log_of, query_flag, query_parameter, start_event_stream
 from twisted_p2p.web.eventids import EventId, log_number
-from twisted_p2p.web.monitor.overview import Overview
+from twisted_p2p.web.monitor.overview import NodeOverview
 from twisted_p2p.web.newest import find_newest
 
-WAITING_MAX = 1_000
+MAX_QUEUED_CHANGES = 1_000
 """The maximum number of changes, such as `joined`, queued for a slow client. Further changes are only counted."""
-PULSE = 15.0
+KEEPALIVE_INTERVAL = 15.0
 """Seconds between keepalives. The peer can detect a vanished client only by writing to it."""
 
-_FORGOTTEN = (
+_UNKNOWN_LOG_MESSAGE = (
     "Messages may be missing: this peer does not have the log that the client was reading. It has restarted without "
     "a data directory, or it is a different peer. Use --data-dir DIR to keep messages across restarts."
 )
 
 
-def stream(overview: Overview, request: Request) -> Any:
+def serve_events(overview: NodeOverview, request: Request) -> Any:
     """Stream events until the client disconnects. Raises BadRequest.
 
     docs/reference/http-api.md lists the parameters. The Last-Event-ID header of a reconnecting browser overrides all
     parameters that select the starting position.
     """
-    last, most, history = _count(request, "last"), _count(request, "most"), argument(request, "history")
-    after, back = argument(request, "after"), request.getHeader("last-event-id")
+    last, most, history = (
+        _count_parameter(request, "last"),
+        _count_parameter(request, "most"),
+        query_parameter(request, "history"),
+    )
+    after, last_event_id = query_parameter(request, "after"), request.getHeader("last-event-id")
     if history not in (None, "all") or (history and not (after is None and last is None)):
-        raise WrongRequest("The query parameter history must be all, and cannot be combined with after or last.")
+        raise BadRequest("The query parameter history must be all, and cannot be combined with after or last.")
     if after is not None and last is not None:
-        raise WrongRequest("The query parameters after and last both set where the stream starts: give only one.")
-    with_progress = flag(request, "progress")
+        raise BadRequest("The query parameters after and last both set where the stream starts: give only one.")
+    with_progress = query_flag(request, "progress")
     if with_progress and not history:
-        raise WrongRequest("The query parameter progress requires history=all.")
-    begin = back or after
-    place = None if begin is None else EventId.read(begin)
-    if begin is not None and place is None:
-        raise WrongRequest(
+        raise BadRequest("The query parameter progress requires history=all.")
+    begin = last_event_id or after
+    position = None if begin is None else EventId.read(begin)
+    if begin is not None and position is None:
+        raise BadRequest(
             "The query parameter after must be the id or cursor of the last processed event (digits only)."
         )
-    topic, own = argument(request, "topic"), flag(request, "own")
-    begin_events(request)
-    events = EventStream(overview, request, place, topic, own, most)
-    if place is None and last is not None:
+    topic, own = query_parameter(request, "topic"), query_flag(request, "own")
+    start_event_stream(request)
+    events = EventStream(overview, request, position, topic, own, most)
+    if position is None and last is not None:
         events.begin_at_newest(last)
-    if history and not back:
+    if history and not last_event_id:
         events.begin_at_first(send_progress=with_progress)
     events.start()
     return NOT_DONE_YET
 
 
-def _count(request: Request, name: str) -> int | None:
+def _count_parameter(request: Request, name: str) -> int | None:
     """Return a query parameter as a count, or None if it is absent. Raises BadRequest."""
-    count = argument(request, name)
+    count = query_parameter(request, name)
     if count is None:
         return None
     if not (count.isascii() and count.isdigit() and len(count) <= 9):
-        raise WrongRequest(f"The query parameter {name} must be a number of messages.")
+        raise BadRequest(f"The query parameter {name} must be a number of messages.")
     return int(count)
 
 
@@ -85,7 +89,7 @@ class EventStream:
 
     def __init__(
         self,
-        overview: Overview,
+        overview: NodeOverview,
         request: Request,
         after: EventId | None,
         topic: str | None,
@@ -93,14 +97,14 @@ class EventStream:
         most: int | None = None,
     ) -> None:
         self._node: Node = overview.node
-        self._nick, self._letterbox = overview.nick, overview.letterbox
+        self._nick, self._inbox = overview.nick, overview.inbox
         self._date, self._clock = overview.date, overview.node.shell.clock
         self._request, self._topic = request, topic
         self._read_after = lambda cursor: self._node.messages(cursor, own=own, topic=topic)
         self._log_number = log_number(self._node)
         self._is_live = after is not None and after.is_live
         """Whether messages from before this peer joined are skipped."""
-        self._is_lost = False
+        self._is_log_unknown = False
         """Whether the client was reading a different log, and must be warned that messages may be missing."""
         self._reader: MessageReader | HistoryReader = self._begin_after(after)
         self._most, self._own = most, own
@@ -110,14 +114,14 @@ class EventStream:
         """The log entry up to which the backlog has been counted."""
         self._progress: HistoryProgress | None = None
         """The progress of the archive replay, if it has not been sent yet."""
-        self._told = 0
+        self._sent_cursor = 0
         """The newest cursor sent to the client."""
         self._changes: deque[Changed | Fork] = deque()
         self._dropped = 0
-        self._is_paused = self._is_over = False
+        self._is_paused = self._is_finished = False
         self._resumed: Deferred[None] | None = None
         self._reading: Deferred[None] | None = None
-        self._pulse: Any = None
+        self._keepalive_call: Any = None
 
     def _begin_after(self, after: EventId | None) -> MessageReader:
         """Return a reader that resumes at the client's position.
@@ -129,55 +133,55 @@ class EventStream:
             return self._read_after(None)
         if after.log in (None, self._log_number):
             reader = self._read_after(after.cursor)
-            self._is_lost = reader.cursor < after.cursor
+            self._is_log_unknown = reader.cursor < after.cursor
             return reader
-        log_of(self._request).warn("An HTTP API client has reconnected. {text}", text=_FORGOTTEN)
-        self._is_lost = self._is_live = True
-        is_new = after.date < self._node.shell.core.lives.begun
+        log_of(self._request).warn("An HTTP API client has reconnected. {text}", text=_UNKNOWN_LOG_MESSAGE)
+        self._is_log_unknown = self._is_live = True
+        is_new = after.date < self._node.shell.core.restart_state.created_at
         return self._read_after(0 if is_new else None)
 
     def begin_at_first(self, send_progress: bool) -> None:
         """Start with the network's first message, read from an archive. `send_progress` enables progress events."""
-        tell = self._tell_progress if send_progress else None
-        self._reader = self._node.all_messages(own=self._own, topic=self._topic, progress=tell)
+        on_progress = self._on_progress if send_progress else None
+        self._reader = self._node.all_messages(own=self._own, topic=self._topic, progress=on_progress)
 
     def begin_at_newest(self, count: int) -> None:
         """Start with the newest `count` messages that match the client's filter."""
         self._last = count
 
-    def _tell_progress(self, progress: HistoryProgress) -> None:
+    def _on_progress(self, progress: HistoryProgress) -> None:
         self._progress = progress
         self._flush()
 
     def start(self) -> None:
         """Start streaming, until the client disconnects or the peer stops."""
-        self._request.notifyFinish().addBoth(self._gone)
+        self._request.notifyFinish().addBoth(self._on_disconnect)
         self._request.registerProducer(self, True)
         if self._last is None:
-            self._tell_begin()
+            self._send_start()
         else:
             # Send a comment, so that the client sees at once that it is connected.
             self._request.write(b":\n\n")
-        self._node.directory.subscribe(self._change)
-        self._letterbox.add(self._direct)
+        self._node.directory.subscribe(self._on_change)
+        self._inbox.add(self._on_direct)
         self._reading = Deferred.fromCoroutine(self._read())
-        self._reading.addErrback(self._failed)
+        self._reading.addErrback(self._on_failure)
 
-    def _tell_begin(self) -> None:
+    def _send_start(self) -> None:
         """Send the initial resume position, and start the keepalives."""
-        if self._is_lost:
+        if self._is_log_unknown:
             # Send this before the new id, so that a client that disconnects in between is warned again.
-            self._write_event({"event": "forgotten", "text": _FORGOTTEN})
-        self._write(Place(self._reader.cursor), self._reader.cursor)
-        self._pulse_later()
+            self._write_event({"event": "forgotten", "text": _UNKNOWN_LOG_MESSAGE})
+        self._write(CursorCheckpoint(self._reader.cursor), self._reader.cursor)
+        self._schedule_keepalive()
 
     async def _read(self) -> None:
         if self._last is not None:
             found = await find_newest(self._node, self._read_after, self._last)
             self._reader = self._read_after(await found.cursor_before(self._last))
-            self._tell_begin()
-        while not self._is_over:
-            await self._keep_up()
+            self._send_start()
+        while not self._is_finished:
+            await self._skip_backlog()
             try:
                 items = await self._reader.next_batch()
             except LogDamaged:
@@ -197,13 +201,13 @@ class EventStream:
                 if self._is_live and isinstance(item, Message) and item.replayed:
                     continue
                 self._write(item if isinstance(item, Gap) else [item], item.cursor)
-        if not self._is_over:
+        if not self._is_finished:
             self._flush()
             self._end()
             self._request.unregisterProducer()
             self._request.finish()
 
-    async def _keep_up(self) -> None:
+    async def _skip_backlog(self) -> None:
         """If more than `most` messages are waiting, skip all but the newest `most // 2`."""
         after = self._reader.cursor
         waiting = self._node.shell.core.log.last - max(after >> CURSOR_BITS, self._counted)
@@ -213,10 +217,10 @@ class EventStream:
             if len(found) > self._most:
                 self._reader = self._read_after(await found.cursor_before(self._most // 2))
 
-    def _failed(self, failure: Failure) -> None:
+    def _on_failure(self, failure: Failure) -> None:
         if not failure.check(CancelledError):
             log_of(self._request).failure("Unhandled error in an event stream", failure)
-            if not self._is_over:
+            if not self._is_finished:
                 self._request.loseConnection()
 
     def _write(self, item: Any, cursor: int = 0) -> None:
@@ -225,27 +229,29 @@ class EventStream:
             nick = self._nick(event.get("peer", ""))
             if nick:
                 event["nick"] = nick
-        self._told = max(self._told, cursor)
+        self._sent_cursor = max(self._sent_cursor, cursor)
         lines = encode_lines(events).splitlines()
-        place = EventId(cursor, self._log_number, int(self._date() * 1000), self._is_live)
-        head = f"id: {place}\n".encode() if cursor else b""
+        position = EventId(cursor, self._log_number, int(self._date() * 1000), self._is_live)
+        head = f"id: {position}\n".encode() if cursor else b""
         self._request.write(b"".join(b"%bdata: %b\n\n" % (head, line) for line in lines))
 
     # --- changes
 
-    def _change(self, changed: Changed) -> None:
-        is_told = changed.kind in TOLD_OF_US or (changed.kind in TOLD_OF_PEERS and changed.peer != self._node.peer)
-        if is_told and not self._is_over:
-            if len(self._changes) < WAITING_MAX:
+    def _on_change(self, changed: Changed) -> None:
+        is_told = changed.kind in OWN_CHANGE_KINDS or (
+            changed.kind in PEER_CHANGE_KINDS and changed.peer != self._node.peer
+        )
+        if is_told and not self._is_finished:
+            if len(self._changes) < MAX_QUEUED_CHANGES:
                 self._changes.append(changed)
             else:
                 self._dropped += 1
             if not self._is_paused:
                 self._flush()
 
-    def _direct(self, direct: Direct) -> bool:
+    def _on_direct(self, direct: Direct) -> bool:
         """Send a direct message and return whether it was sent. A client that reads too slowly misses it."""
-        is_wanted = (self._topic is None or is_same(self._topic, direct.topic)) and not self._is_paused
+        is_wanted = (self._topic is None or is_same_name(self._topic, direct.topic)) and not self._is_paused
         if is_wanted:
             self._write(direct)
         return is_wanted
@@ -256,7 +262,7 @@ class EventStream:
         if self._dropped and not self._changes:
             self._write_event({"event": "dropped", "changes": self._dropped})
             self._dropped = 0
-        if self._progress is not None and not (self._is_paused or self._is_over):
+        if self._progress is not None and not (self._is_paused or self._is_finished):
             self._write_event({"event": "progress", "done": self._progress.done, "total": self._progress.total})
             self._progress = None
 
@@ -266,23 +272,23 @@ class EventStream:
 
     # --- keepalives and flow control
 
-    def _pulse_later(self) -> None:
-        self._pulse = self._clock.callLater(PULSE, self._beat)
+    def _schedule_keepalive(self) -> None:
+        self._keepalive_call = self._clock.callLater(KEEPALIVE_INTERVAL, self._on_keepalive_timer)
 
-    def _beat(self) -> None:
+    def _on_keepalive_timer(self) -> None:
         if not self._is_paused:
-            self._tell_place()
-        self._pulse_later()
+            self._send_cursor()
+        self._schedule_keepalive()
 
-    def _tell_place(self) -> None:
+    def _send_cursor(self) -> None:
         """Send the reader's cursor if it has advanced, or else a keepalive comment.
 
         Otherwise a reconnecting client would resume after its last message, and would see a gap if the log has dropped
         messages since then, even if all of them were on other topics.
         """
         cursor = self._reader.cursor
-        if cursor > self._told:
-            self._write(Place(cursor), cursor)
+        if cursor > self._sent_cursor:
+            self._write(CursorCheckpoint(cursor), cursor)
         else:
             self._request.write(b":\n\n")
 
@@ -301,16 +307,16 @@ class EventStream:
     def stopProducing(self) -> None:
         """Do nothing, because `notifyFinish` reports the lost connection."""
 
-    def _gone(self, result: object) -> None:
-        if not self._is_over:
+    def _on_disconnect(self, result: object) -> None:
+        if not self._is_finished:
             self._end()
             if self._reading is not None:
                 self._reading.cancel()
 
     def _end(self) -> None:
-        self._is_over = True
+        self._is_finished = True
         self._reader.close()
-        self._node.directory.unsubscribe(self._change)
-        self._letterbox.remove(self._direct)
-        if self._pulse is not None and self._pulse.active():
-            self._pulse.cancel()
+        self._node.directory.unsubscribe(self._on_change)
+        self._inbox.remove(self._on_direct)
+        if self._keepalive_call is not None and self._keepalive_call.active():
+            self._keepalive_call.cancel()

@@ -40,7 +40,7 @@ class InitialSyncTests(SynchronousTestCase):
         self.stage = Stage()
         self.stage.befriend(BOB).send_lines(CAROL.bundle(1), CAROL.bundle(2))
         self.stage.broadcast("a")
-        self.own = (*self.stage.core.spread.own, 2)
+        self.own = (*self.stage.core.eager_push.own, 2)
 
     def new(self) -> Line:
         """Make Alice a neighbour, and return her link."""
@@ -121,7 +121,7 @@ class PeriodicComparisonTests(SynchronousTestCase):
         self.stage = Stage()
         self.line = self.stage.befriend(ALICE)
         self.stage.broadcast("a")
-        self.own = (*self.stage.core.spread.own, 2)
+        self.own = (*self.stage.core.eager_push.own, 2)
         self.line.take_all()
 
     def roots(self, answer: bool = False, nodes: str = "", streams: str = "") -> wire.Roots:

@@ -42,7 +42,7 @@ class FetchBaselineTests(SynchronousTestCase):
 
     def has_joined(self) -> bool:
         """Return whether the application has received the READY event."""
-        return bool(self.stage.told(Kind.READY))
+        return bool(self.stage.changes_of(Kind.READY))
 
     def test_join_completes_only_after_all_pages_and_initial_sync(self) -> None:
         line = self.reach()
@@ -59,7 +59,7 @@ class FetchBaselineTests(SynchronousTestCase):
         self.assertFalse(self.has_joined())
         line.send(digest)
         self.assertTrue(self.has_joined())
-        self.assertEqual(self.stage.told(Kind.JOINED), [(Kind.JOINED, ALICE.peer), (Kind.JOINED, BOB.peer)])
+        self.assertEqual(self.stage.changes_of(Kind.JOINED), [(Kind.JOINED, ALICE.peer), (Kind.JOINED, BOB.peer)])
 
     def test_bundles_before_baseline_are_neither_requested_nor_delivered(self) -> None:
         line = self.reach()
@@ -93,11 +93,11 @@ class FetchBaselineTests(SynchronousTestCase):
         line = stage.meet(ALICE)
         self.assertTrue(line.become_neighbour())
         self.assertEqual(kinds(line, wire.GiveNodesInNetwork), [wire.GiveNodesInNetwork(history=wire.History(100.0))])
-        page = self.page((*stage.core.spread.own, 99), (*ALICE.stream, 10), (*BOB.stream, 20))
+        page = self.page((*stage.core.eager_push.own, 99), (*ALICE.stream, 10), (*BOB.stream, 20))
         line.send(msgspec.structs.replace(page, history=[(*BOB.stream, 15)]))
         positions = stage.core.positions
-        found = [positions.of(stream) for stream in (stage.core.spread.own, ALICE.stream, BOB.stream)]
-        self.assertEqual((found, stage.core.spread.replay), ([2, 10, 15], {}))
+        found = [positions.of(stream) for stream in (stage.core.eager_push.own, ALICE.stream, BOB.stream)]
+        self.assertEqual((found, stage.core.eager_push.replay), ([2, 10, 15], {}))
 
     def test_genesis_takes_whole_streams_started_at_most_a_minute_earlier(self) -> None:
         stage = Stage()
@@ -122,12 +122,12 @@ class FetchBaselineTests(SynchronousTestCase):
             line.send(wire.GiveNodesInNetwork())
             [page] = kinds(line, wire.NodesInNetwork)
             assert isinstance(page, wire.NodesInNetwork)
-            self.assertIn((*stage.core.spread.own, position), page.streams or ())
+            self.assertIn((*stage.core.eager_push.own, position), page.streams or ())
         stage.befriend(ALICE)
         line.send(wire.GiveNodesInNetwork())
         [page] = kinds(line, wire.NodesInNetwork)
         assert isinstance(page, wire.NodesInNetwork)
-        self.assertIn((*stage.core.spread.own, 4), page.streams or ())
+        self.assertIn((*stage.core.eager_push.own, 4), page.streams or ())
 
     def test_bundles_are_ignored_until_link_is_live(self) -> None:
         """Without a baseline, the peer cannot tell which bundles are old."""
@@ -190,7 +190,7 @@ class FetchBaselineTests(SynchronousTestCase):
         other.send(self.page((*BOB.stream, 5)))
         positions = self.stage.core.positions
         self.assertEqual([positions.of(ALICE.stream), positions.of(BOB.stream)], [10, 5])
-        self.assertTrue(self.stage.core.baseline.is_there)
+        self.assertTrue(self.stage.core.baseline.is_ready)
 
     def test_transfer_restarts_if_all_sources_are_lost(self) -> None:
         line = self.reach()
@@ -213,7 +213,7 @@ class FetchBaselineTests(SynchronousTestCase):
         line.send(wire.NodesInNetwork([msgspec.structs.replace(BOB.record(), port=1)], [], [(*BOB.stream, 5)]))
         assert line.ended is not None
         self.assertEqual(line.ended.reason, Reason.BAD_SIGNATURE)
-        self.assertFalse(self.stage.core.baseline.is_there)
+        self.assertFalse(self.stage.core.baseline.is_ready)
 
 
 class ServeBaselineTests(SynchronousTestCase):

@@ -9,9 +9,9 @@ from tests.core.puppet import EPOCH, OWN, Line, Puppet, Stage
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Gap
 from twisted_p2p.core.config import LAN
-from twisted_p2p.core.restart import HOUSEKEEPING
+from twisted_p2p.core.restart import HOUSEKEEPING_INTERVAL
 
-PATIENCE = 1.5 * LAN.graft_timeout + 0.01
+RETRY_WINDOW = 1.5 * LAN.graft_timeout + 0.01
 """The time within which an unresponsive neighbour is skipped."""
 
 CAROL = Puppet(0x30)
@@ -56,7 +56,7 @@ class RequestTests(CatchUpCase):
         self.assertEqual(asked, [[(*STREAM, 1)]])
         line.send_lines(*(CAROL.bundle(seq) for seq in (1, 2, 3)))
         self.assertEqual((self.stage.seqs(STREAM), self.wants), ([1, 2, 3], 0))
-        self.stage.pass_time(PATIENCE)
+        self.stage.pass_time(RETRY_WINDOW)
         self.assertEqual(self.grafts(line), [])
 
     def test_only_one_of_several_neighbours_is_asked(self) -> None:
@@ -75,7 +75,7 @@ class RequestTests(CatchUpCase):
     def test_silent_source_is_replaced_by_another_neighbour(self) -> None:
         self.ahead(0x10, 4)
         two, _ = self.ahead(0x11, 4)
-        self.stage.pass_time(PATIENCE)
+        self.stage.pass_time(RETRY_WINDOW)
         self.assertEqual(self.grafts(two), [[(*STREAM, 1)]])
         two.send_lines(*(CAROL.bundle(seq) for seq in (1, 2, 3)))
         self.assertEqual((self.stage.seqs(STREAM), self.wants), ([1, 2, 3], 0))
@@ -143,7 +143,7 @@ class DelayedRequestTests(CatchUpCase):
         line = self.befriend(0x10)
         line.send(wire.Frontier([(*STREAM, 3)]))
         self.assertEqual(self.grafts(line), [])
-        self.stage.pass_time(PATIENCE)
+        self.stage.pass_time(RETRY_WINDOW)
         self.assertEqual(self.grafts(line), [[(*STREAM, 1)]])
 
     def test_announcement_that_is_not_ahead_causes_no_request(self) -> None:
@@ -200,7 +200,7 @@ class GapReportTests(CatchUpCase):
         self.answer_for(10, (self.one, 3), (self.two, 3))
         self.assertEqual(self.stage.gaps, [Gap(*STREAM, 1, 2)])
         self.assertEqual(self.stage.seqs(STREAM), [3, 4])
-        self.assertEqual((self.wants, self.stage.core.spread.early.count), (0, 0))
+        self.assertEqual((self.wants, self.stage.core.eager_push.reorder_buffer.count), (0, 0))
 
     def test_gap_ends_at_lowest_floor(self) -> None:
         self.one.send(wire.Frontier([(*STREAM, 5)]))
@@ -229,7 +229,7 @@ class GapReportTests(CatchUpCase):
         self.stage = Stage(attrs.evolve(LAN, departed_keep=10.0, retention_age=10.0))
         line = self.befriend(0x10)
         line.send(wire.JoinedInNetwork(CAROL.record()), wire.Disconnect(CAROL.record(2, "left")))
-        self.stage.pass_time(HOUSEKEEPING - LAN.gap_patience / 2)
+        self.stage.pass_time(HOUSEKEEPING_INTERVAL - LAN.gap_patience / 2)
         line.send(wire.Frontier([(*STREAM, 5)]))
         self.answer_for(LAN.gap_patience + 10, (line, 3))
         self.assertNotIn(CAROL.peer, self.stage.core.membership.entries)
@@ -317,7 +317,7 @@ class GapReportTests(CatchUpCase):
 
     def test_floor_from_one_neighbour_redirects_request_to_another(self) -> None:
         self.one.send(wire.Frontier([(*STREAM, 5)]))
-        self.stage.pass_time(PATIENCE)
+        self.stage.pass_time(RETRY_WINDOW)
         self.answer(self.one)
         self.assertEqual(self.grafts(self.two), [[(*STREAM, 1)]])
         self.two.send_lines(*(CAROL.bundle(seq) for seq in (1, 2, 3, 4)))
@@ -337,7 +337,7 @@ class GapReportTests(CatchUpCase):
 
     def test_missing_bundle_does_not_block_other_streams(self) -> None:
         self.one.send(wire.Frontier([(*STREAM, 5)]))
-        self.stage.pass_time(PATIENCE)
+        self.stage.pass_time(RETRY_WINDOW)
         self.answer(self.one)
         other = Puppet(0x44)
         self.one.send_lines(other.bundle(1), other.bundle(2))
@@ -345,7 +345,7 @@ class GapReportTests(CatchUpCase):
 
     def test_floor_at_our_position_causes_no_gap(self) -> None:
         self.one.send(wire.Frontier([(*STREAM, 5)]))
-        self.stage.pass_time(PATIENCE)
+        self.stage.pass_time(RETRY_WINDOW)
         self.one.send(wire.Floor(*STREAM, 1, 1, 5))
         self.stage.pass_time(LAN.gap_patience + 10)
         self.assertEqual(self.stage.gaps, [])
@@ -363,40 +363,40 @@ class OwnStreamTests(CatchUpCase):
     def setUp(self) -> None:
         """Let the neighbour announce a higher position in our stream."""
         super().setUp()
-        self.stream = self.stage.core.spread.own
+        self.stream = self.stage.core.eager_push.own
         self.line = self.befriend(0x10)
         self.line.send(wire.Frontier([(*self.stream, 3)]))
-        self.stage.pass_time(PATIENCE)
+        self.stage.pass_time(RETRY_WINDOW)
 
     def test_bundle_with_our_signature_makes_us_start_new_stream(self) -> None:
         self.assertEqual(self.grafts(self.line)[0], [(*self.stream, 1)])
-        twin = Puppet(0x10)
-        twin.signer, twin.peer = self.stage.core.spread.signer, OWN  # type: ignore[assignment]  # the same key
-        self.line.send_lines(*(twin.bundle(seq, epoch=self.stream[1]) for seq in (1, 2)))
+        duplicate = Puppet(0x10)
+        duplicate.signer, duplicate.peer = self.stage.core.eager_push.signer, OWN  # type: ignore[assignment]  # the same key
+        self.line.send_lines(*(duplicate.bundle(seq, epoch=self.stream[1]) for seq in (1, 2)))
         self.assertEqual((self.wants, self.stage.received), (0, []))
-        self.assertGreater(self.stage.core.spread.own, self.stream)
+        self.assertGreater(self.stage.core.eager_push.own, self.stream)
 
     def test_claim_without_proof_changes_nothing(self) -> None:
         self.line.send(wire.Floor(*self.stream, 1, 3, 3))
         self.befriend(0x11)
         self.stage.pass_time(2 * LAN.gap_patience)
-        self.assertEqual((self.wants, self.stage.core.spread.own, self.stage.gaps), (0, self.stream, []))
+        self.assertEqual((self.wants, self.stage.core.eager_push.own, self.stage.gaps), (0, self.stream, []))
 
     def test_repeated_claims_do_not_replace_stream_started_in_this_run(self) -> None:
         self.insist()
-        self.assertEqual((self.stage.core.spread.own, self.stage.gaps), (self.stream, []))
+        self.assertEqual((self.stage.core.eager_push.own, self.stage.gaps), (self.stream, []))
 
     def test_repeated_claims_replace_resumed_stream_only_once(self) -> None:
         self.stage.broadcast("a")
         self.stage = Stage(log=self.stage.log, now=self.stage.now + 60)
         self.line = self.befriend(0x10)
-        self.stream = self.stage.core.spread.own
+        self.stream = self.stage.core.eager_push.own
         self.insist()
-        renewed = self.stage.core.spread.own
+        renewed = self.stage.core.eager_push.own
         self.assertGreater(renewed, self.stream)
         self.stream = renewed
         self.insist()
-        self.assertEqual(self.stage.core.spread.own, renewed)
+        self.assertEqual(self.stage.core.eager_push.own, renewed)
 
     def insist(self) -> None:
         """For a minute, let the neighbour claim to be ahead in our stream but to hold none of its bundles."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_p2p.core.broadcast.delivered_questions import MAX_STORED, DeliveredQuestions
+from twisted_p2p.core.broadcast.delivered_questions import MAX_STORED, DeliveredPolls
 from twisted_p2p.core.config import LAN
 from twisted_p2p.store.log.streamlog import MemoryLog
 
@@ -15,7 +15,7 @@ class DeliveredPollsTests(SynchronousTestCase):
     def test_oldest_is_dropped_at_limit_after_reload(self) -> None:
         """The order of the names survives a restart, and the log never holds more than the limit."""
         log = MemoryLog(LAN)
-        before, after = DeliveredQuestions(log), DeliveredQuestions(log)
+        before, after = DeliveredPolls(log), DeliveredPolls(log)
         names = [f"{number:016x}" for number in range(MAX_STORED + 1)]
         for name in names[:-1]:
             before.add(name)

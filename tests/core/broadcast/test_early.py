@@ -9,23 +9,23 @@ from hypothesis import given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.core.broadcast.test_push import SpreadCase
+from tests.core.broadcast.test_push import PushCase
 from tests.core.puppet import Line, Puppet
 from twisted_p2p.core import wire
-from twisted_p2p.core.broadcast.early import Early
+from twisted_p2p.core.broadcast.early import ReorderBuffer
 from twisted_p2p.core.config import LAN
-from twisted_p2p.core.turn import Turn
+from twisted_p2p.core.turn import TurnContext
 
 MAX = 8
 SIZE = len(Puppet(0x10).bundle(10))
 
 
-class BufferShareTests(SpreadCase):
+class BufferShareTests(PushCase):
     """Alice sends bundles whose predecessors never arrive. Bob and Carol are honest."""
 
     def early(self, puppet: Puppet) -> list[int]:
         """Return the buffered seqs of a neighbour's stream."""
-        return sorted(self.stage.core.spread.early.streams.get(puppet.stream, ()))
+        return sorted(self.stage.core.eager_push.reorder_buffer.streams.get(puppet.stream, ()))
 
     def fill(self, line: Line, last: int) -> None:
         """Let a neighbour send its own bundles 10 to `last`, out of order."""
@@ -64,7 +64,7 @@ class BufferShareTests(SpreadCase):
         self.fill(self.to_alice, 100)
         self.to_carol.send_lines(self.bob.bundle(1))
         self.assertEqual(self.stage.seqs(self.bob.stream), [1, 2, 3])
-        self.assertEqual(self.stage.core.spread.early.count, MAX - 2)
+        self.assertEqual(self.stage.core.eager_push.reorder_buffer.count, MAX - 2)
 
     def test_large_bundle_evicts_several_small_ones_up_to_a_fair_share(self) -> None:
         self.begin(attrs.evolve(LAN, early_bytes=MAX * SIZE))
@@ -116,7 +116,7 @@ class BufferInvariantTests(SynchronousTestCase):
         self, operations: list[tuple[str, int, int]], most: int, size: int
     ) -> None:
         config = attrs.evolve(LAN, early_max=most, early_bytes=size)
-        early = Early(Turn(config, random.Random(1)))
+        early = ReorderBuffer(TurnContext(config, random.Random(1)))
         frames: list[Any] = list(FRAMES.values())
         for name, link, place in operations:
             frame = frames[place]
@@ -141,7 +141,7 @@ class BufferInvariantTests(SynchronousTestCase):
             counts = Counter(each.link for each in held)
             self.assertEqual({link: len(b.bundles) for link, b in early._links.items()}, dict(counts))
 
-    def shares(self, early: Early) -> dict[int, tuple[int, int]]:
+    def shares(self, early: ReorderBuffer) -> dict[int, tuple[int, int]]:
         """Return the number of bundles and bytes of each link."""
         found: dict[int, tuple[int, int]] = {}
         for stream in early.streams.values():

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import attrs
 
-from tests.core.broadcast.test_push import SpreadCase
+from tests.core.broadcast.test_push import PushCase
 from tests.core.puppet import OWN, seqs_in
 from twisted_p2p.core import wire
-from twisted_p2p.core.actions import Write
+from twisted_p2p.core.actions import WriteLines
 from twisted_p2p.core.config import LAN
 
 
-class CongestedLinkTests(SpreadCase):
+class CongestedLinkTests(PushCase):
     """A neighbour that reads slowly."""
 
     def test_congested_link_gets_no_bundles_and_others_get_all(self) -> None:
@@ -76,7 +76,7 @@ class CongestedLinkTests(SpreadCase):
         self.assertEqual(self.stage.core.unsent(), 0)
 
 
-class BurstTests(SpreadCase):
+class BurstTests(PushCase):
     """The limit on the bytes written to one link in one turn."""
 
     config = attrs.evolve(LAN, burst=2_000)
@@ -87,11 +87,11 @@ class BurstTests(SpreadCase):
         for number in range(40):
             self.stage.broadcast(f"{number}")
         self.to_bob.drain()
-        largest = max(len(line) for line in self.stage.log.read(self.stage.core.spread.own, 1, 1 << 20))
+        largest = max(len(line) for line in self.stage.log.read(self.stage.core.eager_push.own, 1, 1 << 20))
         turns = 0
         while (wake := self.stage.core.next_wake) is not None and wake <= self.stage.now:
             actions = self.stage.core.wake(self.stage.now)
-            written = [a for a in actions if isinstance(a, Write) and a.link == self.to_bob.number]
+            written = [a for a in actions if isinstance(a, WriteLines) and a.link == self.to_bob.number]
             size = sum(len(line) for action in written for line in action.lines if b"#BROADCAST" in line)
             self.assertLessEqual(size, 2_000 + largest)
             self.stage.perform(actions)
@@ -110,14 +110,14 @@ class BurstTests(SpreadCase):
         self.assertLess(len(first), 10)
 
 
-class SkippedBundleTests(SpreadCase):
+class SkippedBundleTests(PushCase):
     """Bundles that no peer holds any more."""
 
     def test_neighbour_waiting_inside_gap_gets_next_bundle(self) -> None:
         self.to_alice.send_lines(self.alice.bundle(1))
         self.to_bob.send(wire.Graft([(*self.alice.stream, 3)]))
         self.stage.pass_time(0)
-        self.stage.core.spread.skip_to(self.alice.stream, 5)
+        self.stage.core.eager_push.skip_to(self.alice.stream, 5)
         self.to_bob.take_all()
         self.to_alice.send_lines(self.alice.bundle(5))
         self.assertEqual(self.to_bob.take_seqs(), [5])

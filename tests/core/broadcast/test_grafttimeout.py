@@ -13,7 +13,7 @@ class GraftTimeoutTests(TreeCase):
     @property
     def timeout(self) -> float:
         """The current graft timeout."""
-        return self.stage.core.catchup.lateness.timeout
+        return self.stage.core.catchup.graft_timeout.timeout
 
     def late(self, seq: int, seconds: float) -> None:
         """Deliver a bundle `seconds` after its announcement."""

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import msgspec
 
-from tests.core.broadcast.test_waves import NAME, Case
+from tests.core.broadcast.test_waves import NAME, WaveCase
 from tests.core.puppet import BEGINNING, NETWORK, OWN, Line, Puppet, Stage
 from twisted_p2p.core import wire
-from twisted_p2p.core.actions import Asked, Polled, PollState, Withdrawn
-from twisted_p2p.core.broadcast.polls import AT_ONCE, BORNE, REPEATS, WAVES
-from twisted_p2p.core.broadcast.waves import BURST, HELD, KEPT, RATE
+from twisted_p2p.core.actions import PollState, PollUpdate, RequestCancelled, RequestReceived
+from twisted_p2p.core.broadcast.polls import FORWARDED_POLL_BURST, MAX_WAVES_PER_POLL, POLL_BURST, POLL_NUMBER_OFFSET
+from twisted_p2p.core.broadcast.waves import MAX_BUFFERED_BYTES, MAX_WAVES, WAVE_BURST, WAVE_RATE
 from twisted_p2p.core.wire import Echo, Inquiry, Wave
 
 VALUE = msgspec.Raw(b'{"a":1}')
@@ -27,19 +27,19 @@ def reply(puppet: Puppet, name: str = NAME, value: bytes = b"2") -> wire.Reply:
     return puppet.peer, msgspec.Raw(value), puppet.signer.sign(signed)
 
 
-class PollCase(Case):
+class PollCase(WaveCase):
     """Helpers for a peer with three neighbours."""
 
-    def told(self) -> list[object]:
+    def take_notifications(self) -> list[object]:
         """Return and clear the poll notifications that the application has received."""
-        kinds = (Asked, Polled, Withdrawn)
-        told = [each for each in (*self.stage.talked, *self.stage.changes) if isinstance(each, kinds)]
-        self.stage.talked.clear()
+        kinds = (RequestReceived, PollUpdate, RequestCancelled)
+        told = [each for each in (*self.stage.direct_events, *self.stage.changes) if isinstance(each, kinds)]
+        self.stage.direct_events.clear()
         self.stage.changes.clear()
         return told
 
     def answer(self, value: bytes = b"1", error: str = "", name: str = NAME) -> None:
-        number = WAVES + int(name, 16)
+        number = POLL_NUMBER_OFFSET + int(name, 16)
         self.stage.perform(self.stage.core.answer(self.asker.peer, number, value, error, self.stage.now))
 
     def echoes(self, line: Line) -> list[tuple[list[tuple[str, bytes]], bool]]:
@@ -59,7 +59,10 @@ class IncomingPollTests(PollCase):
         self.left.send(Wave(NAME, 2.0, question=inquiry(self.asker)))
         [passed] = self.taken(self.right)
         self.assertEqual(passed, Wave(NAME, 1.8, question=inquiry(self.asker)))
-        self.assertEqual(self.told(), [Asked(self.asker.peer, WAVES + int(NAME, 16), "t", bytes(VALUE), True)])
+        self.assertEqual(
+            self.take_notifications(),
+            [RequestReceived(self.asker.peer, POLL_NUMBER_OFFSET + int(NAME, 16), "t", bytes(VALUE), True)],
+        )
         self.right.send(Echo(NAME, answers=[reply(self.two)]))
         self.assertEqual(self.echoes(self.up), [])
         self.answer()
@@ -71,12 +74,12 @@ class IncomingPollTests(PollCase):
         self.right.close()
         for n, error in enumerate(("no", "")):
             self.up.send(Wave(f"{n:016x}", 0.5, question=inquiry(self.asker, f"{n:016x}")))
-            self.told()
+            self.take_notifications()
             if error:
                 self.answer(error=error, name=f"{n:016x}")
             else:
                 self.stage.pass_time(1)
-                self.assertEqual(self.told(), [Withdrawn(self.asker.peer, WAVES + n)])
+                self.assertEqual(self.take_notifications(), [RequestCancelled(self.asker.peer, POLL_NUMBER_OFFSET + n)])
                 self.answer(name=f"{n:016x}")
             self.assertEqual(self.echoes(self.up), [([], False)])
 
@@ -84,7 +87,7 @@ class IncomingPollTests(PollCase):
         question = inquiry(self.asker)
         self.up.send(Wave(NAME, 2.0, question=question))
         self.left.send(Wave("1" * 16, 2.0, None, True, question, NAME, 0.5))
-        self.assertEqual(len(self.told()), 1)
+        self.assertEqual(len(self.take_notifications()), 1)
         for line in (self.up, self.right):
             self.taken(line)
         self.answer()
@@ -92,7 +95,7 @@ class IncomingPollTests(PollCase):
         self.stage.pass_time(0.01)
         [passed, *_] = self.taken(self.right)
         self.assertEqual(passed, Wave("2" * 16, 1.8, None, True, question, NAME, 0.5))
-        self.assertEqual(self.told(), [])
+        self.assertEqual(self.take_notifications(), [])
         for line in (self.left, self.right):
             line.send(*(Echo(name) for name in (NAME, "1" * 16, "2" * 16)))
         self.up.send(Echo("1" * 16))
@@ -104,12 +107,12 @@ class IncomingPollTests(PollCase):
         self.up.send(Wave(NAME, 1.0, question=question))
         for n in range(100):
             self.left.send(Wave(f"{n:016x}", 1.0, None, True, question, NAME))
-        self.assertEqual(len([each for each in self.taken(self.right) if isinstance(each, Wave)]), REPEATS)
+        self.assertEqual(len([each for each in self.taken(self.right) if isinstance(each, Wave)]), MAX_WAVES_PER_POLL)
         self.stage.pass_time(7200)
-        self.told()
+        self.take_notifications()
         self.taken(self.up)
         self.up.send(Wave(NAME, 1.0, question=question), Wave("f" * 16, 1.0, None, True, question, NAME))
-        self.assertEqual((self.told(), self.taken(self.right)), ([], []))
+        self.assertEqual((self.take_notifications(), self.taken(self.right)), ([], []))
         self.assertEqual(self.echoes(self.up), [([], False)] * 2)
 
     def test_request_older_than_this_run_is_forwarded_but_not_delivered(self) -> None:
@@ -118,18 +121,18 @@ class IncomingPollTests(PollCase):
         up = self.stage.now - BEGINNING
         for name, age, told in (("1" * 16, up + 1, 0), ("2" * 16, up - 1, 1)):
             self.up.send(Wave("a" + name[1:], 2.0, None, True, inquiry(self.asker, name), name, age))
-            self.assertEqual((len(self.told()), len(self.taken(self.left))), (told, 1))
+            self.assertEqual((len(self.take_notifications()), len(self.taken(self.left))), (told, 1))
 
     def test_delayed_wave_after_restart_is_not_delivered_again(self) -> None:
         """A wave's `age` omits its time in transit. The request is still forwarded, and a new request is delivered."""
         self.up.send(Wave(NAME, 2.0, question=inquiry(self.asker)))
-        self.assertEqual(len(self.told()), 1)
+        self.assertEqual(len(self.take_notifications()), 1)
         self.stage = Stage(log=self.stage.log, now=self.stage.now + 0.5)
         up, left = self.stage.befriend(self.asker), self.stage.befriend(self.one)
         self.stage.pass_time(0.5)
         for name, told in ((NAME, 0), ("1" * 16, 1)):
             up.send(Wave("a" + name[1:], 2.0, None, True, inquiry(self.asker, name), name, 0.1))
-            self.assertEqual((len(self.told()), len(self.taken(left))), (told, 1))
+            self.assertEqual((len(self.take_notifications()), len(self.taken(left))), (told, 1))
 
     def test_lost_child_link_is_reported_in_echo(self) -> None:
         self.up.send(Wave(NAME, 2.0, question=inquiry(self.asker)))
@@ -145,7 +148,7 @@ class IncomingPollTests(PollCase):
         for name, bad in ((NAME, msgspec.structs.replace(good, peer=self.one.peer)), ("1" * 16, good)):
             self.up.send(Wave(name, 2.0, question=bad))
         self.up.send(Wave(NAME, 2.0, question=msgspec.structs.replace(good, value=msgspec.Raw(b"2"))))
-        self.assertEqual((self.told(), self.taken(self.left)), ([], []))
+        self.assertEqual((self.take_notifications(), self.taken(self.left)), ([], []))
         self.assertEqual(self.echoes(self.up), [([], False)] * 3)
 
     def test_responses_for_slow_reader_are_buffered_up_to_limit_and_sent_later(self) -> None:
@@ -157,22 +160,22 @@ class IncomingPollTests(PollCase):
             for _ in range(5):
                 self.left.send(Echo(name, more=True, answers=[(self.one.peer, long, "0" * 128)] * 200))
         waves = self.stage.core.receipts.waves
-        held = sum(len(value) for wave in waves._waves.values() for _, value, _ in wave.answers)
-        self.assertGreater(held, HELD * 0.9)
-        self.assertLessEqual(held, HELD)
+        held = sum(len(value) for wave in waves._waves.values() for _, value, _ in wave.responses)
+        self.assertGreater(held, MAX_BUFFERED_BYTES * 0.9)
+        self.assertLessEqual(held, MAX_BUFFERED_BYTES)
         self.up.drain()
         self.stage.pass_time(1)
-        self.assertGreater(sum(len(answers) for answers, _ in self.echoes(self.up)), 0.9 * HELD / 4_200)
+        self.assertGreater(sum(len(answers) for answers, _ in self.echoes(self.up)), 0.9 * MAX_BUFFERED_BYTES / 4_200)
         self.stage.pass_time(60)
-        self.assertEqual(waves._held, 0)
+        self.assertEqual(waves._buffered_bytes, 0)
 
     def test_polls_are_rate_limited_per_requester_across_links(self) -> None:
         for n in range(100):
             line = (self.up, self.left, self.right)[n % 3]
             line.send(Wave(f"{n:016x}", 2.0, question=inquiry(self.asker, f"{n:016x}")))
-        self.assertEqual(len(self.told()), BORNE)
+        self.assertEqual(len(self.take_notifications()), FORWARDED_POLL_BURST)
         self.up.send(Wave("f" * 16, 2.0, question=inquiry(self.one, "f" * 16)))
-        self.assertEqual(len(self.told()), 1)
+        self.assertEqual(len(self.take_notifications()), 1)
 
     def test_short_ids_in_poll_echo_are_dropped(self) -> None:
         """Together with the responses, they could exceed the maximum line length."""
@@ -189,9 +192,9 @@ class IncomingPollTests(PollCase):
         for n in range(100):
             puppet, name = Puppet(0x81 + n), f"{n:016x}"
             self.up.send(Wave(name, 2.0, question=inquiry(puppet, name)))
-        self.assertEqual(len(self.told()), BORNE)
+        self.assertEqual(len(self.take_notifications()), FORWARDED_POLL_BURST)
         self.left.send(Wave("f" * 16, 2.0, question=inquiry(Puppet(0x81), "f" * 16)))
-        self.assertEqual(len(self.told()), 1)
+        self.assertEqual(len(self.take_notifications()), 1)
 
 
 class OutgoingPollTests(PollCase):
@@ -204,9 +207,9 @@ class OutgoingPollTests(PollCase):
         forged = (self.two.peer, *reply(self.one, wave.wave)[1:])
         self.up.send(Echo(wave.wave, answers=[reply(self.one, wave.wave), forged, reply(self.two)]))
         self.left.send(Echo(wave.wave))
-        self.assertEqual(self.told(), [])
+        self.assertEqual(self.take_notifications(), [])
         self.right.send(Echo(wave.wave))
-        self.assertEqual(self.told(), [Polled(5, {self.one.peer: b"2"})])
+        self.assertEqual(self.take_notifications(), [PollUpdate(5, {self.one.peer: b"2"})])
 
     def test_lost_link_repeats_poll_on_all_links_and_yields_one_result(self) -> None:
         self.stage.perform(self.stage.core.ask_all(5, "t", b"1", 9.0, self.stage.now))
@@ -220,7 +223,7 @@ class OutgoingPollTests(PollCase):
         [again] = self.taken(self.up)
         assert isinstance(again, Wave)
         self.assertEqual((again.question, again.repeats, again.all), (wave.question, wave.wave, True))
-        self.assertEqual(self.told(), [])
+        self.assertEqual(self.take_notifications(), [])
         self.up.send(Echo(again.wave, answers=[reply(self.one, wave.wave), reply(self.two, wave.wave)]))
         self.right.send(Echo(again.wave, cut=True))
         self.stage.pass_time(0.6)
@@ -228,45 +231,50 @@ class OutgoingPollTests(PollCase):
         assert isinstance(third, Wave)
         for line in (self.up, self.right):
             line.send(Echo(third.wave))
-        self.assertEqual(self.told(), [Polled(5, {self.one.peer: b"2", self.two.peer: b"2"})])
+        self.assertEqual(self.take_notifications(), [PollUpdate(5, {self.one.peer: b"2", self.two.peer: b"2"})])
 
     def test_queued_polls_time_out_without_delaying_later_ones(self) -> None:
         for n in range(40):
             self.stage.perform(self.stage.core.ask_all(n, "t", b"1", 1.5, self.stage.now))
-        self.assertEqual(len(self.taken(self.up)), AT_ONCE)
+        self.assertEqual(len(self.taken(self.up)), POLL_BURST)
         self.stage.pass_time(1.4)
-        self.assertEqual((len(self.taken(self.up)), self.told()), (1, []))
+        self.assertEqual((len(self.taken(self.up)), self.take_notifications()), (1, []))
         self.stage.pass_time(0.4)
-        self.assertEqual(sorted(each.caller for each in self.told() if isinstance(each, Polled)), [*range(40)])
+        self.assertEqual(
+            sorted(each.caller for each in self.take_notifications() if isinstance(each, PollUpdate)), [*range(40)]
+        )
         self.stage.pass_time(1)
         self.stage.perform(self.stage.core.ask_all(40, "t", b"1", 1.5, self.stage.now))
         self.assertEqual(len(self.taken(self.up)), 1)
 
     def test_poll_that_expired_during_stall_is_not_sent(self) -> None:
         """No peer accepts a wave without remaining time."""
-        for n in range(AT_ONCE + 1):
+        for n in range(POLL_BURST + 1):
             self.stage.perform(self.stage.core.ask_all(n, "t", b"1", 1.1, self.stage.now))
         self.taken(self.up)
         self.stage.pass_time(0.9)
-        self.stage.stand_still(0.6)
+        self.stage.stall(0.6)
         self.stage.pass_time(0)
         self.assertEqual(self.taken(self.up), [])
         self.stage.pass_time(0.3)
-        self.assertEqual(sorted(each.caller for each in self.told() if isinstance(each, Polled)), [*range(AT_ONCE + 1)])
+        self.assertEqual(
+            sorted(each.caller for each in self.take_notifications() if isinstance(each, PollUpdate)),
+            [*range(POLL_BURST + 1)],
+        )
 
     def test_own_poll_survives_flood_of_other_waves(self) -> None:
         self.stage.perform(self.stage.core.ask_all(5, "t", b"1", 50.0, self.stage.now))
         [wave] = self.taken(self.up)
         assert isinstance(wave, Wave)
-        for n in range(KEPT + BURST):
+        for n in range(MAX_WAVES + WAVE_BURST):
             self.ask(name=f"{n:016x}", wait=60.0)
-            self.stage.pass_time(1 / RATE)
+            self.stage.pass_time(1 / WAVE_RATE)
         self.assertGreater(self.stage.counts["waves_displaced"], 0)
         self.up.send(Echo(wave.wave, answers=[reply(self.one, wave.wave)]))
         self.stage.pass_time(10)
-        self.assertEqual(self.told(), [Polled(5, {self.one.peer: b"2"}, PollState.UNFINISHED)])
+        self.assertEqual(self.take_notifications(), [PollUpdate(5, {self.one.peer: b"2"}, PollState.UNFINISHED)])
 
     def test_poll_is_reported_as_unfinished_after_timeout(self) -> None:
         self.stage.perform(self.stage.core.ask_all(5, "t", b"1", 1.0, self.stage.now))
         self.stage.pass_time(1.5)
-        self.assertEqual(self.told(), [Polled(5, {}, PollState.UNFINISHED)])
+        self.assertEqual(self.take_notifications(), [PollUpdate(5, {}, PollState.UNFINISHED)])

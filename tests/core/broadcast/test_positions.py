@@ -5,7 +5,7 @@ from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.core.puppet import peer_id
-from twisted_p2p.core.broadcast.positions import Positions
+from twisted_p2p.core.broadcast.positions import StreamPositions
 
 A, B = (peer_id(1), 10), (peer_id(2), 10)
 AGE = 100.0
@@ -16,7 +16,7 @@ class StreamPositionsTests(SynchronousTestCase):
     """Positions prevent a bundle from being delivered twice."""
 
     def setUp(self) -> None:
-        self.positions = Positions()
+        self.positions = StreamPositions()
         self.positions.move(A, 5)
         self.positions.move(B, 2)
 
@@ -66,7 +66,7 @@ class StreamPositionsTests(SynchronousTestCase):
 
     @given(st.lists(st.tuples(st.integers(0, 3), st.integers(1, 2), st.integers(1, 9)), max_size=20))
     def test_digests_are_equal_exactly_if_positions_are_equal(self, moves: list[tuple[int, int, int]]) -> None:
-        one, two = Positions(), Positions()
+        one, two = StreamPositions(), StreamPositions()
         for origin, epoch, position in moves:
             one.move((peer_id(origin), epoch), position)
         last = {(peer_id(origin), epoch): position for origin, epoch, position in moves}
@@ -88,7 +88,7 @@ class StreamPositionsTests(SynchronousTestCase):
 
     def test_idle_stream_is_unlisted_after_age_and_forgotten_after_twice_that(self) -> None:
         """In between, a slower peer cannot reintroduce it as a new stream."""
-        alone = Positions()
+        alone = StreamPositions()
         alone.move(B, 2)
         self.expire(0, 100, known=(B[0],))
         self.assertNotEqual(self.positions.digest.root(), alone.digest.root())
@@ -114,11 +114,11 @@ class StreamPositionsTests(SynchronousTestCase):
     def test_idle_time_continues_after_restart(self) -> None:
         self.expire(0, 50)
         self.positions.move(B, 3)
-        self.assertEqual([self.positions.rests_since(stream) for stream in (A, B)], [0, None])
-        self.assertEqual([*self.positions.rested], [A, B])
-        positions, self.positions = self.positions, Positions()
+        self.assertEqual([self.positions.idle_since(stream) for stream in (A, B)], [0, None])
+        self.assertEqual([*self.positions.idle_changed], [A, B])
+        positions, self.positions = self.positions, StreamPositions()
         self.positions.restore({stream: positions.of(stream) for stream in (A, B)}, {A: 0.0})
-        self.assertEqual((self.positions.moved, self.positions.rested), ({}, {}))
+        self.assertEqual((self.positions.moved, self.positions.idle_changed), ({}, {}))
         self.expire(120)
         self.assertEqual([self.positions.in_bucket(1), self.positions.in_bucket(2)], [[], [(*B, 3)]])
         self.expire(201)
@@ -126,7 +126,7 @@ class StreamPositionsTests(SynchronousTestCase):
 
     def test_idle_time_starts_when_origin_was_due_to_be_forgotten(self) -> None:
         self.assertEqual(self.positions.expire((B[0],), 1000, AGE, {A[0]: 950}, EPOCHS), [])
-        self.assertEqual(self.positions.rests_since(A), 950)
+        self.assertEqual(self.positions.idle_since(A), 950)
         self.assertEqual(self.positions.expire((), 1100, AGE, {B[0]: 850}, EPOCHS), [B])
 
     def test_only_newest_streams_of_known_origin_are_exempt_from_expiry(self) -> None:

@@ -21,7 +21,7 @@ class PromisesCase(SynchronousTestCase):
         self.one, self.two = self.stage.befriend(Puppet(0x10)), self.stage.befriend(Puppet(0x11))
         self.seq = 0
 
-    def tell(self, *lines: Line) -> None:
+    def announce(self, *lines: Line) -> None:
         """Let `lines` announce the next bundle of Carol's stream."""
         self.seq += 1
         for line in lines:
@@ -32,9 +32,9 @@ class PromisesCase(SynchronousTestCase):
         """Return whether a bundle was requested on a link since the last take."""
         return any(frame.streams for frame in line.take_kind(wire.Graft) if isinstance(frame, wire.Graft))
 
-    def doubt(self, line: Line) -> float:
+    def penalty(self, line: Line) -> float:
         """Return a link's penalty."""
-        return self.stage.core.promises.doubt(line.number)
+        return self.stage.core.promises.penalty(line.number)
 
 
 class BrokenPromiseTests(PromisesCase):
@@ -42,7 +42,7 @@ class BrokenPromiseTests(PromisesCase):
 
     def break_one(self) -> None:
         """Let the first neighbour break one more promise."""
-        self.tell(self.one)
+        self.announce(self.one)
         self.stage.pass_time(LAN.ping_timeout / 2)
         self.stage.pass_time(LAN.ping_timeout)
 
@@ -59,19 +59,19 @@ class BrokenPromiseTests(PromisesCase):
 
     def test_penalty_survives_reconnection_and_decays_over_time(self) -> None:
         self.break_one()
-        before = self.doubt(self.one)
+        before = self.penalty(self.one)
         self.assertGreater(before, 0)
         self.one.close()
         self.one = self.stage.befriend(Puppet(0x10))
-        self.assertGreater(self.doubt(self.one), 0)
+        self.assertGreater(self.penalty(self.one), 0)
         self.stage.pass_time(2 * LAN.promises_decay)
-        self.assertEqual(self.doubt(self.one), 0)
+        self.assertEqual(self.penalty(self.one), 0)
 
     def test_neighbour_without_broken_promises_is_asked_first(self) -> None:
         self.break_one()
         self.two.send_lines(CAROL.bundle(1))
         for _ in range(10):
-            self.tell(self.one, self.two)
+            self.announce(self.one, self.two)
             self.stage.pass_time(1.5 * LAN.graft_timeout + 0.1)
             self.assertEqual((self.was_asked(self.one), self.was_asked(self.two)), (False, True))
             self.two.send_lines(CAROL.bundle(self.seq))
@@ -83,7 +83,7 @@ class KeptPromiseTests(PromisesCase):
 
     def answer(self, *lines: bytes) -> None:
         """Let the first neighbour announce a bundle, and respond just before the deadline."""
-        self.tell(self.one)
+        self.announce(self.one)
         self.stage.pass_time(LAN.ping_timeout - 0.5)
         self.one.send_lines(*lines)
         self.stage.pass_time(LAN.ping_timeout)
@@ -93,15 +93,15 @@ class KeptPromiseTests(PromisesCase):
         self.answer(CAROL.bundle(1))
 
     def test_bundle_already_received_elsewhere_keeps_promise(self) -> None:
-        self.tell(self.one)
+        self.announce(self.one)
         self.stage.pass_time(2 * LAN.graft_timeout)
         self.two.send_lines(CAROL.bundle(1))
         self.one.send_lines(CAROL.bundle(1))
         self.stage.pass_time(2 * LAN.ping_timeout)
-        self.assertEqual((self.doubt(self.one), self.stage.counts["broken_promises"]), (0, 0))
+        self.assertEqual((self.penalty(self.one), self.stage.counts["broken_promises"]), (0, 0))
 
     def test_promise_is_not_broken_while_link_delivers_other_bundles(self) -> None:
-        self.tell(self.one)
+        self.announce(self.one)
         self.one.send(wire.Frontier([(DAVE.peer, EPOCH, 9)]))
         for seq in range(1, 9):
             self.stage.pass_time(LAN.ping_timeout / 2)
@@ -114,18 +114,18 @@ class KeptPromiseTests(PromisesCase):
         self.answer(wire.encode(wire.Floor(*CAROL.stream, 1, 2, 2)))
 
     def test_kept_promise_cancels_a_broken_one(self) -> None:
-        self.tell(self.one)
+        self.announce(self.one)
         self.stage.pass_time(2 * LAN.ping_timeout)
-        self.assertGreater(self.doubt(self.one), 0)
-        self.tell(self.one)
+        self.assertGreater(self.penalty(self.one), 0)
+        self.announce(self.one)
         self.stage.pass_time(2 * LAN.graft_timeout)
         self.one.send_lines(CAROL.bundle(1))
-        self.assertEqual(self.doubt(self.one), 0)
+        self.assertEqual(self.penalty(self.one), 0)
 
     def test_local_stall_breaks_no_promise(self) -> None:
-        self.tell(self.one)
+        self.announce(self.one)
         self.stage.pass_time(2 * LAN.graft_timeout)
-        self.stage.stand_still(60)
+        self.stage.stall(60)
         self.stage.pass_time(1)
         self.assertEqual(self.stage.counts["broken_promises"], 0)
 
@@ -143,6 +143,6 @@ class UnhelpfulFloorTests(PromisesCase):
             self.stage.pass_time(0.5)
             if self.was_asked(self.one):
                 self.one.send(wire.Floor(*CAROL.stream, 1, 9, 9))
-        self.assertGreater(self.doubt(self.one), 0)
-        self.assertLess(self.doubt(self.one), LAN.promises_max)
+        self.assertGreater(self.penalty(self.one), 0)
+        self.assertLess(self.penalty(self.one), LAN.promises_max)
         self.assertEqual((self.one.ended, self.stage.gaps), (None, []))

@@ -19,7 +19,7 @@ BUNDLE = "p2p bundle"
 """The key under which the verifier counts bundle signature checks."""
 
 
-class SpreadCase(SynchronousTestCase):
+class PushCase(SynchronousTestCase):
     """Helpers for a peer with three neighbours."""
 
     config = LAN
@@ -46,7 +46,7 @@ class SpreadCase(SynchronousTestCase):
         return self.stage.verifier.calls[BUNDLE]
 
 
-class ForwardingTests(SpreadCase):
+class ForwardingTests(PushCase):
     """Received bundles are delivered and forwarded."""
 
     def test_bundle_is_forwarded_unchanged_to_all_but_its_source(self) -> None:
@@ -70,8 +70,8 @@ class ForwardingTests(SpreadCase):
 
     def test_bundles_in_one_read_are_delivered_in_order(self) -> None:
         self.to_alice.send_lines(self.alice.bundle(1), self.bob.bundle(1), self.alice.bundle(2))
-        handed = [(bundle.origin, bundle.seq) for bundle in self.stage.received]
-        self.assertEqual(handed, [(self.alice.peer, 1), (self.bob.peer, 1), (self.alice.peer, 2)])
+        delivered = [(bundle.origin, bundle.seq) for bundle in self.stage.received]
+        self.assertEqual(delivered, [(self.alice.peer, 1), (self.bob.peer, 1), (self.alice.peer, 2)])
 
     def test_identical_messages_in_two_bundles_are_both_delivered(self) -> None:
         self.to_alice.send_lines(self.alice.bundle(1, "same"), self.alice.bundle(2, "same"))
@@ -107,10 +107,10 @@ class ForwardingTests(SpreadCase):
             self.assertEqual(seqs, sorted(set(seqs)))
             furthest = max((seq for seq, link in zip(order, links, strict=True) if link == number), default=0)
             self.assertEqual({*seqs, *range(1, furthest + 1)}, {1, 2, 3, 4, 5, 6})
-        self.assertEqual(self.stage.core.spread.early.count, 0)
+        self.assertEqual(self.stage.core.eager_push.reorder_buffer.count, 0)
 
 
-class RejectedBundleTests(SpreadCase):
+class RejectedBundleTests(PushCase):
     """Bundles that are not delivered."""
 
     def test_duplicate_is_dropped_without_signature_check(self) -> None:
@@ -123,7 +123,7 @@ class RejectedBundleTests(SpreadCase):
     def test_duplicate_of_buffered_bundle_is_not_verified_again(self) -> None:
         self.to_alice.send_lines(self.alice.bundle(3))
         self.to_bob.send_lines(self.alice.bundle(3))
-        self.assertEqual((self.checks, self.stage.core.spread.early.count), (1, 1))
+        self.assertEqual((self.checks, self.stage.core.eager_push.reorder_buffer.count), (1, 1))
 
     def test_bundle_dropped_by_retention_is_not_delivered_again(self) -> None:
         self.begin(attrs.evolve(LAN, retention_count=1))
@@ -154,7 +154,7 @@ class RejectedBundleTests(SpreadCase):
     def test_forged_out_of_order_bundle_is_not_buffered(self) -> None:
         self.to_bob.send_lines(self.alice.bundle(2, "false").replace(b"false", b"wrong"))
         self.assertIsNotNone(self.to_bob.ended)
-        self.assertEqual(self.stage.core.spread.early.count, 0)
+        self.assertEqual(self.stage.core.eager_push.reorder_buffer.count, 0)
 
     def test_signature_is_bound_to_network_origin_epoch_and_seq(self) -> None:
         line = self.alice.bundle(1)
@@ -215,7 +215,7 @@ class RejectedBundleTests(SpreadCase):
         self.assertEqual([len(self.stage.seqs(job.stream)) for job in jobs], [1] * 10)
         self.assertEqual((self.stage.counts["streams_displaced"], self.stage.counts["streams_full"]), (7, 0))
         again = Stage(attrs.evolve(LAN, max_streams=4), joined=False, log=self.stage.log, now=self.stage.now)
-        self.assertEqual(again.core.spread.new_streams.displaced, jobs[6].epoch)
+        self.assertEqual(again.core.eager_push.new_streams.evicted_epoch, jobs[6].epoch)
 
     def test_evicted_stream_with_future_epoch_does_not_block_other_streams(self) -> None:
         self.begin(attrs.evolve(LAN, max_streams=2))
@@ -228,8 +228,8 @@ class RejectedBundleTests(SpreadCase):
         self.begin(attrs.evolve(LAN, max_epochs=2))
         lines = [self.alice.bundle(1, epoch=epoch) for epoch in (EPOCH, EPOCH + 1, EPOCH + 2)]
         self.to_alice.send_lines(*lines, self.bob.bundle(1))
-        handed = [(bundle.origin, bundle.epoch) for bundle in self.stage.received]
-        self.assertEqual(handed, [(self.alice.peer, EPOCH), (self.alice.peer, EPOCH + 1), self.bob.stream])
+        delivered = [(bundle.origin, bundle.epoch) for bundle in self.stage.received]
+        self.assertEqual(delivered, [(self.alice.peer, EPOCH), (self.alice.peer, EPOCH + 1), self.bob.stream])
         self.assertEqual(self.stage.counts["streams_full"], 1)
 
     def test_stream_old_enough_to_be_forgotten_is_accepted_only_from_known_origin(self) -> None:
@@ -237,12 +237,12 @@ class RejectedBundleTests(SpreadCase):
         epochs = (FIRST - kept - 1, FIRST - kept)
         for puppet in (self.bob, stranger):
             self.to_alice.send_lines(*(puppet.bundle(1, epoch=epoch) for epoch in epochs))
-        handed = [(bundle.origin, bundle.epoch) for bundle in self.stage.received]
-        self.assertEqual(handed, [*((self.bob.peer, epoch) for epoch in epochs), (stranger.peer, epochs[1])])
+        delivered = [(bundle.origin, bundle.epoch) for bundle in self.stage.received]
+        self.assertEqual(delivered, [*((self.bob.peer, epoch) for epoch in epochs), (stranger.peer, epochs[1])])
         self.assertEqual(self.stage.counts["streams_forgotten"], 1)
 
 
-class ForkTests(SpreadCase):
+class ForkTests(PushCase):
     """An origin signs two bundles with the same seq, because two processes use its key."""
 
     def test_first_bundle_of_fork_is_kept_and_forwarder_is_not_blamed(self) -> None:
@@ -259,7 +259,7 @@ class ForkTests(SpreadCase):
             job = Puppet(0x50 + n)
             job.epoch += n
             self.to_alice.send_lines(job.bundle(1, "this"), job.bundle(1, "that"))
-        self.assertEqual((self.stage.counts["forks"], len(self.stage.core.spread._forked)), (10, 1))
+        self.assertEqual((self.stage.counts["forks"], len(self.stage.core.eager_push._forked)), (10, 1))
 
     def test_fork_is_detected_among_buffered_bundles(self) -> None:
         self.to_alice.send_lines(self.alice.bundle(2, "this"))
@@ -273,7 +273,7 @@ class ForkTests(SpreadCase):
         """A peer can invent any number of streams whose first bundle never arrives."""
         for n in range(100):
             self.to_alice.send_lines(*(self.alice.bundle(2, text, epoch=FIRST + n) for text in ("this", "that")))
-        self.assertEqual((self.stage.forks, self.stage.core.spread._forked), ([], {}))
+        self.assertEqual((self.stage.forks, self.stage.core.eager_push._forked), ([], {}))
         self.to_alice.send_lines(self.alice.bundle(1, epoch=FIRST), self.alice.bundle(2, "that", epoch=FIRST))
         self.assertEqual(len(self.stage.forks), 1)
 
@@ -284,9 +284,9 @@ class ForkTests(SpreadCase):
 
     def own(self, seq: int, text: str) -> bytes:
         """Return a bundle of our first stream, as another process with our key would sign it."""
-        twin = Puppet(1)
-        twin.signer, twin.peer = self.stage.core.spread.signer, OWN  # type: ignore[assignment]  # the same key
-        return twin.bundle(seq, text, int(BEGINNING * 1000))
+        duplicate = Puppet(1)
+        duplicate.signer, duplicate.peer = self.stage.core.eager_push.signer, OWN  # type: ignore[assignment]  # the same key
+        return duplicate.bundle(seq, text, int(BEGINNING * 1000))
 
     def epochs(self, *texts: str) -> list[int]:
         """Broadcast `texts`, and return the epochs of the bundles sent, relative to our first epoch."""
@@ -310,31 +310,31 @@ class ForkTests(SpreadCase):
         self.to_alice.send_lines(self.own(1, "not by us"))
         self.assertEqual(self.epochs("c"), [1])
 
-    def say_elsewhere(self) -> None:
+    def send_duplicate_identity_record(self) -> None:
         """Deliver a record that another process has signed with our key."""
         own = self.stage.core.membership.own
         data = wire.record_bytes(NETWORK, OWN, own.incarnation + 1, "alive", "10.9.9.9", 1, "")
-        sig = self.stage.core.spread.signer.sign(data)
+        sig = self.stage.core.eager_push.signer.sign(data)
         record = wire.Record(OWN, own.incarnation + 1, "alive", "10.9.9.9", 1, sig)
         self.to_alice.send(wire.JoinedInNetwork(record))
 
     def test_record_of_duplicate_identity_starts_new_stream_once_and_is_reported(self) -> None:
         self.assertEqual(self.epochs("a"), [0])
         self.stage.pass_time(5)
-        self.say_elsewhere()
+        self.send_duplicate_identity_record()
         self.assertEqual(self.epochs("b"), [5000])
         self.stage.pass_time(5)
-        self.say_elsewhere()
+        self.send_duplicate_identity_record()
         self.assertEqual(self.epochs("c"), [5000])
         self.assertEqual(self.stage.forks, [Fork(OWN, int(BEGINNING * 1000), 2, b"", b"")])
 
     def test_duplicate_identity_waits_for_confirmation_of_own_stream(self) -> None:
         """The log may be a stale copy, which must be detected first."""
-        spread = self.stage.core.spread
+        spread = self.stage.core.eager_push
         self.assertEqual(self.epochs("a"), [0])
         self.stage.pass_time(5)
         spread.unproven = 2
-        self.say_elsewhere()
+        self.send_duplicate_identity_record()
         self.assertEqual(self.epochs("b"), [0])
         self.assertFalse(spread.prove(2))
         self.assertEqual(self.epochs("c"), [5000])
@@ -345,21 +345,25 @@ class ForkTests(SpreadCase):
         self.assertEqual((self.stage.counts["duplicate"], self.stage.counts["own_forks"]), (1, 0))
 
 
-class OutOfOrderTests(SpreadCase):
+class OutOfOrderTests(PushCase):
     """Bundles that arrive before their predecessors."""
 
     def test_early_bundles_are_released_in_order_when_predecessor_arrives(self) -> None:
         self.to_alice.send_lines(self.alice.bundle(3), self.alice.bundle(2))
-        self.assertEqual((self.stage.seqs(self.alice.stream), self.stage.core.spread.early.count), ([], 2))
+        self.assertEqual((self.stage.seqs(self.alice.stream), self.stage.core.eager_push.reorder_buffer.count), ([], 2))
         self.assertEqual(self.to_carol.take_seqs(), [])
         self.to_bob.send_lines(self.alice.bundle(1))
-        self.assertEqual((self.stage.seqs(self.alice.stream), self.stage.core.spread.early.count), ([1, 2, 3], 0))
+        self.assertEqual(
+            (self.stage.seqs(self.alice.stream), self.stage.core.eager_push.reorder_buffer.count), ([1, 2, 3], 0)
+        )
         self.assertEqual(self.to_carol.take_seqs(), [1, 2, 3])
 
     def test_release_stops_at_next_missing_bundle(self) -> None:
         self.to_alice.send_lines(self.alice.bundle(2), self.alice.bundle(4))
         self.to_bob.send_lines(self.alice.bundle(1))
-        self.assertEqual((self.stage.seqs(self.alice.stream), self.stage.core.spread.early.count), ([1, 2], 1))
+        self.assertEqual(
+            (self.stage.seqs(self.alice.stream), self.stage.core.eager_push.reorder_buffer.count), ([1, 2], 1)
+        )
 
     def test_buffered_bundle_does_not_block_other_streams(self) -> None:
         self.to_alice.send_lines(self.alice.bundle(5), self.bob.bundle(1))
@@ -368,7 +372,7 @@ class OutOfOrderTests(SpreadCase):
     def test_bundle_dropped_at_count_limit_is_requested_later(self) -> None:
         self.begin(attrs.evolve(LAN, early_max=2))
         self.to_alice.send_lines(*(self.alice.bundle(seq) for seq in (4, 3, 2)))
-        self.assertEqual((self.stage.core.spread.early.count, self.stage.counts["early_dropped"]), (2, 1))
+        self.assertEqual((self.stage.core.eager_push.reorder_buffer.count, self.stage.counts["early_dropped"]), (2, 1))
         self.to_bob.send_lines(self.alice.bundle(1))
         self.assertEqual(self.stage.seqs(self.alice.stream), [1])
         self.stage.pass_time(1.5 * LAN.graft_timeout + 0.01)
@@ -380,12 +384,12 @@ class OutOfOrderTests(SpreadCase):
         size = len(self.alice.bundle(2))
         self.begin(attrs.evolve(LAN, early_bytes=2 * size))
         self.to_alice.send_lines(self.alice.bundle(2), self.bob.bundle(2), self.carol.bundle(2))
-        self.assertEqual((self.stage.core.spread.early.count, self.stage.counts["early_dropped"]), (2, 1))
+        self.assertEqual((self.stage.core.eager_push.reorder_buffer.count, self.stage.counts["early_dropped"]), (2, 1))
         self.to_alice.send_lines(self.bob.bundle(1), self.carol.bundle(2))
-        self.assertEqual((self.stage.core.spread.early.count, self.stage.counts["early_dropped"]), (2, 1))
+        self.assertEqual((self.stage.core.eager_push.reorder_buffer.count, self.stage.counts["early_dropped"]), (2, 1))
 
 
-class PublishTests(SpreadCase):
+class PublishTests(PushCase):
     """The local peer's own broadcasts."""
 
     def bodies(self, line: Line) -> list[Any]:
@@ -429,4 +433,4 @@ class PublishTests(SpreadCase):
         stage = Stage()
         stage.broadcast("a")
         self.assertEqual(stage.core.unsent(), 0)
-        self.assertEqual(len(stage.log.read(stage.core.spread.own, 1, 1 << 20)), 1)
+        self.assertEqual(len(stage.log.read(stage.core.eager_push.own, 1, 1 << 20)), 1)

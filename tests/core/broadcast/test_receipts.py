@@ -9,8 +9,8 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.core.broadcast.test_waves import neighbour
 from tests.core.puppet import Line, Puppet, Stage, message
 from twisted_p2p.core import wire
-from twisted_p2p.core.actions import Receipt, Seen
-from twisted_p2p.core.broadcast.waves import short
+from twisted_p2p.core.actions import Receipt, ReceiptUpdate
+from twisted_p2p.core.broadcast.waves import short_id
 from twisted_p2p.core.wire import Echo, Wave
 
 
@@ -38,18 +38,18 @@ class ReceiptQueryTests(SynchronousTestCase):
         self.one, self.old = neighbour(0x10), Puppet(0x20)
         self.line, self.old_line = self.stage.befriend(self.one), self.stage.befriend(self.old)
         self.stage.broadcast("a")
-        self.said = message("a")[wire.GROUP_ID].decode()
+        self.message_id = message("a")[wire.GROUP_ID].decode()
         self.waves(self.line)
 
     def ask(self, caller: int = 1, timeout: float = 30.0) -> None:
-        self.stage.perform(self.stage.core.who_has(caller, self.said, timeout, self.stage.now))
+        self.stage.perform(self.stage.core.who_has(caller, self.message_id, timeout, self.stage.now))
 
     def waves(self, line: Line) -> list[Wave]:
         return [frame for frame in line.take_all() if isinstance(frame, Wave)]
 
     def seen(self) -> list[tuple[int, str]]:
         """Return the receipts reported to callers since the last call."""
-        told = [(each.caller, str(each.receipt)) for each in self.stage.changes if isinstance(each, Seen)]
+        told = [(each.caller, str(each.receipt)) for each in self.stage.changes if isinstance(each, ReceiptUpdate)]
         self.stage.changes.clear()
         return told
 
@@ -59,7 +59,7 @@ class ReceiptQueryTests(SynchronousTestCase):
         self.assertEqual(self.seen(), [(1, "0 of 2 have it, 1 waiting, 1 silent")])
         [wave] = self.waves(self.line)
         self.assertEqual(self.waves(self.old_line), [])
-        self.line.send(Echo(wave.wave, short(self.one.peer)))
+        self.line.send(Echo(wave.wave, short_id(self.one.peer)))
         self.assertEqual(self.seen(), [(1, "1 of 2 has it, 1 silent")])
         self.stage.pass_time(20)
         self.assertEqual((self.waves(self.line), self.seen()), ([], []))
@@ -70,14 +70,14 @@ class ReceiptQueryTests(SynchronousTestCase):
         self.assertTrue(line.become_neighbour())
         line.send(wire.GiveNodesInNetwork())
         self.stage.broadcast("b")
-        self.said = message("b")[wire.GROUP_ID].decode()
+        self.message_id = message("b")[wire.GROUP_ID].decode()
         self.ask()
         self.assertEqual(self.seen(), [(1, "0 of 3 have it, 2 waiting, 1 silent")])
         line.go_live()
         line.send(wire.JoinedInNetwork(new.record()))
         self.stage.pass_time(1)
         waves = self.waves(line)
-        line.send(Echo(waves[-1].wave, short(new.peer)))
+        line.send(Echo(waves[-1].wave, short_id(new.peer)))
         self.assertEqual(self.seen()[-1:], [(1, "1 of 3 has it, 1 waiting, 1 silent")])
 
     def test_newcomer_that_leaves_before_its_record_arrives_is_not_awaited(self) -> None:
@@ -92,7 +92,7 @@ class ReceiptQueryTests(SynchronousTestCase):
         ):
             if text == "c":
                 self.stage.broadcast(text)
-            self.said = message(text)[wire.GROUP_ID].decode()
+            self.message_id = message(text)[wire.GROUP_ID].decode()
             self.ask()
             self.assertEqual(self.seen()[-1:], [(1, words)])
 
@@ -104,20 +104,20 @@ class ReceiptQueryTests(SynchronousTestCase):
             self.stage.pass_time(0.25)
         pauses = [round(later - earlier, 1) for earlier, later in itertools.pairwise(times)]
         self.assertEqual(pauses, [0.5, 1.0, 2.0, 4.0])
-        self.assertEqual(self.stage.core.receipts._questions, {})
+        self.assertEqual(self.stage.core.receipts._queries, {})
 
     def test_concurrent_callers_share_one_wave(self) -> None:
         self.ask(1)
         self.ask(2)
         [wave] = self.waves(self.line)
-        self.line.send(Echo(wave.wave, short(self.one.peer)))
+        self.line.send(Echo(wave.wave, short_id(self.one.peer)))
         self.assertEqual([caller for caller, _ in self.seen()], [1, 2, 1, 2])
 
     def test_peers_that_were_not_members_at_broadcast_are_not_counted(self) -> None:
         self.stage.befriend(neighbour(0x30))
         self.ask()
         [wave] = self.waves(self.line)
-        self.line.send(Echo(wave.wave, short("30" * 32) + "nobody--", more=True))
+        self.line.send(Echo(wave.wave, short_id("30" * 32) + "nobody--", more=True))
         self.assertEqual(self.seen()[-1], (1, "0 of 2 have it, 1 waiting, 1 silent"))
 
     def test_peer_counts_as_lost_only_after_three_echoes(self) -> None:
@@ -125,12 +125,12 @@ class ReceiptQueryTests(SynchronousTestCase):
         for pause in (0.5, 1.0, 0.0):
             self.assertNotIn("lost", str(self.seen()))
             [wave] = self.waves(self.line)
-            self.line.send(Echo(wave.wave, lost=short(self.one.peer)))
+            self.line.send(Echo(wave.wave, lost=short_id(self.one.peer)))
             self.stage.pass_time(pause)
         self.assertEqual(self.seen()[-1], (1, "0 of 2 have it, 1 silent, 1 lost it"))
 
     def test_unknown_message_yields_no_receipt_and_no_wave(self) -> None:
-        self.said = "f" * 64
+        self.message_id = "f" * 64
         self.ask()
         self.assertEqual((self.seen(), self.waves(self.line)), ([(1, "None")], []))
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import attrs
 
-from tests.core.broadcast.test_push import BUNDLE, SpreadCase
+from tests.core.broadcast.test_push import BUNDLE, PushCase
 from tests.core.puppet import EPOCH, Line, Puppet, message
 from tests.core.test_hostile import WorldCase
 from twisted_p2p.core import wire
@@ -29,7 +29,7 @@ def unreadable(origin: Puppet, seq: int, body: bytes = HALF_A_CHARACTER) -> byte
     return wire.bundle_line(*origin.stream, seq, sig, body)
 
 
-class ForwardedRefusalTests(SpreadCase):
+class ForwardedRefusalTests(PushCase):
     """Alice, whose rules are more lenient than ours, forwards Carol's bundles."""
 
     def tell(self, line: Line, position: int) -> None:
@@ -92,8 +92,8 @@ class ForwardedRefusalTests(SpreadCase):
         epochs = range(EPOCH, EPOCH + 500)
         self.to_alice.send_lines(*(disputed(self.carol, seq, epoch) for epoch in epochs for seq in (1, 2)))
         self.assertEqual((self.checks, self.stage.verifier.calls["disputed"]), (500, 1))
-        refusals = self.stage.core.spread.refusals
-        self.assertLessEqual(max(map(len, (refusals._held, refusals._streams, refusals._origins))), 50)
+        refusals = self.stage.core.eager_push.refusals
+        self.assertLessEqual(max(map(len, (refusals._by_peer, refusals._streams, refusals._origins))), 50)
         self.assertEqual(len(self.stage.core.positions), 0)
 
     def test_refused_streams_of_unknown_origins_count_against_rate_limit(self) -> None:
@@ -123,7 +123,9 @@ class MixedVerifierTests(WorldCase):
         for seq in range(1, 21):
             body = b"[%b]" % message("disputed")
             data = wire.bundle_bytes(self.world.network, *stream, seq, body)
-            self.say(wire.bundle_line(*stream, seq, disputed_signature(self.liar.peer, data), body), to=[self.genesis])
+            self.send_from_liar(
+                wire.bundle_line(*stream, seq, disputed_signature(self.liar.peer, data), body), to=[self.genesis]
+            )
             self.world.run(1)
         self.assertEqual(self.genesis.core.positions.of(stream), 21)
         grafts = [peer.core.turn.counts["grafts"] for peer in self.honest]

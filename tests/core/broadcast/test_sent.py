@@ -5,9 +5,9 @@ from __future__ import annotations
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.core import wire
-from twisted_p2p.core.broadcast.sent import KEPT, SentMessages
+from twisted_p2p.core.broadcast.sent import MAX_INDEXED_GROUPS, SentMessages
 from twisted_p2p.core.config import LAN
-from twisted_p2p.nodes.messages import Encoder
+from twisted_p2p.nodes.messages import MessageEncoder
 from twisted_p2p.store.log.streamlog import MemoryLog
 
 A = ("a" * 64, 7)
@@ -17,7 +17,7 @@ class SentMessagesTests(SynchronousTestCase):
     """Broadcast messages can be found by id."""
 
     def setUp(self) -> None:
-        self.encoder, self.log = Encoder(10_000, 1_000), MemoryLog(LAN)
+        self.encoder, self.log = MessageEncoder(10_000, 1_000), MemoryLog(LAN)
         self.outbox = SentMessages(self.log)
 
     def publish(self, *texts: str, seq: int = 1, stream: tuple[str, int] = A) -> list[str]:
@@ -62,6 +62,8 @@ class SentMessagesTests(SynchronousTestCase):
 
     def test_oldest_group_is_forgotten_at_limit(self) -> None:
         [first] = self.publish("a")
-        for seq in range(2, KEPT + 2):
+        for seq in range(2, MAX_INDEXED_GROUPS + 2):
             last = self.publish("b", seq=seq)
-        self.assertEqual((self.place(first), self.place(*last), self.outbox.eldest), (None, (7, KEPT + 1), 2))
+        self.assertEqual(
+            (self.place(first), self.place(*last), self.outbox.oldest_moment), (None, (7, MAX_INDEXED_GROUPS + 1), 2)
+        )

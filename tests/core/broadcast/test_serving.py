@@ -19,7 +19,7 @@ class GraftServerTests(SynchronousTestCase):
         self.stage = Stage()
         for text in "abcde":
             self.stage.broadcast(text)
-        self.own = self.stage.core.spread.own
+        self.own = self.stage.core.eager_push.own
         self.line = self.stage.befriend(Puppet(0x10))
         self.line.take_all()
 
@@ -100,7 +100,7 @@ class GraftServerTests(SynchronousTestCase):
 
     def test_floor_for_request_inside_our_gap_points_after_gap(self) -> None:
         """Bundles held from before the gap must not attract further requests (fuzz seed 301147)."""
-        self.stage.core.spread.skip_to(self.own, 20)
+        self.stage.core.eager_push.skip_to(self.own, 20)
         self.line.send(wire.Graft([(*self.own, 6)]))
         self.stage.pass_time(0)
         self.assertEqual(self.line.take_kind(wire.Floor), [wire.Floor(*self.own, 6, 20, 20)])
@@ -111,13 +111,13 @@ class GraftServerTests(SynchronousTestCase):
         self.stage.pass_time(0)
         [floor] = self.line.take_kind(wire.Floor)
         self.assertEqual(floor, wire.Floor(*stream, 3, 1, 1))
-        self.assertEqual(self.stage.core.spread.flows[self.line.number].cursor, {})
+        self.assertEqual(self.stage.core.eager_push.flows[self.line.number].cursor, {})
 
     def test_dropped_bundles_get_floor_and_retained_ones_are_served(self) -> None:
         self.stage = Stage(attrs.evolve(LAN, retention_count=2))
         for text in "abcde":
             self.stage.broadcast(text)
-        line, own = self.stage.befriend(Puppet(0x10)), self.stage.core.spread.own
+        line, own = self.stage.befriend(Puppet(0x10)), self.stage.core.eager_push.own
         line.send(wire.Graft([(*own, 2)]))
         self.stage.pass_time(0)
         frames = line.take()

@@ -5,7 +5,7 @@ from __future__ import annotations
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.core.puppet import peer_id
-from twisted_p2p.core.broadcast.positions import Positions
+from twisted_p2p.core.broadcast.positions import StreamPositions
 from twisted_p2p.core.broadcast.tombstones import MAX_TOMBSTONES, Tombstones
 from twisted_p2p.core.config import LAN
 from twisted_p2p.store.log.streamlog import MemoryLog
@@ -30,9 +30,9 @@ class TombstoneTests(SynchronousTestCase):
 
     def test_stream_that_is_known_again_has_no_tombstone(self) -> None:
         """A stream has a position or a tombstone, never both."""
-        positions = Positions()
+        positions = StreamPositions()
         positions.move((ORIGIN, 1), 5)
-        positions.displace(lambda stream: True, 1)
+        positions.evict(lambda stream: True, 1)
         self.assertEqual(positions.tombstones.positions, {(ORIGIN, 1): 5})
         positions.move((ORIGIN, 1), 7)
         self.assertEqual(positions.tombstones.positions, {})

@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-from tests.core.broadcast.test_push import SpreadCase
+from tests.core.broadcast.test_push import PushCase
 from tests.core.puppet import Line, Puppet
 from twisted_p2p.core import wire
-from twisted_p2p.core.broadcast.tree import _LOWEST, _SLOW
+from twisted_p2p.core.broadcast.tree import _CONGESTION_TIMEOUT_FACTOR, _MAX_TRACKED_ORIGINS
 from twisted_p2p.core.config import LAN
 
 DELAY = LAN.prune_delay + 0.01
 INTERVAL = LAN.prune_interval + 0.01
 
 
-class TreeCase(SpreadCase):
+class TreeCase(PushCase):
     """Helpers for a peer with three neighbours, all on eager links."""
 
     def twice(self, bundle: bytes, first: Line | None = None, again: Line | None = None) -> None:
@@ -95,8 +95,8 @@ class PruningTests(TreeCase):
     def test_only_lowest_origins_are_tracked(self) -> None:
         for number in range(0xF0, 0x40, -1):
             self.to_alice.send_lines(Puppet(number).bundle(1))
-        heard = self.stage.core.tree._heard
-        self.assertEqual(sorted(heard), [Puppet(number).peer for number in range(0x41, 0x41 + _LOWEST)])
+        heard = self.stage.core.tree._last_bundle_at
+        self.assertEqual(sorted(heard), [Puppet(number).peer for number in range(0x41, 0x41 + _MAX_TRACKED_ORIGINS)])
 
     def test_no_new_marker_is_chosen_within_prune_interval(self) -> None:
         self.to_alice.send_lines(self.alice.bundle(1))
@@ -188,18 +188,18 @@ class IncomingPruneTests(TreeCase):
         self.stage.pass_time(2 * LAN.graft_timeout)
         self.to_alice.send(wire.Prune(0))
         self.assertEqual((self.eager(), self.stage.counts["prune_stale"]), ([True, True, True], 1))
-        self.to_alice.send(wire.Prune(self.stage.core.spread.flows[self.to_alice.number].grafts_sent))
+        self.to_alice.send(wire.Prune(self.stage.core.eager_push.flows[self.to_alice.number].grafts_sent))
         self.assertEqual(self.eager(), [False, True, True])
 
     def test_owed_bundles_are_still_sent_after_prune(self) -> None:
-        stream = self.stage.core.spread.own
+        stream = self.stage.core.eager_push.own
         self.to_bob.congest()
         self.stage.broadcast("a")
         self.make_lazy(self.to_bob)
         self.to_bob.drain()
         self.stage.pass_time(0.01)
         self.assertEqual(self.to_bob.take_seqs(), [1])
-        self.assertEqual(self.stage.core.spread.flows[self.to_bob.number].cursor.get(stream), None)
+        self.assertEqual(self.stage.core.eager_push.flows[self.to_bob.number].cursor.get(stream), None)
 
     def test_prune_from_non_neighbour_is_ignored(self) -> None:
         line = self.stage.meet(Puppet(0x40))
@@ -210,15 +210,15 @@ class IncomingPruneTests(TreeCase):
 class SlowNeighbourTests(TreeCase):
     """A neighbour that reads too slowly."""
 
-    def look(self, times: float = 1.0) -> None:
+    def pass_timeouts(self, times: float = 1.0) -> None:
         """Advance the clock by `times` congestion timeouts."""
-        self.stage.pass_time(times * _SLOW * LAN.graft_timeout + 0.01)
+        self.stage.pass_time(times * _CONGESTION_TIMEOUT_FACTOR * LAN.graft_timeout + 0.01)
 
     def test_link_that_stays_congested_is_pruned(self) -> None:
         self.to_bob.congest()
-        self.stage.pass_time(0.9 * _SLOW * LAN.graft_timeout)
+        self.stage.pass_time(0.9 * _CONGESTION_TIMEOUT_FACTOR * LAN.graft_timeout)
         self.assertEqual(self.prunes(self.to_bob), [])
-        self.look()
+        self.pass_timeouts()
         self.assertEqual([self.prunes(line) for line in self.lines], [[], [0], []])
         self.to_bob.drain()
         self.assertEqual((self.eager(), self.stage.counts["pruned_slow"]), ([True, False, True], 1))
@@ -226,16 +226,16 @@ class SlowNeighbourTests(TreeCase):
     def test_link_that_drains_in_time_stays_eager(self) -> None:
         for _ in range(3):
             self.to_bob.congest()
-            self.look(0.6)
+            self.pass_timeouts(0.6)
             self.to_bob.drain()
-            self.look(0.6)
+            self.pass_timeouts(0.6)
         self.assertEqual((self.prunes(self.to_bob), self.eager()), ([], [True, True, True]))
 
     def test_congestion_timeout_grows_with_measured_graft_timeout(self) -> None:
-        lateness = self.stage.core.catchup.lateness
-        lateness.measured(0.5 * _SLOW * LAN.graft_timeout)
+        lateness = self.stage.core.catchup.graft_timeout
+        lateness.add_sample(0.5 * _CONGESTION_TIMEOUT_FACTOR * LAN.graft_timeout)
         timeout = lateness.timeout
-        self.assertGreater(timeout, 1.4 * _SLOW * LAN.graft_timeout)
+        self.assertGreater(timeout, 1.4 * _CONGESTION_TIMEOUT_FACTOR * LAN.graft_timeout)
         self.to_bob.congest()
         self.stage.pass_time(0.9 * timeout)
         self.assertEqual(self.prunes(self.to_bob), [])
@@ -245,24 +245,24 @@ class SlowNeighbourTests(TreeCase):
     def test_prune_of_congested_link_carries_number_of_last_graft(self) -> None:
         self.to_bob.send(wire.Graft([], 5))
         self.to_bob.congest()
-        self.look()
+        self.pass_timeouts()
         self.assertEqual(self.prunes(self.to_bob), [5])
 
     def test_congested_link_is_pruned_only_once_another_link_is_eager(self) -> None:
         for line in (self.to_alice, self.to_carol):
             self.make_lazy(line)
         self.to_bob.congest()
-        self.look(3)
+        self.pass_timeouts(3)
         self.assertEqual(self.prunes(self.to_bob), [])
         self.to_alice.send(wire.Graft([], 1))
-        self.look()
+        self.pass_timeouts()
         self.assertEqual(self.prunes(self.to_bob), [0])
 
     def test_pruned_slow_link_gets_one_announcement_after_draining_and_can_graft(self) -> None:
-        stream = self.stage.core.spread.own
+        stream = self.stage.core.eager_push.own
         self.to_bob.congest()
         self.stage.broadcast("a")
-        self.look()
+        self.pass_timeouts()
         self.stage.broadcast("b")
         self.stage.pass_time(2 * LAN.frontier_interval)
         self.assertEqual(self.to_bob.take(), [wire.Prune(0)])
@@ -276,12 +276,12 @@ class SlowNeighbourTests(TreeCase):
 
     def test_bundles_requested_before_pruning_are_still_sent(self) -> None:
         """The neighbour asks no other peer for them."""
-        stream = self.stage.core.spread.own
+        stream = self.stage.core.eager_push.own
         self.stage.broadcast("a", "b")
         self.to_bob.take()
         self.to_bob.congest()
         self.to_bob.send(wire.Graft([(*stream, 1)], 1))
-        self.look()
+        self.pass_timeouts()
         self.assertEqual(self.prunes(self.to_bob), [1])
         self.to_bob.drain()
         self.stage.pass_time(0.01)
@@ -290,7 +290,7 @@ class SlowNeighbourTests(TreeCase):
     def test_congested_link_that_closes_is_not_pruned(self) -> None:
         self.to_bob.congest()
         self.to_bob.close()
-        self.look()
+        self.pass_timeouts()
         self.assertEqual((self.prunes(self.to_bob), self.stage.counts["pruned_slow"]), ([], 0))
 
 
@@ -300,7 +300,7 @@ class GraftingTests(TreeCase):
     def test_graft_makes_link_eager_and_is_served(self) -> None:
         self.make_lazy(self.to_bob)
         self.assertEqual(self.eager(), [True, False, True])
-        self.to_bob.send(wire.Graft([(*self.stage.core.spread.own, 1)], 1))
+        self.to_bob.send(wire.Graft([(*self.stage.core.eager_push.own, 1)], 1))
         self.stage.pass_time(0.01)
         self.assertEqual(self.to_bob.take_seqs(), [1])
         self.assertEqual(self.eager(), [True, True, True])

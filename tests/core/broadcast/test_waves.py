@@ -7,7 +7,14 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.core.puppet import OWN, Line, Puppet, Stage
 from twisted_p2p.core import wire
 from twisted_p2p.core.broadcast import waves
-from twisted_p2p.core.broadcast.waves import BURST, KEPT, RATE, SHARE, TICK, short
+from twisted_p2p.core.broadcast.waves import (
+    CHILD_TIMEOUT_FRACTION,
+    ECHO_INTERVAL,
+    MAX_WAVES,
+    WAVE_BURST,
+    WAVE_RATE,
+    short_id,
+)
 from twisted_p2p.core.config import LAN
 from twisted_p2p.core.wire import Echo, Wave
 
@@ -21,7 +28,7 @@ def neighbour(number: int) -> Puppet:
     return puppet
 
 
-class Case(SynchronousTestCase):
+class WaveCase(SynchronousTestCase):
     """Helpers for a peer with three neighbours: one sends waves, and two are its children."""
 
     def setUp(self) -> None:
@@ -32,9 +39,9 @@ class Case(SynchronousTestCase):
         for line in self.lines:
             line.take_all()
 
-    def place(self, seq: int = 1) -> wire.Place:
+    def place(self, seq: int = 1) -> wire.BundleRef:
         bundle = wire.read_bundle(self.asker.bundle(seq))
-        return (*bundle.stream, seq, bundle.sig[: wire.MARK])
+        return (*bundle.stream, seq, bundle.sig[: wire.SIGNATURE_PREFIX_LENGTH])
 
     def ask(self, seq: int = 1, name: str = NAME, wait: float = 1.0, is_all: bool = False) -> None:
         """Let the requester send a receipt wave for its bundle `seq`."""
@@ -45,7 +52,7 @@ class Case(SynchronousTestCase):
         return [frame for frame in line.take_all() if isinstance(frame, (Wave, Echo))]
 
 
-class WaveForwardingTests(Case):
+class WaveForwardingTests(WaveCase):
     """Waves travel down the tree, and echoes travel up."""
 
     def test_wait_decreases_at_each_hop_until_wave_is_dropped(self) -> None:
@@ -59,14 +66,16 @@ class WaveForwardingTests(Case):
     def test_wave_is_forwarded_and_echoes_are_merged_into_one(self) -> None:
         self.up.send_lines(self.asker.bundle(1))
         self.ask()
-        passed = Wave(NAME, SHARE, self.place())
+        passed = Wave(NAME, CHILD_TIMEOUT_FRACTION, self.place())
         self.assertEqual([self.taken(line) for line in self.lines], [[], [passed], [passed]])
-        self.left.send(Echo(NAME, short(self.one.peer) + "someone-"))
+        self.left.send(Echo(NAME, short_id(self.one.peer) + "someone-"))
         self.assertEqual(self.taken(self.up), [])
-        self.right.send(Echo(NAME, lost=short(self.two.peer)))
+        self.right.send(Echo(NAME, lost=short_id(self.two.peer)))
         [echo] = self.taken(self.up)
         assert isinstance(echo, Echo)
-        self.assertEqual(echo, Echo(NAME, short(OWN) + short(self.one.peer) + "someone-", short(self.two.peer)))
+        self.assertEqual(
+            echo, Echo(NAME, short_id(OWN) + short_id(self.one.peer) + "someone-", short_id(self.two.peer))
+        )
 
     def test_wave_skips_lazy_links_unless_flagged_for_all(self) -> None:
         self.left.send(wire.Prune(0))
@@ -81,11 +90,12 @@ class WaveForwardingTests(Case):
         self.ask()
         self.assertEqual(self.taken(old), [])
         self.assertEqual(
-            [self.taken(line) for line in (self.left, self.right)], [[Wave(NAME, SHARE, self.place(), True)]] * 2
+            [self.taken(line) for line in (self.left, self.right)],
+            [[Wave(NAME, CHILD_TIMEOUT_FRACTION, self.place(), True)]] * 2,
         )
 
     def test_merged_echo_never_exceeds_frame_limit(self) -> None:
-        self.patch(waves, "SPARE", 10**6)
+        self.patch(waves, "SPARE_SHORT_IDS", 10**6)
         self.up.send_lines(self.asker.bundle(1))
         self.ask()
         for line in (self.left, self.right):
@@ -98,20 +108,20 @@ class WaveForwardingTests(Case):
     def test_partial_results_are_sent_up_and_closed_link_is_not_awaited(self) -> None:
         self.up.send_lines(self.asker.bundle(1))
         self.ask(wait=5.0)
-        self.stage.pass_time(TICK)
-        self.assertEqual(self.taken(self.up), [Echo(NAME, short(OWN), more=True)])
-        self.left.send(Echo(NAME, short(self.one.peer), more=True))
-        self.stage.pass_time(TICK)
-        self.assertEqual(self.taken(self.up), [Echo(NAME, short(self.one.peer), more=True)])
+        self.stage.pass_time(ECHO_INTERVAL)
+        self.assertEqual(self.taken(self.up), [Echo(NAME, short_id(OWN), more=True)])
+        self.left.send(Echo(NAME, short_id(self.one.peer), more=True))
+        self.stage.pass_time(ECHO_INTERVAL)
+        self.assertEqual(self.taken(self.up), [Echo(NAME, short_id(self.one.peer), more=True)])
         self.left.send(Echo(NAME))
         self.right.close()
         self.assertEqual(self.taken(self.up), [Echo(NAME)])
 
     def test_echo_after_timeout_is_counted_and_ignored(self) -> None:
         self.ask()
-        self.stage.pass_time(1 + TICK)
+        self.stage.pass_time(1 + ECHO_INTERVAL)
         self.assertEqual(self.taken(self.up), [Echo(NAME)])
-        self.left.send(Echo(NAME, short(self.one.peer)))
+        self.left.send(Echo(NAME, short_id(self.one.peer)))
         self.assertEqual(self.taken(self.up), [])
         self.assertEqual(self.stage.counts["echo_unasked"], 1)
 
@@ -120,7 +130,7 @@ class WaveForwardingTests(Case):
         self.ask()
         self.left.send(Wave(NAME, 0.8, self.place()))
         self.right.send(Echo(NAME))
-        self.assertEqual(self.taken(self.up), [Echo(NAME, short(OWN))])
+        self.assertEqual(self.taken(self.up), [Echo(NAME, short_id(OWN))])
         self.left.take_all()
         self.left.send(Wave(NAME, 0.8, self.place()))
         self.assertEqual(self.taken(self.left), [Echo(NAME)])
@@ -130,7 +140,7 @@ class WaveForwardingTests(Case):
         self.assertEqual([self.taken(line) for line in self.lines], [[Echo(NAME)], [], []])
 
 
-class LocalResponseTests(Case):
+class LocalResponseTests(WaveCase):
     """A peer reports having a bundle only if it really has it."""
 
     def setUp(self) -> None:
@@ -143,38 +153,38 @@ class LocalResponseTests(Case):
         self.stage.pass_time(1)
         self.assertEqual(self.taken(self.up), [])
         self.up.send_lines(self.asker.bundle(1))
-        self.stage.pass_time(TICK)
-        self.assertEqual(self.taken(self.up), [Echo(NAME, short(OWN))])
+        self.stage.pass_time(ECHO_INTERVAL)
+        self.assertEqual(self.taken(self.up), [Echo(NAME, short_id(OWN))])
 
     def test_different_bundle_with_same_seq_is_reported_as_lost(self) -> None:
         self.up.send_lines(self.asker.bundle(1, "another"))
         self.ask()
-        self.assertEqual(self.taken(self.up), [Echo(NAME, lost=short(OWN))])
+        self.assertEqual(self.taken(self.up), [Echo(NAME, lost=short_id(OWN))])
 
     def test_bundle_inside_gap_is_reported_as_lost(self) -> None:
-        self.stage.core.spread.skip_to(self.asker.stream, 3)
+        self.stage.core.eager_push.skip_to(self.asker.stream, 3)
         self.ask()
-        self.assertEqual(self.taken(self.up), [Echo(NAME, lost=short(OWN))])
+        self.assertEqual(self.taken(self.up), [Echo(NAME, lost=short_id(OWN))])
 
 
-class WaveLimitTests(Case):
+class WaveLimitTests(WaveCase):
     """All wave state is bounded."""
 
     def test_waves_are_rate_limited_per_neighbour_and_bounded_in_total(self) -> None:
-        for n in range(KEPT + BURST):
+        for n in range(MAX_WAVES + WAVE_BURST):
             self.ask(name=f"{n:016x}", wait=60.0)
-        self.assertLessEqual(len(self.taken(self.left)), BURST + 1)
-        for n in range(KEPT + BURST):
-            self.stage.pass_time(1 / RATE)
+        self.assertLessEqual(len(self.taken(self.left)), WAVE_BURST + 1)
+        for n in range(MAX_WAVES + WAVE_BURST):
+            self.stage.pass_time(1 / WAVE_RATE)
             self.ask(name=f"f{n:015x}", wait=60.0)
-        self.assertEqual(len(self.stage.core.receipts.waves._waves), KEPT)
+        self.assertEqual(len(self.stage.core.receipts.waves._waves), MAX_WAVES)
 
     def test_echo_with_too_many_short_ids_is_ignored(self) -> None:
         self.up.send_lines(self.asker.bundle(1))
         self.ask()
         self.right.send(Echo(NAME))
         self.left.send(Echo(NAME, "x" * 8 * 1_000))
-        self.assertEqual(self.taken(self.up), [Echo(NAME, short(OWN))])
+        self.assertEqual(self.taken(self.up), [Echo(NAME, short_id(OWN))])
 
     def test_wave_from_non_member_is_ignored(self) -> None:
         stranger = self.stage.meet(neighbour(0x50), baseline=False)
@@ -183,6 +193,6 @@ class WaveLimitTests(Case):
 
     def test_expired_wave_leaves_no_state_or_timer(self) -> None:
         self.ask(wait=LAN.ping_interval)
-        self.stage.pass_time(LAN.ping_interval + 2 * TICK)
+        self.stage.pass_time(LAN.ping_interval + 2 * ECHO_INTERVAL)
         self.assertEqual(self.stage.core.receipts.waves._waves, {})
         self.assertIsNone(self.stage.core.receipts.waves._ticking)

@@ -8,26 +8,26 @@ from itertools import permutations
 import attrs
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_p2p.core.actions import Asked, HandOver, Kind
+from twisted_p2p.core.actions import HandOver, Kind, RequestReceived
 from twisted_p2p.core.config import LAN
 from twisted_p2p.sim.peer import Address, SimPeer
-from twisted_p2p.sim.routers import Routers
+from twisted_p2p.sim.routers import NatRouters
 from twisted_p2p.sim.world import World
 
 PUBLIC = "20.0.0.1"
 
 
-class CarrierGradeNat(Routers):
+class CarrierGradeNat(NatRouters):
     """Each subscriber has a second NAT, so no connection reaches it, not even from another subscriber."""
 
     def lets_in(self, dialler: SimPeer, target: SimPeer, dialled: Sequence[Address]) -> bool:
-        return target not in self.homes
+        return target not in self.public_ips
 
 
 class SharedNatTests(SynchronousTestCase):
     """A public server, and Ann and Bob behind one public address."""
 
-    def build(self, routers: Routers) -> None:
+    def build(self, routers: NatRouters) -> None:
         """Start the three peers."""
         self.world = World(1)
         self.world.routers = routers
@@ -47,22 +47,22 @@ class SharedNatTests(SynchronousTestCase):
         self.build(CarrierGradeNat())
         for count, give in enumerate((False, True, False, True), 1):
             if count > 2:
-                self.ann.core.links.dials.forgive()
+                self.ann.core.links.dials.clear_backoffs()
             [handed] = self.carry(give)
             self.assertEqual((bool(handed.link), handed.give), (True, give))
-            self.assertEqual(self.server.core.doorkeeper.relays, count)
+            self.assertEqual(self.server.core.relay_server.circuit_count, count)
         self.assertNotIn(Kind.FAILED, {change.kind for peer in self.world.peers for change in peer.changes})
 
     def test_piece_link_is_direct_within_one_lan(self) -> None:
         """Two laptops on one LAN do not send files through the server."""
-        self.build(Routers())
+        self.build(NatRouters())
         [handed] = self.carry(give=False)
-        self.assertEqual((bool(handed.link), self.server.core.doorkeeper.relays), (True, 0))
+        self.assertEqual((bool(handed.link), self.server.core.relay_server.circuit_count), (True, 0))
 
     def test_failure_is_reported_once_if_the_relay_fails_too(self) -> None:
         """The fetch learns that there is no link, and the peer does not retry without end."""
         self.build(CarrierGradeNat())
-        self.server.core.doorkeeper.is_able = False
+        self.server.core.relay_server.is_supported = False
         self.assertEqual(self.carry(give=False), [HandOver(0, self.bob.peer, give=False, is_ours=True)])
 
     def test_message_uses_the_recipients_relay_if_the_direct_dial_fails(self) -> None:
@@ -72,14 +72,14 @@ class SharedNatTests(SynchronousTestCase):
         servers = [world.genesis(address=("30.0.0.1", 5050))]
         servers += [world.newcomer(address=(f"30.{number}.0.1", 5050)) for number in range(1, 4)]
         world.run(5)
-        homes = [world.newcomer(server, home=PUBLIC) for server in servers]
+        nat_peers = [world.newcomer(server, home=PUBLIC) for server in servers]
         world.run(60)
         ann, bob = next(
             (ann, bob)
-            for ann, bob in permutations(homes, 2)
-            if not any(map(ann.core.asking.link_with, bob.core.overlay.active))
+            for ann, bob in permutations(nat_peers, 2)
+            if not any(map(ann.core.requester.link_with, bob.core.overlay.active))
         )
-        received: list[Asked] = []
+        received: list[RequestReceived] = []
         bob.on_asked = received.append
         ann.ask(bob.peer, 30)
         world.run(10)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import attrs
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.core.homes import Home, befriend
+from tests.core.homes import NATPuppet, befriend
 from tests.core.puppet import OWN, Line, Stage
 from twisted_p2p.core.config import LAN
 from twisted_p2p.core.wire import Letter, Returned
@@ -19,8 +19,8 @@ class ThrottleTests(SynchronousTestCase):
     def start(self, rate: int = RATE) -> None:
         """Start the relay."""
         self.stage = Stage(attrs.evolve(LAN, relay_rate=rate))
-        homes = [Home(number, OWN) for number in (0x10, 0x20, 0x30)]
-        self.ann, self.bob, self.eve = (befriend(self.stage, home, home.router) for home in homes)
+        nat_peers = [NATPuppet(number, OWN) for number in (0x10, 0x20, 0x30)]
+        self.ann, self.bob, self.eve = (befriend(self.stage, nat_peer, nat_peer.router) for nat_peer in nat_peers)
 
     def send(self, sender: Line, recipient: Line, *sizes: int) -> None:
         """Send relayed messages of the given sizes."""
@@ -29,7 +29,7 @@ class ThrottleTests(SynchronousTestCase):
 
     def received(self, line: Line) -> list[int]:
         """Return the sizes of the messages that have arrived since the last call."""
-        return [len(letter.box) for letter in line.take_kind(Letter)]
+        return [len(message.box) for message in line.take_kind(Letter)]
 
     def test_large_messages_share_the_relay_rate(self) -> None:
         """Two transfers together get the rate, plus one message each, and lose nothing."""

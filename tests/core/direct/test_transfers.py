@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.core.direct.test_asking import talker
+from tests.core.direct.test_asking import rpc_puppet
 from tests.core.puppet import Line, Puppet, Stage
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import HandOver, Reason
-from twisted_p2p.core.direct.asking import Question
-from twisted_p2p.core.direct.transfers import TAKEN, TAKEN_OF
+from twisted_p2p.core.direct.asking import OutgoingRequest
+from twisted_p2p.core.direct.transfers import MAX_INBOUND_PER_PEER, MAX_INBOUND_TRANSFERS
 from twisted_p2p.core.files.frames import Pieces
 
 
@@ -17,14 +17,14 @@ class TransferLinkTests(SynchronousTestCase):
     """Bob and a peer whose shell can take over links."""
 
     def setUp(self) -> None:
-        self.stage, self.bob = Stage(), talker(0x10)
-        self.stage.core.transfers.is_able = True
+        self.stage, self.bob = Stage(), rpc_puppet(0x10)
+        self.stage.core.transfers.is_supported = True
 
     def know(self, puppet: Puppet) -> None:
         """Add the record of `puppet` to the directory."""
-        teller = self.stage.meet(Puppet(0x70))
-        teller.send(wire.JoinedInNetwork(puppet.record()))
-        teller.close()
+        introducer = self.stage.meet(Puppet(0x70))
+        introducer.send(wire.JoinedInNetwork(puppet.record()))
+        introducer.close()
 
     def carry(self, peer: str, give: bool = False) -> None:
         self.stage.perform(self.stage.core.carry(peer, give, self.stage.now))
@@ -84,7 +84,7 @@ class TransferLinkTests(SynchronousTestCase):
         self.carry(self.bob.peer)
         self.stage.fail(self.stage.take_dials()[-1])
         self.assertEqual(self.handed(), failed)
-        for finds in (talker(0x20), None):
+        for finds in (rpc_puppet(0x20), None):
             self.setUp()
             line = self.dialled(finds=finds)
             self.assertEqual(line.take_kind(Pieces), [] if finds else [Pieces()])
@@ -105,8 +105,8 @@ class TransferLinkTests(SynchronousTestCase):
             line.send(Pieces(give))
             self.assertEqual(line.take_kind(Pieces), [Pieces()])
             self.assertEqual(self.handed(), [HandOver(line.number, self.bob.peer, not give, is_ours=False)])
-        for number in range(2, TAKEN_OF + 1):
-            self.assertEqual(self.take(self.bob).ended is None, number < TAKEN_OF)
+        for number in range(2, MAX_INBOUND_PER_PEER + 1):
+            self.assertEqual(self.take(self.bob).ended is None, number < MAX_INBOUND_PER_PEER)
 
     def take(self, puppet: Puppet, host: str = "") -> Line:
         """Let `puppet` request a transfer link."""
@@ -116,29 +116,31 @@ class TransferLinkTests(SynchronousTestCase):
         return line
 
     def test_inbound_link_is_refused_while_all_slots_are_evenly_used(self) -> None:
-        lines = [self.take(talker(number), f"10.0.{number}.1") for number in range(1, TAKEN + 1)]
+        lines = [self.take(rpc_puppet(number), f"10.0.{number}.1") for number in range(1, MAX_INBOUND_TRANSFERS + 1)]
         self.assertTrue(self.stage.core.transfers.is_full)
-        late = self.take(talker(0x81), "10.0.200.1")
+        late = self.take(rpc_puppet(0x81), "10.0.200.1")
         assert late.ended is not None
         self.assertEqual(late.ended.reason, Reason.TOO_MANY)
         lines[5].close()
-        self.assertIsNone(self.take(talker(0x82), "10.0.200.1").ended)
+        self.assertIsNone(self.take(rpc_puppet(0x82), "10.0.200.1").ended)
 
     def test_longest_unused_link_is_evicted_first(self) -> None:
-        lines = [self.take(talker(number), "10.0.0.1") for number in range(1, TAKEN + 1)]
+        lines = [self.take(rpc_puppet(number), "10.0.0.1") for number in range(1, MAX_INBOUND_TRANSFERS + 1)]
         for number, is_unused in ((3, True), (7, True), (9, True), (3, False)):
             self.stage.perform(self.stage.core.set_unused(lines[number].number, is_unused, self.stage.now))
         self.assertFalse(self.stage.core.transfers.is_full)
         for number in (7, 9):
-            self.assertIsNone(self.take(talker(0x80 + number), "10.0.0.1").ended)
+            self.assertIsNone(self.take(rpc_puppet(0x80 + number), "10.0.0.1").ended)
             self.assertEqual([line for line in lines if line.ended], [lines[each] for each in (7, 9) if each <= number])
-        self.assertIsNotNone(self.take(talker(0x90), "10.0.0.1").ended)
+        self.assertIsNotNone(self.take(rpc_puppet(0x90), "10.0.0.1").ended)
 
     def test_party_with_many_keys_or_addresses_loses_slot_to_newcomer(self) -> None:
         for host in ("10.0.0.1", "10.0.0.{}"):
             self.setUp()
-            lines = [self.take(talker(number), host.format(number)) for number in range(1, TAKEN + 1)]
-            self.assertIsNone(self.take(talker(0x81), "10.9.0.1").ended)
+            lines = [
+                self.take(rpc_puppet(number), host.format(number)) for number in range(1, MAX_INBOUND_TRANSFERS + 1)
+            ]
+            self.assertIsNone(self.take(rpc_puppet(0x81), "10.9.0.1").ended)
             self.assertEqual([line for line in lines if line.ended], lines[:1])
 
     def test_transfer_is_refused_on_neighbour_link_or_without_shell_support(self) -> None:
@@ -146,8 +148,8 @@ class TransferLinkTests(SynchronousTestCase):
         line.send(Pieces())
         assert line.ended is not None
         self.assertEqual(line.ended.reason, Reason.BAD_FRAME)
-        self.stage.core.transfers.is_able = False
-        line = self.stage.meet(talker(0x20))
+        self.stage.core.transfers.is_supported = False
+        line = self.stage.meet(rpc_puppet(0x20))
         line.send(Pieces())
         assert line.ended is not None
         self.assertEqual((line.ended.reason, self.handed()), (Reason.DONE, []))
@@ -155,7 +157,7 @@ class TransferLinkTests(SynchronousTestCase):
     def test_open_request_moves_to_another_link_after_handover(self) -> None:
         self.know(self.bob)
         line = self.stage.meet(self.bob)
-        self.stage.perform(self.stage.core.ask(self.bob.peer, Question(1, b"1"), 30, self.stage.now))
+        self.stage.perform(self.stage.core.ask(self.bob.peer, OutgoingRequest(1, b"1"), 30, self.stage.now))
         self.assertEqual(len(line.take_kind(wire.Ask)), 1)
         self.stage.take_dials()
         line.send(Pieces())

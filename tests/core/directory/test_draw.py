@@ -39,7 +39,7 @@ class DrawSetTests(SynchronousTestCase):
         drawn, rng = DrawSet(), random.Random(0)
         for number in range(1000):
             drawn.add(str(number))
-        twin = random.Random(0)
+        reference = random.Random(0)
         next(drawn.draw(rng))
-        twin.randrange(1000)
-        self.assertEqual(rng.random(), twin.random())
+        reference.randrange(1000)
+        self.assertEqual(rng.random(), reference.random())

@@ -15,9 +15,9 @@ from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Changed, Kind
 from twisted_p2p.core.buckets import TokenBuckets
 from twisted_p2p.core.config import LAN, Config
-from twisted_p2p.core.directory.entry import ALIVE, FAILED, LEFT, Fact, claim_order, record_order
+from twisted_p2p.core.directory.entry import ALIVE, FAILED, LEFT, MembershipUpdate, claim_order, record_order
 from twisted_p2p.core.directory.membership import Membership
-from twisted_p2p.core.turn import Turn
+from twisted_p2p.core.turn import TurnContext
 from twisted_p2p.core.wire import Claim, Record
 from twisted_p2p.sim.signing import CheapSigner, disputed_signature
 
@@ -48,30 +48,30 @@ class Directory:
 
     def __init__(self, config: Config = LAN, number: int = 0x80) -> None:
         self.verifier = CountingVerifier()
-        self.turn = Turn(config, random.Random(1))
+        self.turn = TurnContext(config, random.Random(1))
         self.turn.timers.advance(BEGINNING, config.stall)
         self.members = Membership(self.turn, NETWORK, CheapSigner(peer_id(number)), self.verifier)
-        self.members.introduce("10.0.0.1", 5050)
+        self.members.sign_own_record("10.0.0.1", 5050)
         self.members.enter()
-        self.news()
+        self.take_updates()
 
-    def merge(self, *facts: Fact, source: Puppet | None = None) -> bool:
+    def merge(self, *facts: MembershipUpdate, source: Puppet | None = None) -> bool:
         """Merge the updates in one call."""
-        records = [fact for fact in facts if isinstance(fact, Record)]
-        claims = [fact for fact in facts if isinstance(fact, Claim)]
+        records = [update for update in facts if isinstance(update, Record)]
+        claims = [update for update in facts if isinstance(update, Claim)]
         return self.members.merge(records, claims, source.peer if source else "")
 
     def pass_time(self, seconds: float) -> None:
         """Advance time by `seconds`."""
         self.turn.timers.advance(self.turn.now + seconds, 1e9)
 
-    def told(self) -> list[tuple[Kind, str]]:
+    def take_changes(self) -> list[tuple[Kind, str]]:
         """Consume and return the `Changed` events, as (kind, peer)."""
         return [(told.kind, told.peer) for told in self.turn.take() if isinstance(told, Changed)]
 
-    def news(self) -> list[Fact]:
+    def take_updates(self) -> list[MembershipUpdate]:
         """Consume and return the updates queued for flooding."""
-        return self.members.take_news()
+        return self.members.take_updates()
 
     def state(self) -> dict[str, Any]:
         """Return the record and claim of every other peer."""
@@ -84,15 +84,15 @@ class Directory:
         return entry.status if entry else ""
 
 
-def forged(fact: Any) -> Any:
+def forged(update: Any) -> Any:
     """Return the update with an invalid signature."""
-    return msgspec.structs.replace(fact, sig="0" * 128)
+    return msgspec.structs.replace(update, sig="0" * 128)
 
 
-def disputed(fact: Any) -> Any:
+def disputed(update: Any) -> Any:
     """Return the update with a signature that only some implementations accept."""
-    signer = fact.peer if isinstance(fact, Record) else fact.accuser
-    return msgspec.structs.replace(fact, sig=disputed_signature(signer, fact.signed_bytes(NETWORK)))
+    signer = update.peer if isinstance(update, Record) else update.accuser
+    return msgspec.structs.replace(update, sig=disputed_signature(signer, update.signed_bytes(NETWORK)))
 
 
 SUBJECTS = [ALICE, BOB, CAROL]
@@ -113,7 +113,7 @@ claims = st.builds(
 facts = st.lists(records | claims, max_size=10)
 
 
-def settled(offers: Sequence[Sequence[Fact]], everything: Sequence[Fact]) -> Directory:
+def settled(offers: Sequence[Sequence[MembershipUpdate]], everything: Sequence[MembershipUpdate]) -> Directory:
     """Return a directory that has merged `offers`, and then `everything` until nothing changes."""
     directory = Directory()
     for offer in offers:
@@ -122,8 +122,8 @@ def settled(offers: Sequence[Sequence[Fact]], everything: Sequence[Fact]) -> Dir
     while before != directory.state():
         before = directory.state()
         directory.merge(*sorted(everything, key=repr))
-        for fact in everything:
-            directory.merge(fact)
+        for update in everything:
+            directory.merge(update)
     return directory
 
 
@@ -132,7 +132,7 @@ class MergeTests(SynchronousTestCase):
 
     @given(facts, st.randoms(use_true_random=False), st.lists(st.integers(1, 4), max_size=10))
     def test_merge_is_independent_of_order_grouping_and_repetition(
-        self, everything: list[Fact], rng: random.Random, sizes: list[int]
+        self, everything: list[MembershipUpdate], rng: random.Random, sizes: list[int]
     ) -> None:
         mixed = [*everything, *rng.sample(everything, len(everything) // 2)]
         rng.shuffle(mixed)
@@ -149,55 +149,61 @@ class MergeTests(SynchronousTestCase):
         )
 
     @given(facts)
-    def test_two_directories_converge_by_exchanging_their_entries(self, everything: list[Fact]) -> None:
+    def test_two_directories_converge_by_exchanging_their_entries(self, everything: list[MembershipUpdate]) -> None:
         one, two = settled([], everything[::2]), settled([], everything[1::2])
         for _ in range(3):
             for source, target in ((one, two), (two, one)):
-                held = [fact for pair in source.state().values() for fact in pair if fact is not None]
+                held = [update for pair in source.state().values() for update in pair if update is not None]
                 target.merge(*held)
         self.assertEqual(one.state(), two.state())
 
     @given(facts)
-    def test_known_updates_cause_no_flooding_events_or_signature_checks(self, everything: list[Fact]) -> None:
+    def test_known_updates_cause_no_flooding_events_or_signature_checks(
+        self, everything: list[MembershipUpdate]
+    ) -> None:
         directory = settled([], everything)
-        directory.news(), directory.told()
-        held = [fact for pair in directory.state().values() for fact in pair if fact is not None]
+        directory.take_updates(), directory.take_changes()
+        held = [update for pair in directory.state().values() for update in pair if update is not None]
         directory.verifier.calls.clear()
         directory.merge(*held)
-        for fact in held:
-            directory.merge(fact)
-        self.assertEqual((directory.news(), directory.told(), directory.verifier.calls.total()), ([], [], 0))
+        for update in held:
+            directory.merge(update)
+        self.assertEqual(
+            (directory.take_updates(), directory.take_changes(), directory.verifier.calls.total()), ([], [], 0)
+        )
 
     @given(facts)
-    def test_record_with_the_highest_order_wins(self, everything: list[Fact]) -> None:
+    def test_record_with_the_highest_order_wins(self, everything: list[MembershipUpdate]) -> None:
         directory = settled([], everything)
         for puppet in SUBJECTS:
-            of_it = [fact for fact in everything if isinstance(fact, Record) and fact.peer == puppet.peer]
+            of_it = [update for update in everything if isinstance(update, Record) and update.peer == puppet.peer]
             held = directory.members.entries.get(puppet.peer)
             self.assertEqual(held.record if held else None, max(of_it, key=record_order, default=None))
 
     @given(facts)
-    def test_claim_applies_only_to_an_alive_record_of_the_same_incarnation(self, everything: list[Fact]) -> None:
+    def test_claim_applies_only_to_an_alive_record_of_the_same_incarnation(
+        self, everything: list[MembershipUpdate]
+    ) -> None:
         directory = settled([], everything)
         for puppet in SUBJECTS:
             held = directory.members.entries.get(puppet.peer)
             if held is None:
                 continue
             fitting = [
-                fact
-                for fact in everything
-                if isinstance(fact, Claim)
-                and (fact.peer, fact.incarnation) == (puppet.peer, held.record.incarnation)
-                and fact.accuser in directory.members.entries
+                update
+                for update in everything
+                if isinstance(update, Claim)
+                and (update.peer, update.incarnation) == (puppet.peer, held.record.incarnation)
+                and update.accuser in directory.members.entries
                 and held.record.state == "alive"
             ]
             self.assertEqual(held.claim, max(fitting, key=claim_order, default=None))
 
     def test_records_and_claims_are_totally_ordered(self) -> None:
         low, high, gone = record(ALICE, 1), record(ALICE, 2), record(ALICE, 1, "left")
-        twin = record(ALICE, 1, "alive", ("10.7.7.7", 1))
+        duplicate = record(ALICE, 1, "alive", ("10.7.7.7", 1))
         self.assertEqual(sorted([high, gone, low], key=record_order), [low, gone, high])
-        self.assertNotEqual(record_order(low), record_order(twin))
+        self.assertNotEqual(record_order(low), record_order(duplicate))
         one, two = claim(BOB, ALICE.peer, 1), claim(CAROL, ALICE.peer, 1)
         self.assertNotEqual(claim_order(one), claim_order(two))
         self.assertLess(claim_order(one), claim_order(claim(BOB, ALICE.peer, 2)))
@@ -214,15 +220,15 @@ class MergeTests(SynchronousTestCase):
         self.assertEqual(directory.status(ALICE), LEFT)
 
     def test_only_a_higher_incarnation_clears_a_claim(self) -> None:
-        twins = [record(ALICE, NOW_MS, address=("10.0.3.1", port)) for port in (1, 2)]
-        low, high = sorted(twins, key=record_order)
+        duplicates = [record(ALICE, NOW_MS, address=("10.0.3.1", port)) for port in (1, 2)]
+        low, high = sorted(duplicates, key=record_order)
         directory = Directory()
         directory.merge(low, record(BOB, NOW_MS))
         directory.merge(claim(BOB, ALICE.peer, NOW_MS))
-        directory.told()
+        directory.take_changes()
         directory.merge(high)
         self.assertEqual(directory.members.entries[ALICE.peer].record, high)
-        self.assertEqual((directory.status(ALICE), directory.told()), (FAILED, []))
+        self.assertEqual((directory.status(ALICE), directory.take_changes()), (FAILED, []))
         directory.merge(record(ALICE, NOW_MS + 1))
         self.assertEqual(directory.status(ALICE), ALIVE)
 
@@ -239,10 +245,10 @@ class MergeTests(SynchronousTestCase):
     def test_record_received_with_its_claim_is_not_reported_as_joined(self) -> None:
         directory = Directory()
         directory.merge(record(BOB, NOW_MS))
-        directory.told()
+        directory.take_changes()
         self.assertTrue(directory.merge(record(ALICE, NOW_MS), claim(BOB, ALICE.peer, NOW_MS)))
         self.assertEqual(directory.status(ALICE), FAILED)
-        self.assertEqual(directory.told(), [])
+        self.assertEqual(directory.take_changes(), [])
 
 
 class RejectedUpdateTests(SynchronousTestCase):
@@ -366,7 +372,7 @@ class UpdateRateLimitTests(SynchronousTestCase):
         self.directory = Directory(rates)
         self.many = [peer(number) for number in range(1, 20)]
         self.directory.merge(*(record(puppet, NOW_MS) for puppet in (ALICE, BOB, *self.many)))
-        self.directory.news()
+        self.directory.take_updates()
 
     def failed(self) -> int:
         """Count the peers listed as failed."""
@@ -376,7 +382,7 @@ class UpdateRateLimitTests(SynchronousTestCase):
         """Merge a claim against each puppet, and return how many were queued for flooding."""
         for puppet in puppets:
             self.assertTrue(self.directory.merge(claim(accuser, puppet.peer, NOW_MS)))
-        return len(self.directory.news())
+        return len(self.directory.take_updates())
 
     def test_claims_are_rate_limited_and_the_excess_is_counted(self) -> None:
         self.assertEqual((self.accuse(ALICE, self.many), self.failed()), (3, 3))
@@ -407,14 +413,16 @@ class UpdateRateLimitTests(SynchronousTestCase):
         """Other peers would drop the excess."""
         for puppet in self.many:
             self.directory.members.accuse(puppet.peer)
-        self.assertEqual((self.failed(), len(self.directory.news())), (3, 3))
+        self.assertEqual((self.failed(), len(self.directory.take_updates())), (3, 3))
 
     def test_claims_about_previously_unknown_peers_are_not_rate_limited(self) -> None:
         """A joining peer must learn of all earlier failures, even if only a few peers detected them."""
         fresh = Directory(self.directory.turn.config)
         claims = [claim(ALICE, puppet.peer, NOW_MS) for puppet in self.many]
         fresh.merge(record(ALICE, NOW_MS), *(record(puppet, NOW_MS) for puppet in self.many), *claims)
-        self.assertEqual((len(list(fresh.members.others(FAILED))), fresh.told()), (19, [(Kind.JOINED, ALICE.peer)]))
+        self.assertEqual(
+            (len(list(fresh.members.others(FAILED))), fresh.take_changes()), (19, [(Kind.JOINED, ALICE.peer)])
+        )
         self.assertEqual(self.accuse(ALICE, self.many), 3)
         unknown = peer(100)
         self.directory.merge(record(unknown, NOW_MS), claim(ALICE, unknown.peer, NOW_MS))
@@ -427,7 +435,7 @@ class UpdateRateLimitTests(SynchronousTestCase):
         self.accuse(ALICE, self.many)
         for _ in range(10):
             self.directory.merge(claim(ALICE, OWN, self.directory.members.own.incarnation))
-        self.assertEqual((self.directory.turn.counts["refuted"], len(self.directory.news())), (3, 3))
+        self.assertEqual((self.directory.turn.counts["refuted"], len(self.directory.take_updates())), (3, 3))
         self.directory.pass_time(10)
         self.directory.merge(claim(ALICE, OWN, self.directory.members.own.incarnation))
         self.assertEqual(self.directory.turn.counts["refuted"], 4)
@@ -435,7 +443,7 @@ class UpdateRateLimitTests(SynchronousTestCase):
     def test_records_of_one_peer_are_rate_limited_and_the_latest_is_accepted_later(self) -> None:
         for number in range(1, 11):
             self.assertTrue(self.directory.merge(record(ALICE, NOW_MS + number)))
-        self.assertEqual((len(self.directory.news()), self.directory.turn.counts["records_over_rate"]), (3, 7))
+        self.assertEqual((len(self.directory.take_updates()), self.directory.turn.counts["records_over_rate"]), (3, 7))
         self.directory.pass_time(10)
         self.directory.merge(record(ALICE, NOW_MS + 10))
         self.assertEqual(self.directory.members.entries[ALICE.peer].record, record(ALICE, NOW_MS + 10))
@@ -459,12 +467,12 @@ class UpdateRateLimitTests(SynchronousTestCase):
         self.directory.merge(record(ALICE, NOW_MS + 1))
         self.directory.merge(record(CAROL, NOW_MS), source=ALICE)
         members = self.directory.members
-        rations = members._rations
-        left = [len(b._full_at) for b in (rations._accusations, rations._renewals, rations._introductions)]
+        limits = members._rate_limits
+        left = [len(b._full_at) for b in (limits._accusations, limits._renewals, limits._introductions)]
         self.assertEqual(left, [1, 1, 1])
         self.directory.pass_time(1000)
         members.expire()
-        left = [len(b._full_at) for b in (rations._accusations, rations._renewals, rations._introductions)]
+        left = [len(b._full_at) for b in (limits._accusations, limits._renewals, limits._introductions)]
         self.assertEqual(left, [0, 0, 0])
 
     def test_introductions_are_rate_limited_per_source_before_verification(self) -> None:
@@ -472,21 +480,21 @@ class UpdateRateLimitTests(SynchronousTestCase):
         self.directory.verifier.calls.clear()
         for puppet in unknown:
             self.assertTrue(self.directory.merge(record(puppet, NOW_MS), source=ALICE))
-        self.assertEqual((len(self.directory.news()), self.directory.turn.counts["records_over_rate"]), (5, 15))
+        self.assertEqual((len(self.directory.take_updates()), self.directory.turn.counts["records_over_rate"]), (5, 15))
         self.assertEqual(self.directory.verifier.calls["p2p record"], 5)
         self.directory.merge(*(record(puppet, NOW_MS) for puppet in unknown), source=BOB)
-        self.assertEqual(len(self.directory.news()), 5)
+        self.assertEqual(len(self.directory.take_updates()), 5)
         self.directory.pass_time(4)
         self.directory.merge(*(record(puppet, NOW_MS) for puppet in unknown), source=ALICE)
-        self.assertEqual(len(self.directory.news()), 2)
+        self.assertEqual(len(self.directory.take_updates()), 2)
 
     def test_own_record_of_the_source_and_known_peers_are_not_introductions(self) -> None:
         unknown = [peer(number) for number in range(100, 120)]
         self.directory.merge(*(record(puppet, NOW_MS) for puppet in unknown), source=ALICE)
-        self.directory.news()
+        self.directory.take_updates()
         self.directory.merge(record(CAROL, NOW_MS), source=CAROL)
         self.directory.merge(record(BOB, NOW_MS + 1), source=ALICE)
-        self.assertEqual([fact.peer for fact in self.directory.news()], [CAROL.peer, BOB.peer])
+        self.assertEqual([update.peer for update in self.directory.take_updates()], [CAROL.peer, BOB.peer])
 
     def test_long_departed_peers_do_not_use_up_the_introduction_limit(self) -> None:
         for number in range(100, 120):
@@ -526,9 +534,9 @@ class OwnRecordTests(SynchronousTestCase):
         directory = Directory()
         own = directory.members.own
         directory.merge(record(ALICE, NOW_MS))
-        directory.news()
+        directory.take_updates()
         directory.merge(claim(ALICE, OWN, own.incarnation))
-        [refutation] = directory.news()
+        [refutation] = directory.take_updates()
         assert isinstance(refutation, Record)
         self.assertEqual((refutation.peer, refutation.state), (OWN, "alive"))
         self.assertGreater(refutation.incarnation, own.incarnation)
@@ -547,53 +555,53 @@ class OwnRecordTests(SynchronousTestCase):
         directory.merge(earlier)
         self.assertEqual(directory.members.own.incarnation, NOW_MS + DAY_MS + 1)
         self.assertEqual(directory.members.entries[OWN].status, ALIVE)
-        self.assertEqual(directory.news(), [directory.members.own])
+        self.assertEqual(directory.take_updates(), [directory.members.own])
 
     def test_duplicate_identity_is_reported_and_refuted_at_a_limited_rate(self) -> None:
         """Two processes with one key would otherwise refute each other indefinitely.
 
         A record that has left or failed is refuted regardless of the limit.
         """
-        directory, twin = Directory(), Puppet(0x80)
+        directory, duplicate = Directory(), Puppet(0x80)
         met: list[None] = []
-        directory.members.on_twin = lambda: met.append(None)
+        directory.members.on_duplicate_identity = lambda: met.append(None)
         directory.merge(record(ALICE, NOW_MS))
         for _ in range(10):
-            directory.merge(record(twin, directory.members.own.incarnation + 1))
+            directory.merge(record(duplicate, directory.members.own.incarnation + 1))
         counts = directory.turn.counts
         self.assertEqual((counts["refuted"], counts["own_records_over_rate"], len(met)), (3, 7, 10))
         directory.pass_time(60)
-        directory.merge(record(twin, directory.members.own.incarnation + 1))
+        directory.merge(record(duplicate, directory.members.own.incarnation + 1))
         self.assertEqual(counts["refuted"], 4)
-        directory.merge(record(twin, directory.members.own.incarnation + 1))
+        directory.merge(record(duplicate, directory.members.own.incarnation + 1))
         self.assertEqual(counts["refuted"], 4)
-        directory.merge(record(twin, directory.members.own.incarnation + 1, LEFT))
+        directory.merge(record(duplicate, directory.members.own.incarnation + 1, LEFT))
         self.assertEqual(counts["refuted"], 5)
         above = directory.members.own.incarnation + 1
-        directory.merge(record(twin, above), claim(ALICE, OWN, above))
-        self.assertEqual((counts["refuted"], directory.status(twin)), (6, ALIVE))
+        directory.merge(record(duplicate, above), claim(ALICE, OWN, above))
+        self.assertEqual((counts["refuted"], directory.status(duplicate)), (6, ALIVE))
 
     def test_duplicate_identity_cannot_exhaust_our_incarnations(self) -> None:
         for state in (ALIVE, LEFT):
-            directory, twin = Directory(), Puppet(0x80)
-            directory.merge(record(twin, 2**53 - 2))
+            directory, duplicate = Directory(), Puppet(0x80)
+            directory.merge(record(duplicate, 2**53 - 2))
             self.assertEqual(directory.members.own.incarnation, NOW_MS)
-            directory.merge(record(twin, LATEST - 1))
+            directory.merge(record(duplicate, LATEST - 1))
             self.assertEqual(directory.members.own.incarnation, LATEST)
-            directory.news()
-            directory.merge(record(twin, 2**53 - 1, state, ("10.7.7.7", 1)))
+            directory.take_updates()
+            directory.merge(record(duplicate, 2**53 - 1, state, ("10.7.7.7", 1)))
             directory.members.leave()
-            for said in (directory.members.own, *directory.news()):
+            for said in (directory.members.own, *directory.take_updates()):
                 self.assertLess(said.incarnation, 2**53)
             self.assertEqual(directory.members.own.state, LEFT)
 
     def test_old_updates_about_us_are_not_refuted(self) -> None:
         directory = Directory()
         directory.merge(record(ALICE, NOW_MS))
-        directory.news()
+        directory.take_updates()
         directory.merge(record(Puppet(0x80), NOW_MS - 1))
         directory.merge(claim(ALICE, OWN, NOW_MS - 1))
-        self.assertEqual((directory.news(), directory.turn.counts["refuted"]), ([], 0))
+        self.assertEqual((directory.take_updates(), directory.turn.counts["refuted"]), ([], 0))
 
     def test_refutation_after_leaving_keeps_the_state_left(self) -> None:
         directory = Directory()
@@ -605,23 +613,23 @@ class OwnRecordTests(SynchronousTestCase):
 
     def test_withdrawn_record_is_neither_listed_nor_flooded(self) -> None:
         directory = Directory()
-        directory.members.introduce("10.0.0.9", 5050, above=NOW_MS)
+        directory.members.sign_own_record("10.0.0.9", 5050, above=NOW_MS)
         directory.members.withdraw()
-        self.assertEqual((directory.news(), list(directory.members.entries)), ([], []))
+        self.assertEqual((directory.take_updates(), list(directory.members.entries)), ([], []))
         self.assertEqual(directory.members.digest.hashes(), {})
 
     def test_own_claim_is_dated_flooded_and_applied_locally_once(self) -> None:
         directory = Directory()
         directory.merge(record(ALICE, NOW_MS))
-        directory.news()
+        directory.take_updates()
         directory.members.accuse(ALICE.peer)
-        [accusation] = directory.news()
+        [accusation] = directory.take_updates()
         assert isinstance(accusation, Claim)
         said = (accusation.peer, accusation.incarnation, accusation.accuser, accusation.time)
         self.assertEqual(said, (ALICE.peer, NOW_MS, OWN, NOW_MS))
         self.assertEqual(directory.status(ALICE), FAILED)
         directory.members.accuse(ALICE.peer)
-        self.assertEqual(directory.news(), [])
+        self.assertEqual(directory.take_updates(), [])
 
 
 class ChangeEventTests(SynchronousTestCase):
@@ -630,34 +638,34 @@ class ChangeEventTests(SynchronousTestCase):
     def setUp(self) -> None:
         self.directory = Directory()
         self.directory.merge(record(BOB, NOW_MS))
-        self.directory.told()
+        self.directory.take_changes()
 
-    def told(self, *facts: Fact) -> list[Kind]:
+    def events_for(self, *facts: MembershipUpdate) -> list[Kind]:
         """Merge the updates, and return the kinds of the events about Alice."""
         self.directory.merge(*facts)
-        return [kind for kind, peer in self.directory.told() if peer == ALICE.peer]
+        return [kind for kind, peer in self.directory.take_changes() if peer == ALICE.peer]
 
     def test_join_failure_return_and_leave_are_each_reported_once(self) -> None:
-        self.assertEqual(self.told(record(ALICE, NOW_MS)), [Kind.JOINED])
-        self.assertEqual(self.told(record(ALICE, NOW_MS)), [])
-        self.assertEqual(self.told(claim(BOB, ALICE.peer, NOW_MS)), [Kind.FAILED])
-        self.assertEqual(self.told(claim(BOB, ALICE.peer, NOW_MS, BEGINNING + 1)), [])
-        self.assertEqual(self.told(record(ALICE, NOW_MS + 1)), [Kind.JOINED])
-        self.assertEqual(self.told(record(ALICE, NOW_MS + 2)), [])
-        self.assertEqual(self.told(record(ALICE, NOW_MS + 3, "left")), [Kind.LEFT])
-        self.assertEqual(self.told(record(ALICE, NOW_MS + 3, "left")), [])
+        self.assertEqual(self.events_for(record(ALICE, NOW_MS)), [Kind.JOINED])
+        self.assertEqual(self.events_for(record(ALICE, NOW_MS)), [])
+        self.assertEqual(self.events_for(claim(BOB, ALICE.peer, NOW_MS)), [Kind.FAILED])
+        self.assertEqual(self.events_for(claim(BOB, ALICE.peer, NOW_MS, BEGINNING + 1)), [])
+        self.assertEqual(self.events_for(record(ALICE, NOW_MS + 1)), [Kind.JOINED])
+        self.assertEqual(self.events_for(record(ALICE, NOW_MS + 2)), [])
+        self.assertEqual(self.events_for(record(ALICE, NOW_MS + 3, "left")), [Kind.LEFT])
+        self.assertEqual(self.events_for(record(ALICE, NOW_MS + 3, "left")), [])
 
     def test_leave_after_failure_is_not_reported(self) -> None:
-        self.told(record(ALICE, NOW_MS))
-        self.told(claim(BOB, ALICE.peer, NOW_MS))
-        self.assertEqual(self.told(record(ALICE, NOW_MS, "left")), [])
+        self.events_for(record(ALICE, NOW_MS))
+        self.events_for(claim(BOB, ALICE.peer, NOW_MS))
+        self.assertEqual(self.events_for(record(ALICE, NOW_MS, "left")), [])
 
     def test_peer_first_seen_as_left_is_not_reported(self) -> None:
-        self.assertEqual(self.told(record(ALICE, NOW_MS, "left")), [])
+        self.assertEqual(self.events_for(record(ALICE, NOW_MS, "left")), [])
         self.assertEqual(self.directory.status(ALICE), LEFT)
 
     def test_address_change_is_reported_as_joined(self) -> None:
-        self.told(record(ALICE, NOW_MS))
+        self.events_for(record(ALICE, NOW_MS))
         self.directory.merge(record(ALICE, NOW_MS + 1, address=("10.9.9.9", 9)))
         [changed] = [told for told in self.directory.turn.take() if isinstance(told, Changed)]
         self.assertEqual((changed.kind, changed.ip_addr, changed.port), (Kind.JOINED, "10.9.9.9", 9))
@@ -672,11 +680,11 @@ class FutureTimestampTests(SynchronousTestCase):
         self.directory.merge(record(ALICE, NOW_MS), record(BOB, NOW_MS))
 
     def test_record_beyond_the_clock_limit_is_ignored_without_error(self) -> None:
-        for ahead, is_believed in ((-1, True), (0, True), (1, False)):
+        for ahead, is_accepted in ((-1, True), (0, True), (1, False)):
             directory = Directory()
             self.assertTrue(directory.merge(record(ALICE, LATEST + ahead)))
-            self.assertEqual(directory.status(ALICE), ALIVE if is_believed else "", ahead)
-            self.assertEqual(directory.turn.counts["records_from_the_future"], not is_believed)
+            self.assertEqual(directory.status(ALICE), ALIVE if is_accepted else "", ahead)
+            self.assertEqual(directory.turn.counts["records_from_the_future"], not is_accepted)
 
     def test_future_record_does_not_replace_the_held_record_or_block_a_claim(self) -> None:
         self.directory.merge(record(ALICE, LATEST + 1), claim(BOB, ALICE.peer, NOW_MS))
@@ -707,16 +715,16 @@ class FutureTimestampTests(SynchronousTestCase):
         """Other peers would reject the higher incarnation too."""
         self.directory.merge(record(Puppet(0x80), LATEST + 1))
         self.assertEqual(self.directory.members.own.incarnation, NOW_MS)
-        self.directory.members.introduce("10.0.0.1", 5050, above=LATEST + 1)
+        self.directory.members.sign_own_record("10.0.0.1", 5050, above=LATEST + 1)
         self.assertEqual(self.directory.members.own.incarnation, NOW_MS)
-        self.directory.members.introduce("10.0.0.1", 5050, above=LATEST - 1)
+        self.directory.members.sign_own_record("10.0.0.1", 5050, above=LATEST - 1)
         self.assertEqual(self.directory.members.own.incarnation, LATEST)
 
     def test_future_record_stored_under_a_wrong_clock_is_not_restored(self) -> None:
         later = Directory()
         later.pass_time(1)
         later.merge(record(ALICE, LATEST + 1), record(BOB, LATEST))
-        kept = [later.members.kept(puppet.peer) for puppet in (ALICE, BOB)]
+        kept = [later.members.stored_entry(puppet.peer) for puppet in (ALICE, BOB)]
         directory = Directory()
         directory.members.restore(one for one in kept if one is not None)
         self.assertEqual((directory.status(ALICE), directory.status(BOB)), ("", ALIVE))
@@ -763,11 +771,11 @@ class AddressRangeTests(SynchronousTestCase):
         directory = Directory(attrs.evolve(LAN, max_peers=11))
         tried = Puppet(0xFF)
         directory.merge(record(tried, NOW_MS))
-        directory.members.where.found(tried.peer)
+        directory.members.live_peers.mark_reached(tried.peer)
         for number in range(100):
             directory.merge(self.invented(number, f"10.0.1.{number}"))
         self.assertEqual(directory.status(tried), ALIVE)
-        self.assertEqual(directory.members.where.living, 10)
+        self.assertEqual(directory.members.live_peers.living, 10)
 
     def test_record_rejected_for_lack_of_room_counts_as_an_introduction(self) -> None:
         directory = self.flooded(30)
@@ -778,27 +786,27 @@ class AddressRangeTests(SynchronousTestCase):
 
     def test_evicted_peer_is_reported_as_forgotten(self) -> None:
         directory = self.flooded(30)
-        self.assertEqual([peer for kind, peer in directory.told() if kind is Kind.FORGOTTEN], [])
+        self.assertEqual([peer for kind, peer in directory.take_changes() if kind is Kind.FORGOTTEN], [])
         directory.merge(self.invented(20, "20.20.1.1"))
-        forgotten = [peer for kind, peer in directory.told() if kind is Kind.FORGOTTEN]
+        forgotten = [peer for kind, peer in directory.take_changes() if kind is Kind.FORGOTTEN]
         self.assertEqual(len(forgotten), 1)
         self.assertNotIn(forgotten[0], directory.members.entries)
 
     def test_address_change_clears_the_tried_status(self) -> None:
         directory = Directory()
         directory.merge(record(ALICE, NOW_MS))
-        directory.members.where.found(ALICE.peer)
+        directory.members.live_peers.mark_reached(ALICE.peer)
         directory.merge(record(ALICE, NOW_MS + 1))
-        self.assertIn(ALICE.peer, directory.members.where.tried)
+        self.assertIn(ALICE.peer, directory.members.live_peers.tried)
         directory.merge(record(ALICE, NOW_MS + 2, address=("10.0.2.1", 5050)))
-        self.assertNotIn(ALICE.peer, directory.members.where.tried)
+        self.assertNotIn(ALICE.peer, directory.members.live_peers.tried)
 
     def test_sample_limits_one_range_to_about_half_and_keeps_tried_peers(self) -> None:
         directory = Directory(attrs.evolve(LAN, max_known=20))
         for number in range(20):
             directory.merge(self.invented(number, f"20.{number}.1.1"))
         for number in range(5):
-            directory.members.where.found(self.invented(number, f"20.{number}.1.1").peer)
+            directory.members.live_peers.mark_reached(self.invented(number, f"20.{number}.1.1").peer)
         for number in range(3000):
             directory.merge(self.invented(1000 + number, f"66.6.{number % 256}.1"))
         hosts = [record.ip_addr for record in directory.members.others()]
@@ -811,10 +819,11 @@ class AddressRangeTests(SynchronousTestCase):
             directory.merge(self.invented(number, f"20.{number}.1.1"))
         for number in range(1000):
             directory.merge(self.invented(1000 + number, f"66.6.{number % 20}.1"))
-        firsts = [next(directory.members.where.drawn_by_range()).ip_addr for _ in range(1000)]
+        firsts = [next(directory.members.live_peers.draw_by_range()).ip_addr for _ in range(1000)]
         self.assertTrue(50 < sum(host.startswith("66.") for host in firsts) < 150)
         named = [
-            [record for record, _ in zip(directory.members.where.mixed(), range(8), strict=False)] for _ in range(50)
+            [record for record, _ in zip(directory.members.live_peers.draw_mixed(), range(8), strict=False)]
+            for _ in range(50)
         ]
         self.assertTrue(all(sum(record.ip_addr.startswith("20.") for record in records) >= 3 for records in named))
 
@@ -822,18 +831,18 @@ class AddressRangeTests(SynchronousTestCase):
         """An attacker therefore cannot dominate by inventing addresses in many ranges."""
         directory = Directory()
         directory.merge(record(ALICE, NOW_MS))
-        directory.members.where.found(ALICE.peer)
+        directory.members.live_peers.mark_reached(ALICE.peer)
         for number in range(1000):
             directory.merge(self.invented(number, f"{20 + number // 200}.{number % 200}.1.1"))
-        firsts = [next(directory.members.where.drawn_by_range()).peer for _ in range(1000)]
+        firsts = [next(directory.members.live_peers.draw_by_range()).peer for _ in range(1000)]
         self.assertTrue(430 < firsts.count(ALICE.peer) < 570, firsts.count(ALICE.peer))
 
     def test_all_peers_are_drawn_if_they_share_one_range(self) -> None:
         directory = Directory()
         for number in range(50):
             directory.merge(self.invented(number, f"10.0.1.{number}"))
-        self.assertEqual(len({record.peer for record in directory.members.where.drawn_by_range()}), 50)
-        self.assertEqual(len({record.peer for record in directory.members.where.mixed()}), 50)
+        self.assertEqual(len({record.peer for record in directory.members.live_peers.draw_by_range()}), 50)
+        self.assertEqual(len({record.peer for record in directory.members.live_peers.draw_mixed()}), 50)
 
 
 class ExpiryTests(SynchronousTestCase):

@@ -9,15 +9,15 @@ from hypothesis import given
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_p2p.core.directory.ranges import Ranges, range_of
+from twisted_p2p.core.directory.ranges import RangeIndex, range_of
 
 HOSTS = [f"{first}.{second}.{third}.1" for first in (20, 66) for second in range(3) for third in range(3)]
 changes = st.lists(st.tuples(st.integers(0, 9), st.none() | st.sampled_from([*HOSTS, "a.example", "2001:db8::1"])))
 
 
-def filled(*hosts: str) -> Ranges:
+def filled(*hosts: str) -> RangeIndex:
     """Return an index with one peer at each host."""
-    ranges = Ranges()
+    ranges = RangeIndex()
     for number, host in enumerate(hosts):
         ranges.add(f"{number}", host)
     return ranges
@@ -58,14 +58,14 @@ class RangeIndexTests(SynchronousTestCase):
 
     def test_oversized_group_prefers_a_narrow_group_over_a_wide_group(self) -> None:
         ranges = filled(*["20.0.0.1"] * 5, *["66.6.1.1"] * 4, *["66.6.2.1"] * 3)
-        self.assertEqual(len(ranges.crowd(3)), 4)
-        self.assertEqual(len(ranges.crowd(6)), 7)
-        self.assertEqual(ranges.crowd(7), [])
-        self.assertEqual(Ranges().crowd(0), [])
+        self.assertEqual(len(ranges.oversized_group(3)), 4)
+        self.assertEqual(len(ranges.oversized_group(6)), 7)
+        self.assertEqual(ranges.oversized_group(7), [])
+        self.assertEqual(RangeIndex().oversized_group(0), [])
 
     @given(changes)
     def test_index_after_any_changes_equals_a_fresh_index(self, changes: list[tuple[int, str | None]]) -> None:
-        ranges, left = Ranges(), dict[str, str]()
+        ranges, left = RangeIndex(), dict[str, str]()
         for number, host in changes:
             if host is None:
                 ranges.discard(f"{number}")
@@ -73,7 +73,7 @@ class RangeIndexTests(SynchronousTestCase):
             else:
                 ranges.add(f"{number}", host)
                 left[f"{number}"] = host
-        fresh = Ranges()
+        fresh = RangeIndex()
         for peer, host in left.items():
             fresh.add(peer, host)
         self.assertEqual(len(ranges), len(left))

@@ -11,14 +11,14 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.core.files.manifest import (
     FILE_MAX,
-    HASH,
-    PIECE,
-    PIECE_MAX,
-    PIECES,
+    HASH_SIZE,
+    MAX_PIECE_SIZE,
+    MIN_PIECE_SIZE,
+    TARGET_PIECE_COUNT,
     Manifest,
     bits_from_bytes,
     bits_to_bytes,
-    count_of,
+    piece_count,
     piece_size,
 )
 
@@ -31,20 +31,20 @@ class ManifestTests(SynchronousTestCase):
     def test_piece_size_grows_with_the_file_up_to_a_maximum(self) -> None:
         """This keeps the list of hashes short, and a piece small enough for memory."""
         for size, length, count in (
-            (0, PIECE, 0),
-            (1, PIECE, 1),
-            (PIECE, PIECE, 1),
-            (PIECE + 1, PIECE, 2),
+            (0, MIN_PIECE_SIZE, 0),
+            (1, MIN_PIECE_SIZE, 1),
+            (MIN_PIECE_SIZE, MIN_PIECE_SIZE, 1),
+            (MIN_PIECE_SIZE + 1, MIN_PIECE_SIZE, 2),
             (5_000_000_000, 2**20, 4_769),
-            (PIECE * PIECES, PIECE, PIECES),
-            (PIECE * PIECES + 1, 2 * PIECE, PIECES // 2 + 1),
-            (FILE_MAX, PIECE_MAX, 2**20),
+            (MIN_PIECE_SIZE * TARGET_PIECE_COUNT, MIN_PIECE_SIZE, TARGET_PIECE_COUNT),
+            (MIN_PIECE_SIZE * TARGET_PIECE_COUNT + 1, 2 * MIN_PIECE_SIZE, TARGET_PIECE_COUNT // 2 + 1),
+            (FILE_MAX, MAX_PIECE_SIZE, 2**20),
         ):
-            self.assertEqual((piece_size(size), count_of(size)), (length, count))
+            self.assertEqual((piece_size(size), piece_count(size)), (length, count))
 
-    @given(st.integers(0, 40 * PIECE))
+    @given(st.integers(0, 40 * MIN_PIECE_SIZE))
     def test_pieces_cover_the_file_without_gaps_or_overlaps(self, size: int) -> None:
-        manifest, end = Manifest(size, bytes(HASH * count_of(size))), 0
+        manifest, end = Manifest(size, bytes(HASH_SIZE * piece_count(size))), 0
         for number in range(manifest.count):
             begin, length = manifest.extent(number)
             self.assertEqual(begin, end)
@@ -53,11 +53,11 @@ class ManifestTests(SynchronousTestCase):
         self.assertEqual(end, size)
 
     def test_id_covers_the_size_and_hashes_as_the_specification_says(self) -> None:
-        data = b"x" * PIECE + b"y"
-        hashes = hashlib.sha256(data[:PIECE]).digest() + hashlib.sha256(b"y").digest()
-        manifest = Manifest(PIECE + 1, hashes)
+        data = b"x" * MIN_PIECE_SIZE + b"y"
+        hashes = hashlib.sha256(data[:MIN_PIECE_SIZE]).digest() + hashlib.sha256(b"y").digest()
+        manifest = Manifest(MIN_PIECE_SIZE + 1, hashes)
         self.assertEqual(manifest.id, hashlib.sha256(b"p2p file\n262145\n" + hashes).hexdigest())
-        self.assertNotEqual(manifest.id, Manifest(PIECE + 2, hashes).id)
+        self.assertNotEqual(manifest.id, Manifest(MIN_PIECE_SIZE + 2, hashes).id)
         example = Manifest(1, hashlib.sha256(b"a").digest()).id
         self.assertIn(f"    {example}\n", (ROOT / "docs" / "internals/protocol/files.md").read_text("utf-8"))
         self.assertTrue(manifest.is_piece(1, b"y"))

@@ -13,9 +13,9 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.core.puppet import NETWORK, OWN, Line, Puppet, Stage, peer_id
 from twisted_p2p.core import wire
-from twisted_p2p.core.actions import Dial, Kind, Objection, Reason
+from twisted_p2p.core.actions import Dial, Kind, Reason, RefusalReason
 from twisted_p2p.core.config import LAN
-from twisted_p2p.core.links.access import Access, PeerList, Role, admission, derive_key
+from twisted_p2p.core.links.access import AccessRules, PeerList, Role, admission_proof, derive_key
 
 OLD, NEW, OTHER = (derive_key(secret, NETWORK) for secret in (b"old" * 16, b"new" * 16, b"other" * 16))
 BINDING = b"\x07" * 32
@@ -48,21 +48,21 @@ class ProofTests(SynchronousTestCase):
             (*good[:4], "exporter 01"),
             (*good[:4], "nonces 00"),
         )
-        proofs = {admission(*arguments) for arguments in (good, *others)}
+        proofs = {admission_proof(*arguments) for arguments in (good, *others)}
         self.assertEqual(len(proofs), 6)
 
     def test_proven_key_returns_the_matching_key_or_the_refusal_reason(self) -> None:
         for proven, accepted in product((OLD, NEW, OTHER), STEPS):
-            proof = admission(proven, Role.DIALLER, OWN, peer_id(1), "exporter 00")
-            found = Access(accepted).proven_key(proof, Role.DIALLER, OWN, peer_id(1), "exporter 00")
-            self.assertEqual(found, proven if proven in accepted else Objection.WRONG_KEY)
+            proof = admission_proof(proven, Role.DIALLER, OWN, peer_id(1), "exporter 00")
+            found = AccessRules(accepted).proven_key(proof, Role.DIALLER, OWN, peer_id(1), "exporter 00")
+            self.assertEqual(found, proven if proven in accepted else RefusalReason.WRONG_KEY)
         arguments = (Role.DIALLER, OWN, peer_id(1), "exporter 00")
-        self.assertEqual(Access((OLD,)).proven_key("", *arguments), Objection.NO_KEY)
-        self.assertEqual(Access().proven_key("", *arguments), b"")
-        self.assertEqual(Access().proven_key("0" * 64, *arguments), Objection.KEY_UNWANTED)
+        self.assertEqual(AccessRules((OLD,)).proven_key("", *arguments), RefusalReason.NO_KEY)
+        self.assertEqual(AccessRules().proven_key("", *arguments), b"")
+        self.assertEqual(AccessRules().proven_key("0" * 64, *arguments), RefusalReason.KEY_UNWANTED)
 
     def test_secrets_do_not_appear_in_reprs(self) -> None:
-        stage = Stage(access=Access((OLD,)))
+        stage = Stage(access=AccessRules((OLD,)))
         line = TLSLine.inbound(stage, Puppet(0x10))
         line.send(line.keyed_hello(OLD))
         link = stage.core.links.by_id[line.number]
@@ -101,7 +101,7 @@ class TLSLine(Line):
 
     def admission(self, key: bytes, role: Role = Role.DIALLER) -> str:
         """Return the puppet's proof of the network key."""
-        return admission(key, role, self.puppet.peer, OWN, f"exporter {self.binding.hex()}")
+        return admission_proof(key, role, self.puppet.peer, OWN, f"exporter {self.binding.hex()}")
 
     def keyed_hello(self, key: bytes, role: Role = Role.DIALLER) -> wire.Hello:
         """Return the puppet's HELLO with a proof of `key`."""
@@ -118,7 +118,7 @@ class AccessCase(SynchronousTestCase):
     def setUp(self) -> None:
         self.puppet = Puppet(0x10)
 
-    def check_refused(self, line: Line, why: Objection) -> None:
+    def check_refused(self, line: Line, why: RefusalReason) -> None:
         """Assert that the puppet received only "not-admitted", and that the local report gives `why`."""
         self.assertEqual(
             [frame for frame in line.peek() if not isinstance(frame, wire.Hello)], [wire.Bye("not-admitted")]
@@ -146,62 +146,62 @@ class TLSKeyTests(AccessCase):
 
     def test_inbound_proof_is_answered_with_a_proof_of_the_same_key(self) -> None:
         for keys, key in ((STEPS[0], OLD), (STEPS[1], OLD), (STEPS[1], NEW), (STEPS[2], OLD), (STEPS[3], NEW)):
-            stage = Stage(access=Access(keys))
+            stage = Stage(access=AccessRules(keys))
             line = TLSLine.inbound(stage, self.puppet)
             self.assertEqual(line.take(), [])
             line.send(line.keyed_hello(key))
             [hello] = line.take_kind(wire.Hello)
             assert isinstance(hello, wire.Hello)
-            expected = admission(key, Role.DIALLED, OWN, self.puppet.peer, f"exporter {BINDING.hex()}")
+            expected = admission_proof(key, Role.DIALLED, OWN, self.puppet.peer, f"exporter {BINDING.hex()}")
             self.assertEqual(hello.admission, expected)
             self.check_open(line)
             self.assertEqual(stage.refused, [])
 
     def test_dialler_proves_its_first_key_and_accepts_any_of_its_keys(self) -> None:
         for keys, answer in product(STEPS, (OLD, NEW)):
-            stage = Stage(access=Access(keys))
+            stage = Stage(access=AccessRules(keys))
             line = TLSLine.dialled(stage, self.puppet, self.dial_of(stage, self.puppet))
             [hello] = line.take()
             assert isinstance(hello, wire.Hello)
-            expected = admission(keys[0], Role.DIALLER, OWN, self.puppet.peer, f"exporter {BINDING.hex()}")
+            expected = admission_proof(keys[0], Role.DIALLER, OWN, self.puppet.peer, f"exporter {BINDING.hex()}")
             self.assertEqual(hello.admission, expected)
             line.send(line.keyed_hello(answer, Role.DIALLED))
             if answer in keys:
                 self.check_open(line)
             else:
-                self.assertEqual(stage.refused[-1].why, Objection.WRONG_KEY)
+                self.assertEqual(stage.refused[-1].why, RefusalReason.WRONG_KEY)
                 self.assertIsNotNone(line.ended)
 
     def test_wrong_missing_or_unexpected_key_receives_only_a_refusal(self) -> None:
         for keys, key, why in (
-            ((OLD,), OTHER, Objection.WRONG_KEY),
-            ((OLD,), None, Objection.NO_KEY),
-            ((), OLD, Objection.KEY_UNWANTED),
+            ((OLD,), OTHER, RefusalReason.WRONG_KEY),
+            ((OLD,), None, RefusalReason.NO_KEY),
+            ((), OLD, RefusalReason.KEY_UNWANTED),
         ):
-            stage = Stage(access=Access(keys))
+            stage = Stage(access=AccessRules(keys))
             line = TLSLine.inbound(stage, self.puppet)
             line.send(line.hello() if key is None else line.keyed_hello(key))
             self.assertEqual([type(frame) for frame in line.peek()], [wire.Bye])
             self.check_refused(line, why)
 
     def test_proof_replayed_on_another_connection_is_refused(self) -> None:
-        stage = Stage(access=Access((OLD,)))
+        stage = Stage(access=AccessRules((OLD,)))
         first = TLSLine.inbound(stage, self.puppet)
         proof = first.admission(OLD)
         second = TLSLine.inbound(stage, self.puppet, binding=b"\x08" * 32)
         second.send(second.hello_with(proof))
-        self.check_refused(second, Objection.WRONG_KEY)
+        self.check_refused(second, RefusalReason.WRONG_KEY)
         first.send(first.hello_with(proof))
         self.check_open(first)
 
     def test_proof_made_by_another_peer_is_refused(self) -> None:
-        stage = Stage(access=Access((OLD,)))
+        stage = Stage(access=AccessRules((OLD,)))
         line, other = TLSLine.inbound(stage, self.puppet), TLSLine.inbound(stage, Puppet(0x20))
         line.send(line.hello_with(other.admission(OLD)))
-        self.check_refused(line, Objection.WRONG_KEY)
+        self.check_refused(line, RefusalReason.WRONG_KEY)
 
     def test_reflected_proof_or_proof_for_the_wrong_role_is_refused(self) -> None:
-        stage = Stage(access=Access((OLD,)))
+        stage = Stage(access=AccessRules((OLD,)))
         for reflect in (True, False):
             puppet = Puppet(0x30 + reflect)
             line = TLSLine.dialled(stage, puppet, self.dial_of(stage, puppet))
@@ -209,23 +209,23 @@ class TLSKeyTests(AccessCase):
             assert isinstance(hello, wire.Hello)
             line.send(line.hello_with(hello.admission if reflect else line.admission(OLD, Role.DIALLER)))
             assert line.ended is not None
-            self.assertEqual((line.ended.reason, stage.refused[-1].why), (Reason.NOT_ADMITTED, Objection.WRONG_KEY))
+            self.assertEqual((line.ended.reason, stage.refused[-1].why), (Reason.NOT_ADMITTED, RefusalReason.WRONG_KEY))
 
     def test_connection_without_channel_binding_is_refused_if_a_key_is_set(self) -> None:
         for keys, reason in (((OLD,), Reason.NO_TLS), ((), None)):
-            stage = Stage(access=Access(keys))
+            stage = Stage(access=AccessRules(keys))
             line = TLSLine.inbound(stage, self.puppet, binding=b"")
             self.assertEqual(line.ended.reason if line.ended else None, reason)
 
     def test_network_key_does_not_allow_using_another_peers_record(self) -> None:
-        stage = Stage(access=Access((OLD,)))
+        stage = Stage(access=AccessRules((OLD,)))
         line = TLSLine.inbound(stage, self.puppet)
         line.send(msgspec.structs.replace(line.keyed_hello(OLD), record=Puppet(0x20).record()))
         assert line.ended is not None
         self.assertEqual(line.ended.reason, Reason.BAD_SIGNATURE)
 
     def test_self_dial_reports_own_address_even_if_not_on_the_allow_list(self) -> None:
-        stage = Stage(access=Access((OLD,), allow=listed(peer_id(0x20))), joined=False)
+        stage = Stage(access=AccessRules((OLD,), allow=listed(peer_id(0x20))), joined=False)
         stage.perform(stage.core.join([("10.0.0.1", 5050)], stage.now))
         [dial] = stage.take_dials()
         line = TLSLine.dialled(stage, Puppet(0x80), dial)
@@ -235,7 +235,7 @@ class TLSKeyTests(AccessCase):
         back.send(hello)
         self.assertEqual(back.take(), [wire.Bye("own-address")])
         line.send(wire.Bye("own-address"))
-        self.assertEqual([*stage.core.links.hints.own], [("10.0.0.1", 5050)])
+        self.assertEqual([*stage.core.links.seeds.own], [("10.0.0.1", 5050)])
 
 
 class PlaintextKeyTests(AccessCase):
@@ -244,7 +244,7 @@ class PlaintextKeyTests(AccessCase):
     def admission(self, line: Line, theirs: str, key: bytes, role: Role) -> str:
         """Return the puppet's proof of the network key."""
         nonces = (line.nonce, theirs) if role is Role.DIALLER else (theirs, line.nonce)
-        return admission(key, role, line.puppet.peer, OWN, "nonces {} {}".format(*nonces))
+        return admission_proof(key, role, line.puppet.peer, OWN, "nonces {} {}".format(*nonces))
 
     def proof(self, line: Line, hello: wire.Frame, key: bytes | None, role: Role = Role.DIALLER) -> wire.Proof:
         """Return the puppet's PROOF of its own key and the network key."""
@@ -254,7 +254,7 @@ class PlaintextKeyTests(AccessCase):
 
     def test_dialled_peer_proves_the_same_key_only_after_the_dialler(self) -> None:
         for keys, key in product(STEPS, (OLD, NEW)):
-            stage = Stage(access=Access(keys))
+            stage = Stage(access=AccessRules(keys))
             line = stage.connect(self.puppet)
             line.send(line.hello())
             [hello] = line.take()
@@ -262,23 +262,25 @@ class PlaintextKeyTests(AccessCase):
             self.assertEqual(hello.admission, "")
             line.send(self.proof(line, hello, key))
             if key not in keys:
-                self.check_refused(line, Objection.WRONG_KEY)
+                self.check_refused(line, RefusalReason.WRONG_KEY)
                 continue
             [proof] = line.take_kind(wire.Proof)
             assert isinstance(proof, wire.Proof)
-            expected = admission(key, Role.DIALLED, OWN, self.puppet.peer, f"nonces {line.nonce} {hello.nonce}")
+            expected = admission_proof(key, Role.DIALLED, OWN, self.puppet.peer, f"nonces {line.nonce} {hello.nonce}")
             self.assertEqual(proof.admission, expected)
             self.check_open(line)
 
     def test_dialler_proves_first_and_requires_a_proof_in_return(self) -> None:
         for keys, answer in product(STEPS, (OLD, NEW, None)):
-            stage = Stage(access=Access(keys))
+            stage = Stage(access=AccessRules(keys))
             line = stage.connect(self.puppet, self.dial_of(stage, self.puppet))
             [hello] = line.take()
             line.send(line.hello())
             [proof] = line.take()
             assert isinstance(hello, wire.Hello) and isinstance(proof, wire.Proof)
-            expected = admission(keys[0], Role.DIALLER, OWN, self.puppet.peer, f"nonces {hello.nonce} {line.nonce}")
+            expected = admission_proof(
+                keys[0], Role.DIALLER, OWN, self.puppet.peer, f"nonces {hello.nonce} {line.nonce}"
+            )
             self.assertEqual(proof.admission, expected)
             line.send(self.proof(line, hello, answer, Role.DIALLED))
             if answer in keys:
@@ -288,8 +290,8 @@ class PlaintextKeyTests(AccessCase):
                 self.assertEqual(line.ended.reason, Reason.NOT_ADMITTED)
 
     def test_missing_or_unexpected_key_is_refused(self) -> None:
-        for keys, key, why in (((OLD,), None, Objection.NO_KEY), ((), OLD, Objection.KEY_UNWANTED)):
-            stage = Stage(access=Access(keys))
+        for keys, key, why in (((OLD,), None, RefusalReason.NO_KEY), ((), OLD, RefusalReason.KEY_UNWANTED)):
+            stage = Stage(access=AccessRules(keys))
             line = stage.connect(self.puppet)
             line.send(line.hello())
             [hello] = line.take_kind(wire.Hello)
@@ -297,7 +299,7 @@ class PlaintextKeyTests(AccessCase):
             self.check_refused(line, why)
 
     def test_replayed_or_reflected_proof_is_refused(self) -> None:
-        stage = Stage(access=Access((OLD,)))
+        stage = Stage(access=AccessRules((OLD,)))
         first = stage.connect(self.puppet)
         first.send(first.hello())
         [hello] = first.take()
@@ -312,17 +314,19 @@ class PlaintextKeyTests(AccessCase):
             line.send(line.hello())
             [hello] = line.take()
             line.send(msgspec.structs.replace(self.proof(line, hello, None), admission=stolen))
-            self.check_refused(line, Objection.WRONG_KEY)
+            self.check_refused(line, RefusalReason.WRONG_KEY)
 
     def test_unbound_proof_in_hello_is_ignored(self) -> None:
-        stage = Stage(access=Access((OLD,)))
+        stage = Stage(access=AccessRules((OLD,)))
         line = stage.connect(self.puppet)
         line.send(
-            msgspec.structs.replace(line.hello(), admission=admission(OLD, Role.DIALLER, self.puppet.peer, OWN, ""))
+            msgspec.structs.replace(
+                line.hello(), admission=admission_proof(OLD, Role.DIALLER, self.puppet.peer, OWN, "")
+            )
         )
         [hello] = line.take()
         line.send(self.proof(line, hello, None))
-        self.check_refused(line, Objection.NO_KEY)
+        self.check_refused(line, RefusalReason.NO_KEY)
 
 
 class ReloadTests(AccessCase):
@@ -330,7 +334,7 @@ class ReloadTests(AccessCase):
 
     def test_peers_at_adjacent_rotation_steps_can_dial_each_other(self) -> None:
         for here, there in [(n, n + d) for n in range(4) for d in (-1, 0, 1) if 0 <= n + d < 4]:
-            stage = Stage(access=Access(STEPS[here]))
+            stage = Stage(access=AccessRules(STEPS[here]))
             inbound = TLSLine.inbound(stage, self.puppet)
             inbound.send(inbound.keyed_hello(STEPS[there][0]))
             self.check_open(inbound)
@@ -338,7 +342,7 @@ class ReloadTests(AccessCase):
             line = TLSLine.dialled(stage, other, self.dial_of(stage, other))
             [hello] = line.take()
             assert isinstance(hello, wire.Hello)
-            proven = Access(STEPS[there]).proven_key(
+            proven = AccessRules(STEPS[there]).proven_key(
                 hello.admission, Role.DIALLER, OWN, other.peer, f"exporter {BINDING.hex()}"
             )
             assert isinstance(proven, bytes)
@@ -346,24 +350,24 @@ class ReloadTests(AccessCase):
             self.check_open(line)
 
     def test_retiring_a_key_closes_only_the_links_that_used_it(self) -> None:
-        stage = Stage(access=Access(STEPS[1]))
+        stage = Stage(access=AccessRules(STEPS[1]))
         old, new = TLSLine.inbound(stage, self.puppet), TLSLine.inbound(stage, Puppet(0x20), b"\x09" * 32)
         old.send(old.keyed_hello(OLD))
         new.send(new.keyed_hello(NEW))
-        stage.perform(stage.core.admit(Access(STEPS[2]), stage.now))
+        stage.perform(stage.core.admit(AccessRules(STEPS[2]), stage.now))
         self.check_open(old)
-        stage.perform(stage.core.admit(Access(STEPS[3]), stage.now))
+        stage.perform(stage.core.admit(AccessRules(STEPS[3]), stage.now))
         self.assertEqual(old.ended.reason if old.ended else None, Reason.NOT_ADMITTED)
-        self.assertEqual(stage.refused[-1].why, Objection.KEY_RETIRED)
+        self.assertEqual(stage.refused[-1].why, RefusalReason.KEY_RETIRED)
         self.check_open(new)
 
     def test_adding_the_first_or_removing_the_last_key_closes_existing_links(self) -> None:
-        for before, after, why in (((), (OLD,), Objection.NO_KEY), ((OLD,), (), Objection.KEY_UNWANTED)):
-            stage = Stage(access=Access(before))
+        for before, after, why in (((), (OLD,), RefusalReason.NO_KEY), ((OLD,), (), RefusalReason.KEY_UNWANTED)):
+            stage = Stage(access=AccessRules(before))
             line = TLSLine.inbound(stage, self.puppet)
             line.send(line.keyed_hello(OLD) if before else line.hello())
             self.check_open(line)
-            stage.perform(stage.core.admit(Access(after), stage.now))
+            stage.perform(stage.core.admit(AccessRules(after), stage.now))
             self.assertEqual(line.ended.reason if line.ended else None, Reason.NOT_ADMITTED)
             self.assertEqual(stage.refused[-1].why, why)
 
@@ -374,18 +378,18 @@ class ReloadTests(AccessCase):
             line.send(line.hello())
             bystander = TLSLine.inbound(stage, Puppet(0x20), host="192.0.2.1")
             bystander.send(bystander.hello())
-            stage.perform(stage.core.admit(Access(deny=listed(deny)), stage.now))
+            stage.perform(stage.core.admit(AccessRules(deny=listed(deny)), stage.now))
             for each in (line, silent):
                 self.assertEqual(each.ended.reason if each.ended else None, Reason.NOT_ADMITTED)
             self.check_open(bystander)
 
     def test_rule_change_clears_the_backoff_for_a_peer_that_refused_us(self) -> None:
-        stage = Stage(access=Access((OLD,)))
+        stage = Stage(access=AccessRules((OLD,)))
         line = TLSLine.dialled(stage, self.puppet, self.dial_of(stage, self.puppet))
         line.send(wire.Bye("not-admitted"))
         record = self.puppet.record()
         self.assertFalse(stage.core.links.may_dial(record))
-        stage.perform(stage.core.admit(Access((NEW,)), stage.now))
+        stage.perform(stage.core.admit(AccessRules((NEW,)), stage.now))
         self.assertTrue(stage.core.links.may_dial(record))
 
 
@@ -398,13 +402,13 @@ class AccessListTests(AccessCase):
             (self.puppet, "10.9.9.9", (), None),
             (Puppet(0x20), "192.0.2.77", (), None),
             (Puppet(0x20), "::ffff:192.0.2.77", (), None),
-            (Puppet(0x20), "10.9.9.9", (), Objection.NOT_ALLOWED),
-            (Puppet(0x20), "2001:db8::1", (), Objection.NOT_ALLOWED),
-            (self.puppet, "10.9.9.9", (self.puppet.peer,), Objection.DENIED),
-            (self.puppet, "10.9.9.9", ("10.9.0.0/16",), Objection.DENIED),
-            (Puppet(0x20), "192.0.2.77", ("192.0.2.77",), Objection.DENIED),
+            (Puppet(0x20), "10.9.9.9", (), RefusalReason.NOT_ALLOWED),
+            (Puppet(0x20), "2001:db8::1", (), RefusalReason.NOT_ALLOWED),
+            (self.puppet, "10.9.9.9", (self.puppet.peer,), RefusalReason.DENIED),
+            (self.puppet, "10.9.9.9", ("10.9.0.0/16",), RefusalReason.DENIED),
+            (Puppet(0x20), "192.0.2.77", ("192.0.2.77",), RefusalReason.DENIED),
         ):
-            stage = Stage(access=Access(allow=allow, deny=listed(*deny)))
+            stage = Stage(access=AccessRules(allow=allow, deny=listed(*deny)))
             line = TLSLine.inbound(stage, peer, host=host)
             if line.ended is None:
                 line.send(line.hello())
@@ -414,8 +418,8 @@ class AccessListTests(AccessCase):
                 self.check_refused(line, why)
 
     def test_without_tls_claimed_id_can_refuse_but_only_proven_id_admits(self) -> None:
-        stage = Stage(access=Access(allow=listed(self.puppet.peer), deny=listed(peer_id(0x20))))
-        for number, why in ((0x20, Objection.DENIED), (0x30, Objection.NOT_ALLOWED)):
+        stage = Stage(access=AccessRules(allow=listed(self.puppet.peer), deny=listed(peer_id(0x20))))
+        for number, why in ((0x20, RefusalReason.DENIED), (0x30, RefusalReason.NOT_ALLOWED)):
             line = stage.connect(Puppet(number))
             line.send(line.hello())
             self.check_refused(line, why)
@@ -426,40 +430,40 @@ class AccessListTests(AccessCase):
         self.check_open(stage.meet(self.puppet))
 
     def test_denied_peer_found_by_a_dial_is_refused(self) -> None:
-        stage = Stage(access=Access(deny=listed(peer_id(0x20))))
+        stage = Stage(access=AccessRules(deny=listed(peer_id(0x20))))
         line = TLSLine.dialled(stage, Puppet(0x20), self.dial_of(stage, self.puppet))
-        self.check_refused(line, Objection.DENIED)
+        self.check_refused(line, RefusalReason.DENIED)
 
     def test_excluded_peer_is_neither_dialled_nor_declared_failed(self) -> None:
         for access in (
-            Access(deny=listed(self.puppet.peer)),
-            Access(deny=listed(self.puppet.address[0])),
-            Access(allow=listed(peer_id(0x20))),
-            Access(allow=listed("192.0.2.0/24")),
+            AccessRules(deny=listed(self.puppet.peer)),
+            AccessRules(deny=listed(self.puppet.address[0])),
+            AccessRules(allow=listed(peer_id(0x20))),
+            AccessRules(allow=listed("192.0.2.0/24")),
         ):
             stage = Stage(access=access)
             stage.core.membership.merge([self.puppet.record()])
             stage.pass_time(120)
             self.assertEqual(stage.take_dials(), [])
-            self.assertEqual(stage.told(Kind.FAILED), [])
+            self.assertEqual(stage.changes_of(Kind.FAILED), [])
             self.assertEqual(stage.core.detection.suspicions, {})
 
     def test_probes_skip_excluded_peers_and_go_to_other_peers(self) -> None:
-        stage = Stage(access=Access(deny=listed(self.puppet.peer)))
+        stage = Stage(access=AccessRules(deny=listed(self.puppet.peer)))
         other = Puppet(0x20)
         stage.core.membership.merge([self.puppet.record(), other.record()])
         stage.pass_time(1 + 1.2 * LAN.probe_interval)
         self.assertEqual({(dial.host, dial.port) for dial in stage.take_dials()}, {other.address})
 
     def test_denied_genesis_address_is_not_dialled_and_the_reason_is_reported(self) -> None:
-        stage = Stage(access=Access(deny=listed("10.0.1.0/24")), joined=False)
+        stage = Stage(access=AccessRules(deny=listed("10.0.1.0/24")), joined=False)
         stage.perform(stage.core.join([self.puppet.address], stage.now))
         stage.pass_time(10)
         self.assertEqual(stage.take_dials(), [])
         self.assertEqual({change.reason for change in stage.changes if change.kind is Kind.RETRY}, {"not-admitted"})
 
     def test_host_name_is_dialled_and_checked_once_resolved(self) -> None:
-        for access in (Access(deny=listed("10.0.1.0/24")), Access(allow=listed("192.0.2.0/24"))):
+        for access in (AccessRules(deny=listed("10.0.1.0/24")), AccessRules(allow=listed("192.0.2.0/24"))):
             stage = Stage(access=access, joined=False)
             stage.perform(stage.core.join([("peer.example", 7)], stage.now))
             [dial] = stage.take_dials()
@@ -476,7 +480,7 @@ class AccessListTests(AccessCase):
         for host in hosts:
             mapped = isinstance(host, ipaddress.IPv6Address) and host.ipv4_mapped is not None
             if not mapped:
-                self.assertEqual(found.names("", str(host)), any(host in each for each in ranges))
+                self.assertEqual(found.matches("", str(host)), any(host in each for each in ranges))
 
 
 class RefusalIsNotFailureTests(AccessCase):
@@ -496,7 +500,7 @@ class RefusalIsNotFailureTests(AccessCase):
             stage.pass_time(1)
             self.assertEqual(stage.core.detection.suspicions, {})
             self.assertEqual(
-                [(each.peer, each.why) for each in stage.refused], [(self.puppet.peer, Objection.REFUSES_US)]
+                [(each.peer, each.why) for each in stage.refused], [(self.puppet.peer, RefusalReason.REFUSES_US)]
             )
 
     def test_refusal_by_a_different_peer_does_not_clear_the_expected_peer(self) -> None:
@@ -521,7 +525,7 @@ class RefusalIsNotFailureTests(AccessCase):
             self.assertEqual(verdicts, said)
 
     def test_witness_sends_no_verdict_on_a_denied_peer(self) -> None:
-        stage = Stage(access=Access(deny=listed(self.puppet.peer)))
+        stage = Stage(access=AccessRules(deny=listed(self.puppet.peer)))
         asker = stage.befriend(Puppet(0x20))
         stage.core.membership.merge([self.puppet.record()])
         asker.send(wire.Suspect(self.puppet.peer, self.puppet.record().incarnation))
@@ -533,7 +537,7 @@ class RefusalIsNotFailureTests(AccessCase):
             stage = Stage()
             line = stage.befriend(self.puppet)
             if by_us:
-                stage.perform(stage.core.admit(Access(deny=listed(self.puppet.peer)), stage.now))
+                stage.perform(stage.core.admit(AccessRules(deny=listed(self.puppet.peer)), stage.now))
             else:
                 line.send(wire.Bye("not-admitted"))
             self.assertEqual(stage.core.overlay.active, {})
@@ -546,10 +550,10 @@ class RefusalIsNotFailureTests(AccessCase):
         stage = Stage()
         stage.fail(self.dial_of(stage, self.puppet))
         self.assertEqual([*stage.core.detection.suspicions], [self.puppet.peer])
-        stage.perform(stage.core.admit(Access(deny=listed(self.puppet.peer)), stage.now))
+        stage.perform(stage.core.admit(AccessRules(deny=listed(self.puppet.peer)), stage.now))
         stage.pass_time(300)
         self.assertEqual(stage.core.detection.suspicions, {})
-        self.assertEqual(stage.told(Kind.FAILED), [])
+        self.assertEqual(stage.changes_of(Kind.FAILED), [])
 
     def test_refusing_peer_is_redialled_with_backoff(self) -> None:
         stage = Stage()
@@ -562,4 +566,4 @@ class RefusalIsNotFailureTests(AccessCase):
                 TLSLine.dialled(stage, self.puppet, dial).send(wire.Bye("not-admitted"))
         self.assertLess(len(dials), 40)
         self.assertGreater(len(dials), 15)
-        self.assertEqual(stage.told(Kind.FAILED), [])
+        self.assertEqual(stage.changes_of(Kind.FAILED), [])

@@ -10,9 +10,9 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.core.puppet import BEGINNING, Puppet, Stage
 from twisted_p2p.core import wire
 from twisted_p2p.core.config import LAN
-from twisted_p2p.core.links.dials import Ration
-from twisted_p2p.core.links.link import Purpose
-from twisted_p2p.core.turn import Turn
+from twisted_p2p.core.links.dials import FailedDialLimiter
+from twisted_p2p.core.links.link import LinkPurpose
+from twisted_p2p.core.turn import TurnContext
 
 CONFIG = attrs.evolve(
     LAN, vain_dials_burst=3, vain_dials_interval=5.0, vain_dials_total_burst=7, vain_dials_total_interval=2.0
@@ -25,16 +25,16 @@ class FailedDialLimiterTests(SynchronousTestCase):
 
     def setUp(self) -> None:
         """Create a limiter for a peer that is alone in its range."""
-        self.turn = Turn(CONFIG, random.Random(1))
+        self.turn = TurnContext(CONFIG, random.Random(1))
         self.turn.timers.advance(BEGINNING, 1e9)
-        self.dials = Ration(self.turn, lambda: "192.0.2.1")
+        self.dials = FailedDialLimiter(self.turn, lambda: "192.0.2.1")
 
     def dial_all(self, *hosts: str) -> int:
         """Charge a failed dial to each host that is allowed, and return their number."""
         done = 0
         for host in hosts:
-            if self.dials.may(host):
-                self.dials.begun(host)
+            if self.dials.allows(host):
+                self.dials.charge(host)
                 done += 1
         return done
 
@@ -51,15 +51,15 @@ class FailedDialLimiterTests(SynchronousTestCase):
     def test_failed_dials_are_rate_limited_across_all_ranges(self) -> None:
         hosts = [f"66.{number}.1.1" for number in range(100)]
         self.assertEqual(self.dial_all(*hosts), 7)
-        self.assertFalse(self.dials.may_any())
+        self.assertFalse(self.dials.allows_any())
         self.turn.timers.advance(BEGINNING + 2.0, 1e9)
-        self.assertTrue(self.dials.may_any())
+        self.assertTrue(self.dials.allows_any())
         self.assertEqual(self.dial_all(*hosts), 1)
 
     def test_successful_dials_are_not_limited(self) -> None:
         for _ in range(100):
             self.assertEqual(self.dial_all(VICTIM), 1)
-            self.dials.found(VICTIM)
+            self.dials.refund(VICTIM)
 
     def test_own_range_and_loopback_are_exempt(self) -> None:
         hosts = [f"192.0.2.{number}" for number in range(100)] + ["127.0.0.1"] * 100
@@ -90,23 +90,23 @@ class FailedDialLimiterTests(SynchronousTestCase):
 class PlausibleAddressTests(SynchronousTestCase):
     """The addresses that a peer is willing to dial."""
 
-    def may(self, own: str, *hosts: str) -> list[bool]:
+    def plausible(self, own: str, *hosts: str) -> list[bool]:
         """Return, for each host, whether a peer at `own` considers it plausible."""
-        dials = Ration(Turn(LAN, random.Random(1)), lambda: own)
-        return [dials.is_sensible(host) for host in hosts]
+        dials = FailedDialLimiter(TurnContext(LAN, random.Random(1)), lambda: own)
+        return [dials.is_plausible(host) for host in hosts]
 
     def test_unusable_addresses_are_never_dialled(self) -> None:
         hosts = ("0.0.0.0", "::", "224.0.0.1", "ff02::1", "255.255.255.255", "::ffff:0.0.0.0", "240.0.0.1")
         for own in ("127.0.0.1", "10.0.0.1", "8.8.8.8"):
-            self.assertEqual(self.may(own, *hosts), [False] * len(hosts))
+            self.assertEqual(self.plausible(own, *hosts), [False] * len(hosts))
 
     def test_private_addresses_are_dialled_only_by_non_public_peers(self) -> None:
         private = ("10.0.0.1", "192.168.1.1", "127.0.0.1", "::1", "169.254.169.254", "fe80::1", "::ffff:10.0.0.1")
         for own in ("8.8.8.8", "2606:4700::1"):
-            self.assertEqual(self.may(own, *private), [False] * len(private))
-            self.assertEqual(self.may(own, "9.9.9.9", "a.example"), [True, True])
+            self.assertEqual(self.plausible(own, *private), [False] * len(private))
+            self.assertEqual(self.plausible(own, "9.9.9.9", "a.example"), [True, True])
         for own in ("127.0.0.1", "192.168.1.2", "a.example"):
-            self.assertEqual(self.may(own, *private, "9.9.9.9"), [True] * 8)
+            self.assertEqual(self.plausible(own, *private, "9.9.9.9"), [True] * 8)
 
     def test_link_local_address_is_dialled_through_the_local_interface(self) -> None:
         stage, other = Stage(), Puppet(0x20)
@@ -115,10 +115,10 @@ class PlausibleAddressTests(SynchronousTestCase):
             ("fe80::1%eth0", "10.0.0.1", "fe80::2%eth0"),
             ("192.0.2.1", "fe80::3%enp3s0", "fe80::2%enp3s0"),
         ):
-            stage.core.membership.introduce(own, 5050)
+            stage.core.membership.sign_own_record(own, 5050)
             stage.perform(stage.core.join([(join, 5050)], stage.now))
             self.assertIn(join, [dial.host for dial in stage.take_dials()])
-            stage.core.links.dial(Purpose.PROBE, other.address, other.peer)
+            stage.core.links.dial(LinkPurpose.PROBE, other.address, other.peer)
             stage.perform(stage.core.wake(stage.now))
             self.assertIn(dialled, [dial.host for dial in stage.take_dials()])
 

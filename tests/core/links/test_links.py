@@ -10,7 +10,7 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.core.puppet import NETWORK, OWN, Line, Puppet, Stage, peer_id
 from twisted_p2p.core import wire
-from twisted_p2p.core.actions import Dial, Hangup, Kind, Reason, Write
+from twisted_p2p.core.actions import Dial, Hangup, Kind, Reason, WriteLines
 from twisted_p2p.core.config import LAN
 from twisted_p2p.core.peer import PeerCore
 from twisted_p2p.sim.signing import CheapSigner, CheapVerifier
@@ -90,7 +90,7 @@ class HandshakeTests(LinkCase):
         assert isinstance(hello, wire.Hello)
         line.send(self.puppet.proof(OWN, hello.nonce, line.nonce))
         self.assertTrue(self.stage.core.membership.is_alive(self.puppet.peer))
-        self.assertEqual(self.stage.told(Kind.JOINED), [(Kind.JOINED, self.puppet.peer)])
+        self.assertEqual(self.stage.changes_of(Kind.JOINED), [(Kind.JOINED, self.puppet.peer)])
 
     def test_silent_connection_is_closed_at_the_handshake_timeout(self) -> None:
         line = self.stage.connect(self.puppet)
@@ -117,7 +117,7 @@ class HandshakeTests(LinkCase):
 class HandshakeViolationTests(LinkCase):
     """A peer that violates the handshake is disconnected with a reason."""
 
-    def say(self, **changes: object) -> Line:
+    def send_hello(self, **changes: object) -> Line:
         """Connect, and send a HELLO with these fields changed."""
         line = self.stage.connect(self.puppet)
         line.send(msgspec.structs.replace(line.hello(), **changes))  # type: ignore[arg-type]
@@ -125,26 +125,26 @@ class HandshakeViolationTests(LinkCase):
 
     def test_wrong_protocol_version_is_refused(self) -> None:
         for version in (0, 2, 2**53 - 1):
-            self.check_ended(self.say(version=version), Reason.WRONG_VERSION)
+            self.check_ended(self.send_hello(version=version), Reason.WRONG_VERSION)
 
     def test_wrong_network_name_is_refused(self) -> None:
-        self.check_ended(self.say(network="other"), Reason.WRONG_NETWORK)
+        self.check_ended(self.send_hello(network="other"), Reason.WRONG_NETWORK)
 
     def test_self_connection_is_refused_and_not_reported_as_a_peer(self) -> None:
         line = self.stage.connect(Puppet(0x80))
         line.send(line.hello())
         self.check_ended(line, Reason.OWN_ADDRESS)
-        self.assertEqual(self.stage.told(Kind.JOINED, Kind.LINK_UP), [])
+        self.assertEqual(self.stage.changes_of(Kind.JOINED, Kind.LINK_UP), [])
 
     def test_record_with_a_bad_signature_is_refused_before_our_hello(self) -> None:
         for change in ({"peer": peer_id(0x20)}, {"port": 1}, {"incarnation": 9}, {"sig": "0" * 128}):
             record = msgspec.structs.replace(self.puppet.record(), **change)  # type: ignore[arg-type]
-            line = self.say(record=record)
+            line = self.send_hello(record=record)
             self.assertEqual([type(frame) for frame in line.peek()], [wire.Bye])
             self.check_ended(line, Reason.BAD_SIGNATURE)
 
     def test_record_signed_for_another_network_is_refused(self) -> None:
-        self.check_ended(self.say(record=Puppet(0x10, "other").record()), Reason.BAD_SIGNATURE)
+        self.check_ended(self.send_hello(record=Puppet(0x10, "other").record()), Reason.BAD_SIGNATURE)
 
     def test_invalid_proof_is_refused(self) -> None:
         line = self.stage.connect(self.puppet)
@@ -248,7 +248,7 @@ class HandshakeViolationTests(LinkCase):
         self.check_ended(thief, Reason.BAD_SIGNATURE)
         self.check_open(live)
         self.assertEqual(self.stage.core.overlay.active[self.puppet.peer].id, live.number)
-        self.assertEqual(self.stage.told(Kind.LINK_DOWN), [])
+        self.assertEqual(self.stage.changes_of(Kind.LINK_DOWN), [])
         self.assertEqual(live.take(), [])
         self.stage.broadcast("still there?")
         self.assertEqual(live.take_seqs(), [1])
@@ -368,7 +368,7 @@ class SlowReaderTests(LinkCase):
         for text in "abc":
             self.stage.broadcast(text)
         liar, other = self.stage.befriend(self.puppet), self.stage.befriend(Puppet(0x11))
-        own, liar.answers = self.stage.core.spread.own, False
+        own, liar.answers = self.stage.core.eager_push.own, False
         for _ in range(60):
             liar.send(wire.Graft([(*own, 1)]))
             self.stage.pass_time(0)
@@ -483,7 +483,7 @@ class DeterminismTests(SynchronousTestCase):
                     asked.append(action)
                     if isinstance(action, Dial):
                         asked += core.dial_failed(action.dial, now)
-                    self.assertNotIsInstance(action, Write)
+                    self.assertNotIsInstance(action, WriteLines)
             runs.append(asked)
         self.assertEqual(runs[0], runs[1])
         self.assertGreater(len(runs[0]), 10)

@@ -11,13 +11,13 @@ from tests.core.puppet import Line, Puppet, Stage
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Banned, Hangup, Reason
 from twisted_p2p.core.config import LAN
-from twisted_p2p.core.links.link import Purpose
+from twisted_p2p.core.links.link import LinkPurpose
 
 ALICE, BOB = Puppet(0x10), Puppet(0x20)
 JUNK = b"junk"
 
 
-class ConductCase(SynchronousTestCase):
+class PenaltyCase(SynchronousTestCase):
     """Shared helpers for a peer that faces protocol violations."""
 
     def setUp(self) -> None:
@@ -43,7 +43,7 @@ class ConductCase(SynchronousTestCase):
         return "".join(frame.reason for frame in line.take() if isinstance(frame, wire.Bye))
 
 
-class BanTests(ConductCase):
+class BanTests(PenaltyCase):
     """A peer that repeatedly violates the protocol is banned temporarily."""
 
     def test_third_violation_causes_a_ban_that_is_reported(self) -> None:
@@ -97,7 +97,7 @@ class BanTests(ConductCase):
         self.stage.pass_time(LAN.probe_interval * 10)
         attempts = self.stage.core.links._attempts.values()
         purposes = {attempt.purpose for attempt in attempts if attempt.peer == ALICE.peer}
-        self.assertEqual(purposes, {Purpose.PROBE})
+        self.assertEqual(purposes, {LinkPurpose.PROBE})
 
     def test_violations_under_an_unproven_id_do_not_penalise_that_peer(self) -> None:
         for _ in range(10):
@@ -122,15 +122,15 @@ class BanTests(ConductCase):
         self.evolve(bans_max=2, penalties_max=3)
         for number in range(1, 9):
             self.offend(Puppet(number), 1)
-        self.assertEqual(len(self.stage.core.conduct._points), 3)
+        self.assertEqual(len(self.stage.core.penalties._points), 3)
         for number in range(1, 5):
             self.offend(Puppet(number), 3)
             self.stage.pass_time(1)
         self.assertEqual([self.refusal(Puppet(number)) for number in (1, 2, 3, 4)], ["", "", "banned", "banned"])
-        self.assertEqual([*self.stage.core.conduct._terms], [Puppet(number).peer for number in (2, 3, 4)])
+        self.assertEqual([*self.stage.core.penalties._last_bans], [Puppet(number).peer for number in (2, 3, 4)])
 
 
-class AddressBanTests(ConductCase):
+class AddressBanTests(PenaltyCase):
     """Violations by many keys from one address."""
 
     def test_address_is_banned_after_many_violations_and_refused_before_the_handshake(self) -> None:
@@ -179,7 +179,7 @@ class AddressBanTests(ConductCase):
     def test_dialled_server_that_is_not_a_peer_is_not_penalised(self) -> None:
         self.stage.befriend(BOB)
         for number in range(1, 60):
-            self.stage.core.links.dial(Purpose.PROBE, ("192.0.2.1", 22), Puppet(number).peer)
+            self.stage.core.links.dial(LinkPurpose.PROBE, ("192.0.2.1", 22), Puppet(number).peer)
             self.stage.perform(self.stage.core.wake(self.stage.now))
             dial = self.stage.take_dials()[-1]
             line = self.stage.connect(ALICE, dial, host="192.0.2.1")
@@ -189,7 +189,7 @@ class AddressBanTests(ConductCase):
         self.assertEqual((self.stage.bans, self.refusal(ALICE, host="192.0.2.1")), ([], ""))
 
 
-class ExternalBanTests(ConductCase):
+class ExternalBanTests(PenaltyCase):
     """Bans set by the user, by an earlier run or by a remote peer."""
 
     def test_set_bans_disconnects_listed_peers_and_clears_lifted_bans(self) -> None:

@@ -85,7 +85,7 @@ class PingTests(LinkCase):
         self.check_ended(line, Reason.PING_TIMEOUT, said=False)
         assert line.ended is not None
         self.assertTrue(line.ended.abort)
-        self.assertIn((Kind.LINK_DOWN, self.puppet.peer), self.stage.told(Kind.LINK_DOWN))
+        self.assertIn((Kind.LINK_DOWN, self.puppet.peer), self.stage.changes_of(Kind.LINK_DOWN))
 
     def test_pong_just_before_the_timeout_keeps_the_link(self) -> None:
         line = self.silent()
@@ -160,7 +160,7 @@ class PingTests(LinkCase):
         line = self.silent()
         while not (pings := self.pings(line)):
             self.stage.pass_time(0.1)
-        self.stage.stand_still(60)
+        self.stage.stall(60)
         self.stage.pass_time(0)
         self.check_open(line)
         self.stage.pass_time(LAN.ping_timeout - UNNOTICED)
@@ -174,13 +174,13 @@ class PingTests(LinkCase):
         line = self.silent()
         while not self.pings(line):
             self.stage.pass_time(0.1)
-        self.stage.stand_still(60)
+        self.stage.stall(60)
         self.stage.pass_time(PING_TIMEOUT)
         self.check_ended(line, Reason.PING_TIMEOUT, said=False)
 
     def test_local_stall_extends_the_handshake_timeout(self) -> None:
         line = self.stage.connect(self.puppet)
-        self.stage.stand_still(60)
+        self.stage.stall(60)
         self.stage.pass_time(LAN.handshake_timeout - UNNOTICED)
         self.assertIsNone(line.ended)
         self.stage.pass_time(UNNOTICED)
@@ -208,10 +208,10 @@ class PingTests(LinkCase):
     def test_rtt_follows_faster_samples_and_damps_slower_samples(self) -> None:
         line = self.silent()
         link = self.stage.core.links.by_id[line.number]
-        self.assertEqual(link.timing.trip, float("inf"))
+        self.assertEqual(link.timing.rtt, float("inf"))
         for took, least, most in ((0.08, 0.07, 0.09), (0.04, 0.03, 0.05), (0.8, 0.1, 0.2)):
             while not (pings := self.pings(line)):
                 self.stage.pass_time(0.001)
             self.stage.pass_time(took)
             line.send(wire.Pong(pings[-1]))
-            self.assertTrue(least < link.timing.trip < most, (took, link.timing.trip))
+            self.assertTrue(least < link.timing.rtt < most, (took, link.timing.rtt))

@@ -12,7 +12,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.core.puppet import Line, Puppet, Stage
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Hangup, Reason
-from twisted_p2p.core.buckets import Bucket
+from twisted_p2p.core.buckets import OverdraftBucket
 from twisted_p2p.core.config import LAN
 
 ALICE, BOB = Puppet(0x10), Puppet(0x20)
@@ -22,7 +22,7 @@ class OverdraftBucketTests(SynchronousTestCase):
     """A token bucket that can be overdrawn."""
 
     def test_overdraft_is_repaid_at_the_rate_and_refill_stops_at_the_burst(self) -> None:
-        bucket = Bucket(10, 2.0)
+        bucket = OverdraftBucket(10, 2.0)
         self.assertEqual(bucket.spend(10, 100.0), 0.0)
         self.assertEqual(bucket.spend(3, 100.0), 1.5)
         self.assertEqual(bucket.spend(0, 101.5), 0.0)
@@ -33,7 +33,7 @@ class OverdraftBucketTests(SynchronousTestCase):
     def test_caller_that_waits_exceeds_burst_plus_rate_by_at_most_one_spend(
         self, spent: list[tuple[float, int]]
     ) -> None:
-        bucket, now, total = Bucket(20, 5.0), 0.0, 0
+        bucket, now, total = OverdraftBucket(20, 5.0), 0.0, 0
         for after, tokens in spent:
             now += after
             self.assertLess(total, 20 + 5.0 * now + 1e-6)
@@ -41,23 +41,23 @@ class OverdraftBucketTests(SynchronousTestCase):
             now += bucket.spend(tokens, now)
 
 
-class PaceCase(SynchronousTestCase):
+class ThrottleCase(SynchronousTestCase):
     """Shared helpers for a peer with one neighbour."""
 
     def befriend(self, **settings: Any) -> tuple[Stage, Line]:
         """Create a peer with these settings, and a neighbour with unused rate limits."""
         stage = Stage(attrs.evolve(LAN, **settings))
         line = stage.befriend(ALICE)
-        self.forget(stage, line)
+        self.reset_limits(stage, line)
         return stage, line
 
-    def forget(self, stage: Stage, line: Line) -> None:
+    def reset_limits(self, stage: Stage, line: Line) -> None:
         """Reset the link's rate limits."""
-        stage.core.links.by_id[line.number].pace = None
+        stage.core.links.by_id[line.number].throttle = None
         stage.pauses.clear()
 
 
-class BackpressureTests(PaceCase):
+class BackpressureTests(ThrottleCase):
     """Exceeding a soft limit pauses reading, and loses no data."""
 
     def check_pause(self, stage: Stage, line: Line, lines: list[bytes], seconds: float) -> None:
@@ -94,7 +94,7 @@ class BackpressureTests(PaceCase):
     def test_control_line_from_a_non_neighbour_counts_ten_times(self) -> None:
         stage = Stage(attrs.evolve(LAN, control_burst=50, control_rate=10.0))
         line = stage.meet(ALICE)
-        self.forget(stage, line)
+        self.reset_limits(stage, line)
         self.check_pause(stage, line, [wire.encode(wire.Frontier([]))] * 6, 1.0)
 
     def test_paused_link_does_not_time_out_during_the_pause(self) -> None:
@@ -107,7 +107,7 @@ class BackpressureTests(PaceCase):
         self.assertEqual(line.ended and line.ended.reason, Reason.PING_TIMEOUT)
 
 
-class FloodingTests(PaceCase):
+class FloodingTests(ThrottleCase):
     """Exceeding the hard limit closes the link."""
 
     def test_request_flood_closes_the_link(self) -> None:
@@ -145,7 +145,7 @@ class FloodingTests(PaceCase):
         self.assertIsNone(line.ended)
 
 
-class RetransmissionLimitTests(PaceCase):
+class RetransmissionLimitTests(ThrottleCase):
     """The rate limit on bundles served from the log."""
 
     def graft(self, stage: Stage, line: Line, position: int) -> list[int]:

@@ -35,7 +35,7 @@ class DetectionCase(SynchronousTestCase):
     @property
     def failed(self) -> list[str]:
         """The peers that have been declared failed."""
-        return [peer for _, peer in self.stage.told(Kind.FAILED)]
+        return [peer for _, peer in self.stage.changes_of(Kind.FAILED)]
 
     @property
     def suspected(self) -> list[str]:
@@ -130,7 +130,7 @@ class ProbeTests(DetectionCase):
         self.assertEqual(self.failed, [CAROL.peer])
         line = self.stage.connect(CAROL, self.probe(CAROL))
         line.shake_hands(life=2)
-        self.assertEqual(self.stage.told(Kind.JOINED)[-1], (Kind.JOINED, CAROL.peer))
+        self.assertEqual(self.stage.changes_of(Kind.JOINED)[-1], (Kind.JOINED, CAROL.peer))
 
     def test_vacant_genesis_address_is_probed_periodically(self) -> None:
         """This lets the two sides of a partition find each other."""
@@ -181,7 +181,7 @@ class SuspicionTests(DetectionCase):
         for _ in range(100):
             self.verdict(self.lines[0], reached=False)
         self.verdict(self.lines[1], reached=False)
-        self.assertEqual([*self.stage.core.detection.suspicions[CAROL.peer].theirs], [ALICE.peer, BOB.peer])
+        self.assertEqual([*self.stage.core.detection.suspicions[CAROL.peer].confirmations], [ALICE.peer, BOB.peer])
         self.stage.pass_time(LAN.suspicion_timeout - 0.3)
         self.assertEqual(self.failed, [])
 
@@ -265,23 +265,23 @@ class SuspicionTests(DetectionCase):
         line.shake_hands()
         self.assertEqual(self.suspected, [CAROL.peer])
 
-    def former_lives(self, *numbers: int) -> list[Puppet]:
+    def add_earlier_runs(self, *numbers: int) -> list[Puppet]:
         """Add peers that ran at Carol's address before her and are still listed as alive."""
-        lives = [Puppet(number) for number in numbers]
-        self.lines[0].send(*(wire.JoinedInNetwork(life.record(address=CAROL.address)) for life in lives))
-        return lives
+        earlier_runs = [Puppet(number) for number in numbers]
+        self.lines[0].send(*(wire.JoinedInNetwork(life.record(address=CAROL.address)) for life in earlier_runs))
+        return earlier_runs
 
     def test_failed_dial_suspects_all_peers_listed_at_address(self) -> None:
-        lives = self.former_lives(0x50, 0x51)
+        earlier_runs = self.add_earlier_runs(0x50, 0x51)
         self.stage.fail(self.probe(CAROL))
-        self.assertEqual({*self.suspected}, {CAROL.peer, *(life.peer for life in lives)})
+        self.assertEqual({*self.suspected}, {CAROL.peer, *(life.peer for life in earlier_runs)})
 
     def test_responding_peer_makes_others_at_its_address_suspects(self) -> None:
         self.begin(ALICE)
-        lives = self.former_lives(0x50, 0x51)
+        earlier_runs = self.add_earlier_runs(0x50, 0x51)
         line = self.stage.connect(CAROL, self.probe(CAROL))
         line.shake_hands()
-        self.assertEqual({*self.suspected}, {life.peer for life in lives})
+        self.assertEqual({*self.suspected}, {life.peer for life in earlier_runs})
 
     def test_two_failed_dials_are_needed_without_witnesses(self) -> None:
         self.begin(known=(CAROL,))
@@ -295,7 +295,7 @@ class SuspicionTests(DetectionCase):
     def test_deadline_that_passed_during_local_stall_declares_no_failure(self) -> None:
         self.suspect()
         self.verdict(self.lines[0], reached=False)
-        self.stage.stand_still(60)
+        self.stage.stall(60)
         self.stage.perform(self.stage.core.wake(self.stage.now))
         self.assertEqual(self.failed, [])
 
@@ -366,7 +366,7 @@ class BrokenLinkTests(DetectionCase):
             line.answers = False
         while not any(isinstance(frame, wire.Ping) for frame in self.lines[1].take_all()):
             self.stage.pass_time(0.1)
-        self.stage.stand_still(LAN.ping_interval + LAN.stall + 0.1)
+        self.stage.stall(LAN.ping_interval + LAN.stall + 0.1)
         self.stage.perform(self.stage.core.wake(self.stage.now))
         self.assertEqual(self.suspected, [])
 
@@ -387,7 +387,7 @@ class BrokenLinkTests(DetectionCase):
         self.lines[1].close()
         self.fail_dials(60)
         self.assertEqual((self.failed, self.asked(self.lines[0]), self.stage.counts["suspicions"]), ([], [], 0))
-        self.assertEqual(self.stage.told(Kind.LEFT), [(Kind.LEFT, BOB.peer)])
+        self.assertEqual(self.stage.changes_of(Kind.LEFT), [(Kind.LEFT, BOB.peer)])
 
     def test_abrupt_close_after_leave_record_raises_no_suspicion(self) -> None:
         self.begin(ALICE, BOB)
@@ -555,7 +555,7 @@ class WitnessTests(DetectionCase):
         self.alice.send(wire.JoinedInNetwork(dave.record()))
         [dial] = self.ask()
         self.assertEqual(self.ask(dave), [])
-        self.assertEqual(list(self.stage.core.detection._askers), [CAROL.peer])
+        self.assertEqual(list(self.stage.core.detection._requesters), [CAROL.peer])
         self.stage.fail(dial)
         self.assertEqual(self.verdicts(self.alice), [False])
 

@@ -11,7 +11,7 @@ from twisted_p2p.core.actions import Kind, Reason
 from twisted_p2p.core.config import LAN
 
 A, B, C = Puppet(0x30), Puppet(0x31), Puppet(0x32)
-FACTS = (wire.JoinedInNetwork, wire.Disconnect, wire.FailedInNetwork, wire.NodesInNetwork)
+UPDATE_FRAMES = (wire.JoinedInNetwork, wire.Disconnect, wire.FailedInNetwork, wire.NodesInNetwork)
 
 
 class MembershipFloodTests(SynchronousTestCase):
@@ -26,37 +26,37 @@ class MembershipFloodTests(SynchronousTestCase):
         for line in self.lines:
             line.take()
 
-    def facts(self, line: Line) -> list[wire.Frame]:
+    def updates(self, line: Line) -> list[wire.Frame]:
         """Return the membership frames sent on `line` since the last call."""
-        return [frame for frame in line.take() if isinstance(frame, FACTS)]
+        return [frame for frame in line.take() if isinstance(frame, UPDATE_FRAMES)]
 
     def check_passed_on(self, *frames: wire.Frame) -> None:
         """Assert that `frames` went to all neighbours except the source."""
-        self.assertEqual(self.facts(self.source), [])
+        self.assertEqual(self.updates(self.source), [])
         for line in self.lines[1:]:
-            self.assertEqual(self.facts(line), list(frames))
+            self.assertEqual(self.updates(line), list(frames))
 
     def test_join_is_forwarded_with_address_in_legacy_frame(self) -> None:
         self.source.send(wire.JoinedInNetwork(C.record()))
         self.check_passed_on(wire.JoinedInNetwork(C.record(), *C.address))
-        self.assertEqual(self.stage.told(Kind.JOINED)[-1], (Kind.JOINED, C.peer))
+        self.assertEqual(self.stage.changes_of(Kind.JOINED)[-1], (Kind.JOINED, C.peer))
 
     def test_leave_is_forwarded_in_legacy_frame(self) -> None:
         self.source.send(wire.Disconnect(A.record(2, "left")))
         self.check_passed_on(wire.Disconnect(A.record(2, "left")))
-        self.assertEqual(self.stage.told(Kind.LEFT), [(Kind.LEFT, A.peer)])
+        self.assertEqual(self.stage.changes_of(Kind.LEFT), [(Kind.LEFT, A.peer)])
 
     def test_failure_claim_is_forwarded_unchanged(self) -> None:
         self.source.send(wire.FailedInNetwork(B.claim(A.peer)))
         self.check_passed_on(wire.FailedInNetwork(B.claim(A.peer)))
-        self.assertEqual(self.stage.told(Kind.FAILED), [(Kind.FAILED, A.peer)])
+        self.assertEqual(self.stage.changes_of(Kind.FAILED), [(Kind.FAILED, A.peer)])
 
     def test_duplicate_update_is_not_forwarded(self) -> None:
         for line in (*self.lines, *self.lines):
             line.send(wire.JoinedInNetwork(C.record()), wire.FailedInNetwork(B.claim(A.peer)))
         for line in self.lines[1:]:
-            self.assertEqual(len(self.facts(line)), 2)
-        self.assertEqual(self.facts(self.source), [])
+            self.assertEqual(len(self.updates(line)), 2)
+        self.assertEqual(self.updates(self.source), [])
 
     def test_unsigned_address_beside_record_is_ignored(self) -> None:
         self.source.send(wire.JoinedInNetwork(C.record(), "10.6.6.6", 6666))
@@ -76,14 +76,14 @@ class MembershipFloodTests(SynchronousTestCase):
             line.send(frame)
             self.assertEqual(line.ended and line.ended.reason, Reason.BAD_SIGNATURE)
             for other in self.lines:
-                self.assertEqual(self.facts(other), [])
+                self.assertEqual(self.updates(other), [])
         self.assertNotIn(C.peer, self.stage.core.membership.entries)
         self.assertTrue(self.stage.core.membership.is_alive(A.peer))
 
     def test_many_updates_are_forwarded_in_pages_without_loss(self) -> None:
         newcomers = [Puppet(number) for number in range(0x40, 0x4C)]
         self.source.send(wire.NodesInNetwork([puppet.record() for puppet in newcomers], [B.claim(A.peer)]))
-        frames = self.facts(self.lines[1])
+        frames = self.updates(self.lines[1])
         self.assertEqual([type(frame) for frame in frames], [wire.NodesInNetwork] * 3)
         nodes = [record for frame in frames for record in frame.nodes]  # type: ignore[union-attr]
         claims = [claim for frame in frames for claim in frame.claims]  # type: ignore[union-attr]
@@ -91,16 +91,16 @@ class MembershipFloodTests(SynchronousTestCase):
         self.assertEqual(claims, [B.claim(A.peer)])
 
     def test_updates_are_not_sent_to_non_neighbours(self) -> None:
-        stranger = self.stage.meet(Puppet(0x60), baseline=False)
-        stranger.take()
+        non_neighbour = self.stage.meet(Puppet(0x60), baseline=False)
+        non_neighbour.take()
         self.source.send(wire.JoinedInNetwork(C.record()))
-        self.assertEqual(self.facts(stranger), [])
+        self.assertEqual(self.updates(non_neighbour), [])
 
     def test_signed_update_from_non_neighbour_is_flooded(self) -> None:
-        stranger = self.stage.meet(Puppet(0x60), baseline=False)
-        stranger.send(wire.JoinedInNetwork(C.record()))
+        non_neighbour = self.stage.meet(Puppet(0x60), baseline=False)
+        non_neighbour.send(wire.JoinedInNetwork(C.record()))
         for line in self.lines:
-            self.assertEqual(self.facts(line), [wire.JoinedInNetwork(C.record(), *C.address)])
+            self.assertEqual(self.updates(line), [wire.JoinedInNetwork(C.record(), *C.address)])
 
     def test_refutation_goes_to_all_neighbours_including_source(self) -> None:
         own = self.stage.core.membership.own
@@ -110,14 +110,14 @@ class MembershipFloodTests(SynchronousTestCase):
         refuted = self.stage.core.membership.own
         self.assertGreater(refuted.incarnation, own.incarnation)
         for line in self.lines:
-            self.assertEqual(self.facts(line), [wire.JoinedInNetwork(refuted, *self.stage.address)])
+            self.assertEqual(self.updates(line), [wire.JoinedInNetwork(refuted, *self.stage.address)])
 
     def test_refutation_also_goes_to_non_neighbour_that_sent_claim(self) -> None:
-        stranger = self.stage.meet(Puppet(0x60), baseline=False)
-        stranger.take()
-        stranger.send(wire.FailedInNetwork(A.claim(OWN, 0)))
+        non_neighbour = self.stage.meet(Puppet(0x60), baseline=False)
+        non_neighbour.take()
+        non_neighbour.send(wire.FailedInNetwork(A.claim(OWN, 0)))
         refuted = self.stage.core.membership.own
-        self.assertEqual(self.facts(stranger), [wire.JoinedInNetwork(refuted, *self.stage.address)])
+        self.assertEqual(self.updates(non_neighbour), [wire.JoinedInNetwork(refuted, *self.stage.address)])
 
 
 def unsigned(fact):  # type: ignore[no-untyped-def]

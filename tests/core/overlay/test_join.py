@@ -9,12 +9,12 @@ from tests.core.puppet import OWN, Line, Puppet, Stage
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Changed, Dial, Kind, Reason
 from twisted_p2p.core.config import LAN
-from twisted_p2p.core.links.link import Purpose
+from twisted_p2p.core.links.link import LinkPurpose
 
 GENESIS = Puppet(0x10)
 CONTACT = Puppet(0x20)
 FRIEND = Puppet(0x30)
-JOIN = (Purpose.GENESIS, Purpose.CONTACT, Purpose.NEIGHBOUR)
+JOIN = (LinkPurpose.GENESIS, LinkPurpose.CONTACT, LinkPurpose.NEIGHBOUR)
 
 
 class JoinCase(SynchronousTestCase):
@@ -26,7 +26,7 @@ class JoinCase(SynchronousTestCase):
         self.stage = Stage(joined=False)
         self.stage.perform(self.stage.core.join(list(self.addresses), self.stage.now))
 
-    def dials(self, *purposes: Purpose) -> list[Dial]:
+    def dials(self, *purposes: LinkPurpose) -> list[Dial]:
         """Return the pending dials for `purposes`, or for all purposes of a join by default."""
         attempts, wanted = self.stage.core.links._attempts, purposes or JOIN
         return [dial for dial in self.stage.dials if attempts[dial.dial].purpose in wanted]
@@ -58,7 +58,7 @@ class JoinCase(SynchronousTestCase):
     @property
     def ready(self) -> bool:
         """Whether the application has received READY. Also asserts that it did so at most once."""
-        told = self.stage.told(Kind.READY)
+        told = self.stage.changes_of(Kind.READY)
         self.assertIn(told, ([], [(Kind.READY, OWN)]))
         return bool(told)
 
@@ -207,15 +207,15 @@ class FailedJoinTests(JoinCase):
         genesis.send(wire.ResponseRandomNode(CONTACT.record()))
         contact = self.reach(CONTACT)
         self.stage.pass_time(2 * LAN.handshake_timeout + 0.1)
-        self.assertEqual([dial.host for dial in self.dials(Purpose.GENESIS)], [GENESIS.address[0]])
+        self.assertEqual([dial.host for dial in self.dials(LinkPurpose.GENESIS)], [GENESIS.address[0]])
         self.assertEqual([frame for frame in contact.take() if isinstance(frame, wire.NodeConnAddr)], [])
 
     def test_silent_genesis_is_dialled_again_after_timeout(self) -> None:
         self.reach(GENESIS)
         self.stage.pass_time(2 * LAN.handshake_timeout - 0.1)
-        self.assertEqual(self.dials(Purpose.GENESIS), [])
+        self.assertEqual(self.dials(LinkPurpose.GENESIS), [])
         self.stage.pass_time(0.2)
-        self.assertEqual([dial.host for dial in self.dials(Purpose.GENESIS)], [GENESIS.address[0]])
+        self.assertEqual([dial.host for dial in self.dials(LinkPurpose.GENESIS)], [GENESIS.address[0]])
         self.assertFalse(self.ready)
 
     def test_genesis_lost_during_join_is_dialled_again(self) -> None:
@@ -247,8 +247,8 @@ class FailedJoinTests(JoinCase):
 
     def test_join_responses_from_other_peer_are_ignored(self) -> None:
         genesis = self.reach(GENESIS)
-        stranger = self.stage.meet(Puppet(0x60))
-        stranger.send(wire.ResponseRandomNode(FRIEND.record()), wire.ConnectableNodes([FRIEND.record()]))
+        non_neighbour = self.stage.meet(Puppet(0x60))
+        non_neighbour.send(wire.ResponseRandomNode(FRIEND.record()), wire.ConnectableNodes([FRIEND.record()]))
         self.assertEqual(self.dials(), [])
         genesis.send(wire.ResponseRandomNode(CONTACT.record()))
         self.dialled(CONTACT)
@@ -275,12 +275,12 @@ class HostileResponseTests(JoinCase):
         """Return a validly signed record of an invented peer."""
         return Puppet(number).record(address=(host, port))
 
-    def hosts(self, purpose: Purpose = Purpose.NEIGHBOUR) -> list[str]:
+    def hosts(self, purpose: LinkPurpose = LinkPurpose.NEIGHBOUR) -> list[str]:
         """Return the hosts of the pending dials for `purpose`, except neighbour dials to the genesis."""
         dials = self.dials(purpose)
-        return [dial.host for dial in dials if purpose is not Purpose.NEIGHBOUR or dial.host != GENESIS.address[0]]
+        return [dial.host for dial in dials if purpose is not LinkPurpose.NEIGHBOUR or dial.host != GENESIS.address[0]]
 
-    def fail_all(self, purpose: Purpose = Purpose.NEIGHBOUR) -> list[str]:
+    def fail_all(self, purpose: LinkPurpose = LinkPurpose.NEIGHBOUR) -> list[str]:
         """Fail all pending dials for `purpose`, and return their hosts."""
         hosts = self.hosts(purpose)
         for dial in self.dials(purpose):
@@ -306,7 +306,7 @@ class HostileResponseTests(JoinCase):
         contact.send(wire.ConnectableNodes([FRIEND.record()] * 101))
         self.assertEqual(contact.ended and contact.ended.reason, Reason.BAD_FRAME)
         self.stage.pass_time(2 * LAN.handshake_timeout)
-        self.assertEqual((self.hosts(Purpose.GENESIS), self.hosts()), ([GENESIS.address[0]], []))
+        self.assertEqual((self.hosts(LinkPurpose.GENESIS), self.hosts()), ([GENESIS.address[0]], []))
 
     def test_contact_that_sends_record_with_invalid_port_is_dropped(self) -> None:
         good = wire.encode(wire.ConnectableNodes([FRIEND.record()]))
@@ -335,7 +335,7 @@ class HostileResponseTests(JoinCase):
         genesis = self.reach(GENESIS)
         for number in range(0x40, 0x50):
             genesis.send(wire.ResponseRandomNode(self.invented(number, f"10.6.6.{number}")))
-        self.assertEqual(self.hosts(Purpose.CONTACT), ["10.6.6.64"])
+        self.assertEqual(self.hosts(LinkPurpose.CONTACT), ["10.6.6.64"])
 
     def test_repeated_contact_responses_cause_at_most_active_target_dials(self) -> None:
         contact, tried = self.contact(), list[str]()
@@ -351,7 +351,7 @@ class HostileResponseTests(JoinCase):
         for line in self.stage.lines.values():
             if line.ended is None:
                 line.close()
-        self.assertEqual(self.stage.core.join_steps._asked, {})
+        self.assertEqual(self.stage.core.join_steps._awaiting_response, {})
 
     def test_failed_contact_address_is_not_redialled_under_another_id(self) -> None:
         self.stage = Stage(attrs.evolve(LAN, redial_first=30.0), joined=False)
@@ -361,18 +361,18 @@ class HostileResponseTests(JoinCase):
             genesis = self.reach(GENESIS)
             genesis.take()
             genesis.send(wire.ResponseRandomNode(self.invented(number, "10.6.6.6")))
-            tried += self.fail_all(Purpose.CONTACT)
+            tried += self.fail_all(LinkPurpose.CONTACT)
             self.assertEqual(genesis.take(), [wire.NodeConnAddr(urgent=True)])
             genesis.close()
             self.stage.pass_time(0.01)
-            while not self.dials(Purpose.GENESIS):
+            while not self.dials(LinkPurpose.GENESIS):
                 self.stage.pass_time(0.05)
         self.assertEqual(tried, ["10.6.6.6"])
 
     def test_dialled_host_receives_only_hello_before_handshake(self) -> None:
         """A hostile contact therefore cannot make us send chosen data to a third party."""
         self.contact().send(wire.ConnectableNodes([self.invented(0x40, "10.6.6.6")]))
-        [dial] = [dial for dial in self.dials(Purpose.NEIGHBOUR) if dial.host == "10.6.6.6"]
+        [dial] = [dial for dial in self.dials(LinkPurpose.NEIGHBOUR) if dial.host == "10.6.6.6"]
         line = self.stage.connect(Puppet(0x41), dial)
         line.send_lines(b'{"title":"#UNKNOWN"}', b"")
         [hello] = line.take_all()
@@ -435,7 +435,7 @@ class MutualJoinTests(JoinCase):
         self.next_round()
         self.assertTrue(self.ready)
         self.stage.pass_time(60)
-        self.assertTrue(self.stage.core.baseline.is_there)
+        self.assertTrue(self.stage.core.baseline.is_ready)
 
     def test_higher_id_or_uncontacted_peer_does_not_create_network(self) -> None:
         self.next_round()

@@ -63,7 +63,7 @@ class IncomingRequestTests(OverlayCase):
         line = self.stage.meet(puppet)
         self.assertTrue(line.become_neighbour())
         self.assertEqual(self.neighbours, [puppet.peer])
-        self.assertEqual(self.stage.told(*UP_OR_DOWN), [(Kind.LINK_UP, puppet.peer)])
+        self.assertEqual(self.stage.changes_of(*UP_OR_DOWN), [(Kind.LINK_UP, puppet.peer)])
 
     def test_repeated_request_from_neighbour_is_accepted_and_changes_nothing(self) -> None:
         line = self.stage.befriend(Puppet(0x10))
@@ -71,7 +71,7 @@ class IncomingRequestTests(OverlayCase):
         self.assertTrue(line.become_neighbour())
         self.assertEqual([type(frame) for frame in line.take()], [wire.NodeConnAnswer])
         self.assertTrue(line.is_live)
-        self.assertEqual(len(self.stage.told(*UP_OR_DOWN)), 1)
+        self.assertEqual(len(self.stage.changes_of(*UP_OR_DOWN)), 1)
 
     def test_full_view_refuses_request_and_keeps_its_neighbours(self) -> None:
         lines = [self.stage.befriend(Puppet(number)) for number in range(1, MAX + 1)]
@@ -91,7 +91,7 @@ class IncomingRequestTests(OverlayCase):
         self.assertEqual(len(self.neighbours), MAX)
         self.assertIn(Puppet(0x60).peer, self.neighbours)
         self.assertNotIn(displaced[0].puppet.peer, self.neighbours)
-        self.assertEqual(self.stage.told(Kind.LINK_DOWN), [(Kind.LINK_DOWN, displaced[0].puppet.peer)])
+        self.assertEqual(self.stage.changes_of(Kind.LINK_DOWN), [(Kind.LINK_DOWN, displaced[0].puppet.peer)])
         self.assertIn(wire.Bye("displaced"), displaced[0].peek())
 
     def test_displaced_neighbour_is_chosen_at_random(self) -> None:
@@ -156,7 +156,7 @@ class OutgoingRequestTests(OverlayCase):
         line = self.dialled(puppet)
         line.send(wire.NodeConnAnswer(False))
         self.assertEqual(ended(line), Reason.DONE)
-        self.assertEqual(self.stage.told(Kind.LINK_UP)[1:], [])
+        self.assertEqual(self.stage.changes_of(Kind.LINK_UP)[1:], [])
         waited = self.until_asked(puppet)
         self.assertGreaterEqual(waited, LAN.refused_pause)
         self.assertLess(waited, LAN.refused_pause + 2 * LAN.refill_interval)
@@ -413,17 +413,17 @@ class AddressRangeTests(SynchronousTestCase):
     def test_requested_neighbour_counts_as_chosen_only_if_alone_in_rare_range(self) -> None:
         overlay = self.stage.core.overlay
         self.choose("20.7.1.1", drawn=False)
-        self.assertEqual(len(overlay._choices()), 1)
+        self.assertEqual(len(overlay._chosen_links()), 1)
         self.choose("20.7.2.1", drawn=False)
-        self.assertEqual(len(overlay._choices()), 1)
+        self.assertEqual(len(overlay._chosen_links()), 1)
         self.befriended("20.8.1.1")
-        self.assertEqual(len(overlay._choices()), 1)
+        self.assertEqual(len(overlay._chosen_links()), 1)
         for number in range(20):
             self.stage.core.membership.merge([self.puppet(f"66.6.1.{number}").record()])
         self.choose("66.6.1.1", drawn=False)
-        self.assertEqual(len(overlay._choices()), 1)
+        self.assertEqual(len(overlay._chosen_links()), 1)
         self.choose("66.6.1.2")
-        self.assertEqual(len(overlay._choices()), 2)
+        self.assertEqual(len(overlay._chosen_links()), 2)
 
     def test_peer_draws_own_neighbours_although_inbound_links_fill_view(self) -> None:
         stage = Stage()
@@ -456,7 +456,7 @@ class ReplacedLinkTests(OverlayCase):
         self.assertTrue(new.become_neighbour())
         new.go_live()
         self.assertEqual((ended(old), ended(new)), (Reason.REPLACED, None))
-        self.assertEqual(self.stage.told(*UP_OR_DOWN), [(Kind.LINK_UP, puppet.peer)])
+        self.assertEqual(self.stage.changes_of(*UP_OR_DOWN), [(Kind.LINK_UP, puppet.peer)])
         self.stage.broadcast("on the new one")
         self.assertEqual((new.take_seqs(), old.take_seqs()), ([1], []))
 
@@ -467,7 +467,7 @@ class ReplacedLinkTests(OverlayCase):
         new.become_neighbour()
         new.go_live()
         old.close()
-        self.assertEqual(self.stage.told(*UP_OR_DOWN), [(Kind.LINK_UP, puppet.peer)])
+        self.assertEqual(self.stage.changes_of(*UP_OR_DOWN), [(Kind.LINK_UP, puppet.peer)])
         self.assertEqual(self.neighbours, [puppet.peer])
         self.assertEqual(self.stage.core.detection.suspicions, {})
 
@@ -478,16 +478,18 @@ class ReplacedLinkTests(OverlayCase):
         self.assertTrue(new.become_neighbour())
         new.go_live()
         self.stage.pass_time(2 * LAN.handshake_timeout)
-        self.assertEqual(self.stage.told(Kind.LINK_DOWN), [])
+        self.assertEqual(self.stage.changes_of(Kind.LINK_DOWN), [])
         self.assertEqual(self.neighbours, [puppet.peer])
 
     def test_neighbour_that_abandons_link_switch_is_reported_down_after_timeout(self) -> None:
         puppet = Puppet(0x10)
         line = self.stage.befriend(puppet)
         line.send(wire.Bye("replaced"))
-        self.assertEqual(self.stage.told(Kind.LINK_DOWN), [])
+        self.assertEqual(self.stage.changes_of(Kind.LINK_DOWN), [])
         self.stage.pass_time(LAN.handshake_timeout + 0.1)
-        self.assertEqual(self.stage.told(*UP_OR_DOWN), [(Kind.LINK_UP, puppet.peer), (Kind.LINK_DOWN, puppet.peer)])
+        self.assertEqual(
+            self.stage.changes_of(*UP_OR_DOWN), [(Kind.LINK_UP, puppet.peer), (Kind.LINK_DOWN, puppet.peer)]
+        )
 
 
 class CrossingRequestTests(SynchronousTestCase):
@@ -508,8 +510,8 @@ class CrossingRequestTests(SynchronousTestCase):
         for end in pair.ends:
             self.assertEqual(list(end.links), list(views[0].values()), order)
             self.assertEqual(end.core.overlay._requests, {}, order)
-            self.assertTrue(all(flow.live for flow in end.core.spread.flows.values()), order)
-            self.assertEqual(end.told(Kind.LINK_UP, Kind.LINK_DOWN), [Kind.LINK_UP], order)
+            self.assertTrue(all(flow.live for flow in end.core.eager_push.flows.values()), order)
+            self.assertEqual(end.change_kinds(Kind.LINK_UP, Kind.LINK_DOWN), [Kind.LINK_UP], order)
             self.assertEqual(end.core.detection.suspicions, {}, order)
 
     def test_every_delivery_order_ends_with_one_shared_link(self) -> None:

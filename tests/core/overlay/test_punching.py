@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from tests.core.homes import Home
+from tests.core.homes import NATPuppet
 from tests.core.overlay.test_reach import ROUTER, ReachCase, public
 from tests.core.puppet import Line, Puppet
 from twisted_p2p.core import wire
-from twisted_p2p.core.actions import HandOver, Reason, Within
-from twisted_p2p.core.directory.reachability import PUNCHES
+from twisted_p2p.core.actions import HandOver, OpenTunnel, Reason
+from twisted_p2p.core.directory.reachability import PUNCH_LEVEL
 from twisted_p2p.core.files.frames import Pieces
-from twisted_p2p.core.links.link import Purpose
-from twisted_p2p.core.overlay.relayserver import ASKED_BURST, PATIENCE
+from twisted_p2p.core.links.link import LinkPurpose
+from twisted_p2p.core.overlay.relayserver import PUNCH_REQUEST_BURST, PUNCH_TIMEOUT
 from twisted_p2p.core.wire import Punch
 
 N = "7" * 32
@@ -21,16 +21,16 @@ class PunchingCase(ReachCase):
 
     def setUp(self) -> None:
         super().setUp()
-        self.stage.core.transfers.is_able = True
-        self.door = public(0x20)
-        self.door.more = f"p2p={PUNCHES}"
-        self.to_door = self.enter(self.door, ROUTER)
-        self.bob = Home(0x30, self.door.peer)
+        self.stage.core.transfers.is_supported = True
+        self.relay = public(0x20)
+        self.relay.more = f"p2p={PUNCH_LEVEL}"
+        self.to_relay = self.enter(self.relay, ROUTER)
+        self.bob = NATPuppet(0x30, self.relay.peer)
         self.know(self.bob)
 
     def know(self, puppet: Puppet) -> None:
         """Add the record of `puppet` to the directory."""
-        self.to_door.send(wire.JoinedInNetwork(puppet.record()))
+        self.to_relay.send(wire.JoinedInNetwork(puppet.record()))
         self.stage.take_dials()
         self.stage.changes.clear()
 
@@ -44,10 +44,10 @@ class PunchingCase(ReachCase):
         self.stage.changes = [each for each in self.stage.changes if not isinstance(each, kind)]
         return told
 
-    def dial_door(self) -> tuple[Line, Punch]:
+    def dial_relay(self) -> tuple[Line, Punch]:
         """Complete the dial to the relay, and return the link and the PUNCH sent on it."""
-        [dial] = [dial for dial in self.stage.take_dials() if (dial.host, dial.port) == self.door.address]
-        line = self.stage.connect(self.door, dial, host=self.door.address[0])
+        [dial] = [dial for dial in self.stage.take_dials() if (dial.host, dial.port) == self.relay.address]
+        line = self.stage.connect(self.relay, dial, host=self.relay.address[0])
         line.shake_hands()
         [frame] = line.take_kind(Punch)
         return line, frame
@@ -56,18 +56,18 @@ class PunchingCase(ReachCase):
 class CircuitInitiatorTests(PunchingCase):
     """The local peer requests a relay circuit to Bob."""
 
-    def joined(self) -> Within:
+    def joined(self) -> OpenTunnel:
         """Set up the circuit up to Bob's confirmation, and return the resulting action."""
         self.carry(self.bob)
-        line, said = self.dial_door()
-        self.assertEqual(said, Punch(said.n, self.bob.peer, relay=True))
-        line.send(said)
-        [within] = self.told(Within)
-        assert isinstance(within, Within)
-        self.assertEqual((within.link, within.answers), (line.number, False))
+        line, sent = self.dial_relay()
+        self.assertEqual(sent, Punch(sent.n, self.bob.peer, relay=True))
+        line.send(sent)
+        [within] = self.told(OpenTunnel)
+        assert isinstance(within, OpenTunnel)
+        self.assertEqual((within.link, within.as_server), (line.number, False))
         return within
 
-    def within(self, puppet: Puppet, within: Within) -> Line:
+    def within(self, puppet: Puppet, within: OpenTunnel) -> Line:
         """Open the link inside the circuit, with `puppet` at the other end."""
         self.stage._numbers += 1
         line = self.stage.lines[self.stage._numbers] = Line(self.stage, puppet, self.stage._numbers)
@@ -80,12 +80,12 @@ class CircuitInitiatorTests(PunchingCase):
         self.assertEqual(line.take_kind(Pieces), [Pieces()])
         line.send(Pieces())
         self.assertEqual(self.told(HandOver), [HandOver(line.number, self.bob.peer, False, True)])
-        self.stage.pass_time(2 * PATIENCE)
+        self.stage.pass_time(2 * PUNCH_TIMEOUT)
         self.assertEqual((self.told(HandOver), line.ended), ([], None))
-        self.assertTrue(self.says.is_hidden)
+        self.assertTrue(self.reachability.is_hidden)
 
     def test_wrong_peer_inside_circuit_closes_link_without_suspecting_target(self) -> None:
-        for puppet in (self.door, Home(0x40, self.door.peer)):
+        for puppet in (self.relay, NATPuppet(0x40, self.relay.peer)):
             self.setUp()
             line = self.within(puppet, self.joined())
             self.assertEqual(line.take_kind(Pieces), [])
@@ -106,20 +106,20 @@ class CircuitInitiatorTests(PunchingCase):
         self.carry(self.bob)
         self.assertEqual((self.told(HandOver), self.stage.take_dials()), ([failed], []))
         self.setUp()
-        self.door.more = "p2p=2"
+        self.relay.more = "p2p=2"
         self.know_again()
         self.carry(self.bob)
         self.assertEqual((self.told(HandOver), self.stage.take_dials()), ([failed], []))
 
     def know_again(self) -> None:
         """Publish new records for Bob and the relay."""
-        self.to_door.send(*(wire.JoinedInNetwork(puppet.record(2)) for puppet in (self.bob, self.door)))
+        self.to_relay.send(*(wire.JoinedInNetwork(puppet.record(2)) for puppet in (self.bob, self.relay)))
         self.stage.take_dials()
         self.stage.changes.clear()
 
     def test_unsolicited_pong_from_relay_is_harmless(self) -> None:
         self.carry(self.bob)
-        line, _ = self.dial_door()
+        line, _ = self.dial_relay()
         line.send(wire.Pong(1))
         self.assertIsNone(line.ended)
 
@@ -129,14 +129,14 @@ class HolePunchTests(PunchingCase):
 
     def setUp(self) -> None:
         super().setUp()
-        self.stage.core.punching.is_able = True
-        self.stage.core.punching._in_vain = 0  # As after a successful hole punch.
+        self.stage.core.punching.is_supported = True
+        self.stage.core.punching._failures = 0  # As after a successful hole punch.
 
     def dial_from(self, port: int) -> tuple[Line, Punch]:
         """Complete the dial to the relay from local port `port`."""
-        [dial] = [dial for dial in self.stage.take_dials() if (dial.host, dial.port) == self.door.address]
-        self.assertEqual((dial.source, dial.answers), (0, False))
-        line = self.stage.connect(self.door, dial, host=self.door.address[0], ports=(port, 5050))
+        [dial] = [dial for dial in self.stage.take_dials() if (dial.host, dial.port) == self.relay.address]
+        self.assertEqual((dial.source, dial.as_server), (0, False))
+        line = self.stage.connect(self.relay, dial, host=self.relay.address[0], ports=(port, 5050))
         line.shake_hands()
         [frame] = line.take_kind(Punch)
         return line, frame
@@ -144,20 +144,20 @@ class HolePunchTests(PunchingCase):
     def begin(self) -> tuple[Line, str]:
         """Request a transfer link to Bob, and return the link to the relay and the attempt id."""
         self.carry(self.bob)
-        line, said = self.dial_from(4321)
-        self.assertEqual(said, Punch(said.n, self.bob.peer))
-        return line, said.n
+        line, sent = self.dial_from(4321)
+        self.assertEqual(sent, Punch(sent.n, self.bob.peer))
+        return line, sent.n
 
     def test_target_is_dialled_from_port_that_relay_observed(self) -> None:
         line, n = self.begin()
         line.send(Punch(n, self.bob.peer, host=self.bob.router, port=777))
         [dial] = self.stage.take_dials()
-        self.assertEqual((dial.host, dial.port, dial.source, dial.answers), (self.bob.router, 777, 4321, False))
+        self.assertEqual((dial.host, dial.port, dial.source, dial.as_server), (self.bob.router, 777, 4321, False))
         direct = self.stage.connect(self.bob, dial, host=self.bob.router, ports=(4321, 777))
         direct.shake_hands()
         self.assertEqual(direct.take_kind(Pieces), [Pieces()])
         self.assertIsNotNone(line.ended, "the relay is no longer needed")
-        self.assertTrue(self.says.is_hidden, "a punched link does not prove reachability")
+        self.assertTrue(self.reachability.is_hidden, "a punched link does not prove reachability")
 
     def test_failed_punch_falls_back_to_circuit_and_is_skipped_next_time(self) -> None:
         line, n = self.begin()
@@ -165,11 +165,11 @@ class HolePunchTests(PunchingCase):
         self.stage.fail(self.stage.take_dials()[0])
         self.assertEqual(line.take_kind(Punch), [Punch(n, self.bob.peer, relay=True)])
         line.send(Punch(n, self.bob.peer, relay=True))
-        self.assertEqual(len(self.told(Within)), 1)
+        self.assertEqual(len(self.told(OpenTunnel)), 1)
         self.assertEqual((self.stage.core.detection.suspicions, self.told(HandOver)), ({}, []))
         self.carry(self.bob)
-        _, said = self.dial_door()
-        self.assertTrue(said.relay)
+        _, sent = self.dial_relay()
+        self.assertTrue(sent.relay)
 
     def test_address_that_target_has_not_signed_is_never_dialled(self) -> None:
         for host, port in (
@@ -186,26 +186,26 @@ class HolePunchTests(PunchingCase):
             self.assertEqual(line.take_kind(Punch), [Punch(n, self.bob.peer, relay=True)])
 
     def test_transfer_uses_circuit_until_a_punch_has_succeeded(self) -> None:
-        self.stage.core.punching._in_vain = 3
+        self.stage.core.punching._failures = 3
         self.carry(self.bob)
-        _, said = self.dial_door()
-        self.assertTrue(said.relay)
+        _, sent = self.dial_relay()
+        self.assertTrue(sent.relay)
 
     def test_circuit_is_rejected_for_neighbour_link(self) -> None:
-        self.stage.perform(self.stage.core._do(self.stage.now, self.meet_bob))
-        line, said = self.dial_from(4321)
-        self.assertEqual(said, Punch(said.n, self.bob.peer, neighbour=True))
-        line.send(Punch(said.n, self.bob.peer, relay=True))
-        self.assertEqual(self.told(Within), [])
+        self.stage.perform(self.stage.core._run_turn(self.stage.now, self.meet_bob))
+        line, sent = self.dial_from(4321)
+        self.assertEqual(sent, Punch(sent.n, self.bob.peer, neighbour=True))
+        line.send(Punch(sent.n, self.bob.peer, relay=True))
+        self.assertEqual(self.told(OpenTunnel), [])
         self.assertIsNotNone(line.ended)
 
     def test_eager_link_is_announced_to_other_end(self) -> None:
         """Without a relay, the new link starts eager. The other end may have started it lazy, so it gets a GRAFT."""
-        self.stage.perform(self.stage.core._do(self.stage.now, self.meet_bob))
-        line, said = self.dial_from(4321)
-        line.send(Punch(said.n, self.bob.peer, host=self.bob.router, port=777))
+        self.stage.perform(self.stage.core._run_turn(self.stage.now, self.meet_bob))
+        line, sent = self.dial_from(4321)
+        line.send(Punch(sent.n, self.bob.peer, host=self.bob.router, port=777))
         [dial] = self.stage.take_dials()
-        self.to_door.close()
+        self.to_relay.close()
         direct = self.stage.connect(self.bob, dial, host=self.bob.router, ports=(4321, 777))
         direct.shake_hands(baseline=False)
         direct.send(wire.NodeConnAnswer(True))
@@ -215,7 +215,7 @@ class HolePunchTests(PunchingCase):
 
     def meet_bob(self) -> None:
         """Request a neighbour link to Bob."""
-        self.stage.core.punching.meet(self.bob.peer, Purpose.NEIGHBOUR)
+        self.stage.core.punching.connect(self.bob.peer, LinkPurpose.NEIGHBOUR)
 
     def test_repeated_addresses_from_relay_cause_one_dial(self) -> None:
         line, n = self.begin()
@@ -223,22 +223,22 @@ class HolePunchTests(PunchingCase):
         self.assertEqual(len(self.stage.take_dials()), 1)
 
     def test_target_dials_in_server_role_and_accepts_circuit_after_failure(self) -> None:
-        self.to_door.send(Punch(N, self.bob.peer))
-        line, said = self.dial_from(4321)
-        self.assertEqual(said, Punch(N, self.bob.peer))
+        self.to_relay.send(Punch(N, self.bob.peer))
+        line, sent = self.dial_from(4321)
+        self.assertEqual(sent, Punch(N, self.bob.peer))
         line.send(Punch(N, self.bob.peer, host=self.bob.router, port=777))
         [dial] = self.stage.take_dials()
-        self.assertEqual((dial.port, dial.source, dial.answers), (777, 4321, True))
+        self.assertEqual((dial.port, dial.source, dial.as_server), (777, 4321, True))
         self.stage.fail(dial)
         self.assertIsNone(line.ended, "the initiator may still request a circuit")
         line.send(Punch(N, self.bob.peer, relay=True))
-        self.assertEqual(len(self.told(Within)), 1)
+        self.assertEqual(len(self.told(OpenTunnel)), 1)
 
     def test_peer_with_enough_direct_links_declines_immediately(self) -> None:
         self.stage.core.punching.wants = lambda peer: False
-        self.to_door.take_all()
-        self.to_door.send(Punch(N, self.bob.peer, neighbour=True))
-        self.assertEqual(self.to_door.take_kind(Punch), [Punch(N, self.bob.peer)])
+        self.to_relay.take_all()
+        self.to_relay.send(Punch(N, self.bob.peer, neighbour=True))
+        self.assertEqual(self.to_relay.take_kind(Punch), [Punch(N, self.bob.peer)])
         self.assertEqual(self.stage.take_dials(), [])
 
 
@@ -247,22 +247,22 @@ class CircuitTargetTests(PunchingCase):
 
     def call(self, n: str = N, peer: str = "") -> None:
         """Let the relay forward a circuit request."""
-        self.to_door.send(Punch(n, peer or self.bob.peer, relay=True))
+        self.to_relay.send(Punch(n, peer or self.bob.peer, relay=True))
 
     def test_target_dials_relay_confirms_circuit_and_takes_server_role(self) -> None:
         self.call()
-        line, said = self.dial_door()
-        self.assertEqual(said, Punch(N, self.bob.peer, relay=True))
-        line.send(said)
+        line, sent = self.dial_relay()
+        self.assertEqual(sent, Punch(N, self.bob.peer, relay=True))
+        line.send(sent)
         self.assertEqual(line.take_kind(Punch), [Punch(N, self.stage.core.peer, relay=True)])
-        [within] = self.told(Within)
-        self.assertEqual(within, Within(line.number, within.dial, answers=True))  # type: ignore[attr-defined]
+        [within] = self.told(OpenTunnel)
+        self.assertEqual(within, OpenTunnel(line.number, within.dial, as_server=True))  # type: ignore[attr-defined]
 
     def test_requests_from_one_relay_are_rate_limited_and_dialled_one_at_a_time(self) -> None:
-        for number in range(3 * ASKED_BURST):
+        for number in range(3 * PUNCH_REQUEST_BURST):
             self.call(f"{number:032x}")
         self.assertEqual(len(self.stage.take_dials()), 1)
-        self.assertEqual(self.stage.counts["punch_declined"], 2 * ASKED_BURST)
+        self.assertEqual(self.stage.counts["punch_declined"], 2 * PUNCH_REQUEST_BURST)
 
     def test_request_from_banned_peer_causes_no_dial(self) -> None:
         self.stage.perform(self.stage.core.set_bans({self.bob.peer: self.stage.now + 60}, self.stage.now))

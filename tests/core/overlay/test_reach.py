@@ -8,12 +8,12 @@ import attrs
 import msgspec
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.core.homes import Home, befriend
+from tests.core.homes import NATPuppet, befriend
 from tests.core.puppet import OWN, Line, Puppet, Stage
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Dial, Kind, Reason
 from twisted_p2p.core.config import LAN
-from twisted_p2p.core.directory.reachability import OPEN, Standing, hidden, standing_of
+from twisted_p2p.core.directory.reachability import REACHABLE, Reachability, behind_nat, parse_reachability
 from twisted_p2p.core.wire import NotReached
 
 ROUTER = "203.0.113.7"
@@ -34,9 +34,9 @@ class ReachCase(SynchronousTestCase):
         self.stage.pass_time(LAN.outside_keep)
 
     @property
-    def says(self) -> Standing:
+    def reachability(self) -> Reachability:
         """The reachability published in the local peer's record."""
-        return standing_of(self.stage.core.membership.own.more)
+        return parse_reachability(self.stage.core.membership.own.more)
 
     def told(self) -> list[tuple[Kind, str]]:
         """Return the reachability events that the application has received, with their addresses."""
@@ -62,55 +62,55 @@ class LocalReachabilityTests(ReachCase):
 
     def test_private_peer_that_dials_public_host_declares_nat_in_first_hello(self) -> None:
         """Its record lists the relay shortly afterwards."""
-        door = public(0x20)
-        self.stage.core.membership.merge([door.record()])
+        relay = public(0x20)
+        self.stage.core.membership.merge([relay.record()])
         self.stage.core.overlay.refill()
         self.stage.perform(self.stage.core.wake(self.stage.now))
-        line = self.stage.connect(door, self.stage.take_dials()[0], host=door.address[0])
+        line = self.stage.connect(relay, self.stage.take_dials()[0], host=relay.address[0])
         [hello] = [frame for frame in line.take_all() if isinstance(frame, wire.Hello)]
-        self.assertEqual(standing_of(hello.record.more), hidden())
+        self.assertEqual(parse_reachability(hello.record.more), behind_nat())
 
         line.close()
         self.stage.pass_time(LAN.redial_max)
-        self.enter(door, ROUTER)
+        self.enter(relay, ROUTER)
         self.stage.pass_time(1.1)
-        self.assertEqual(self.says, hidden([door.peer], ROUTER))
+        self.assertEqual(self.reachability, behind_nat([relay.peer], ROUTER))
         self.stage.pass_time(5)
         self.assertEqual(self.told(), [(Kind.HIDDEN, ROUTER)])
 
     def test_peer_on_purely_private_network_stays_reachable(self) -> None:
         self.enter(Puppet(0x20), "10.0.0.1")
         self.stage.pass_time(60)
-        self.assertEqual((self.says, self.told()), (OPEN, []))
+        self.assertEqual((self.reachability, self.told()), (REACHABLE, []))
 
     def test_failed_dial_back_is_reported_to_user_after_delay(self) -> None:
-        door = self.enter(Puppet(0x20))
-        door.send(NotReached())
-        self.assertTrue(self.says.is_hidden)
+        relay = self.enter(Puppet(0x20))
+        relay.send(NotReached())
+        self.assertTrue(self.reachability.is_hidden)
         self.assertEqual(self.told(), [])
         self.stage.pass_time(6)
         self.assertEqual(self.told(), [(Kind.HIDDEN, "")])
-        self.assertEqual([*self.stage.core.reach.in_vain], [Puppet(0x20).peer])
+        self.assertEqual([*self.stage.core.reach.failed_diallers], [Puppet(0x20).peer])
 
     def test_not_reached_is_ignored_from_inbound_peer_or_after_recent_inbound_link(self) -> None:
         guest = befriend(self.stage, Puppet(0x40), "10.0.1.64")
         guest.send(NotReached())
-        self.assertEqual(self.says, OPEN)
-        door = self.enter(Puppet(0x20))
-        door.send(NotReached())
-        self.assertEqual(self.says, OPEN)
+        self.assertEqual(self.reachability, REACHABLE)
+        relay = self.enter(Puppet(0x20))
+        relay.send(NotReached())
+        self.assertEqual(self.reachability, REACHABLE)
         self.stage.pass_time(LAN.outside_keep + 1)
-        door.send(NotReached())
-        self.assertTrue(self.says.is_hidden)
+        relay.send(NotReached())
+        self.assertTrue(self.reachability.is_hidden)
 
     def test_record_follows_relays_and_is_unchanged_without_any(self) -> None:
-        doors = [public(number) for number in (0x20, 0x21, 0x22)]
-        lines = [self.enter(door, ROUTER) for door in doors]
+        relays = [public(number) for number in (0x20, 0x21, 0x22)]
+        lines = [self.enter(relay, ROUTER) for relay in relays]
         self.stage.pass_time(5)
-        self.assertEqual(self.says, hidden([door.peer for door in doors], ROUTER))
+        self.assertEqual(self.reachability, behind_nat([relay.peer for relay in relays], ROUTER))
         lines[0].send(wire.Bye("done"))
         self.stage.pass_time(5)
-        self.assertEqual(self.says, hidden([door.peer for door in doors[1:]], ROUTER))
+        self.assertEqual(self.reachability, behind_nat([relay.peer for relay in relays[1:]], ROUTER))
         last = self.stage.core.membership.own
         for line in lines[1:]:
             line.send(wire.Bye("done"))
@@ -118,15 +118,15 @@ class LocalReachabilityTests(ReachCase):
         self.assertEqual(self.stage.core.membership.own, last)
 
     def test_inbound_link_from_outside_publishes_observed_address(self) -> None:
-        door = public(0x20)
-        self.enter(door, ROUTER)
+        relay = public(0x20)
+        self.enter(relay, ROUTER)
         self.stage.pass_time(6)
         for host, finds in (("10.0.0.9", False), ("30.5.1.1", True)):
             line = self.stage.connect(Puppet(0x50), host=host)
             line.send(msgspec.structs.replace(line.hello(baseline=False), seen=ROUTER))
             [theirs] = [frame for frame in line.take_all() if isinstance(frame, wire.Hello)]
             line.send(line.puppet.proof(OWN, theirs.nonce, line.nonce))
-            self.assertEqual(self.says == OPEN, finds, host)
+            self.assertEqual(self.reachability == REACHABLE, finds, host)
         own = self.stage.core.membership.own
         self.assertEqual((own.ip_addr, own.port), (ROUTER, 5050))
         self.assertEqual(self.told(), [(Kind.HIDDEN, ROUTER), (Kind.REACHABLE, ROUTER)])
@@ -135,12 +135,12 @@ class LocalReachabilityTests(ReachCase):
         self.enter(public(0x20), ROUTER)
         self.stage.perform(self.stage.core.mapped((ROUTER, 6060), self.stage.now))
         own = self.stage.core.membership.own
-        self.assertEqual((own.ip_addr, own.port, self.says.is_hidden), (ROUTER, 6060, True))
+        self.assertEqual((own.ip_addr, own.port, self.reachability.is_hidden), (ROUTER, 6060, True))
         self.stage.meet(Puppet(0x50), host="30.5.1.1")
-        self.assertEqual(self.says, OPEN)
+        self.assertEqual(self.reachability, REACHABLE)
         self.stage.perform(self.stage.core.mapped(None, self.stage.now))
         own = self.stage.core.membership.own
-        self.assertEqual((own.ip_addr, own.port, self.says.is_hidden), ("10.0.0.1", 5050, True))
+        self.assertEqual((own.ip_addr, own.port, self.reachability.is_hidden), ("10.0.0.1", 5050, True))
 
     def test_new_local_address_is_published_immediately(self) -> None:
         for is_hidden in (False, True):
@@ -148,20 +148,22 @@ class LocalReachabilityTests(ReachCase):
                 self.enter(public(0x20), ROUTER)
             self.stage.perform(self.stage.core.moved((f"10.7.0.{is_hidden:d}", 5050), self.stage.now))
             own = self.stage.core.membership.own
-            self.assertEqual((own.ip_addr, own.port, self.says.is_hidden), (f"10.7.0.{is_hidden:d}", 5050, is_hidden))
+            self.assertEqual(
+                (own.ip_addr, own.port, self.reachability.is_hidden), (f"10.7.0.{is_hidden:d}", 5050, is_hidden)
+            )
 
     def test_unreachability_and_relays_survive_restart(self) -> None:
-        door = public(0x20)
-        self.enter(door, ROUTER)
+        relay = public(0x20)
+        self.enter(relay, ROUTER)
         self.stage.pass_time(5)
         again = Stage(log=self.stage.log, now=self.stage.now + 5)
-        self.assertEqual(standing_of(again.core.membership.own.more), hidden([door.peer], ROUTER))
+        self.assertEqual(parse_reachability(again.core.membership.own.more), behind_nat([relay.peer], ROUTER))
 
 
 class DialBackTests(ReachCase):
     """The local peer tests its neighbours' reachability by dialling them back."""
 
-    def guest(self) -> tuple[Line, Dial]:
+    def add_inbound_neighbour(self) -> tuple[Line, Dial]:
         """Add an inbound neighbour on the LAN, and return its link and the dial-back."""
         line = befriend(self.stage, Puppet(0x40), "10.0.1.64")
         self.assertEqual(self.stage.take_dials(), [])
@@ -170,7 +172,7 @@ class DialBackTests(ReachCase):
         return line, dial
 
     def test_successful_dial_back_is_closed_without_notice(self) -> None:
-        line, dial = self.guest()
+        line, dial = self.add_inbound_neighbour()
         back = self.stage.connect(line.puppet, dial, host="10.0.1.64")
         back.shake_hands()
         self.assertEqual(back.take(), [wire.Bye("done")])
@@ -178,7 +180,7 @@ class DialBackTests(ReachCase):
         self.assertEqual(line.take_kind(NotReached), [])
 
     def test_failed_dial_back_is_reported_once_and_retried_within_a_minute(self) -> None:
-        line, dial = self.guest()
+        line, dial = self.add_inbound_neighbour()
         times = list[float]()
         for _ in range(1500):
             if dial is not None:
@@ -193,19 +195,19 @@ class DialBackTests(ReachCase):
         self.assertLess(max(pauses), 60)
 
     def test_abandoned_link_switch_leaves_no_dial_back_state(self) -> None:
-        line, dial = self.guest()
+        line, dial = self.add_inbound_neighbour()
         self.stage.fail(dial)
         line.send(wire.Bye("replaced"))
         self.stage.pass_time(60)
-        self.assertEqual(self.stage.core.reach._backs, {})
+        self.assertEqual(self.stage.core.reach._dial_backs, {})
 
     def test_dial_back_that_fails_locally_is_not_reported(self) -> None:
-        line, dial = self.guest()
+        line, dial = self.add_inbound_neighbour()
         self.stage.fail(dial, Reason.NO_RESOURCES)
         self.assertEqual(line.take_kind(NotReached), [])
 
     def test_nat_peer_is_dialled_back_at_its_router_address(self) -> None:
-        befriend(self.stage, Home(0x41), "20.65.1.1")
+        befriend(self.stage, NATPuppet(0x41), "20.65.1.1")
         self.assertEqual([(dial.host, dial.port) for dial in self.stage.take_dials()], [("20.65.1.1", 5050)])
 
     def test_neighbour_on_same_machine_is_not_dialled_back(self) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.core.homes import Home
+from tests.core.homes import NATPuppet
 from tests.core.overlay.test_detection import ALICE, DetectionCase
 from tests.core.puppet import peer_id
 
@@ -12,14 +12,14 @@ class RelayCycleTests(DetectionCase):
 
     def test_peers_that_name_only_each_other_are_declared_failed(self) -> None:
         """Two peers that have failed together do not stay in the directory as alive."""
-        one, two = Home(0x50, peer_id(0x51)), Home(0x51, peer_id(0x50))
+        one, two = NATPuppet(0x50, peer_id(0x51)), NATPuppet(0x51, peer_id(0x50))
         self.begin(ALICE, known=(one, two))
         self.fail_dials(120)
         self.assertEqual(sorted(self.failed), [one.peer, two.peer])
 
     def test_peers_with_chain_to_reachable_relay_stay_alive(self) -> None:
         """A cycle is no reason for suspicion if one of its peers also names a reachable relay."""
-        one, two = Home(0x50, peer_id(0x51)), Home(0x51, peer_id(0x50), ALICE.peer)
+        one, two = NATPuppet(0x50, peer_id(0x51)), NATPuppet(0x51, peer_id(0x50), ALICE.peer)
         self.begin(ALICE, known=(one, two))
         self.fail_dials(120)
         self.assertEqual((self.failed, self.stage.counts["suspicions"]), ([], 0))

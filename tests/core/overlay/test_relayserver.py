@@ -4,10 +4,17 @@ from __future__ import annotations
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.core.homes import Home, befriend
+from tests.core.homes import NATPuppet, befriend
 from tests.core.puppet import OWN, Line, Puppet, Stage
-from twisted_p2p.core.actions import Reason, Relay
-from twisted_p2p.core.overlay.relayserver import ASKED_BURST, ASKED_INTERVAL, CALLS, PATIENCE, RELAYS, RELAYS_OF
+from twisted_p2p.core.actions import JoinCircuit, Reason
+from twisted_p2p.core.overlay.relayserver import (
+    MAX_CIRCUITS,
+    MAX_CIRCUITS_PER_PEER,
+    MAX_RENDEZVOUS,
+    PUNCH_REQUEST_BURST,
+    PUNCH_REQUEST_INTERVAL,
+    PUNCH_TIMEOUT,
+)
 from twisted_p2p.core.wire import Ask, Ping, Punch
 
 
@@ -16,48 +23,48 @@ class RelayServerTests(SynchronousTestCase):
 
     def setUp(self) -> None:
         self.stage = Stage()
-        self.door = self.stage.core.doorkeeper
-        self.door.is_able = True
-        self.ann, self.bob = Home(0x10, OWN), Home(0x20, OWN)
+        self.server = self.stage.core.relay_server
+        self.server.is_supported = True
+        self.ann, self.bob = NATPuppet(0x10, OWN), NATPuppet(0x20, OWN)
         self.to_bob = befriend(self.stage, self.bob, self.bob.router)
         self.number = 0
 
-    def say(self, home: Puppet, other: Puppet, n: str, host: str) -> Line:
+    def send_punch(self, nat_peer: Puppet, other: Puppet, n: str, host: str) -> Line:
         """Let a peer dial the relay and request a circuit to `other`."""
-        line = self.stage.meet(home, baseline=False, host=host)
+        line = self.stage.meet(nat_peer, baseline=False, host=host)
         line.send(Punch(n, other.peer, relay=True))
         return line
 
-    def ask(self, home: Home, other: Puppet | None = None, host: str = "") -> tuple[str, Line]:
+    def ask(self, nat_peer: NATPuppet, other: Puppet | None = None, host: str = "") -> tuple[str, Line]:
         """Start a new attempt to reach `other`, or Bob by default. Return its id and link."""
         self.number += 1
         n = f"{self.number:032x}"
-        return n, self.say(home, other or self.bob, n, host or home.router)
+        return n, self.send_punch(nat_peer, other or self.bob, n, host or nat_peer.router)
 
-    def relays(self) -> list[Relay]:
+    def take_circuits(self) -> list[JoinCircuit]:
         """Return the circuits that the shell was told to open since the last call."""
-        told = [each for each in self.stage.changes if isinstance(each, Relay)]
+        told = [each for each in self.stage.changes if isinstance(each, JoinCircuit)]
         self.stage.changes.clear()
         return told
 
-    def join(self, ann: Home, bob: Home, host: str = "") -> tuple[Line, Line]:
+    def join(self, ann: NATPuppet, bob: NATPuppet, host: str = "") -> tuple[Line, Line]:
         """Let both peers dial the relay, and return their links."""
         n, first = self.ask(ann, bob, host)
-        return first, self.say(bob, ann, n, bob.router)
+        return first, self.send_punch(bob, ann, n, bob.router)
 
     def test_circuit_is_confirmed_to_target_only_and_lasts_until_one_end_closes(self) -> None:
         n, first = self.ask(self.ann)
         self.assertEqual(self.to_bob.take_kind(Punch), [Punch(n, self.ann.peer, relay=True)])
-        self.assertEqual((first.take_kind(Punch), self.relays()), ([], []))
-        second = self.say(self.bob, self.ann, n, self.bob.router)
+        self.assertEqual((first.take_kind(Punch), self.take_circuits()), ([], []))
+        second = self.send_punch(self.bob, self.ann, n, self.bob.router)
         self.assertEqual(second.take_kind(Punch), [Punch(n, self.ann.peer, relay=True)])
-        self.assertEqual(self.relays(), [Relay(first.number, second.number)])
+        self.assertEqual(self.take_circuits(), [JoinCircuit(first.number, second.number)])
         self.stage.pass_time(600)
         self.assertEqual((first.take_all(), second.take_all()), ([], []))
-        self.assertEqual((first.ended, second.ended, self.door.relays), (None, None, 1))
+        self.assertEqual((first.ended, second.ended, self.server.circuit_count), (None, None, 1))
         first.close()
         self.assertIsNotNone(second.ended)
-        self.assertEqual(self.door.relays, 0)
+        self.assertEqual(self.server.circuit_count, 0)
 
     def test_relay_sends_each_peer_the_observed_address(self) -> None:
         """Afterwards, only the initiator can request a circuit instead."""
@@ -69,17 +76,19 @@ class RelayServerTests(SynchronousTestCase):
         second.send(Punch(n, self.ann.peer))
         self.assertEqual(first.take_kind(Punch), [Punch(n, self.bob.peer, host=self.bob.router, port=2222)])
         self.assertEqual(second.take_kind(Punch), [Punch(n, self.ann.peer, host=self.ann.router, port=1111)])
-        self.assertEqual(self.relays(), [])
+        self.assertEqual(self.take_circuits(), [])
         second.send(Punch(n, self.ann.peer, relay=True))
         self.assertEqual(
-            (self.relays(), second.take_kind(Punch)), ([], [Punch(n, self.ann.peer)]), "only the initiator decides"
+            (self.take_circuits(), second.take_kind(Punch)),
+            ([], [Punch(n, self.ann.peer)]),
+            "only the initiator decides",
         )
         first.send(Punch(n, self.bob.peer, relay=True))
-        self.assertEqual(self.relays(), [Relay(first.number, second.number)])
+        self.assertEqual(self.take_circuits(), [JoinCircuit(first.number, second.number)])
 
     def test_only_target_can_decline_and_initiator_is_notified(self) -> None:
         n, first = self.ask(self.ann)
-        eve = Home(0x50, OWN)
+        eve = NATPuppet(0x50, OWN)
         befriend(self.stage, eve, eve.router).send(Punch(n, self.ann.peer))
         self.assertEqual(first.take_kind(Punch), [])
         self.to_bob.send(Punch(n, self.ann.peer))
@@ -89,7 +98,7 @@ class RelayServerTests(SynchronousTestCase):
         """In a circuit, they or their responses would reach the other peer."""
         _, first = self.ask(self.ann)
         first.take_all()
-        self.stage.pass_time(PATIENCE - 1)
+        self.stage.pass_time(PUNCH_TIMEOUT - 1)
         self.assertEqual([frame for frame in first.take_all() if isinstance(frame, Ping | Ask)], [])
         self.stage.pass_time(60)
         self.assertIsNotNone(first.ended)
@@ -97,22 +106,22 @@ class RelayServerTests(SynchronousTestCase):
     def test_unknown_target_or_wrong_second_party_is_refused(self) -> None:
         public = Puppet(0x30)
         self.stage.befriend(public)
-        for other in (public, Home(0x40)):
+        for other in (public, NATPuppet(0x40)):
             n, line = self.ask(self.ann, other)
             self.assertEqual(line.take_kind(Punch), [Punch(n, other.peer)])
         n, _ = self.ask(self.ann)
-        eve = Home(0x50)
+        eve = NATPuppet(0x50)
         for liar, named in ((eve, self.ann), (self.bob, eve)):
-            line = self.say(liar, named, n, liar.router)
+            line = self.send_punch(liar, named, n, liar.router)
             self.assertEqual(line.take_kind(Punch), [Punch(n, named.peer)])
-        self.assertEqual(self.relays(), [])
-        self.say(self.bob, self.ann, n, self.bob.router)
-        self.assertEqual(len(self.relays()), 1)
-        third = self.say(self.bob, self.ann, n, self.bob.router)
-        self.assertEqual((third.take_kind(Punch), self.relays()), ([Punch(n, self.ann.peer)], []))
+        self.assertEqual(self.take_circuits(), [])
+        self.send_punch(self.bob, self.ann, n, self.bob.router)
+        self.assertEqual(len(self.take_circuits()), 1)
+        third = self.send_punch(self.bob, self.ann, n, self.bob.router)
+        self.assertEqual((third.take_kind(Punch), self.take_circuits()), ([Punch(n, self.ann.peer)], []))
 
     def test_request_for_client_of_older_release_is_refused(self) -> None:
-        old = Home(0x40, OWN)
+        old = NATPuppet(0x40, OWN)
         old.level = 2
         to_old = befriend(self.stage, old, old.router)
         to_old.take_all()
@@ -123,75 +132,77 @@ class RelayServerTests(SynchronousTestCase):
         befriend(self.stage, self.ann, self.ann.router)
         n, line = self.ask(self.ann, self.ann)
         line.send(Punch(n, self.ann.peer, relay=True))
-        self.assertEqual((line.take_kind(Punch), self.relays()), ([Punch(n, self.ann.peer)] * 2, []))
+        self.assertEqual((line.take_kind(Punch), self.take_circuits()), ([Punch(n, self.ann.peer)] * 2, []))
 
     def test_link_takes_part_in_at_most_one_circuit(self) -> None:
-        carol = Home(0x40, OWN)
+        carol = NATPuppet(0x40, OWN)
         befriend(self.stage, carol, carol.router)
         n, first = self.ask(self.ann)
         first.send(Punch("9" * 32, carol.peer, relay=True))
-        self.say(self.bob, self.ann, n, self.bob.router)
-        self.assertEqual(len(self.relays()), 1)
+        self.send_punch(self.bob, self.ann, n, self.bob.router)
+        self.assertEqual(len(self.take_circuits()), 1)
         first.take_all()
-        late = self.say(carol, self.ann, "9" * 32, carol.router)
+        late = self.send_punch(carol, self.ann, "9" * 32, carol.router)
         self.assertEqual((late.take_kind(Punch), first.take_all()), ([Punch("9" * 32, self.ann.peer)], []))
-        self.assertEqual((self.relays(), self.door.relays), ([], 1))
+        self.assertEqual((self.take_circuits(), self.server.circuit_count), ([], 1))
 
     def test_target_is_refused_if_initiator_has_disconnected(self) -> None:
         n, first = self.ask(self.ann)
         first.close()
-        second = self.say(self.bob, self.ann, n, self.bob.router)
-        self.assertEqual((second.take_kind(Punch), self.relays()), ([Punch(n, self.ann.peer)], []))
+        second = self.send_punch(self.bob, self.ann, n, self.bob.router)
+        self.assertEqual((second.take_kind(Punch), self.take_circuits()), ([Punch(n, self.ann.peer)], []))
 
     def test_fallback_circuit_is_refused_if_target_has_disconnected(self) -> None:
         n = "1" * 32
-        lines = [self.stage.meet(home, baseline=False, host=home.router) for home in (self.ann, self.bob)]
+        lines = [self.stage.meet(nat_peer, baseline=False, host=nat_peer.router) for nat_peer in (self.ann, self.bob)]
         for line, other in zip(lines, (self.bob, self.ann), strict=True):
             line.send(Punch(n, other.peer))
         lines[1].close()
         lines[0].take_all()
         lines[0].send(Punch(n, self.bob.peer, relay=True))
-        self.assertEqual((lines[0].take_kind(Punch), self.relays()), ([Punch(n, self.bob.peer)], []))
-        self.assertEqual(self.door.relays, 0)
+        self.assertEqual((lines[0].take_kind(Punch), self.take_circuits()), ([Punch(n, self.bob.peer)], []))
+        self.assertEqual(self.server.circuit_count, 0)
 
     def test_punch_requests_are_rate_limited_per_host(self) -> None:
         called = 0
-        for number in range(0x90, 0x90 + 2 * ASKED_BURST):
-            self.ask(Home(number), host="20.1.1.1")
+        for number in range(0x90, 0x90 + 2 * PUNCH_REQUEST_BURST):
+            self.ask(NATPuppet(number), host="20.1.1.1")
             called += len(self.to_bob.take_kind(Punch))
-        self.assertEqual(called, ASKED_BURST)
-        self.stage.pass_time(ASKED_INTERVAL)
+        self.assertEqual(called, PUNCH_REQUEST_BURST)
+        self.stage.pass_time(PUNCH_REQUEST_INTERVAL)
         self.ask(self.ann, host="20.1.1.1")
         self.assertEqual(len(self.to_bob.take_kind(Punch)), 1)
 
     def test_pending_attempts_are_limited_and_expire(self) -> None:
-        for number in range(CALLS + 5):
+        for number in range(MAX_RENDEZVOUS + 5):
             self.ask(self.ann, host=f"20.2.{number}.1")
-        self.assertEqual(len(self.to_bob.take_kind(Punch)), CALLS)
-        self.stage.pass_time(PATIENCE)
+        self.assertEqual(len(self.to_bob.take_kind(Punch)), MAX_RENDEZVOUS)
+        self.stage.pass_time(PUNCH_TIMEOUT)
         self.ask(self.ann)
         self.assertEqual(len(self.to_bob.take_kind(Punch)), 1)
 
     def test_circuits_are_limited_per_peer_and_largest_host_is_evicted_when_full(self) -> None:
-        pairs = [self.join(self.ann, self.bob, f"20.3.{number}.1") for number in range(RELAYS_OF + 1)]
-        self.assertEqual((len(self.relays()), self.door.relays), (RELAYS_OF, RELAYS_OF))
+        pairs = [self.join(self.ann, self.bob, f"20.3.{number}.1") for number in range(MAX_CIRCUITS_PER_PEER + 1)]
+        self.assertEqual(
+            (len(self.take_circuits()), self.server.circuit_count), (MAX_CIRCUITS_PER_PEER, MAX_CIRCUITS_PER_PEER)
+        )
         self.assertEqual(pairs[-1][1].take_kind(Punch)[-1].relay, False)
-        for number in range(RELAYS_OF, RELAYS):
-            guest = Home(0x90 + number, OWN)
-            befriend(self.stage, guest, guest.router)
-            self.stage.pass_time(ASKED_INTERVAL)
-            self.join(Home(0x21 + number), guest, "20.4.4.4")
-        self.assertEqual(self.door.relays, RELAYS)
-        late = Home(0xE0, OWN)
+        for number in range(MAX_CIRCUITS_PER_PEER, MAX_CIRCUITS):
+            client = NATPuppet(0x90 + number, OWN)
+            befriend(self.stage, client, client.router)
+            self.stage.pass_time(PUNCH_REQUEST_INTERVAL)
+            self.join(NATPuppet(0x21 + number), client, "20.4.4.4")
+        self.assertEqual(self.server.circuit_count, MAX_CIRCUITS)
+        late = NATPuppet(0xE0, OWN)
         befriend(self.stage, late, late.router)
-        self.relays()
-        first, _ = self.join(Home(0xE1), late)
-        self.assertEqual((len(self.relays()), self.door.relays, first.ended), (1, RELAYS, None))
+        self.take_circuits()
+        first, _ = self.join(NATPuppet(0xE1), late)
+        self.assertEqual((len(self.take_circuits()), self.server.circuit_count, first.ended), (1, MAX_CIRCUITS, None))
         ended = [line.ended.reason for line in self.stage.lines.values() if line.ended is not None]
         self.assertEqual(ended.count(Reason.TOO_MANY), 1)
-        self.assertEqual([line.ended for pair in pairs[:-1] for line in pair], [None] * 2 * RELAYS_OF)
+        self.assertEqual([line.ended for pair in pairs[:-1] for line in pair], [None] * 2 * MAX_CIRCUITS_PER_PEER)
 
     def test_request_is_refused_if_shell_lacks_circuit_support(self) -> None:
-        self.door.is_able = False
+        self.server.is_supported = False
         n, line = self.ask(self.ann)
         self.assertEqual(line.take_kind(Punch), [Punch(n, self.bob.peer)])

@@ -48,7 +48,7 @@ class SampleCase(SynchronousTestCase):
         """Return the ids in the directory, except the local peer's."""
         return [record.peer for record in self.stage.core.membership.others()]
 
-    def tell(self, *numbers: int) -> None:
+    def add_records(self, *numbers: int) -> None:
         """Add the peers with these numbers to the directory."""
         self.one.send(*(wire.JoinedInNetwork(Puppet(number).record()) for number in numbers))
 
@@ -61,19 +61,19 @@ class SampledDirectoryTests(SampleCase):
     """What a sampled directory holds, and what is not propagated."""
 
     def test_sample_is_bounded_keeps_neighbours_and_reports_random_evictions(self) -> None:
-        self.tell(*range(0x30, 0x60))
+        self.add_records(*range(0x30, 0x60))
         self.assertEqual(len(self.known()), KNOWN)
         self.assertLess({Puppet(0x11).peer, Puppet(0x22).peer}, set(self.known()))
-        forgotten = {peer for _, peer in self.stage.told(Kind.FORGOTTEN)}
-        joined = {peer for _, peer in self.stage.told(Kind.JOINED)}
+        forgotten = {peer for _, peer in self.stage.changes_of(Kind.FORGOTTEN)}
+        joined = {peer for _, peer in self.stage.changes_of(Kind.JOINED)}
         self.assertEqual(joined - forgotten, set(self.known()))
         self.assertNotEqual(set(self.known()) - {Puppet(0x11).peer, Puppet(0x22).peer}, set(list(joined)[-10:]))
 
     def test_departed_peers_are_evicted_first(self) -> None:
-        self.tell(*range(0x30, 0x30 + KNOWN - 2))
+        self.add_records(*range(0x30, 0x30 + KNOWN - 2))
         self.one.send(wire.Disconnect(Puppet(0x33).record(2, "left")))
-        self.tell(0x60)
-        self.assertEqual(self.stage.told(Kind.FORGOTTEN), [])
+        self.add_records(0x60)
+        self.assertEqual(self.stage.changes_of(Kind.FORGOTTEN), [])
         self.assertIn(Puppet(0x60).peer, self.known())
 
     def test_sample_full_of_neighbours_rejects_other_records(self) -> None:
@@ -84,7 +84,7 @@ class SampledDirectoryTests(SampleCase):
         self.assertEqual(stage.counts["directory_full"], 1)
 
     def test_records_are_not_flooded(self) -> None:
-        self.tell(0x30)
+        self.add_records(0x30)
         self.assertEqual([self.two.take(), self.one.take()], [[], []])
 
     def test_directories_are_not_compared(self) -> None:
@@ -93,7 +93,7 @@ class SampledDirectoryTests(SampleCase):
 
     def test_newcomer_gets_sample_but_no_neighbour_candidates(self) -> None:
         """It finds neighbours by random walks; otherwise nearby peers would all have the same ones."""
-        self.tell(0x30)
+        self.add_records(0x30)
         line = self.stage.meet(Puppet(0x40))
         line.send(wire.AskNodesToConnect(), wire.GiveNodesInNetwork())
         named, page = line.take()
@@ -121,14 +121,14 @@ class SampledDirectoryTests(SampleCase):
         self.assertIs(hangup.reason, Reason.OTHER_DIRECTORY)
 
     def test_two_failed_dials_mark_peer_failed_without_witnesses_or_claim(self) -> None:
-        self.tell(0x30)
+        self.add_records(0x30)
         for _ in range(2):
             self.stage.core.detection.seek(Puppet(0x30).peer)
             self.stage.perform(self.stage.core.broadcast([], self.stage.now))
             [dial] = [dial for dial in self.stage.take_dials() if dial.host == Puppet(0x30).address[0]]
             self.stage.fail(dial)
             self.stage.pass_time(LAN.suspicion_timeout + 0.1)
-        self.assertEqual(self.stage.told(Kind.FAILED), [(Kind.FAILED, Puppet(0x30).peer)])
+        self.assertEqual(self.stage.changes_of(Kind.FAILED), [(Kind.FAILED, Puppet(0x30).peer)])
         sent = [type(frame) for line in (self.one, self.two) for frame in line.take()]
         self.assertFalse({wire.Suspect, wire.FailedInNetwork} & {*sent})
 
@@ -137,11 +137,11 @@ class SampledDirectoryTests(SampleCase):
         self.assertTrue(self.stage.core.catchup.has_ended((Puppet(0x30).peer, 7), False))
         self.stage.meet(Puppet(0x30))
         self.assertTrue(self.stage.core.membership.is_alive(Puppet(0x30).peer))
-        self.assertEqual(self.stage.told(Kind.JOINED)[-1], (Kind.JOINED, Puppet(0x30).peer))
+        self.assertEqual(self.stage.changes_of(Kind.JOINED)[-1], (Kind.JOINED, Puppet(0x30).peer))
 
     def test_failure_claims_of_other_peers_are_ignored(self) -> None:
         """The accused peer would never receive the claim, so it could not refute it."""
-        self.tell(0x30)
+        self.add_records(0x30)
         self.one.send(wire.FailedInNetwork(self.one.puppet.claim(Puppet(0x30).peer)))
         self.assertTrue(self.stage.core.membership.is_alive(Puppet(0x30).peer))
         self.assertEqual(self.two.take(), [])
@@ -156,7 +156,7 @@ class SampledDirectoryTests(SampleCase):
         stream = Puppet(0x70).stream
         self.assertFalse(self.stage.core.catchup.has_ended(stream, False))
         self.assertTrue(self.stage.core.catchup.has_ended(stream, True))
-        self.tell(0x30)
+        self.add_records(0x30)
         self.one.send(wire.Disconnect(Puppet(0x30).record(2, "left")))
         self.assertTrue(self.stage.core.catchup.has_ended((Puppet(0x30).peer, 7), False))
 
@@ -173,7 +173,7 @@ class ShuffleTests(SampleCase):
     """Random walks and their responses."""
 
     def test_walk_carries_own_record_other_neighbour_and_passive_sample(self) -> None:
-        self.tell(*range(0x30, 0x3A))
+        self.add_records(*range(0x30, 0x3A))
         self.stage.pass_time(SAMPLE.shuffle_interval * 1.2)
         [frame] = self.one.take_kind(wire.Shuffle) + self.two.take_kind(wire.Shuffle)
         assert isinstance(frame, wire.Shuffle)
@@ -210,7 +210,7 @@ class ShuffleTests(SampleCase):
         self.assertNotIn(Puppet(0x31).peer, self.known())
 
     def test_last_hop_merges_records_and_responds_with_as_many_plus_itself(self) -> None:
-        self.tell(0x40, 0x41, 0x42)
+        self.add_records(0x40, 0x41, 0x42)
         self.shuffle(self.one, 0x30, 0x31)
         [frame] = self.one.take()
         assert isinstance(frame, wire.Shuffled)
@@ -272,20 +272,20 @@ class ShuffleTests(SampleCase):
 
     def test_oldest_unanswered_walks_are_forgotten_at_limit(self) -> None:
         for walk in range(_WALKS_MAX + 3):
-            self.stage.core.shuffles._go(
+            self.stage.core.shuffles._send_walk(
                 f"{walk:032x}", self.stage.core.links.by_id[1], self.stage.core.links.by_id[2], 5, []
             )
         walks = list(self.stage.core.shuffles._walks)
         self.assertEqual((len(walks), walks[0]), (_WALKS_MAX, f"{3:032x}"))
 
     def test_walks_need_a_neighbour_link_and_a_sampled_directory(self) -> None:
-        stranger = self.stage.meet(Puppet(0x50))
-        self.shuffle(stranger, 0x30)
+        non_neighbour = self.stage.meet(Puppet(0x50))
+        self.shuffle(non_neighbour, 0x30)
         whole = Stage(attrs.evolve(SAMPLE, max_known=0))
         friend = whole.befriend(Puppet(0x11))
         friend.take()
         self.shuffle(friend, 0x30)
-        self.assertEqual([stranger.take(), friend.take()], [[], []])
+        self.assertEqual([non_neighbour.take(), friend.take()], [[], []])
         whole.pass_time(100.0)
         self.assertEqual(friend.take_kind(wire.Shuffle), [])
 

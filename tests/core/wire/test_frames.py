@@ -88,7 +88,7 @@ TITLES = {
 }
 
 
-def spelt(frame: wire.Frame, **changes: Any) -> bytes:
+def encode_with(frame: wire.Frame, **changes: Any) -> bytes:
     """Encode a frame with some fields replaced."""
     return json.dumps(json.loads(wire.encode(frame)) | changes).encode()
 
@@ -125,7 +125,7 @@ class RoundTripTests(SynchronousTestCase):
     @given(frames.frames, st.dictionaries(frames.sentences.map("x".__add__), frames.json_values, max_size=3))
     def test_unknown_fields_are_ignored(self, frame: wire.Frame, more: dict[str, Any]) -> None:
         """A later version may add fields to any frame."""
-        self.assertEqual(wire.decode(spelt(frame, **more)), frame)
+        self.assertEqual(wire.decode(encode_with(frame, **more)), frame)
 
     @given(frames.frames, st.randoms(use_true_random=False))
     def test_field_order_and_whitespace_do_not_matter(self, frame: wire.Frame, rng: Any) -> None:
@@ -145,12 +145,12 @@ class FieldLimitTests(SynchronousTestCase):
 
     def refuse(self, frame: wire.Frame, **changes: Any) -> None:
         """Assert that the frame is valid, but invalid with these changes."""
-        self.assertEqual(wire.decode(spelt(frame)), frame)
-        self.assertRaises(wire.BadFrame, wire.decode, spelt(frame, **changes))
+        self.assertEqual(wire.decode(encode_with(frame)), frame)
+        self.assertRaises(wire.BadFrame, wire.decode, encode_with(frame, **changes))
 
     def allow(self, frame: wire.Frame, **changes: Any) -> None:
         """Assert that the frame is valid with these changes."""
-        self.assertIsNotNone(wire.decode(spelt(frame, **changes)))
+        self.assertIsNotNone(wire.decode(encode_with(frame, **changes)))
 
     def test_missing_field_is_rejected_unless_it_has_a_default(self) -> None:
         for frame in EXAMPLES:
@@ -203,7 +203,7 @@ class FieldLimitTests(SynchronousTestCase):
             self.refuse(frame, n=0)
         self.refuse(ask, topic="x" * (wire.TOPIC_MAX + 1))
         self.refuse(answer, error="x" * (wire.ERROR_MAX + 1))
-        for frame, title in zip((ask, answer, wire.Cancel(1)), wire.TALK, strict=True):
+        for frame, title in zip((ask, answer, wire.Cancel(1)), wire.DIRECT_PREFIXES, strict=True):
             self.assertTrue(wire.encode(frame).startswith(title))
 
     def test_wave_and_echo_fields_are_limited(self) -> None:
@@ -352,7 +352,7 @@ class MalformedTests(SynchronousTestCase):
         huge = b"9" * 5000
         self.refuse(b'{"title":"#PING","n":%b}' % huge)
         self.refuse(b'{"title":"#JOINED_IN_NETWORK","record":{},"sender_port":%b}' % huge)
-        line = spelt(EXAMPLES[11]).replace(b'"sender_port": 5050', b'"sender_port": ' + huge)
+        line = encode_with(EXAMPLES[11]).replace(b'"sender_port": 5050', b'"sender_port": ' + huge)
         self.assertIn(huge, line)
         self.refuse(line)
         self.assertEqual(wire.decode(b'{"title":"#PING","n":1,"x":%b}' % huge), wire.Ping(1))
@@ -381,7 +381,7 @@ class MalformedTests(SynchronousTestCase):
 
         texts = ['[{"\\', "]}", '\\"[', value] * wide
         text = b"[" * deep + json.dumps([*texts, *[[{}]] * 20 * wide]).encode() + b"]" * deep
-        self.assertEqual(wire.is_deep(text, 900), deep + max(depth([value] * wide), 3 * bool(wide), 1) > 900)
+        self.assertEqual(wire.exceeds_depth(text, 900), deep + max(depth([value] * wide), 3 * bool(wide), 1) > 900)
 
     def test_unusual_json_in_messages_never_makes_a_bundle_a_bad_frame(self) -> None:
         """Encoders in other languages may produce such messages.
@@ -409,10 +409,10 @@ class MalformedTests(SynchronousTestCase):
     def test_invalid_utf_8_and_lone_surrogates_are_rejected_in_known_fields(self) -> None:
         self.refuse(b'{"title":"#P\xffNG","n":1}', b'{"title":"\\ud800"}', b'{"title":"\\udc00\\ud800","n":1}')
         for text in (b"\\ud800", b"\xff", b"\xc0\xaf", b"\xed\xa0\x80", b"\xe2\x82"):
-            line = spelt(EXAMPLES[11]).replace(b'"sender_ip": "10.0.0.1"', b'"sender_ip": "%b"' % text)
+            line = encode_with(EXAMPLES[11]).replace(b'"sender_ip": "10.0.0.1"', b'"sender_ip": "%b"' % text)
             self.assertIn(text, line)
             self.refuse(line)
-            line = spelt(EXAMPLES[11]).replace(b'"more": ""', b'"more": "%b"' % text)
+            line = encode_with(EXAMPLES[11]).replace(b'"more": ""', b'"more": "%b"' % text)
             self.assertIn(text, line)
             self.refuse(line)
 

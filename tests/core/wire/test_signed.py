@@ -18,12 +18,12 @@ CLAIM = wire.Claim(PEER, 3, peer_id(0xCD), 1_600_000_000_000, SIG)
 class SignedBytesTests(SynchronousTestCase):
     """A signature covers the network and every field, and is valid for only one purpose."""
 
-    def different(self, *texts: bytes) -> None:
+    def assert_distinct(self, *texts: bytes) -> None:
         """Assert that all byte strings differ."""
         self.assertEqual(len(set(texts)), len(texts))
 
     def test_bundle_signature_covers_network_origin_epoch_seq_and_messages(self) -> None:
-        self.different(
+        self.assert_distinct(
             wire.bundle_bytes("n", PEER, 1, 2, b"[]"),
             wire.bundle_bytes("m", PEER, 1, 2, b"[]"),
             wire.bundle_bytes("n", peer_id(1), 1, 2, b"[]"),
@@ -45,7 +45,7 @@ class SignedBytesTests(SynchronousTestCase):
             {"more": "x"},
         ]
         texts = [msgspec.structs.replace(RECORD, **change).signed_bytes("n") for change in changes]
-        self.different(*texts, RECORD.signed_bytes("m"))
+        self.assert_distinct(*texts, RECORD.signed_bytes("m"))
         covered = {name for change in changes for name in change} | {"sig"}
         self.assertEqual(covered, set(RECORD.__struct_fields__))
 
@@ -58,13 +58,13 @@ class SignedBytesTests(SynchronousTestCase):
             {"time": 5},
         ]
         texts = [msgspec.structs.replace(CLAIM, **change).signed_bytes("n") for change in changes]
-        self.different(*texts, CLAIM.signed_bytes("m"))
+        self.assert_distinct(*texts, CLAIM.signed_bytes("m"))
         covered = {name for change in changes for name in change} | {"sig"}
         self.assertEqual(covered, set(CLAIM.__struct_fields__))
 
     def test_proof_is_bound_to_network_direction_and_both_nonces(self) -> None:
         a, b = peer_id(1), peer_id(2)
-        self.different(
+        self.assert_distinct(
             wire.proof_bytes("n", a, b, "0", "1"),
             wire.proof_bytes("n", b, a, "0", "1"),
             wire.proof_bytes("n", b, a, "1", "0"),
@@ -83,7 +83,7 @@ class SignedBytesTests(SynchronousTestCase):
         record = wire.record_bytes(network, PEER, one, "alive", "h", 1, body.decode())
         claim = wire.claim_bytes(network, PEER, one, PEER, two)
         proof = wire.proof_bytes(network, PEER, PEER, "0" * 32, "1" * 32)
-        self.different(*(text.split(b"\n", 1)[0] for text in (bundle, record, claim, proof)))
+        self.assert_distinct(*(text.split(b"\n", 1)[0] for text in (bundle, record, claim, proof)))
 
     @given(frames.networks, frames.networks, frames.bodies, frames.bodies)
     def test_different_bundles_never_have_the_same_signed_bytes(

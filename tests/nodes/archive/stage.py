@@ -16,7 +16,7 @@ from tests.nodes.archive.test_several import Archive
 from tests.nodes.pull.misbehaviours import Dialect
 from twisted_p2p import LAN, Gap, History, Node, P2PError
 from twisted_p2p.nodes.archive import pages
-from twisted_p2p.nodes.archive.database import Database, open_sqlite
+from twisted_p2p.nodes.archive.database import ArchiveDatabase, open_sqlite
 from twisted_p2p.nodes.archive.pages import TOPIC, PageServer, pack
 from twisted_p2p.nodes.direct import Direct
 from twisted_p2p.nodes.files.waiting import pause
@@ -35,7 +35,7 @@ def _everything(request: Any) -> Any:
     return _nothing(request) | {"held": [["f" * 64, 1, 1, 2**52]] if request.get("behind") == ["", 0, 0] else []}
 
 
-def dialect_of(database: Database) -> Dialect:
+def dialect_of(database: ArchiveDatabase) -> Dialect:
     """Return the replies of an archive with this database."""
     server = PageServer(database, execute)
 
@@ -117,7 +117,7 @@ class ArchiveCase(SynchronousTestCase):
     def mock(self, reply: Callable[[Any], Any] | None = None) -> Node:
         """Add a mock archive. By default it serves all that was sent."""
         node, handler = self.archive_node(), reply or dialect_of(self.history).honest
-        node.directs.answer_own(TOPIC, lambda direct: handler(direct.message))
+        node.directs.set_internal_handler(TOPIC, lambda direct: handler(direct.message))
         self.network.result(node.when_ready())
         self.network.advance(1)
         return node

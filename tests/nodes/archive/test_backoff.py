@@ -1,7 +1,7 @@
 """Reading an archive whose address is still in the dial backoff of an earlier outage."""
 
 from tests.nodes.archive.stage import ArchiveCase
-from twisted_p2p.core.links.dials import _Pause
+from twisted_p2p.core.links.dials import _DialBackoff
 
 
 class BackoffTests(ArchiveCase):
@@ -14,9 +14,11 @@ class BackoffTests(ArchiveCase):
         archive = self.mock()
         nodes = [self.network.node() for _ in range(16)]
         self.network.advance(30)
-        node = next(each for each in nodes if each.shell.core.asking.link_with(archive.peer) is None)
+        node = next(each for each in nodes if each.shell.core.requester.link_with(archive.peer) is None)
         core = node.shell.core
         record = core.membership.entries[archive.peer].record
-        core.links.dials._pauses[record.ip_addr, record.port] = _Pause(core.turn.now + 30, 30, False, core.turn.now)
+        core.links.dials._backoffs[record.ip_addr, record.port] = _DialBackoff(
+            core.turn.now + 30, 30, False, core.turn.now
+        )
         reading = self.read(node)
         self.wait_for(lambda: reading.numbers == [*range(10)], 10)

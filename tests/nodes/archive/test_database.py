@@ -17,23 +17,23 @@ from twisted_p2p import Gap, Message
 from twisted_p2p.core.wire import bundle_line
 from twisted_p2p.nodes.archive import database, drivers
 from twisted_p2p.nodes.archive.database import (
-    Database,
-    DatabaseAway,
-    OtherCopy,
+    ArchiveDatabase,
+    CursorMismatch,
+    DatabaseUnavailable,
     WrongDatabase,
     open_database,
     open_sqlite,
 )
 from twisted_p2p.nodes.archive.drivers import sqlite_driver
-from twisted_p2p.nodes.archive.ranges import Range
-from twisted_p2p.nodes.messages import Encoder
+from twisted_p2p.nodes.archive.ranges import BundleRange
+from twisted_p2p.nodes.messages import MessageEncoder
 
 ANN, BOB, US = "a" * 64, "b" * 64, "c" * 64
 
 
 def bundle(seq: int, *values: Any, origin: str = ANN, topic: str = "", time: float = 5.0) -> Message:
     """Return a bundle with these messages, in the form that `Node.lines` returns."""
-    encoder = Encoder(1_000_000, 1_000_000)
+    encoder = MessageEncoder(1_000_000, 1_000_000)
     groups = encoder.groups([encoder.prepare(value, time, topic) for value in values])
     line = bundle_line(origin, 7, seq, "0" * 128, b"[" + b",".join(groups) + b"]")
     return Message(line, 0.0, origin, 7, seq, "", cursor=seq << 20)
@@ -46,7 +46,7 @@ class DatabaseTests(SynchronousTestCase):
         self.path = self.mktemp()
         self.database = self.opened()
 
-    def opened(self, network: str = "p2p") -> Database:
+    def opened(self, network: str = "p2p") -> ArchiveDatabase:
         """Open the archive with a new connection, as another process would."""
         database = open_sqlite(self.path, network)
         self.addCleanup(database.close)
@@ -88,19 +88,19 @@ class DatabaseTests(SynchronousTestCase):
         self.database.write(US, [bundle(2, "two")], 20, since=10)
         self.database.write(US, [bundle(2, "two")], 20, since=10)
         for since in (0, 10, 30):
-            with self.assertRaises(OtherCopy):
+            with self.assertRaises(CursorMismatch):
                 self.database.write(US, [bundle(4, "four")], 40, since=since)
         self.assertEqual(self.query("SELECT value FROM p2p_messages"), [('"one"',), ('"two"',)])
 
     def test_locked_database_reports_the_lock_and_stays_readable(self) -> None:
-        self.patch(drivers, "PATIENCE", 0.01)
+        self.patch(drivers, "DATABASE_TIMEOUT", 0.01)
         self.database.write(US, [bundle(1, "one")], 1)
         other = sqlite3.connect(self.path, isolation_level=None)
         self.addCleanup(other.close)
         other.execute("BEGIN IMMEDIATE")
         waiting = self.opened()
         self.assertEqual(waiting.page(0, 1).total, 1)
-        with self.assertRaisesRegex(DatabaseAway, "another program is writing to it"):
+        with self.assertRaisesRegex(DatabaseUnavailable, "another program is writing to it"):
             waiting.write(US, [bundle(2, "two")], 2)
         other.execute("COMMIT")
         waiting.write(US, [bundle(2, "two")], 2)
@@ -115,16 +115,16 @@ class DatabaseTests(SynchronousTestCase):
             connection.execute("PRAGMA query_only = ON")
             return connection
 
-        standby = Database(attrs.evolve(driver, connect=connect), "p2p")
+        standby = ArchiveDatabase(attrs.evolve(driver, connect=connect), "p2p")
         self.addCleanup(standby.close)
         self.assertEqual(standby.page(0, 1).total, 1)
-        with self.assertRaisesRegex(DatabaseAway, "readonly"):
+        with self.assertRaisesRegex(DatabaseUnavailable, "readonly"):
             standby.write(US, [bundle(2, "two")], 2)
 
     def test_failed_write_stores_neither_messages_nor_cursor(self) -> None:
         self.database.write(US, [bundle(1, "one")], 1)
         self.query("DROP TABLE p2p_gaps")
-        with self.assertRaises(DatabaseAway):
+        with self.assertRaises(DatabaseUnavailable):
             self.database.write(US, [bundle(2, "two"), Gap(BOB, 7, 3, 4, 5)], 2)
         self.assertEqual(self.query("SELECT value FROM p2p_messages"), [('"one"',)])
         self.assertEqual((self.database.cursor_of(US), self.database.page(0, 1000).total), (1, 1))
@@ -153,8 +153,8 @@ class DatabaseTests(SynchronousTestCase):
             self.assertEqual(len(self.database.page(0, 1, until).lines), 1)
 
     def test_sheet_view_shows_names_and_times_and_escapes_formulas(self) -> None:
-        self.database.know({ANN: {"nick": "Ann"}, BOB: {"nick": "=HYPERLINK(1)", "roles": "miner"}, US: {}})
-        self.database.know({ANN: {"nick": "Ann \0Lee"}})
+        self.database.store_metadata({ANN: {"nick": "Ann"}, BOB: {"nick": "=HYPERLINK(1)", "roles": "miner"}, US: {}})
+        self.database.store_metadata({ANN: {"nick": "Ann \0Lee"}})
         self.database.write(US, [bundle(1, 'He said "hi"', -3, {"a": "=1"}, topic="news", time=1.5)], 9)
         self.database.write(US, [bundle(1, "=1+1", None, origin=BOB, topic="@x"), bundle(1, "", origin=US)], 10)
         self.assertEqual(
@@ -174,7 +174,7 @@ class DatabaseTests(SynchronousTestCase):
         )
 
     def test_sqlite_queries_in_the_manual_return_the_expected_rows(self) -> None:
-        self.database.know({ANN: {"nick": "Ann"}})
+        self.database.store_metadata({ANN: {"nick": "Ann"}})
         self.database.write(US, [bundle(1, {"price": 99}, {"price": 101}, topic="orders")], 9)
         manual = (Path(__file__).parents[3] / "docs" / "guides/archive.md").read_text()
         [query] = re.findall(r"-- SQLite\n(.*?)```", manual, re.DOTALL)
@@ -184,24 +184,29 @@ class DatabaseTests(SynchronousTestCase):
         self.assertEqual(self.query(sheet), rows)
 
     def test_stored_and_missing_ranges_are_listed_and_fetched_by_stream(self) -> None:
-        self.patch(database, "HELD_RANGES", 2)
-        self.patch(database, "HELD_BUNDLES", 3)
-        there = [bundle(seq, seq, origin=origin) for origin in (BOB, ANN) for seq in (1, 2, 4, 7, 8, 9, 10)]
-        self.database.add(there)
-        held, behind = list[Range](), ("", 0, 0)
-        while found := self.database.held(behind):
+        self.patch(database, "MAX_INVENTORY_RANGES", 2)
+        self.patch(database, "MAX_INVENTORY_BUNDLES", 3)
+        stored = [bundle(seq, seq, origin=origin) for origin in (BOB, ANN) for seq in (1, 2, 4, 7, 8, 9, 10)]
+        self.database.add(stored)
+        held, behind = list[BundleRange](), ("", 0, 0)
+        while found := self.database.inventory(behind):
             held += found
             behind = found[-1].origin, found[-1].epoch, found[-1].last
         places = [(each.origin, each.epoch, seq) for each in held for seq in range(each.first, each.last + 1)]
-        self.assertEqual(places, sorted((each.origin, each.epoch, each.seq) for each in there))
-        wanted = [Range(ANN, 7, 2, 8), Range(ANN, 8, 1, 1), Range(BOB, 7, 9, 12)]
-        lacking = [Range(ANN, 7, 3, 3), Range(ANN, 7, 5, 6), Range(ANN, 8, 1, 1), Range(BOB, 7, 11, 12)]
+        self.assertEqual(places, sorted((each.origin, each.epoch, each.seq) for each in stored))
+        wanted = [BundleRange(ANN, 7, 2, 8), BundleRange(ANN, 8, 1, 1), BundleRange(BOB, 7, 9, 12)]
+        lacking = [
+            BundleRange(ANN, 7, 3, 3),
+            BundleRange(ANN, 7, 5, 6),
+            BundleRange(ANN, 8, 1, 1),
+            BundleRange(BOB, 7, 11, 12),
+        ]
         self.assertEqual(self.database.lacking(wanted), lacking)
-        lines = [each.message for each in sorted(there[7:], key=lambda each: each.seq) if 2 <= each.seq <= 8]
-        lines += [each.message for each in there[5:7]]
+        lines = [each.message for each in sorted(stored[7:], key=lambda each: each.seq) if 2 <= each.seq <= 8]
+        lines += [each.message for each in stored[5:7]]
         self.assertEqual(self.database.part(wanted, 10**6), (lines, 3))
-        for room, count, done in ((1, 1, 0), (len(lines[0]) * 3, 3, 0), (len(lines[0]) * 5 + 9, 5, 2)):
-            self.assertEqual(self.database.part(wanted, room), (lines[:count], done))
+        for max_bytes, count, done in ((1, 1, 0), (len(lines[0]) * 3, 3, 0), (len(lines[0]) * 5 + 9, 5, 2)):
+            self.assertEqual(self.database.part(wanted, max_bytes), (lines[:count], done))
 
     def test_gap_written_twice_is_listed_once(self) -> None:
         """A write is repeated if the acknowledgement of its commit was lost."""
@@ -237,7 +242,7 @@ class DatabaseTests(SynchronousTestCase):
         folder = Path(self.mktemp())
         database = open_sqlite(str(folder / "archive"), "p2p")
         self.addCleanup(database.close)
-        with self.assertRaisesRegex(DatabaseAway, f"folder {folder} does not exist"):
+        with self.assertRaisesRegex(DatabaseUnavailable, f"folder {folder} does not exist"):
             database.cursor_of(US)
         folder.mkdir()
         self.assertEqual(database.cursor_of(US), 0)

@@ -8,12 +8,12 @@ import attrs
 from twisted.internet.defer import execute
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.nodes.archive.test_newcomer import Taking
+from tests.nodes.archive.test_newcomer import HistoryCollector
 from twisted_p2p import LAN, Node
 from twisted_p2p.nodes.archive import pages
 from twisted_p2p.nodes.archive.database import open_sqlite
 from twisted_p2p.nodes.archive.pages import TOPIC, PageServer
-from twisted_p2p.nodes.archive.writer import Writer
+from twisted_p2p.nodes.archive.writer import ArchiveWriter
 from twisted_p2p.testing import MemoryNetwork
 
 
@@ -23,7 +23,7 @@ class Archive:
 
     node: Node
     path: str
-    writer: Writer
+    writer: ArchiveWriter
 
     def texts(self) -> list[str]:
         """Return all messages in archive order."""
@@ -49,9 +49,9 @@ class FillingTests(SynchronousTestCase):
         self.ann = self.network.node()
         self.first = self.archive()
         self.network.settle()
-        self.say(0, 50)
+        self.send(0, 50)
 
-    def say(self, first: int, last: int) -> None:
+    def send(self, first: int, last: int) -> None:
         for number in range(first, last):
             self.ann.broadcast(number)
             self.network.advance(0.05)
@@ -62,31 +62,31 @@ class FillingTests(SynchronousTestCase):
         node = self.network.node(about={"roles": "archive"})
         database = open_sqlite(path, "p2p")
         self.addCleanup(database.close)
-        writer = Writer(node, database, self.network.world, lambda f: execute(f), self.fail)
+        writer = ArchiveWriter(node, database, self.network.world, lambda f: execute(f), self.fail)
         server = PageServer(database, lambda f: execute(f), lambda: writer.is_filling)
-        node.directs.answer_own(TOPIC, server.answer)
+        node.directs.set_internal_handler(TOPIC, server.answer)
         writer.start()
         self.addCleanup(writer.stop)
         return Archive(node, path, writer)
 
     def test_new_archive_copies_the_history_and_serves_it_alone(self) -> None:
         second = self.archive()
-        self.say(50, 60)
+        self.send(50, 60)
         self.network.advance(10)
-        self.say(60, 70)
+        self.send(60, 70)
         self.assertEqual(second.texts(), [f"{number}" for number in range(70)])
         self.network.kill(self.first.node)
-        taking = Taking(self.network.node().all_messages())
+        collector = HistoryCollector(self.network.node().all_messages())
         self.network.advance(120)
-        self.assertEqual((taking.items, taking.errors), ([*range(70)], []))
+        self.assertEqual((collector.items, collector.errors), ([*range(70)], []))
 
     def test_readers_get_the_whole_history_while_a_new_archive_is_incomplete(self) -> None:
         second = self.archive()
         second.writer.stop()
-        takings = [Taking(self.network.node().all_messages()) for _ in range(3)]
+        collectors = [HistoryCollector(self.network.node().all_messages()) for _ in range(3)]
         self.network.advance(20)
         self.assertTrue(second.writer.is_filling)
-        self.assertEqual([taking.items for taking in takings], [[*range(50)]] * 3)
+        self.assertEqual([collector.items for collector in collectors], [[*range(50)]] * 3)
 
     def test_interrupted_backfill_restarts_without_duplicates(self) -> None:
         connection = sqlite3.connect(self.first.path)
@@ -110,7 +110,7 @@ class FillingTests(SynchronousTestCase):
         self.network.world.run_until(lambda: second.writer.database.page(0, 1).total > 5, 10)
         self.network.kill(self.first.node)
         self.network.advance(200)
-        self.say(50, 52)
+        self.send(50, 52)
         self.assertFalse(second.writer.is_filling)
         texts = second.texts()
         self.assertEqual(texts[-2:], ["50", "51"])
@@ -122,5 +122,5 @@ class FillingTests(SynchronousTestCase):
         both = [self.archive(), self.archive()]
         self.network.advance(5)
         self.assertEqual([each.writer.is_filling for each in both], [False, False])
-        self.say(50, 51)
+        self.send(50, 51)
         self.assertEqual([each.texts()[-1] for each in both], ["50", "50"])

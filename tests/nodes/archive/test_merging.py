@@ -12,10 +12,10 @@ from twisted_p2p.nodes.archive.mending import START_DELAY
 
 from tests.nodes.archive.stage import ArchiveCase, dialect_of
 from twisted_p2p import NoAnswer
-from twisted_p2p.nodes.archive.asking import JOB, Asker, place_of
-from twisted_p2p.nodes.archive.merging import Merger
+from twisted_p2p.nodes.archive.asking import JOB, ArchiveClient, position_of
+from twisted_p2p.nodes.archive.merging import ArchiveMerger
 from twisted_p2p.nodes.archive.pages import BLOCK
-from twisted_p2p.nodes.archive.ranges import Range
+from twisted_p2p.nodes.archive.ranges import BundleRange
 from twisted_p2p.nodes.archive.selection import TIMEOUT, ArchiveSelection
 from twisted_p2p.nodes.files.waiting import pause
 from twisted_p2p.nodes.pull.failures import BadReply
@@ -30,17 +30,17 @@ class RangeTests(ArchiveCase):
         self.begin()
         self.send(COUNT)
         self.honest = dialect_of(self.history).honest
-        [self.whole] = self.history.held(("", 0, 0))
+        [self.whole] = self.history.inventory(("", 0, 0))
 
-    def fetch(self, reply: Callable[[Any], Any], ranges: list[Range], limit: float) -> list[int]:
+    def fetch(self, reply: Callable[[Any], Any], ranges: list[BundleRange], limit: float) -> list[int]:
         """Return the seqs that the merger delivers."""
         faulty, _, node = self.mock(reply), self.mock(), self.network.node()
         self.network.advance(2)
-        archives = ArchiveSelection(Asker(node))
+        archives = ArchiveSelection(ArchiveClient(node))
         archives.choose(faulty.peer)
 
         async def collect() -> list[int]:
-            return [place_of(each)[2] async for part in Merger(archives).fetch(ranges) for each in part]
+            return [position_of(each)[2] async for part in ArchiveMerger(archives).fetch(ranges) for each in part]
 
         seqs: list[int] = self.network.result(collect(), limit)
         return seqs
@@ -54,7 +54,7 @@ class RangeTests(ArchiveCase):
         ranges = [self.whole._replace(first=1, last=2), self.whole._replace(first=5, last=6)]
         source = self.sender.puller.source(JOB, self.mock(skipping).peer)
         with self.assertRaises(BadReply):
-            self.network.result(Asker(self.sender).part(source, ranges))
+            self.network.result(ArchiveClient(self.sender).part(source, ranges))
 
     def test_trickle_of_single_bundles_is_abandoned(self) -> None:
         """Each reply is too quick to trigger hedging."""

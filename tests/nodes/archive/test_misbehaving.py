@@ -12,7 +12,7 @@ from twisted.internet.defer import Deferred
 from tests.nodes.archive.stage import ArchiveCase, dialect_of, gaps_of
 from tests.nodes.pull.misbehaviours import CASES, Misbehaviour
 from twisted_p2p import LAN, AskError, NoAnswer
-from twisted_p2p.nodes.archive.asking import JOB, Asker
+from twisted_p2p.nodes.archive.asking import JOB, ArchiveClient
 from twisted_p2p.nodes.archive.backfill import PERIOD, START_DELAY
 from twisted_p2p.nodes.archive.selection import GRACE, TIMEOUT
 from twisted_p2p.nodes.archive.writer import HEAD_START
@@ -141,10 +141,10 @@ class ReaderTests(ArchiveCase):
 
     def test_unused_numbers_do_not_end_the_history(self) -> None:
         """A small page that covers only unused numbers looks like the last page."""
-        self.history._ask("UPDATE p2p_archive SET last = 5000")
+        self.history._execute("UPDATE p2p_archive SET last = 5000")
         self.send(COUNT)
         source = self.sender.puller.source(JOB, self.mock().peer)
-        bundles, _ = self.network.result(Asker(self.sender).page(source, COUNT))
+        bundles, _ = self.network.result(ArchiveClient(self.sender).page(source, COUNT))
         self.assertEqual(bundles[0][1].seq, COUNT + 1)
 
     def test_close_ends_a_waiting_read(self) -> None:

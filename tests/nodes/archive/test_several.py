@@ -13,12 +13,12 @@ import attrs
 from twisted.internet.defer import Deferred, execute
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.nodes.archive.test_newcomer import Taking
+from tests.nodes.archive.test_newcomer import HistoryCollector
 from twisted_p2p import LAN, AskError, Node
 from twisted_p2p.nodes.archive import pages
 from twisted_p2p.nodes.archive.database import open_sqlite
 from twisted_p2p.nodes.archive.pages import TOPIC, PageServer, pack
-from twisted_p2p.nodes.archive.writer import Writer
+from twisted_p2p.nodes.archive.writer import ArchiveWriter
 from twisted_p2p.nodes.direct import Direct
 from twisted_p2p.testing import MemoryNetwork
 
@@ -63,7 +63,7 @@ class Archive:
     node: Node
     path: str
     cleanup: Callable[..., object]
-    writer: Writer = attrs.field(init=False)
+    writer: ArchiveWriter = attrs.field(init=False)
     is_old: bool = False
     """Whether it supports only the requests of the first protocol version."""
 
@@ -73,7 +73,7 @@ class Archive:
     def begin(self) -> None:
         database = open_sqlite(self.path, "p2p")
         self.cleanup(database.close)
-        self.writer = Writer(self.node, database, self.network.world, lambda f: execute(f), print)
+        self.writer = ArchiveWriter(self.node, database, self.network.world, lambda f: execute(f), print)
         server = PageServer(database, lambda f: execute(f), lambda: self.writer.is_filling)
 
         def answer(direct: Direct) -> Any:
@@ -81,7 +81,7 @@ class Archive:
                 raise AskError(pages.ARCHIVE_BAD_REQUEST)
             return server.answer(direct)
 
-        self.node.directs.answer_own(TOPIC, answer)
+        self.node.directs.set_internal_handler(TOPIC, answer)
         self.writer.start()
         self.cleanup(self.writer.stop)
 
@@ -104,51 +104,51 @@ class MultipleArchiveTests(SynchronousTestCase):
 
     def setUp(self) -> None:
         self.patch(pages, "PAGE_BYTES", 2_000)
-        self.said = 0
+        self.sent = 0
 
     def begin(self, seed: int = 0) -> None:
         self.network = MemoryNetwork(seed, config=attrs.evolve(LAN, retention_count=5))
-        self.ann, self.said = self.network.node(), 0
+        self.ann, self.sent = self.network.node(), 0
 
     def archive(self) -> Archive:
         node = self.network.node(about={"roles": "archive"})
         self.network.settle()
         return Archive(self.network, node, self.mktemp(), self.addCleanup)
 
-    def say(self, count: int) -> None:
+    def send(self, count: int) -> None:
         for _ in range(count):
-            self.ann.broadcast(self.said)
-            self.said += 1
+            self.ann.broadcast(self.sent)
+            self.sent += 1
             self.network.advance(0.05)
 
     def read(self, seconds: float = 120.0) -> list[Any]:
         """Return the history that a newcomer reads."""
-        taking = Taking(self.network.node().all_messages())
+        collector = HistoryCollector(self.network.node().all_messages())
         self.network.advance(seconds)
-        self.assertEqual(taking.errors, [])
-        return taking.items
+        self.assertEqual(collector.errors, [])
+        return collector.items
 
     def two_halves(self) -> tuple[Archive, Archive]:
         """Return two archives that were down at different times. Neither has the numbers 30 to 39."""
         self.begin()
         first, second = self.archive(), self.archive()
         second.kill()
-        self.say(30)
+        self.send(30)
         first.kill()
         self.network.advance(60)
-        self.say(20)
+        self.send(20)
         second.restart()
         self.network.advance(60)
-        self.say(10)
+        self.send(10)
         return first, second
 
     def test_reader_merges_two_archives_and_reports_what_both_lack_as_a_gap(self) -> None:
         first, second = self.two_halves()
         lost = [number for number in range(60) if number not in {*first.numbers(), *second.numbers()}]
         self.assertGreater(len(lost), 5)
-        second.writer._mender.stop()
+        second.writer._backfill.stop()
         first.restart()
-        first.writer._mender.stop()
+        first.writer._backfill.stop()
         self.network.settle()
         expected = [*range(lost[0]), (lost[0] + 1, lost[-1] + 1), *range(lost[-1] + 1, 60)]
         self.assertEqual(self.read(), expected)
@@ -176,10 +176,10 @@ class MultipleArchiveTests(SynchronousTestCase):
             for seed in range(3):
                 self.begin(seed)
                 node = self.network.node(about={"roles": "archive"})
-                node.directs.answer_own(TOPIC, liar)
+                node.directs.set_internal_handler(TOPIC, liar)
                 self.archive()
                 self.network.advance(60)
-                self.say(40)
+                self.send(40)
                 self.assertEqual(self.read(200), [*range(40)], f"{liar.__name__} {seed}")
 
     def test_archive_stops_asking_a_peer_with_an_invented_inventory(self) -> None:
@@ -190,7 +190,7 @@ class MultipleArchiveTests(SynchronousTestCase):
             asked.append(direct)
             return boastful(direct)
 
-        node.directs.answer_own(TOPIC, answer)
+        node.directs.set_internal_handler(TOPIC, answer)
         self.archive()
         self.network.advance(500)
         self.assertLess(len(asked), 10)
@@ -201,7 +201,7 @@ class MultipleArchiveTests(SynchronousTestCase):
             self.begin(seed)
             chance = random.Random(seed)
             if seed % 2:
-                self.network.node(about={"roles": "archive"}).directs.answer_own(TOPIC, chance.choice(LIARS))
+                self.network.node(about={"roles": "archive"}).directs.set_internal_handler(TOPIC, chance.choice(LIARS))
             archives = [self.archive() for _ in range(3)]
             down = list[Archive]()
             for _ in range(8):
@@ -211,7 +211,7 @@ class MultipleArchiveTests(SynchronousTestCase):
                     down.append(chance.choice([each for each in archives if each not in down]))
                     down[-1].kill()
                 self.network.advance(chance.choice([0, 1, 70]))
-                self.say(chance.randrange(12))
+                self.send(chance.randrange(12))
             for each in down:
                 each.restart()
             # A new archive waits half a minute for a silent archive, and serves nothing until then.
@@ -224,4 +224,4 @@ class MultipleArchiveTests(SynchronousTestCase):
             self.assertEqual(numbers, sorted({*numbers}), f"seed {seed}")
             self.assertTrue(before <= {*numbers} <= after, f"seed {seed}: {before - {*numbers}}, {numbers}")
             lost = {number for gap in found if isinstance(gap, tuple) for number in range(gap[0] - 1, gap[1])}
-            self.assertEqual(lost, {*range(self.said)} - {*numbers}, f"seed {seed}")
+            self.assertEqual(lost, {*range(self.sent)} - {*numbers}, f"seed {seed}")

@@ -13,9 +13,9 @@ from twisted.logger import LogEvent, formatEvent, globalLogPublisher
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p import LAN
-from twisted_p2p.nodes.archive.database import Database, DatabaseAway, open_sqlite
+from twisted_p2p.nodes.archive.database import ArchiveDatabase, DatabaseUnavailable, open_sqlite
 from twisted_p2p.nodes.archive.drivers import sqlite_driver
-from twisted_p2p.nodes.archive.writer import Writer
+from twisted_p2p.nodes.archive.writer import ArchiveWriter
 from twisted_p2p.testing import MemoryNetwork
 
 
@@ -27,7 +27,7 @@ class WriterTests(SynchronousTestCase):
         self.ann, self.bob = self.network.node(), self.network.node()
         self.network.settle()
         self.path = self.mktemp()
-        self.is_away = False
+        self.is_unavailable = False
         self.ends: list[str] = []
         self.logged: list[str] = []
         globalLogPublisher.addObserver(self.note)
@@ -38,18 +38,18 @@ class WriterTests(SynchronousTestCase):
         self.logged.append(formatEvent(event))
 
     def call(self, function: Callable[[], Any]) -> Deferred[Any]:
-        return fail(DatabaseAway("Connection refused.")) if self.is_away else execute(function)
+        return fail(DatabaseUnavailable("Connection refused.")) if self.is_unavailable else execute(function)
 
-    def begin(self, network: str = "p2p") -> Writer:
+    def begin(self, network: str = "p2p") -> ArchiveWriter:
         """Start a new writer on the same log, as after a restart of the process."""
         database = open_sqlite(self.path, network)
         self.addCleanup(database.close)
-        writer = Writer(self.bob, database, self.network.world, self.call, self.ends.append)
+        writer = ArchiveWriter(self.bob, database, self.network.world, self.call, self.ends.append)
         writer.start()
         self.addCleanup(writer.stop)
         return writer
 
-    def say(self, *values: str) -> None:
+    def send(self, *values: str) -> None:
         for value in values:
             self.ann.broadcast(value)
             self.network.advance(0.1)
@@ -61,15 +61,15 @@ class WriterTests(SynchronousTestCase):
         return [value.strip('"') for (value,) in found]
 
     def test_remote_and_own_broadcasts_are_archived(self) -> None:
-        self.say("one", "two")
+        self.send("one", "two")
         self.bob.broadcast("three")
         self.network.advance(1)
         self.assertEqual(self.archived(), ["one", "two", "three"])
 
     def test_restarted_writer_resumes_after_the_last_archived_message(self) -> None:
-        self.say("one")
+        self.send("one")
         self.writer.stop()
-        self.say("two", "three")
+        self.send("two", "three")
         self.assertEqual(self.archived(), ["one"])
         self.begin()
         self.network.advance(1)
@@ -77,15 +77,15 @@ class WriterTests(SynchronousTestCase):
 
     def test_log_buffers_messages_during_a_database_outage(self) -> None:
         """The outage and the recovery are each logged once."""
-        self.say("one")
-        self.is_away = True
-        self.say("two", "three")
+        self.send("one")
+        self.is_unavailable = True
+        self.send("two", "three")
         self.network.advance(120)
         self.assertEqual(self.archived(), ["one"])
-        told = [text for text in self.logged if "is unavailable: Connection refused. Retrying" in text]
-        self.assertEqual(len(told), 1, told)
-        self.assertIn("(bundles so far: 1)", told[0])
-        self.is_away = False
+        lines = [text for text in self.logged if "is unavailable: Connection refused. Retrying" in text]
+        self.assertEqual(len(lines), 1, lines)
+        self.assertIn("(bundles so far: 1)", lines[0])
+        self.is_unavailable = False
         self.network.advance(31)
         self.assertEqual(self.archived(), ["one", "two", "three"])
         self.assertIn("The archive's database is available again.", self.logged)
@@ -99,10 +99,10 @@ class WriterTests(SynchronousTestCase):
         self.ann.set_about({"nick": "Ann"})
         self.network.advance(20)
         self.assertEqual(names(), {self.ann.peer: "Ann", self.bob.peer: None})
-        self.is_away = True
+        self.is_unavailable = True
         self.ann.set_about({"nick": "Anna"})
         self.network.advance(20)
-        self.is_away = False
+        self.is_unavailable = False
         self.network.advance(11)
         self.assertEqual(names()[self.ann.peer], "Anna")
         self.network.result(self.ann.stopService())
@@ -110,7 +110,7 @@ class WriterTests(SynchronousTestCase):
         self.assertEqual(names()[self.ann.peer], "Anna")
 
     def test_full_database_is_reported_and_catches_up_once_there_is_space(self) -> None:
-        self.say("one")
+        self.send("one")
         driver = sqlite_driver(self.path)
         room = [0]
 
@@ -121,18 +121,18 @@ class WriterTests(SynchronousTestCase):
             return connection
 
         self.writer.database.close()
-        self.writer.database = Database(attrs.evolve(driver, connect=connect), "p2p")
+        self.writer.database = ArchiveDatabase(attrs.evolve(driver, connect=connect), "p2p")
         self.addCleanup(self.writer.database.close)
-        self.say("x" * 50_000, "two")
+        self.send("x" * 50_000, "two")
         self.network.advance(60)
         self.assertEqual(self.archived(), ["one"])
-        self.assertIn("full", self.writer.away)
+        self.assertIn("full", self.writer.outage_reason)
         room[0] = 1_000
         self.network.advance(31)
         self.assertEqual(self.archived(), ["one", "x" * 50_000, "two"])
 
     def test_hanging_database_is_reported_and_resumes_without_loss(self) -> None:
-        self.say("one")
+        self.send("one")
         frozen: list[tuple[Callable[[], Any], Deferred[Any]]] = []
 
         def call(function: Callable[[], Any]) -> Deferred[Any]:
@@ -140,22 +140,22 @@ class WriterTests(SynchronousTestCase):
             return frozen[-1][1]
 
         self.writer.call = call
-        self.say("two", "three")
+        self.send("two", "three")
         self.network.advance(5)
-        self.assertEqual(self.writer.away, "")
+        self.assertEqual(self.writer.outage_reason, "")
         self.network.advance(300)
         self.assertEqual(len([text for text in self.logged if "is unavailable: it does not respond." in text]), 1)
-        self.assertEqual((self.writer.away, self.writer.waiting), ("it does not respond", 2))
+        self.assertEqual((self.writer.outage_reason, self.writer.waiting), ("it does not respond", 2))
         self.writer.call = self.call
         [(function, called)] = frozen
         called.callback(function())
         self.network.advance(1)
         self.assertEqual(self.archived(), ["one", "two", "three"])
-        self.assertEqual((self.writer.away, self.writer.waiting), ("", 0))
+        self.assertEqual((self.writer.outage_reason, self.writer.waiting), ("", 0))
 
     def test_jump_of_the_log_does_not_count_as_backlog(self) -> None:
         """After a restore or an upgrade, millions of entry numbers are unused."""
-        self.say("one")
+        self.send("one")
         self.network.advance(1)
         log = self.bob.shell.core.log
         self.patch(log, "jumps", [(log.last, log.last + 17_000_000)])
@@ -164,17 +164,17 @@ class WriterTests(SynchronousTestCase):
 
     def test_messages_are_archived_again_after_a_backup_is_restored(self) -> None:
         """This holds whether the writer is busy, idle or stopped during the restore."""
-        self.say("one")
+        self.send("one")
         backup = sqlite3.connect(self.mktemp())
         self.addCleanup(backup.close)
         with contextlib.closing(sqlite3.connect(self.path)) as database:
             database.backup(backup)
-        self.say("two", "three")
+        self.send("two", "three")
         for number in range(2):
             with contextlib.closing(sqlite3.connect(self.path)) as database:
                 backup.backup(database)
             self.assertEqual(self.archived(), ["one"])
-            self.say(f"later {number}")
+            self.send(f"later {number}")
             self.network.advance(2)
             self.assertEqual(self.archived(), ["one", "two", "three", *(f"later {n}" for n in range(number + 1))])
         with contextlib.closing(sqlite3.connect(self.path)) as database:
@@ -190,15 +190,15 @@ class WriterTests(SynchronousTestCase):
         self.assertEqual(self.archived(), ["one", "two", "three", "later 0", "later 1"])
 
     def test_messages_dropped_during_an_outage_are_logged_and_listed_as_a_gap(self) -> None:
-        self.say("one")
-        self.is_away = True
-        self.say("two", "three", "four")
+        self.send("one")
+        self.is_unavailable = True
+        self.send("two", "three", "four")
         self.network.advance(500)
-        self.say("five")
+        self.send("five")
         self.network.advance(60)
-        told = [text for text in self.logged if "dropping messages that are not archived yet" in text]
-        self.assertEqual(len(told), 1)
-        self.is_away = False
+        lines = [text for text in self.logged if "dropping messages that are not archived yet" in text]
+        self.assertEqual(len(lines), 1)
+        self.is_unavailable = False
         self.network.advance(31)
         self.assertEqual(self.archived(), ["one", "two", "five"])
         connection = sqlite3.connect(self.path)
@@ -208,16 +208,16 @@ class WriterTests(SynchronousTestCase):
 
     def test_messages_dropped_before_the_first_connection_are_listed_as_a_gap(self) -> None:
         self.writer.stop()
-        self.path, self.is_away = self.mktemp(), True
+        self.path, self.is_unavailable = self.mktemp(), True
         self.begin()
-        self.say("one", "two")
+        self.send("one", "two")
         self.network.advance(500)
-        self.say("three")
+        self.send("three")
         self.network.advance(60)
         self.assertEqual(
             len([text for text in self.logged if "dropping messages that are not archived yet" in text]), 1
         )
-        self.is_away = False
+        self.is_unavailable = False
         self.network.advance(31)
         self.assertEqual(self.archived(), ["three"])
         connection = sqlite3.connect(self.path)

@@ -10,12 +10,12 @@ SHORT = attrs.evolve(LAN, retention_age=30.0)
 """Settings with a log retention of 30 seconds."""
 
 
-class Play:
+class DictionaryCluster:
     """A network whose peers all have the dictionary "d"."""
 
     def __init__(self, peers=0, seed=0, config=SHORT, latency=(0.0005, 0.005)):
         self.network = MemoryNetwork(seed, config, latency)
-        self.nodes, self.errors, self.down = [], [], set()
+        self.nodes, self.skews, self.down = [], [], set()
         self.replaced = set()
         """The entries that a writer has seen and overwritten."""
         for _ in range(peers):
@@ -23,16 +23,16 @@ class Play:
         if peers:
             self.network.settle()
 
-    def add(self, error=0.0):
+    def add(self, skew=0.0):
         """Add a peer with a clock skew of `skew` seconds, and return its index."""
         living = [node for number, node in enumerate(self.nodes) if number not in self.down]
         self.nodes.append(self.network.node(genesis=not self.nodes, join=living or self.nodes))
-        self.errors.append(error)
+        self.skews.append(skew)
         self.open(len(self.nodes) - 1)
         return len(self.nodes) - 1
 
     def open(self, number):
-        self.copy(number).replica.date = lambda: self.network.world.seconds() + self.errors[number]
+        self.copy(number).replica.date = lambda: self.network.world.seconds() + self.skews[number]
 
     def __getitem__(self, number):
         return self.nodes[number].dictionary("d")
@@ -76,16 +76,16 @@ class Play:
     def states(self):
         return [dict(self[number]) for number in range(len(self.nodes)) if number not in self.down]
 
-    def agree(self, limit=900):
+    def converge(self, limit=900):
         """End all faults. Return the seconds until all replicas are equal and complete, or None after `limit`."""
         self.network.heal()
         for number in [*self.down]:
             self.restart(number)
-        everybody = [self.copy(number) for number in range(len(self.nodes))]
+        replicas = [self.copy(number) for number in range(len(self.nodes))]
         for waited in range(5, limit, 5):
             self.network.advance(5)
-            roots = {each.replica.entries.root() for each in everybody}
-            if len(roots) == 1 and all(each.answering.is_complete for each in everybody):
+            roots = {each.replica.entries.root() for each in replicas}
+            if len(roots) == 1 and all(each.answering.is_complete for each in replicas):
                 return waited
         return None
 
@@ -97,4 +97,4 @@ class Play:
 
     def forge(self, number, key, *entry):
         """Insert an entry at one peer, without a broadcast."""
-        self.copy(number).replica.learn([(key, Entry(*entry))])
+        self.copy(number).replica.merge([(key, Entry(*entry))])

@@ -4,7 +4,7 @@ from hypothesis import HealthCheck, given, note, settings
 from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.nodes.dictionary.play import Play
+from tests.nodes.dictionary.play import DictionaryCluster
 from tests.scale import sized
 
 PEERS = st.integers(0, 3)
@@ -23,7 +23,7 @@ STEPS = st.one_of(
 )
 
 
-def do(play, number, step, *details):
+def apply_step(play, number, step, *details):
     """Apply one step of a schedule."""
     if step == "set":
         play.write(*details, number)
@@ -53,16 +53,16 @@ class ConvergenceTests(SynchronousTestCase):
     @given(st.lists(STEPS, min_size=5, max_size=30), st.integers(0, 100_000))
     def test_replicas_converge_under_random_faults(self, steps, seed):
         """No overwritten value ever wins, regardless of clock skew."""
-        play = Play(4, seed)
+        play = DictionaryCluster(4, seed)
         for number, step in enumerate(steps, 1):
-            do(play, number, *step)
-        waited = play.agree()
+            apply_step(play, number, *step)
+        waited = play.converge()
         note(f"{play.states()} after {waited}")
         self.assertIsNotNone(waited)
         self.assertEqual(play.entries(0) & play.replaced, set())
 
     def test_deletion_and_offline_write_survive_a_year_of_downtime(self):
-        play = Play(3)
+        play = DictionaryCluster(3)
         play.write(0, "bob", 1)
         play.write(0, "ann", 1)
         play.network.settle()
@@ -77,7 +77,7 @@ class ConvergenceTests(SynchronousTestCase):
         play.restart(0)
         play.restart(1)
         play.network.advance(100)
-        self.assertIsNotNone(play.agree())
+        self.assertIsNotNone(play.converge())
         self.assertEqual(play.states(), [{"ann": 1, "mine": "written while cut off"}] * 3)
         late = play.add()
         play.network.result(play[late].when_complete())
@@ -85,7 +85,7 @@ class ConvergenceTests(SynchronousTestCase):
 
     def test_writer_with_a_slow_clock_can_replace_a_value_it_has_seen(self):
         for error in (80_000.0, 1e9):
-            play = Play()
+            play = DictionaryCluster()
             play.add(error)
             play.add(-1.5e9)
             play.network.settle()
@@ -96,23 +96,23 @@ class ConvergenceTests(SynchronousTestCase):
             self.assertEqual(play.states(), [{"key": "from 1970"}] * 2)
 
     def test_partitions_converge_after_their_logs_have_expired(self):
-        play = Play(6)
+        play = DictionaryCluster(6)
         play.network.partition(play.nodes[:3], play.nodes[3:])
         for number in range(500):
             play[number % 6][f"key {number}"] = number
         play.network.advance(100)
         self.assertEqual({len(each) for each in play.states()}, {249, 251})
-        self.assertLessEqual(play.agree(), 60)
+        self.assertLessEqual(play.converge(), 60)
         self.assertEqual(len(play[0]), 500)
 
     def test_anti_entropy_reaches_members_beyond_the_known_holders(self):
-        play = Play(4)
+        play = DictionaryCluster(4)
         play.write(0, "ann", 1)
         play.network.advance(40)
         for number, other in enumerate((1, 0, 3, 2)):
-            play.copy(number).comparing.holders = {play.nodes[other].peer: None}
+            play.copy(number).rounds.holders = {play.nodes[other].peer: None}
         play.drop(2, "ann")
         play.drop(3, "ann")
         self.assertEqual(play.states(), [{"ann": 1}, {"ann": 1}, {}, {}])
-        self.assertIsNotNone(play.agree())
+        self.assertIsNotNone(play.converge())
         self.assertEqual(play.states(), [{"ann": 1}] * 4)

@@ -6,7 +6,7 @@ from tests.bench.rounds import measure_idle_traffic
 from tests.nodes.dictionary.play import SHORT
 from tests.nodes.dictionary.test_durability import failing
 from twisted_p2p import DataDirError, NotRunning
-from twisted_p2p.store.dictionarydb import KeptEntries
+from twisted_p2p.store.dictionarydb import DictionaryDatabase
 from twisted_p2p.testing import MemoryNetwork
 
 
@@ -52,7 +52,7 @@ class ClosingTests(SynchronousTestCase):
 
     def test_close_fails_while_changes_cannot_be_stored(self):
         """The dictionary stays open, so nothing is lost."""
-        full = self.patch(KeptEntries, "store", failing(DataDirError("The disk is full.")))
+        full = self.patch(DictionaryDatabase, "store", failing(DataDirError("The disk is full.")))
         self.assertRaises(DataDirError, self.copy.close)
         full.restore()
         self.assertIs(self.node.dictionary("d"), self.copy)
@@ -75,7 +75,7 @@ class ClosingTests(SynchronousTestCase):
 
     def test_logged_write_is_replayed_before_the_first_read(self):
         """The store could not be written before the crash."""
-        full = self.patch(KeptEntries, "store", failing(DataDirError("The disk is full.")))
+        full = self.patch(DictionaryDatabase, "store", failing(DataDirError("The disk is full.")))
         self.network.advance(1)
         self.network.kill(self.node)
         full.restore()

@@ -5,7 +5,7 @@ from twisted.trial.unittest import SynchronousTestCase
 from twisted_p2p.errors import DataDirError, LogError, NotRunning
 from twisted_p2p.nodes.dictionary import following
 from twisted_p2p.nodes.dictionary.mapping import SharedMapping
-from twisted_p2p.store.dictionarydb import KeptEntries
+from twisted_p2p.store.dictionarydb import DictionaryDatabase
 from twisted_p2p.testing import MemoryNetwork
 
 
@@ -33,7 +33,7 @@ class DurabilityCase(SynchronousTestCase):
         else:
             self.network.result(self.node.stopService())
         self.node = self.network.restart(self.node)
-        expired = self.patch(following, "read_batch", lambda log, after: following.Batch(log.last, False, {}))
+        expired = self.patch(following, "read_batch", lambda log, after: following.WriteBatch(log.last, False, {}))
         self.shared = self.node.dictionary("d")
         expired.restore()
         return dict(self.shared)
@@ -56,7 +56,7 @@ class StopTests(DurabilityCase):
 
     def test_failed_save_is_retried_without_another_write(self):
         """Entries are stored soon after the disk has space again."""
-        full = self.patch(KeptEntries, "store", failing(DataDirError("The disk is full.")))
+        full = self.patch(DictionaryDatabase, "store", failing(DataDirError("The disk is full.")))
         self.shared["ann"] = 1
         self.network.advance(1)
         full.restore()
@@ -65,7 +65,7 @@ class StopTests(DurabilityCase):
 
     def test_failed_save_is_retried_at_the_stop(self):
         """A stop does not wait for the retry timer."""
-        full = self.patch(KeptEntries, "store", failing(DataDirError("The disk is full.")))
+        full = self.patch(DictionaryDatabase, "store", failing(DataDirError("The disk is full.")))
         self.shared["ann"] = 1
         self.network.advance(1)
         full.restore()
@@ -75,8 +75,8 @@ class StopTests(DurabilityCase):
         """Stored entries appear once the file can be read."""
         self.shared["ann"] = 1
         self.network.advance(1)
-        self.node.dictionaries.open("d").replica.learn([("bob", self.entry("ann"))])
-        unreadable = self.patch(KeptEntries, "read", failing(DataDirError("I/O error.")))
+        self.node.dictionaries.open("d").replica.merge([("bob", self.entry("ann"))])
+        unreadable = self.patch(DictionaryDatabase, "read", failing(DataDirError("I/O error.")))
         self.assertEqual(self.restart(), {})
         unreadable.restore()
         self.network.advance(10)

@@ -7,11 +7,11 @@ from unittest import mock
 import msgspec
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.nodes.dictionary.play import Play
+from tests.nodes.dictionary.play import DictionaryCluster
 from twisted_p2p import AskError, DictionaryFull, KeyLocked, NotCaughtUp
 from twisted_p2p.nodes.dictionary import answering, exchange
-from twisted_p2p.nodes.dictionary.entries import LAST, PARTS, Entry, part_of
-from twisted_p2p.nodes.dictionary.pages import PAGE_MAX, Packer, unpack
+from twisted_p2p.nodes.dictionary.entries import MAX_STAMP, PARTS, Entry, part_of
+from twisted_p2p.nodes.dictionary.pages import PAGE_MAX, PageBuilder, unpack
 from twisted_p2p.nodes.pull.failures import BadReply
 
 TOPIC = "p2p.dictionary.d"
@@ -26,11 +26,11 @@ class HostileTests(SynchronousTestCase):
     """Peer 0 is honest, and peer 1 violates the protocol."""
 
     def setUp(self):
-        self.play = Play(2)
+        self.play = DictionaryCluster(2)
         self.honest, self.liar = self.play.nodes
 
-    def ask(self, question):
-        return self.play.network.result(self.liar.ask(self.honest.peer, question, TOPIC))
+    def ask(self, request):
+        return self.play.network.result(self.liar.ask(self.honest.peer, request, TOPIC))
 
     def test_invalid_broadcasts_are_ignored(self):
         bad = (1, "ab", [], [1], ["k"], ["k", "x", 1], ["k", -1, 1], ["k", 2**60, 1], ["k", True, 1], [["k"], 1, 1])
@@ -51,7 +51,7 @@ class HostileTests(SynchronousTestCase):
             page([["no peer"], rows]),
             page([[peer], [["k", 1, 5, 1]]]),
             page([[peer], [["k", 1, -1, 1]]]),
-            page([[peer], [["k", LAST + 1, 0, 1]]]),
+            page([[peer], [["k", MAX_STAMP + 1, 0, 1]]]),
             page([[peer], [["k" * 2_000, 1, 0, 1]]]),
             page([[peer], [["k", 1, 0, "x" * 70_000]]]),
             page([[peer], [[f"{n}" * 9, 1, 0, 1] for n in range(30_000)]]),
@@ -60,9 +60,9 @@ class HostileTests(SynchronousTestCase):
             "eJwDAAAAAAE=",
         ]
         asked = [1, [], ["sums"], ["give", [5_000], ""], ["give", [-1], ""], ["give", [1, 1], ""], ["give", [2, 1], ""]]
-        for question in [*asked, ["give", [*range(PARTS), 3], ""], *(["take", each] for each in pages)]:
+        for request in [*asked, ["give", [*range(PARTS), 3], ""], *(["take", each] for each in pages)]:
             with self.assertRaisesRegex(AskError, "^Invalid dictionary (request|page)[.]$"):
-                self.ask(question)
+                self.ask(request)
         self.assertEqual(len(self.play.entries(0)), 1)
         self.assertIsNone(self.ask(["take", page([[peer], rows])]))
         self.assertEqual(dict(self.play[0]), {"a": 1, "k": 1})
@@ -85,20 +85,20 @@ class HostileTests(SynchronousTestCase):
 
     def test_key_with_the_maximum_timestamp_raises_key_locked(self):
         """Other keys remain writable."""
-        self.liar.broadcast(["a", LAST, 2], TOPIC)
+        self.liar.broadcast(["a", MAX_STAMP, 2], TOPIC)
         self.play.network.settle()
         for _ in range(2):
             with self.assertRaises(KeyLocked):
                 self.play[0]["a"] = 3
         self.play[0]["b"] = 4
-        self.assertIsNotNone(self.play.agree())
+        self.assertIsNotNone(self.play.converge())
         self.assertEqual(self.play.states(), [{"a": 2, "b": 4}] * 2)
 
     def test_false_claim_of_an_empty_complete_copy_does_not_mislead_a_newcomer(self):
         self.play.write(0, "ann", 1)
         self.play.network.advance(40)  # the logs expire
         answer = {"who": [True, "0" * 32]}
-        self.liar.directs.answer_own(TOPIC, lambda question: answer.get(str(question.message), [True, ""]))
+        self.liar.directs.set_internal_handler(TOPIC, lambda request: answer.get(str(request.message), [True, ""]))
         for _ in range(4):
             late = self.play.add()
             self.play.network.result(self.play[late].when_complete())
@@ -107,13 +107,13 @@ class HostileTests(SynchronousTestCase):
     def test_timeout_names_a_holder_that_refuses_all_transfers(self):
         asked = []
 
-        def answer(question):
-            asked.append(question.message)
-            if question.message == "who":
+        def answer(request):
+            asked.append(request.message)
+            if request.message == "who":
                 return [True, "0" * 32]
             raise AskError("No.")
 
-        self.liar.directs.answer_own(TOPIC, answer)
+        self.liar.directs.set_internal_handler(TOPIC, answer)
         self.play.kill(0)
         late = self.play.add()
         with self.assertRaisesRegex(NotCaughtUp, self.liar.peer):
@@ -124,7 +124,7 @@ class HostileTests(SynchronousTestCase):
     def test_burst_of_gaps_causes_only_a_few_rounds(self):
         self.play.network.advance(5)
         there, asked = self.play.copy(0), []
-        self.liar.directs.answer_own(TOPIC, lambda question: asked.append(question.message) or [True, ""])
+        self.liar.directs.set_internal_handler(TOPIC, lambda request: asked.append(request.message) or [True, ""])
         for _ in range(500):
             there.replica.on_gap()
         self.play.network.advance(5)
@@ -133,7 +133,7 @@ class HostileTests(SynchronousTestCase):
     def test_page_that_does_not_advance_ends_the_exchange(self):
         key = next(f"{n}" for n in range(10_000) if part_of(f"{n}") == 0)
         sums = base64.b64encode(b"\1" * 8 * PARTS).decode()
-        packer = Packer()
+        packer = PageBuilder()
         packer.add(key, Entry(1, self.liar.peer, b"1"))
         for given in (
             [page([[], []]), 0, ""],
@@ -143,16 +143,16 @@ class HostileTests(SynchronousTestCase):
         ):
             asked = []
 
-            def answer(question, given=given, asked=asked):
-                if question.message == "who":
+            def answer(request, given=given, asked=asked):
+                if request.message == "who":
                     return None
-                asked.append(question.message[0])
-                return [True, sums] if question.message[0] == "sums" else given
+                asked.append(request.message[0])
+                return [True, sums] if request.message[0] == "sums" else given
 
-            self.liar.directs.answer_own(TOPIC, answer)
+            self.liar.directs.set_internal_handler(TOPIC, answer)
             replica = self.play.copy(0).replica
             source = self.honest.puller.source(exchange.job_for(replica, "d"), self.liar.peer)
-            self.assertRaises(BadReply, self.play.network.result, exchange.Exchange(replica, source).pull())
+            self.assertRaises(BadReply, self.play.network.result, exchange.ReplicaExchange(replica, source).pull())
             self.assertEqual(asked, ["sums", "give"])
 
     def test_remote_writes_stop_at_twice_the_memory_limit(self):
@@ -177,12 +177,12 @@ class HostileTests(SynchronousTestCase):
 
     def test_largest_page_fits_in_one_response(self):
         for key in ("\x01" * 1_000, "語" * 340, "k" * 1_000):
-            packer, number = Packer(), 0
-            while packer.add(f"{number:04}{key}", Entry(LAST, f"{number:064x}", b'"%b"' % (b"%d" % number * 10))):
+            packer, number = PageBuilder(), 0
+            while packer.add(f"{number:04}{key}", Entry(MAX_STAMP, f"{number:064x}", b'"%b"' % (b"%d" % number * 10))):
                 number += 1
             text = packer.pack()
             self.assertLess(len(text), 250_000)
             self.assertEqual(len(unpack(text)), number)
-        packer = Packer()
-        self.assertTrue(packer.add("\x01" * 1_024, Entry(LAST, "a" * 64, b'"%b"' % (b"x" * 65_534))))
+        packer = PageBuilder()
+        self.assertTrue(packer.add("\x01" * 1_024, Entry(MAX_STAMP, "a" * 64, b'"%b"' % (b"x" * 65_534))))
         self.assertEqual(len(unpack(packer.pack())), 1)

@@ -5,10 +5,10 @@ import threading
 from hypothesis import given
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.nodes.dictionary.play import Play
+from tests.nodes.dictionary.play import DictionaryCluster
 from tests.nodes.test_jsonvalues import VALUES
 from twisted_p2p import Change, MessageTooBig, NotJSON
-from twisted_p2p.nodes.dictionary.entries import Entries, Entry
+from twisted_p2p.nodes.dictionary.entries import Entry, LwwMap
 from twisted_p2p.nodes.dictionary.pages import canonical
 from twisted_p2p.testing import MemoryNetwork
 
@@ -17,7 +17,7 @@ class MappingTests(SynchronousTestCase):
     """Reads, writes and change callbacks, with one or two peers."""
 
     def test_mapping_methods_behave_like_those_of_dict(self):
-        x = Play(1)[0]
+        x = DictionaryCluster(1)[0]
         x.update(ann=1, bob=[1, 2], cid={"a": None})
         self.assertEqual(dict(x), {"ann": 1, "bob": [1, 2], "cid": {"a": None}})
         self.assertEqual((x.pop("ann"), x.setdefault("ann", 7), x.setdefault("ann", 8), x.get("no")), (1, 7, 7, None))
@@ -34,7 +34,7 @@ class MappingTests(SynchronousTestCase):
         self.assertRaises(KeyError, x.popitem)
 
     def test_invalid_key_or_value_raises_and_changes_nothing(self):
-        x = Play(1)[0]
+        x = DictionaryCluster(1)[0]
         for key, value, error in (
             (1, 2, TypeError),
             ("a", object(), NotJSON),
@@ -61,27 +61,27 @@ class MappingTests(SynchronousTestCase):
 
     def test_on_change_reports_remote_writes_until_the_callback_is_removed(self):
         """Rapid changes of a key may be coalesced."""
-        play, told = Play(2), []
-        play[1].on_change(told.append)
+        play, changes = DictionaryCluster(2), []
+        play[1].on_change(changes.append)
         writer = play.nodes[0].peer
         play.write(0, "ann", 1)
         play.write(1, "bob", 1)
         play.network.settle()
         play.write(0, "ann", None)
         play.network.settle()
-        self.assertEqual(told, [Change("ann", 1, writer), Change("ann", None, writer, True)])
+        self.assertEqual(changes, [Change("ann", 1, writer), Change("ann", None, writer, True)])
         for number in range(250):
             play[0][f"key {number}"] = number
         play[0]["key 0"] = "last"
         play.network.settle()
-        self.assertEqual({each.key: each.value for each in told[2:]} | {"bob": 1}, dict(play[0]))
-        self.assertTrue(play[1].remove_callback(told.append))
+        self.assertEqual({each.key: each.value for each in changes[2:]} | {"bob": 1}, dict(play[0]))
+        self.assertTrue(play[1].remove_callback(changes.append))
         play.write(0, "ann", 2)
         play.network.settle()
-        self.assertNotEqual(told[-1].value, 2)
+        self.assertNotEqual(changes[-1].value, 2)
 
     def test_local_writes_from_any_thread_are_reported_in_the_reactor_thread(self):
-        play, due = Play(1), []
+        play, due = DictionaryCluster(1), []
         play.copy(0).replica.listen(due.append, due.append, own=True)
         run(lambda: play[0].update(ann=1))
         self.assertEqual(due, [])
@@ -91,29 +91,29 @@ class MappingTests(SynchronousTestCase):
         self.assertEqual(due, [Change("ann", 1, play.nodes[0].peer)])
 
     def test_newcomer_is_notified_of_live_keys_but_not_of_tombstones(self):
-        play, told = Play(1), []
+        play, changes = DictionaryCluster(1), []
         play[0].update(ann=1, bob=2)
         play.write(0, "bob", None)
         late = play.add()
-        play[late].on_change(told.append)
+        play[late].on_change(changes.append)
         play.network.result(play[late].when_complete())
         play.network.settle()
-        self.assertEqual(told, [Change("ann", 1, play.nodes[0].peer)])
+        self.assertEqual(changes, [Change("ann", 1, play.nodes[0].peer)])
         self.assertEqual(len(play.entries(late)), 2)
 
     def test_failing_callback_is_logged_and_stays_registered(self):
-        play, told = Play(2), []
-        play[1].on_change(lambda change: told.append(change.key) or 1 / 0)
+        play, changes = DictionaryCluster(2), []
+        play[1].on_change(lambda change: changes.append(change.key) or 1 / 0)
         play.write(0, "ann", 1)
         play.write(0, "bob", 1)
         play.network.settle()
-        self.assertEqual(told, ["ann", "bob"])
+        self.assertEqual(changes, ["ann", "bob"])
         self.assertEqual(len(self.flushLoggedErrors(ZeroDivisionError)), 2)
 
     @given(VALUES)
     def test_value_encoding_is_canonical(self, value):
         """Peers need identical bytes to agree on an entry's hash."""
-        play = Play(1)
+        play = DictionaryCluster(1)
         play[0]["key"] = value
         encoded = play.entry(0, "key").value
         self.assertEqual(canonical(play[0]["key"]), encoded)
@@ -146,7 +146,7 @@ class ThreadTests(SynchronousTestCase):
     """Several threads use one replica."""
 
     def test_concurrent_pops_return_each_value_once(self):
-        x, got = Play(1)[0], []
+        x, got = DictionaryCluster(1)[0], []
         x.update({str(number): number for number in range(300)})
 
         def work():
@@ -160,7 +160,7 @@ class ThreadTests(SynchronousTestCase):
 
     def test_key_deleted_by_another_thread_during_a_copy_is_readable_once(self):
         """`dict(...)` lists the keys before it reads their values."""
-        x = Play(1)[0]
+        x = DictionaryCluster(1)[0]
         x.update(ann=1, bob=2)
         keys = list(x)
         run(lambda: x.pop("bob"))
@@ -172,16 +172,16 @@ class ThreadTests(SynchronousTestCase):
 
     def test_interrupted_update_leaves_counts_and_hashes_correct(self):
         """A KeyboardInterrupt can occur in the middle of an update."""
-        entries, right = Entries(), Entries()
+        entries, right = LwwMap(), LwwMap()
         for number in range(10):
             entry = Entry(number, "a" * 64, b"1")
-            right.take(str(number), entry)
+            right.merge(str(number), entry)
             if number == 5:
                 entries._sums, sums = None, entries._sums
-                self.assertRaises(TypeError, entries.take, str(number), entry)
+                self.assertRaises(TypeError, entries.merge, str(number), entry)
                 entries._sums = sums
             else:
-                entries.take(str(number), entry)
+                entries.merge(str(number), entry)
         self.assertEqual((len(entries), entries.root(), entries.keys()), (10, right.root(), right.keys()))
 
 

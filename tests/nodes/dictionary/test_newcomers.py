@@ -2,7 +2,7 @@
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.nodes.dictionary.play import SHORT, Play
+from tests.nodes.dictionary.play import SHORT, DictionaryCluster
 from tests.scale import sized
 from twisted_p2p import LAN, NotCaughtUp, NotRunning
 from twisted_p2p.testing import MemoryNetwork
@@ -12,7 +12,7 @@ class NewcomerTests(SynchronousTestCase):
     """Peers that join a network with a dictionary."""
 
     def test_newcomer_fetches_several_pages_after_the_logs_have_expired(self):
-        play = Play(2)
+        play = DictionaryCluster(2)
         for number in range(3_000):
             play[0][f"key {number}"] = str(number) * 40
         play.network.advance(300)
@@ -24,7 +24,7 @@ class NewcomerTests(SynchronousTestCase):
 
     def test_newcomer_has_all_confirmed_writes_despite_concurrent_writers(self):
         for seed in range(sized(1, 5)):
-            play = Play(3, seed, LAN, latency=(0.01, 0.4))
+            play = DictionaryCluster(3, seed, LAN, latency=(0.01, 0.4))
             confirmed, number = set(), 0
 
             def write(play=play, confirmed=confirmed):
@@ -48,7 +48,7 @@ class NewcomerTests(SynchronousTestCase):
                 play.network.advance(0.3)
 
     def test_timeout_raises_not_caught_up(self):
-        play = Play(2)
+        play = DictionaryCluster(2)
         play[0]["ann"] = 1
         late = play.network.node(join=play.nodes, start=False)
         play.network.partition([late], play.nodes)
@@ -58,7 +58,7 @@ class NewcomerTests(SynchronousTestCase):
         self.assertEqual(dict(late.dictionary("d")), {})
 
     def test_stopping_peer_refuses_writes_and_retains_earlier_ones(self):
-        play = Play(2)
+        play = DictionaryCluster(2)
         leaving = play[0]
         leaving["ann"] = 1
         stopped = play.nodes[0].stopService()
@@ -88,7 +88,7 @@ class NewcomerTests(SynchronousTestCase):
         self.assertEqual(dict(late.dictionary("d")), {"ann": 1})
 
     def test_lone_peer_is_complete_and_retains_entries_across_a_restart(self):
-        play = Play(1)
+        play = DictionaryCluster(1)
         play.network.result(play[0].when_complete())
         play.write(0, "ann", 3)
         play.network.advance(100)

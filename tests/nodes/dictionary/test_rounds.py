@@ -11,7 +11,7 @@ from tests.nodes.dictionary.test_hostile import TOPIC, page
 from tests.nodes.pull.misbehaviours import CASES, Dialect
 from twisted_p2p import LAN, WAN, AskError, NotCaughtUp, NotRunning
 from twisted_p2p.core.direct import answering, relayed
-from twisted_p2p.core.links.dials import _Pause
+from twisted_p2p.core.links.dials import _DialBackoff
 from twisted_p2p.nodes import logpositions
 from twisted_p2p.nodes.direct import Direct
 from twisted_p2p.nodes.pull import round as round_module
@@ -24,7 +24,7 @@ KEYS = {f"key {number}": "x" * 500 for number in range(120)}
 
 def silence(node, topic):
     """Make a live member ignore a topic."""
-    node.directs.answer_own(topic, lambda request: Deferred())
+    node.directs.set_internal_handler(topic, lambda request: Deferred())
 
 
 def dictionary_dialect(holder):
@@ -140,7 +140,7 @@ class RoundTests(SynchronousTestCase):
         self.network.result(self.node.when_caught_up())
         self.assertEqual((dict(copy), [*copy.skipped]), ({"ann": 1}, [self.other.peer]))
         self.assertEqual([*self.node.catch_up_skipped], [self.other.peer])
-        self.other.directs.remove_own(TOPIC)
+        self.other.directs.remove_internal_handler(TOPIC)
         self.network.result(copy.when_complete())
         self.assertEqual(copy.skipped, {})
 
@@ -165,15 +165,15 @@ class RoundTests(SynchronousTestCase):
         for text in (
             DICTIONARY_BUSY,
             answering.BUSY,
-            answering._LOST,
-            relayed._LEFT_OUT,
+            answering._RESPONSE_LOST,
+            relayed._NOT_ADMITTED,
             relayed._RESTARTED,
             HANDLER_FAILED,
         ):
-            self.other.directs.answer_own("p2p.dictionary.unknown", failing(AskError(text)))
+            self.other.directs.set_internal_handler("p2p.dictionary.unknown", failing(AskError(text)))
             self.assertRaises(NotCaughtUp, self.network.result, copy.when_complete(3))
         for topic in ("p2p.dictionary.unknown", logpositions.TOPIC):
-            self.other.directs.answer_own(topic, failing(AskError("no such topic")))
+            self.other.directs.set_internal_handler(topic, failing(AskError("no such topic")))
         self.network.result(copy.when_complete(10))
         self.network.result(self.node.when_caught_up(3))
         self.assertEqual((copy.skipped, self.node.catch_up_skipped), ({}, {}))
@@ -184,9 +184,9 @@ class RoundTests(SynchronousTestCase):
             self.network.node()
         self.network.advance(30)
         core = self.node.shell.core
-        record = next(each for each in core.membership.others() if core.asking.link_with(each.peer) is None)
+        record = next(each for each in core.membership.others() if core.requester.link_with(each.peer) is None)
         address = record.ip_addr, record.port
-        core.links.dials._pauses[address] = _Pause(core.turn.now + 30, 30, False, core.turn.now)
+        core.links.dials._backoffs[address] = _DialBackoff(core.turn.now + 30, 30, False, core.turn.now)
         self.patch(round_module, "DIRECT_MAX", 100)
         copy = self.node.dictionary("d")
         self.network.result(copy.when_complete())
@@ -213,7 +213,7 @@ class RoundTests(SynchronousTestCase):
         silence(self.other, "p2p.dictionary.")
         self.network.advance(1_000)
         self.assertEqual([[*problem.reasons] for problem in self.node.puller.health.problems()], [[self.other.peer]])
-        self.other.directs.remove_own("p2p.dictionary.")
+        self.other.directs.remove_internal_handler("p2p.dictionary.")
         self.network.advance(400)
         self.assertEqual(self.node.puller.health.problems(), [])
 

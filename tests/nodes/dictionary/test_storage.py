@@ -6,41 +6,41 @@ from pathlib import Path
 from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.nodes.dictionary.play import Play
+from tests.nodes.dictionary.play import DictionaryCluster
 from twisted_p2p.errors import DataDirError
 from twisted_p2p.nodes.dictionary.entries import part_of
-from twisted_p2p.store.dictionarydb import KeptEntries
+from twisted_p2p.store.dictionarydb import DictionaryDatabase
 
 
 class StorageTests(SynchronousTestCase):
     """A single peer, so that no other peer can repair a loss."""
 
     def setUp(self):
-        self.play = Play()
+        self.play = DictionaryCluster()
         self.path = Path(self.mktemp())
         self.node = self.play.network.node()
-        self.node.shell.dictionaries = KeptEntries(self.path)
-        self.there = self.node.dictionary("d")
+        self.node.shell.dictionaries = DictionaryDatabase(self.path)
+        self.shared = self.node.dictionary("d")
 
-    def again(self):
+    def restart(self):
         """Restart the peer after its log has expired, and return the dictionary's contents."""
         self.play.network.advance(100)
         self.play.network.kill(self.node)
-        kept, self.node.shell.dictionaries = self.node.shell.dictionaries, KeptEntries()
+        kept, self.node.shell.dictionaries = self.node.shell.dictionaries, DictionaryDatabase()
         kept.close()
         self.node = self.play.network.restart(self.node)
-        self.node.shell.dictionaries = KeptEntries(self.path)
+        self.node.shell.dictionaries = DictionaryDatabase(self.path)
         self.addCleanup(self.node.shell.dictionaries.close)
-        self.there = self.node.dictionary("d")
-        return dict(self.there)
+        self.shared = self.node.dictionary("d")
+        return dict(self.shared)
 
     def test_cancelled_load_does_not_truncate_the_next_open(self):
-        self.there.update({f"key {number}": 1 for number in range(5_000)})
-        self.again()
+        self.shared.update({f"key {number}": 1 for number in range(5_000)})
+        self.restart()
         self.play.network.kill(self.node)
         self.node.shell.dictionaries.close()
         self.node = self.play.network.restart(self.node)
-        self.node.shell.dictionaries = KeptEntries(self.path)
+        self.node.shell.dictionaries = DictionaryDatabase(self.path)
         self.addCleanup(self.node.shell.dictionaries.close)
         opening = Deferred.fromCoroutine(self.node.dictionaries.open_slowly("d"))
         opening.cancel()
@@ -52,27 +52,27 @@ class StorageTests(SynchronousTestCase):
         def refuse(*_):
             raise DataDirError("The disk is full.")
 
-        patch = self.patch(KeptEntries, "store", refuse)
-        self.there["ann"] = 1
+        patch = self.patch(DictionaryDatabase, "store", refuse)
+        self.shared["ann"] = 1
         self.play.network.advance(1)
-        self.assertEqual(dict(self.there), {"ann": 1})
+        self.assertEqual(dict(self.shared), {"ann": 1})
         patch.restore()
-        self.there["bob"] = 2
-        self.assertEqual(self.again(), {"ann": 1, "bob": 2})
+        self.shared["bob"] = 2
+        self.assertEqual(self.restart(), {"ann": 1, "bob": 2})
 
     def test_file_damaged_at_run_time_is_rewritten_from_memory(self):
-        self.there["ann"] = 1
+        self.shared["ann"] = 1
         self.play.network.advance(1)
         self.node.shell.dictionaries._database.close()
         self.path.write_bytes(b"nonsense" * 1_000)
-        self.there["bob"] = 2
+        self.shared["bob"] = 2
         self.play.network.advance(1)
-        self.there["cid"] = 3
-        self.assertEqual(self.again(), {"ann": 1, "bob": 2, "cid": 3})
+        self.shared["cid"] = 3
+        self.assertEqual(self.restart(), {"ann": 1, "bob": 2, "cid": 3})
 
     def test_file_damaged_at_startup_is_salvaged_and_rewritten(self):
         keys = [f"key {number:05}" for number in range(5_000)]
-        self.there.update(dict.fromkeys(keys, "x" * 100))
+        self.shared.update(dict.fromkeys(keys, "x" * 100))
         self.play.network.advance(100)
         with self.node.shell.dictionaries._database.use() as database:
             database.execute("PRAGMA wal_checkpoint(TRUNCATE)")
@@ -80,10 +80,10 @@ class StorageTests(SynchronousTestCase):
         page = damaged.index(max(keys, key=part_of).encode()) // 4_096 * 4_096
         damaged[page : page + 4_096] = b"\xff" * 4_096
         self.path.write_bytes(damaged)
-        read = self.again()
+        read = self.restart()
         self.assertTrue(1_000 < len(read) < 5_000, len(read))
-        self.there["new"] = 1
-        self.assertEqual(self.again(), read | {"new": 1})
+        self.shared["new"] = 1
+        self.assertEqual(self.restart(), read | {"new": 1})
         self.node.shell.dictionaries.close()
         database = sqlite3.connect(self.path)
         self.addCleanup(database.close)

@@ -6,7 +6,7 @@ from tests.nodes.dictionary.play import SHORT
 from tests.nodes.dictionary.test_durability import failing
 from twisted_p2p import AskError, DataDirError, NotCaughtUp
 from twisted_p2p.nodes.wireerrors import DICTIONARY_BUSY
-from twisted_p2p.store.dictionarydb import KeptEntries
+from twisted_p2p.store.dictionarydb import DictionaryDatabase
 from twisted_p2p.testing import MemoryNetwork
 
 
@@ -91,11 +91,11 @@ class IndirectMemberTests(SynchronousTestCase):
     def test_member_that_misses_the_first_poll_is_polled_again(self):
         """A direct request can never reach it."""
         self.network.advance(100)
-        self.far.directs.answer_own("p2p.dictionary.new", failing(AskError(DICTIONARY_BUSY)))
+        self.far.directs.set_internal_handler("p2p.dictionary.new", failing(AskError(DICTIONARY_BUSY)))
         copy = self.node.dictionary("new")
         done = copy.when_complete()
         self.network.advance(4)
-        self.far.directs.remove_own("p2p.dictionary.new")
+        self.far.directs.remove_internal_handler("p2p.dictionary.new")
         self.network.result(done)
         self.assertEqual(copy.skipped, {})
 
@@ -134,7 +134,7 @@ class UnreadableStoreTests(SynchronousTestCase):
         holder.dictionary("d")["ann"] = 1
         holder.dictionary("d").close()
         network.advance(100)
-        unreadable = self.patch(KeptEntries, "read", failing(DataDirError("Too many open files.")))
+        unreadable = self.patch(DictionaryDatabase, "read", failing(DataDirError("Too many open files.")))
         copy = network.node().dictionary("d")
         done = copy.when_complete()
         network.advance(8)

@@ -10,18 +10,18 @@ from twisted.internet.defer import Deferred
 
 from tests.nodes.pull.misbehaviours import Dialect
 from twisted_p2p import Direct, Node
-from twisted_p2p.core.files.manifest import FILE_MAX, PIECES_MAX
-from twisted_p2p.nodes.files.files import Files
-from twisted_p2p.nodes.files.serving import BLOCK, FILE, WHOLE
+from twisted_p2p.core.files.manifest import FILE_MAX, MAX_PIECE_COUNT
+from twisted_p2p.nodes.files.files import FileManager
+from twisted_p2p.nodes.files.serving import BLOCK_SIZE, FILE, WHOLE
 
-HUGE_CLAIM = {"size": FILE_MAX, "held": PIECES_MAX}
-JUNK = base64.b64encode(bytes(BLOCK)).decode()
+HUGE_CLAIM = {"size": FILE_MAX, "held": MAX_PIECE_COUNT}
+JUNK = base64.b64encode(bytes(BLOCK_SIZE)).decode()
 """A block of the full length with the wrong content."""
 
 
-def files_of(node: Node) -> Files:
+def files_of(node: Node) -> FileManager:
     """Return the component that fetches a node's files."""
-    files: Files = node._Node__parts.files  # type: ignore[attr-defined]  # private
+    files: FileManager = node._Node__parts.files  # type: ignore[attr-defined]  # private
     return files
 
 
@@ -39,7 +39,7 @@ def intercept(node: Node, reply: Callable[[Any], Any] = lambda request: None) ->
         replaced = reply(direct.message)
         return node.serving.answer(direct) if replaced is None else replaced
 
-    node.directs.answer_own(FILE, answer)
+    node.directs.set_internal_handler(FILE, answer)
     return requests
 
 

@@ -27,8 +27,8 @@ from twisted.python.failure import Failure
 from tests.nodes.files.peers import dialect_of, files_of, intercept
 from tests.nodes.pull.misbehaviours import MISBEHAVIOURS
 from twisted_p2p import FileAbsent, NoAnswer, Node, Receipt
-from twisted_p2p.core.files.manifest import PIECE
-from twisted_p2p.nodes.files.fetching import CONFIRMATION
+from twisted_p2p.core.files.manifest import MIN_PIECE_SIZE
+from twisted_p2p.nodes.files.fetching import CONFIRMATION_LEAD_TIME
 from twisted_p2p.testing import MemoryNetwork
 
 STEPS, TICK = 40, 0.25
@@ -56,7 +56,7 @@ class Schedule:
         self.frozen: list[Node] = []
         self.faulty: list[Node] = []
         self.ever_faulty, self.ever_whole = set[str](), set[tuple[str, str]]()
-        self.visible: deque[set[tuple[str, str, str]]] = deque(maxlen=round(CONFIRMATION / TICK) + 2)
+        self.visible: deque[set[tuple[str, str, str]]] = deque(maxlen=round(CONFIRMATION_LEAD_TIME / TICK) + 2)
         """For the last ticks: each peer, honest holder that this peer lists as alive, and file."""
 
     def run(self) -> None:
@@ -81,7 +81,7 @@ class Schedule:
     # --- events
 
     def share(self) -> None:
-        data = self.rng.randbytes(self.rng.choice((1, 100, 100, 2 * PIECE + 1)))
+        data = self.rng.randbytes(self.rng.choice((1, 100, 100, 2 * MIN_PIECE_SIZE + 1)))
         for node in self.rng.sample(self._active(), self.rng.randint(1, 2)):
             file = self.network.result(node.share(data))["file"]
             self.contents[file] = data

@@ -7,7 +7,7 @@ from typing import Any
 from twisted.internet.defer import Deferred, fail
 
 from tests.nodes.files.peers import files_of, intercept
-from tests.nodes.files.test_files import Case
+from tests.nodes.files.test_files import FileTestCase
 from twisted_p2p import AskError, FileAbsent, NoAnswer
 from twisted_p2p.core.direct.answering import BUSY
 from twisted_p2p.nodes.files import fetching
@@ -15,7 +15,7 @@ from twisted_p2p.nodes.files import fetching
 MISSING = "0" * 64
 
 
-class AbsenceTests(Case):
+class AbsenceTests(FileTestCase):
     """The last of four nodes fetches the file."""
 
     def error_of(self, file: Any) -> NoAnswer:

@@ -16,9 +16,9 @@ from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p.nodes.files import disks
-from twisted_p2p.nodes.files.disks import Disks
+from twisted_p2p.nodes.files.disks import DiskThreadPool
 
-PATIENCE = 30
+TIMEOUT = 30
 """A generous timeout, in seconds, for operations that should finish immediately."""
 
 
@@ -27,25 +27,25 @@ class DiskThreadPoolTests(SynchronousTestCase):
 
     def setUp(self) -> None:
         self.results: queue.SimpleQueue[tuple[Callable[[Any], object], Any]] = queue.SimpleQueue()
-        self.disks = Disks(Clock(), lambda call, result: self.results.put((call, result)))
+        self.disks = DiskThreadPool(Clock(), lambda call, result: self.results.put((call, result)))
         self.awake = threading.Event()
         self.addCleanup(self.awake.set)
 
     def turn(self) -> None:
         """Wait for the next result and deliver it."""
-        call, result = self.results.get(timeout=PATIENCE)
+        call, result = self.results.get(timeout=TIMEOUT)
         call(result)
 
     def sleep(self) -> str:
-        self.awake.wait(PATIENCE)
+        self.awake.wait(TIMEOUT)
         return "awake"
 
     def test_sleeping_disk_blocks_only_tasks_for_the_same_file_which_run_in_order(self) -> None:
         order = list[int]()
-        sleeping = self.disks.do("/usb/film", self.sleep)
+        sleeping = self.disks.submit("/usb/film", self.sleep)
         # The lambda has a default argument
-        behind = [self.disks.do("/usb/film", lambda number=number: order.append(number)) for number in range(3)]  # type: ignore[misc]
-        other = self.disks.do("/home/film", threading.get_ident)
+        behind = [self.disks.submit("/usb/film", lambda number=number: order.append(number)) for number in range(3)]  # type: ignore[misc]
+        other = self.disks.submit("/home/film", threading.get_ident)
         self.turn()
         self.assertNotEqual(self.successResultOf(other), threading.get_ident())
         self.assertNoResult(sleeping)
@@ -57,10 +57,10 @@ class DiskThreadPoolTests(SynchronousTestCase):
             self.successResultOf(each)
 
     def test_file_counts_as_stuck_until_its_disk_responds(self) -> None:
-        self.patch(disks, "STUCK", 0.0)
+        self.patch(disks, "STUCK_TIMEOUT", 0.0)
         began = threading.Event()
-        sleeping = self.disks.do("/usb/film", lambda: (began.set(), self.sleep()))
-        began.wait(PATIENCE)
+        sleeping = self.disks.submit("/usb/film", lambda: (began.set(), self.sleep()))
+        began.wait(TIMEOUT)
         self.assertEqual([self.disks.is_stuck(file) for file in ("/usb/film", "/home/film")], [True, False])
         self.awake.set()
         self.turn()
@@ -69,7 +69,7 @@ class DiskThreadPoolTests(SynchronousTestCase):
 
     def test_folder_with_several_stuck_entries_counts_as_stuck(self) -> None:
         """Otherwise one dead disk could use up all threads."""
-        self.patch(disks, "STUCK", 0.0)
+        self.patch(disks, "STUCK_TIMEOUT", 0.0)
         began = threading.Semaphore(0)
 
         def path(text: str) -> str:
@@ -81,8 +81,8 @@ class DiskThreadPoolTests(SynchronousTestCase):
 
         for number, file in enumerate(("film", "music/a/1", "music/b/1", "music/c/1", "music/d/1"), 1):
             self.assertFalse(self.disks.is_stuck(path("/mnt/nas/music/e/1")), number)
-            self.disks.do(path(f"/mnt/nas/{file}"), sleep)
-            began.acquire(timeout=PATIENCE)
+            self.disks.submit(path(f"/mnt/nas/{file}"), sleep)
+            began.acquire(timeout=TIMEOUT)
         files = ("/mnt/nas/music/e/1", "/mnt/nas/music/a/2", "/mnt/nas/book", "/mnt/usb/film", "/home/film", "")
         self.assertEqual([self.disks.is_stuck(path(file)) for file in files], [True, True, False, False, False, False])
         self.awake.set()
@@ -91,10 +91,10 @@ class DiskThreadPoolTests(SynchronousTestCase):
         self.assertFalse(self.disks.is_stuck(path(files[0])))
 
     def test_exception_reaches_the_caller_and_task_without_a_path_runs_synchronously(self) -> None:
-        failing = self.disks.do("/usb/film", Path("/none/none").read_bytes)
+        failing = self.disks.submit("/usb/film", Path("/none/none").read_bytes)
         self.turn()
         self.failureResultOf(failing, OSError)
-        self.assertEqual(self.successResultOf(self.disks.do("", threading.get_ident)), threading.get_ident())
+        self.assertEqual(self.successResultOf(self.disks.submit("", threading.get_ident)), threading.get_ident())
 
     def test_cancelled_task_never_starts_or_stops_at_its_next_step(self) -> None:
         steps = list[str]()
@@ -103,14 +103,14 @@ class DiskThreadPoolTests(SynchronousTestCase):
             try:
                 while True:
                     steps.append("step")
-                    self.awake.wait(PATIENCE)
+                    self.awake.wait(TIMEOUT)
                     yield
             finally:
                 steps.append("closed")
 
-        reading = self.disks.run("/usb/film", read())
-        never = self.disks.do("/usb/film", lambda: steps.append("never"))
-        last = self.disks.do("/usb/film", lambda: None)
+        reading = self.disks.submit_steps("/usb/film", read())
+        never = self.disks.submit("/usb/film", lambda: steps.append("never"))
+        last = self.disks.submit("/usb/film", lambda: None)
         for each in (reading, never):
             each.cancel()
             self.failureResultOf(each, CancelledError)
@@ -129,14 +129,14 @@ class DiskThreadPoolTests(SynchronousTestCase):
         def task(content: Content) -> Callable[[], Content]:
             return lambda: content
 
-        sleeping, held = self.disks.do("/usb/film", self.sleep), weakref.WeakSet[Content]()
+        sleeping, held = self.disks.submit("/usb/film", self.sleep), weakref.WeakSet[Content]()
         for _ in range(3):
             content = Content()
             held.add(content)
-            waiting = self.disks.do("/usb/film", task(content))
+            waiting = self.disks.submit("/usb/film", task(content))
             waiting.cancel()
             self.failureResultOf(waiting, CancelledError)
-        last = self.disks.do("/usb/film", lambda: "last")
+        last = self.disks.submit("/usb/film", lambda: "last")
         del content, waiting
         gc.collect()
         self.assertEqual(len(held), 0)
@@ -147,11 +147,11 @@ class DiskThreadPoolTests(SynchronousTestCase):
 
     def test_bounded_wait_delivers_a_late_result_and_does_not_queue_a_second_task(self) -> None:
         used = list[Any]()
-        self.disks.soon("/home/film", lambda: 5, PATIENCE, used.append)
+        self.disks.submit_and_wait("/home/film", lambda: 5, TIMEOUT, used.append)
         self.assertEqual(used, [5])
         self.turn()
-        for patience in (0.0, PATIENCE):
-            self.disks.soon("/usb/film", self.sleep, patience, used.append)
+        for patience in (0.0, TIMEOUT):
+            self.disks.submit_and_wait("/usb/film", self.sleep, patience, used.append)
         self.assertEqual(used, [5])
         self.awake.set()
         self.turn()
@@ -163,15 +163,15 @@ class DiskThreadPoolTests(SynchronousTestCase):
             raise RuntimeError("can't start new thread")
 
         self.patch(threading.Thread, "start", start)
-        done = self.disks.do("/usb/film", lambda: 5)
+        done = self.disks.submit("/usb/film", lambda: 5)
         self.turn()
         self.assertEqual(self.successResultOf(done), 5)
 
     def test_stopped_pool_runs_tasks_without_delivering_results_and_idle_threads_exit(self) -> None:
-        self.patch(disks, "IDLE", 0.0)
+        self.patch(disks, "THREAD_IDLE_TIMEOUT", 0.0)
         self.disks.stop()
         written = queue.SimpleQueue[threading.Thread]()
-        self.disks.do("/home/film", lambda: written.put(threading.current_thread()))
-        written.get(timeout=PATIENCE).join(PATIENCE)
+        self.disks.submit("/home/film", lambda: written.put(threading.current_thread()))
+        written.get(timeout=TIMEOUT).join(TIMEOUT)
         self.assertTrue(self.results.empty())
         self.assertEqual((self.disks._threads, self.disks._waiting), (0, {}))

@@ -7,17 +7,17 @@ from typing import Any
 
 from twisted.internet.defer import CancelledError, Deferred
 
-from tests.nodes.files.test_files import Case
+from tests.nodes.files.test_files import FileTestCase
 from twisted_p2p import NoAnswer
 from twisted_p2p.nodes.files.serving import FILE
 
 
-class FaultyHolderTests(Case):
+class FaultyHolderTests(FileTestCase):
     """Some holders do not deliver the data that they claim to have."""
 
     def lie(self, part: Any, answer: Any) -> dict[str, Any]:
         """Make one of two holders return `answer` for `part`, or for all pieces if `part` is `int`."""
-        said = self.share()
+        descriptor = self.share()
         liar = self.others[1]
         self.network.result(liar.share(self.film))
         honest = liar.directs._own[FILE]
@@ -27,7 +27,7 @@ class FaultyHolderTests(Case):
             return answer if asked == part or (part is int and isinstance(asked, int)) else honest(direct)
 
         liar.directs._own[FILE] = respond  # type: ignore[index]  # it is a dict
-        return said
+        return descriptor
 
     def test_invalid_pieces_lists_and_replies_are_fetched_from_another_holder(self) -> None:
         for part, answer in (
@@ -40,18 +40,18 @@ class FaultyHolderTests(Case):
             (None, {"size": 10**30}),
             (None, "yes"),
         ):
-            said = self.lie(part, answer)
-            self.assertEqual(self.network.result(self.others[0].fetch(said)), self.data)
+            descriptor = self.lie(part, answer)
+            self.assertEqual(self.network.result(self.others[0].fetch(descriptor)), self.data)
 
     def test_ten_unresponsive_holders_delay_the_fetch_only_briefly(self) -> None:
-        said = self.share()
+        descriptor = self.share()
         silent = [self.network.node() for _ in range(10)]
         self.network.settle()
         for node, part in zip(silent, ("list", int) * 5, strict=True):
             self.network.result(node.share(self.film))
             node.directs._own[FILE] = self.silent_for(part, node.directs._own[FILE])  # type: ignore[index]  # it is a dict
         began = self.network.world.now
-        self.assertEqual(self.network.result(self.others[0].fetch(said, timeout=None)), self.data)
+        self.assertEqual(self.network.result(self.others[0].fetch(descriptor, timeout=None)), self.data)
         self.assertLess(self.network.world.now - began, 50)
 
     def silent_for(self, silent: Any, honest: Any) -> Any:
@@ -63,16 +63,16 @@ class FaultyHolderTests(Case):
         return respond
 
     def test_fetch_fails_without_delivering_corrupt_data_when_the_only_holder_is_faulty(self) -> None:
-        said = self.lie(int, "A" * 256_000)
-        self.alice.unshare(said)
-        self.assertRaises(NoAnswer, self.network.result, self.others[0].fetch(said, self.folder, timeout=10))
+        descriptor = self.lie(int, "A" * 256_000)
+        self.alice.unshare(descriptor)
+        self.assertRaises(NoAnswer, self.network.result, self.others[0].fetch(descriptor, self.folder, timeout=10))
         self.assertEqual(os.listdir(self.folder), ["film.mkv.part"])
 
     def test_fetch_completes_when_holders_crash_or_freeze_during_the_transfer(self) -> None:
-        said = self.share()
+        descriptor = self.share()
         for other in self.others[1:]:
             self.network.result(other.share(self.film))
-        fetching = self.others[0].fetch(said)
+        fetching = self.others[0].fetch(descriptor)
         self.network.advance(0.01)
         self.network.kill(self.others[1])
         self.network.freeze(self.others[2])
@@ -80,43 +80,43 @@ class FaultyHolderTests(Case):
 
     def test_ten_concurrent_fetches_complete_despite_crashes_and_a_faulty_holder(self) -> None:
         """Broadcasts are still delivered during the transfers."""
-        said = self.lie(int, "AAAA")
-        self.others[1].unshare(said)
+        descriptor = self.lie(int, "AAAA")
+        self.others[1].unshare(descriptor)
         nodes = [self.network.node() for _ in range(10)]
-        heard: list[Any] = []
-        nodes[-1].on_message(lambda message: heard.append(message.message))
+        received: list[Any] = []
+        nodes[-1].on_message(lambda message: received.append(message.message))
         self.network.settle()
         paths = [self.folder / str(number) for number in range(10)]
-        liar = self.others[1].fetch(said)
-        fetching = [node.fetch(said, path) for node, path in zip(nodes, paths, strict=True)]
+        liar = self.others[1].fetch(descriptor)
+        fetching = [node.fetch(descriptor, path) for node, path in zip(nodes, paths, strict=True)]
         self.network.advance(0.02)
         for number in range(3):
             self.network.kill(nodes[number])
             fetching[number].cancel()
             self.failureResultOf(fetching[number], CancelledError)
-            fetching[number] = self.network.node().fetch(said, paths[number])
+            fetching[number] = self.network.node().fetch(descriptor, paths[number])
         self.alice.broadcast("hello")
         self.network.advance(1)
-        self.assertEqual(heard, ["hello"])
+        self.assertEqual(received, ["hello"])
         for each, path in zip(fetching, paths, strict=True):
             self.network.result(each)
             self.assertEqual(path.read_bytes(), self.data)
         self.assertEqual(self.network.result(liar), self.data)
 
     def test_malformed_requests_get_an_error_and_are_not_logged(self) -> None:
-        said = self.share()
+        descriptor = self.share()
         ask = self.others[0].directs.ask
-        for question in (
+        for request in (
             None,
             {"file": 5},
-            {"file": said["file"], "part": -1},
-            {"file": said["file"], "part": 6},
-            {"file": said["file"], "part": 0, "from": -1},
-            {"file": said["file"], "part": 0, "from": 10**30},
-            {"file": said["file"], "part": [1]},
-            {"file": said["file"], "part": "/etc/passwd"},
+            {"file": descriptor["file"], "part": -1},
+            {"file": descriptor["file"], "part": 6},
+            {"file": descriptor["file"], "part": 0, "from": -1},
+            {"file": descriptor["file"], "part": 0, "from": 10**30},
+            {"file": descriptor["file"], "part": [1]},
+            {"file": descriptor["file"], "part": "/etc/passwd"},
         ):
-            asked = ask(self.alice.peer, question, FILE, True, 5)
+            asked = ask(self.alice.peer, request, FILE, True, 5)
             self.network.advance(1)
             self.failureResultOf(asked)
         self.assertEqual(self.flushLoggedErrors(), [])

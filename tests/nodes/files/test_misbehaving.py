@@ -11,12 +11,12 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.nodes.files.peers import HUGE_CLAIM, JUNK, dialect_of, files_of, honest_reply, intercept
 from tests.nodes.pull.misbehaviours import CASES, MISBEHAVIOURS, Misbehaviour
 from twisted_p2p import FileAbsent, NoAnswer, Node
-from twisted_p2p.core.files.manifest import PIECE
+from twisted_p2p.core.files.manifest import MIN_PIECE_SIZE
 from twisted_p2p.nodes.files.jobs import FEATURE
 from twisted_p2p.nodes.files.waiting import pause
 from twisted_p2p.testing import MemoryNetwork
 
-DATA = random.Random(0).randbytes(2 * PIECE + 1_000)
+DATA = random.Random(0).randbytes(2 * MIN_PIECE_SIZE + 1_000)
 STAGES = {
     "look-up": lambda request: "part" not in request,
     "piece list": lambda request: request.get("part") == "list",
@@ -136,7 +136,7 @@ class MisbehavingHolderTests(SynchronousTestCase):
 
     def test_holder_that_always_fails_halfway_does_not_postpone_timeout_for_ever(self) -> None:
         """Bytes that never become a piece stop counting as progress."""
-        file = self.share(bytes(PIECE), self.faulty)
+        file = self.share(bytes(MIN_PIECE_SIZE), self.faulty)
         intercept(self.faulty, lambda request: honest_reply(self.faulty, {}) if request.get("from") else None)
         self.assertRaises(NoAnswer, self.network.result, self.fetcher.fetch(file), limit=120)
 

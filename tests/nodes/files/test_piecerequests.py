@@ -9,29 +9,29 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_p2p.core.files.manifest import PIECE, bits_to_bytes
-from twisted_p2p.core.files.swarm import Swarm
-from twisted_p2p.nodes.files.files import BytesComing
-from twisted_p2p.nodes.files.piecerequests import LANES_MAX, Taking
+from twisted_p2p.core.files.manifest import MIN_PIECE_SIZE, bits_to_bytes
+from twisted_p2p.core.files.swarm import PieceSelector
+from twisted_p2p.nodes.files.files import MemoryTarget
+from twisted_p2p.nodes.files.piecerequests import MAX_LANES, PieceRequester
 from twisted_p2p.nodes.files.serving import HELD
 from twisted_p2p.store.offers import BytesInMemory
 
 
-class Far:
+class DistantHolder:
     """A holder with high bandwidth and a long RTT. `max_open` is the peak number of concurrent requests."""
 
     proposal = None
 
-    def __init__(self, clock: Clock, trip: float, file: BytesInMemory) -> None:
-        self.clock, self.trip, self.file = clock, trip, file
-        self.open = self.most = 0
+    def __init__(self, clock: Clock, rtt: float, file: BytesInMemory) -> None:
+        self.clock, self.rtt, self.file = clock, rtt, file
+        self.open = self.max_open = 0
 
     async def get(self, part: int | str, size: int) -> bytes:
         """Return a part after one RTT."""
         self.open += 1
-        self.most = max(self.most, self.open)
+        self.max_open = max(self.max_open, self.open)
         waiter: Deferred[None] = Deferred()
-        self.clock.callLater(self.trip, waiter.callback, None)
+        self.clock.callLater(self.rtt, waiter.callback, None)
         await waiter
         self.open -= 1
         manifest = self.file.manifest
@@ -45,16 +45,20 @@ class PieceRequesterTests(SynchronousTestCase):
     """Downloads a file of 300 pieces."""
 
     def test_long_rtt_fills_the_pipeline_instead_of_reducing_concurrency(self) -> None:
-        clock, file = Clock(), BytesInMemory.of(bytes(300 * PIECE))
-        swarm, target, far = Swarm(300, random.Random(1)), BytesComing(file.manifest), Far(clock, 0.3, file)
+        clock, file = Clock(), BytesInMemory.of(bytes(300 * MIN_PIECE_SIZE))
+        swarm, target, far = (
+            PieceSelector(300, random.Random(1)),
+            MemoryTarget(file.manifest),
+            DistantHolder(clock, 0.3, file),
+        )
 
         def keep(_: Any, number: int, data: Any) -> Deferred[bool]:
             return succeed(True)
 
-        taking = Taking(clock, "a", far, swarm, target, keep, lambda peer: None)
-        running = Deferred.fromCoroutine(taking.run())
+        requester = PieceRequester(clock, "a", far, swarm, target, keep, lambda peer: None)
+        running = Deferred.fromCoroutine(requester.run())
         while not running.called:
             clock.advance(0.1)
         self.successResultOf(running)
-        self.assertEqual(far.most, LANES_MAX)
+        self.assertEqual(far.max_open, MAX_LANES)
         self.assertLess(clock.seconds(), 5)

@@ -9,12 +9,12 @@ from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.nodes.files.peers import honest_reply, intercept
-from twisted_p2p.core.files.manifest import PIECE
-from twisted_p2p.core.links.dials import _Pause
+from twisted_p2p.core.files.manifest import MIN_PIECE_SIZE
+from twisted_p2p.core.links.dials import _DialBackoff
 from twisted_p2p.nodes.files.waiting import pause
 from twisted_p2p.testing import MemoryNetwork
 
-DATA = random.Random(0).randbytes(3 * PIECE + 1_000)
+DATA = random.Random(0).randbytes(3 * MIN_PIECE_SIZE + 1_000)
 
 
 class SlowHolderTests(SynchronousTestCase):
@@ -40,10 +40,12 @@ class SlowHolderTests(SynchronousTestCase):
         """The holder is reachable again, and is not a neighbour of the fetcher."""
         nodes = [self.network.node() for _ in range(16)]
         self.network.advance(30)
-        node = next(each for each in nodes if each.shell.core.asking.link_with(self.holder.peer) is None)
+        node = next(each for each in nodes if each.shell.core.requester.link_with(self.holder.peer) is None)
         core = node.shell.core
         record = core.membership.entries[self.holder.peer].record
-        core.links.dials._pauses[record.ip_addr, record.port] = _Pause(core.turn.now + 30, 30, False, core.turn.now)
+        core.links.dials._backoffs[record.ip_addr, record.port] = _DialBackoff(
+            core.turn.now + 30, 30, False, core.turn.now
+        )
         self.assertEqual(self.network.result(node.fetch(self.file), 10), DATA)
 
     def test_new_holder_is_found_before_the_timeout_when_the_known_one_stalls(self) -> None:
@@ -59,7 +61,7 @@ class SlowHolderTests(SynchronousTestCase):
                 return Deferred()
             return pause(clock, 5).addCallback(lambda _: honest_reply(self.holder, request))
 
-        data = random.Random(1).randbytes(100 * PIECE)
+        data = random.Random(1).randbytes(100 * MIN_PIECE_SIZE)
         file = self.network.result(self.holder.share(data))
         intercept(self.holder, slow)
         done = self.fetcher.fetch(file, timeout=10)

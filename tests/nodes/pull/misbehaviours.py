@@ -68,7 +68,7 @@ class FaultyPeer:
 
         # The node's own encoder would refuse the replies that are out of range.
         self.node.directs._encode = msgspec.json.encode
-        self.node.directs.answer_own(self.dialect.topic, answer)
+        self.node.directs.set_internal_handler(self.dialect.topic, answer)
 
     def honest(self, request: Any) -> Deferred[Any]:
         """Return the correct reply."""

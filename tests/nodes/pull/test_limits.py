@@ -12,13 +12,13 @@ from hypothesis import strategies as st
 from twisted.internet.task import Clock
 from twisted.trial.unittest import SynchronousTestCase
 
-from twisted_p2p.nodes.pull.budget import BULK_MAX, BYTES_MAX, REQUESTS_MAX, Budget
+from twisted_p2p.nodes.pull.budget import BULK_MAX, BYTES_MAX, REQUESTS_MAX, RequestBudget
 from twisted_p2p.nodes.pull.failures import BadReply
-from twisted_p2p.nodes.pull.job import Job
+from twisted_p2p.nodes.pull.job import PullJob
 from twisted_p2p.nodes.pull.replies import DEPTH_MAX, Count, decode, decompress, is_deeper_than
 from twisted_p2p.nodes.pull.sources import PAGE_FIRST, PAGE_MAX, PENALTY_MAX, RECORDS_MAX, SourceTable
 
-BULK, LOOKUP = Job("f", "bulk", "t"), Job("f", "look-up", "t", is_lookup=True)
+BULK, LOOKUP = PullJob("f", "bulk", "t"), PullJob("f", "look-up", "t", is_lookup=True)
 TEXTS = st.text('[]{}"\\a', max_size=6)
 VALUES = st.recursive(TEXTS, lambda inner: st.lists(inner, max_size=3) | st.dictionaries(TEXTS, inner, max_size=3))
 
@@ -52,7 +52,7 @@ class ReplyTests(SynchronousTestCase):
 
 class BudgetTests(SynchronousTestCase):
     def setUp(self) -> None:
-        self.budget = Budget()
+        self.budget = RequestBudget()
 
     def test_lookups_pass_stalled_bulk_requests(self) -> None:
         """Both together stay within the limit per peer."""
@@ -63,7 +63,7 @@ class BudgetTests(SynchronousTestCase):
 
     def test_serial_topic_has_one_open_request_per_peer(self) -> None:
         """The next one starts when the first ends."""
-        serial = Job("f", "serial", "t", is_serial=True)
+        serial = PullJob("f", "serial", "t", is_serial=True)
         slots = [self.budget.reserve(peer, serial, 1) for peer in "aab"]
         self.assertEqual([slot.is_open for slot in slots], [True, False, True])
         self.budget.release(slots[0])

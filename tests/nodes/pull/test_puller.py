@@ -10,17 +10,17 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.nodes.pull.misbehaviours import CASES, MISBEHAVIOURS, Dialect
 from twisted_p2p import AskError, LogError, Node, NotRunning
 from twisted_p2p.core.actions import PollState
-from twisted_p2p.core.broadcast.polls import AT_ONCE
+from twisted_p2p.core.broadcast.polls import POLL_BURST
 from twisted_p2p.nodes.pull.failures import BadReply, NotHeld
 from twisted_p2p.nodes.pull.health import FAILURES_REPORTED, STALLED_AFTER
-from twisted_p2p.nodes.pull.job import Absent, Job, Obtained, Unknown
+from twisted_p2p.nodes.pull.job import Absent, Obtained, PullJob, Unknown
 from twisted_p2p.nodes.pull.replies import Count
 from twisted_p2p.nodes.pull.round import DIRECT_MAX
 from twisted_p2p.nodes.pull.source import Source
 from twisted_p2p.testing import MemoryNetwork
 
 TOPIC, SIZE = "p2p-toy", 5
-JOB = Job("toy", "numbers", TOPIC, refusals={"none": NotHeld})
+JOB = PullJob("toy", "numbers", TOPIC, refusals={"none": NotHeld})
 BY_NAME = {behaviour.name: behaviour for behaviour in MISBEHAVIOURS}
 
 
@@ -53,7 +53,7 @@ class PullerCase(SynchronousTestCase):
         self.nodes: list[Node] = [self.network.node() for _ in names]
         for node, name in zip(self.nodes, names, strict=True):
             if name == "healthy":
-                node.directs.answer_own(TOPIC, lambda direct: TOY.honest(direct.message))
+                node.directs.set_internal_handler(TOPIC, lambda direct: TOY.honest(direct.message))
             else:
                 BY_NAME[name].install(self.network, node, TOY)
         self.network.settle()
@@ -195,15 +195,15 @@ class PollTests(PullerCase):
     def test_rate_limited_poll_is_reported_as_not_sent(self) -> None:
         """The caller can tell an unsent poll from one without replies."""
         self.peers("wrongly nothing")
-        polls = [self.puller.poll(JOB, 1, list[Count], timeout=0.9) for _ in range(AT_ONCE + 1)]
+        polls = [self.puller.poll(JOB, 1, list[Count], timeout=0.9) for _ in range(POLL_BURST + 1)]
         states = [self.network.result(polled).state for polled in polls]
-        self.assertEqual(states, [PollState.FINISHED] * AT_ONCE + [PollState.NOT_SENT])
+        self.assertEqual(states, [PollState.FINISHED] * POLL_BURST + [PollState.NOT_SENT])
 
     def test_internal_polls_do_not_starve_the_application(self) -> None:
         """`ask_all` gets its turn although many internal polls are queued before it."""
         [peer] = self.peers("healthy")
         self.nodes[0].on_direct(lambda direct: "here")
-        for _ in range(3 * AT_ONCE):
+        for _ in range(3 * POLL_BURST):
             self.puller.poll(JOB, 1, list[Count], timeout=30)
         self.assertEqual(self.network.result(self.node.ask_all("who")), {peer: "here"})
 

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from twisted_p2p.core.config import Config
 from twisted_p2p.core.interfaces import LogEntry, Stream
 
-NOBODY = ("", 0)
+NO_STREAM = ("", 0)
 STREAMS = ("a" * 64, 1), ("b" * 64, 1), ("a" * 64, 2)
 _STREAM, _NAME = st.sampled_from(STREAMS), st.sampled_from(["x", "y"])
 _PAUSE, _NUMBER = st.floats(0, 30, width=16), st.integers(0, 1000)
@@ -40,7 +40,7 @@ _TURN = st.tuples(
     st.lists(_OPERATION, max_size=8), st.sampled_from(["commit", "commit", "commit", "rollback", "reopen"])
 )
 
-lives = given(
+log_scenarios = given(
     st.lists(_TURN, max_size=12),
     st.integers(1, 20),
     st.integers(50, 500),
@@ -65,7 +65,7 @@ class Row:
 
 
 @attrs.define(eq=False)
-class Lost:
+class LostRange:
     """A range of entries that were dropped while older entries remained, as readers see it."""
 
     first: int
@@ -75,11 +75,11 @@ class Lost:
 
 
 @attrs.define(eq=False)
-class Kept:
+class ModelState:
     """The complete state of the model."""
 
     rows: list[Row] = attrs.field(factory=list)
-    lost: list[Lost] = attrs.field(factory=list)
+    lost: list[LostRange] = attrs.field(factory=list)
     first: int = 1
     last: int = 0
     positions: dict[Stream, int] = attrs.field(factory=dict)
@@ -97,83 +97,83 @@ class NaiveLog:
 
     def __init__(self, config: Config, is_durable: bool) -> None:
         self.config, self.is_durable = config, is_durable
-        self.kept, self.before = Kept(), Kept()
+        self.state, self.before = ModelState(), ModelState()
         self.now = 0.0
 
     # --- writing
 
     def append(self, stream: Stream, seq: int, line: bytes, now: float, replayed: bool = False) -> int:
         mine = self.held(stream)
-        if mine and (mine[-1].seq + 1 != seq or mine[-1].number < self.kept.first):
+        if mine and (mine[-1].seq + 1 != seq or mine[-1].number < self.state.first):
             for row in mine:
-                if not self.is_durable or row.number < self.kept.first:
+                if not self.is_durable or row.number < self.state.first:
                     row.is_held = False
                     self._lose(row)
         self._add(stream, seq, 0, line, now, replayed)
-        number = self.kept.last
+        number = self.state.last
         if not self.is_durable and self.is_full:
             self.expire(now)
         return number
 
     def skip(self, stream: Stream, first: int, last: int, now: float) -> int:
         self._add(stream, first, last, None, now, False)
-        return self.kept.last
+        return self.state.last
 
     def _add(self, stream: Stream, seq: int, last: int, line: bytes | None, now: float, replayed: bool) -> None:
         self.now = now
-        self.kept.last += 1
-        self.kept.rows.append(Row(self.kept.last, now, stream, seq, last, line, replayed, line is not None))
+        self.state.last += 1
+        self.state.rows.append(Row(self.state.last, now, stream, seq, last, line, replayed, line is not None))
 
     def withdraw(self, stream: Stream, seq: int) -> None:
         """Remove the bundles as if they had never been appended."""
-        gone = [row for row in self.kept.rows if row.stream == stream and row.seq >= seq]
+        gone = [row for row in self.state.rows if row.stream == stream and row.seq >= seq]
         for row in gone:
-            row.stream, row.line, row.is_held = NOBODY, None, False
+            row.stream, row.line, row.is_held = NO_STREAM, None, False
         if self.is_durable:
-            self.kept.rows = [row for row in self.kept.rows if row not in gone]
+            self.state.rows = [row for row in self.state.rows if row not in gone]
 
     def forget(self, stream: Stream) -> None:
-        self.kept.positions.pop(stream, None)
+        self.state.positions.pop(stream, None)
         if self.is_durable:
-            self.kept.rows = [row for row in self.kept.rows if row.stream != stream]
-            for lost in self.kept.lost:
+            self.state.rows = [row for row in self.state.rows if row.stream != stream]
+            for lost in self.state.lost:
                 if lost.stream == stream:
-                    lost.stream, lost.seq = NOBODY, lost.first
+                    lost.stream, lost.seq = NO_STREAM, lost.first
         for row in self.held(stream):
             self._lose(row)
 
     def move(self, stream: Stream, position: int) -> None:
-        self.kept.positions[stream] = position
+        self.state.positions[stream] = position
 
     def keep_peer(self, peer: str, record: bytes, claim: bytes | None, since: float) -> None:
-        self.kept.peers[peer] = (record, claim, since)
+        self.state.peers[peer] = (record, claim, since)
 
     def forget_peer(self, peer: str) -> None:
-        self.kept.peers.pop(peer, None)
+        self.state.peers.pop(peer, None)
 
     def keep(self, name: str, value: int | None) -> None:
-        self.kept.values.pop(name, None)
+        self.state.values.pop(name, None)
         if value is not None:
-            self.kept.values[name] = value
+            self.state.values[name] = value
 
     def expire(self, now: float) -> None:
         """Drop what exceeds the retention limits."""
-        while self.rest and self.rest[0].now < now - self.config.retention_age:
-            self._pass(self.rest[0])
-        origins = {row.stream[0] for row in self.kept.rows if row.line is not None}
+        while self.visible_rows and self.visible_rows[0].now < now - self.config.retention_age:
+            self._pass(self.visible_rows[0])
+        origins = {row.stream[0] for row in self.state.rows if row.line is not None}
         for origin in sorted(origins, key=lambda origin: (-sum(map(len, self.lines_of(origin))), origin)):
-            while self.pays(origin):
-                self._lose(self.eldest(origin)[0])
-        while self.rest and self.is_full:
-            self._pass(self.rest[0])
-        for row in self.kept.rows:
-            if row.number < self.kept.first and row.is_held and self.is_full:
+            while self.must_drop(origin):
+                self._lose(self.droppable_rows(origin)[0])
+        while self.visible_rows and self.is_full:
+            self._pass(self.visible_rows[0])
+        for row in self.state.rows:
+            if row.number < self.state.first and row.is_held and self.is_full:
                 self._lose(row)
         self._pass_lost()
 
     def _pass(self, row: Row) -> None:
         """Hide a row from readers, and drop it unless it is the newest of its stream."""
-        self.kept.first = row.number + 1
+        self.state.first = row.number + 1
         if not self._is_newest(row):
             self._lose(row)
 
@@ -182,68 +182,68 @@ class NaiveLog:
 
     def _lose(self, row: Row) -> None:
         """Drop a row's line, and record the gap."""
-        if row.number >= self.kept.first and row.line is not None:
-            self.kept.rows = [other for other in self.kept.rows if other is not row]
-            lost = self.kept.lost
-            lost.append(Lost(row.number, row.number, row.stream, row.seq))
+        if row.number >= self.state.first and row.line is not None:
+            self.state.rows = [other for other in self.state.rows if other is not row]
+            lost = self.state.lost
+            lost.append(LostRange(row.number, row.number, row.stream, row.seq))
             lost.sort(key=lambda each: each.first)
             while pairs := [n for n in range(len(lost) - 1) if lost[n].last + 1 == lost[n + 1].first]:
                 one, two = lost[pairs[0]], lost.pop(pairs[0] + 1)
                 if one.stream != two.stream or two.seq != one.seq + two.first - one.first:
-                    one.stream, one.seq = NOBODY, one.first
+                    one.stream, one.seq = NO_STREAM, one.first
                 one.last = two.last
             self._pass_lost()
         row.line, row.is_held = None, False
 
     def _pass_lost(self) -> None:
         """Remove the dropped ranges at the front of the log."""
-        while self.kept.lost and self.kept.lost[0].first <= self.kept.first:
-            self.kept.first = max(self.kept.first, self.kept.lost.pop(0).last + 1)
+        while self.state.lost and self.state.lost[0].first <= self.state.first:
+            self.state.first = max(self.state.first, self.state.lost.pop(0).last + 1)
 
     @property
-    def rest(self) -> list[Row]:
+    def visible_rows(self) -> list[Row]:
         """The rows that are visible to readers."""
-        return [row for row in self.kept.rows if row.number >= self.kept.first]
+        return [row for row in self.state.rows if row.number >= self.state.first]
 
     def lines_of(self, origin: str) -> list[bytes]:
-        return [row.line for row in self.kept.rows if row.stream[0] == origin and row.line is not None]
+        return [row.line for row in self.state.rows if row.stream[0] == origin and row.line is not None]
 
-    def eldest(self, origin: str) -> list[Row]:
+    def droppable_rows(self, origin: str) -> list[Row]:
         """Return the rows of an origin that may be dropped: all but the newest of each stream."""
-        mine = [row for row in self.kept.rows if row.stream[0] == origin and row.line is not None]
+        mine = [row for row in self.state.rows if row.stream[0] == origin and row.line is not None]
         return [row for row in mine if not self._is_newest(row)]
 
-    def pays(self, origin: str) -> bool:
+    def must_drop(self, origin: str) -> bool:
         """Return whether an origin exceeds its share of a limit that the log exceeds, and has rows to drop."""
         mine, config = self.lines_of(origin), self.config
         share, size = config.retention_share, sum(map(len, mine))
         is_over = (len(self.lines) > config.retention_count and len(mine) > share * config.retention_count) or (
             self.size > config.retention_bytes and size > share * config.retention_bytes
         )
-        return is_over and bool(self.eldest(origin))
+        return is_over and bool(self.droppable_rows(origin))
 
     def commit(self) -> None:
         if self.is_durable and self.is_full:
             self.expire(self.now)
-        self.before = copy.deepcopy(self.kept)
+        self.before = copy.deepcopy(self.state)
 
     def rollback(self) -> None:
         if not self.is_durable:
-            rows = [row for row in self.kept.rows if row.number <= self.before.last]
-            last = max(self.before.last, self.kept.first - 1)
-            lost = [attrs.evolve(each, last=min(each.last, last)) for each in self.kept.lost if each.first <= last]
-            self.before = attrs.evolve(self.before, rows=rows, lost=lost, first=self.kept.first, last=last)
-        self.kept = copy.deepcopy(self.before)
+            rows = [row for row in self.state.rows if row.number <= self.before.last]
+            last = max(self.before.last, self.state.first - 1)
+            lost = [attrs.evolve(each, last=min(each.last, last)) for each in self.state.lost if each.first <= last]
+            self.before = attrs.evolve(self.before, rows=rows, lost=lost, first=self.state.first, last=last)
+        self.state = copy.deepcopy(self.before)
 
     # --- reading
 
     def held(self, stream: Stream) -> list[Row]:
         """Return the rows of a stream that can be served."""
-        return [row for row in self.kept.rows if row.stream == stream and row.is_held]
+        return [row for row in self.state.rows if row.stream == stream and row.is_held]
 
     @property
     def lines(self) -> list[bytes]:
-        return [row.line for row in self.kept.rows if row.line is not None]
+        return [row.line for row in self.state.rows if row.line is not None]
 
     @property
     def size(self) -> int:
@@ -268,10 +268,10 @@ class NaiveLog:
     def entries(self, after: int, max_bytes: int) -> list[LogEntry]:
         found = [
             LogEntry(row.number, row.stream, row.seq, row.line, row.last, row.replayed)
-            for row in self.rest
-            if row.number > after and row.stream != NOBODY
+            for row in self.visible_rows
+            if row.number > after and row.stream != NO_STREAM
         ]
-        for lost in self.kept.lost:
+        for lost in self.state.lost:
             had = max(0, after + 1 - lost.first)
             if had <= lost.last - lost.first:
                 last = lost.seq + lost.last - lost.first
@@ -283,7 +283,7 @@ class NaiveLog:
         """Return each stream's lowest seq among the newest bundles."""
         if age is None and count is None:
             return {stream: self.floor(stream) for stream in STREAMS if self.floor(stream)}
-        rows = [row for row in self.kept.rows if row.is_held and row.number >= self.kept.first]
+        rows = [row for row in self.state.rows if row.is_held and row.number >= self.state.first]
         if age is not None:
             rows = [row for row in rows if row.now >= now - age]
         rows = rows[max(0, len(rows) - count) :] if count is not None else rows

@@ -12,8 +12,8 @@ from twisted.trial.unittest import SynchronousTestCase
 from tests.systems import posix_only
 from twisted_p2p.core.config import LAN
 from twisted_p2p.store.log import checkpoints as module
-from twisted_p2p.store.log.checkpoints import Checkpoints
-from twisted_p2p.store.log.database import JOURNAL_BYTES, JOURNAL_LEAST, journal_bytes
+from twisted_p2p.store.log.checkpoints import Checkpointer
+from twisted_p2p.store.log.database import JOURNAL_BYTES, MIN_JOURNAL_BYTES, journal_bytes
 from twisted_p2p.store.log.sqlitelog import SqliteLog
 from twisted_p2p.system import disk
 
@@ -62,11 +62,11 @@ class CheckpointTests(SynchronousTestCase):
         self.write(1, 7)
         self.assertEqual(self.threads, [])
         self.write(8, 9)
-        self.log._checkpoints.end()
+        self.log._checkpoints.wait()
         self.assertEqual(set(self.threads), {"p2p checkpoint"})
         self.write(10, 20)
-        self.log._checkpoints.end()
-        self.assertGreater(self.log._checkpoints.sound, 1)
+        self.log._checkpoints.wait()
+        self.assertGreater(self.log._checkpoints.first_unsynced, 1)
         self.assertEqual([line[0] for line in self.log.read(A, 1, 100 * MIB)], [*range(1, 21)])
 
     def test_wal_size_follows_retention_limit(self) -> None:
@@ -81,13 +81,13 @@ class CheckpointTests(SynchronousTestCase):
             sizes.append(journal.stat().st_size)
         self.assertEqual(log.read(A, 600, MIB), [bytes(20_000)])
         # While the thread checkpoints on a slow disk, up to twice the WAL size can be committed.
-        self.assertLess(max(sizes), 4 * JOURNAL_LEAST)
+        self.assertLess(max(sizes), 4 * MIN_JOURNAL_BYTES)
         self.assertEqual(journal_bytes(LAN.retention_bytes), JOURNAL_BYTES)
 
     def test_synchronous_off_disables_background_fsync(self) -> None:
         self.log.synchronous = "OFF"
         self.write(1, 9)
-        self.log._checkpoints.end()
+        self.log._checkpoints.wait()
         self.assertEqual(self.threads, [])
 
     def checkpoint(self) -> list[bool]:
@@ -104,7 +104,7 @@ class CheckpointTests(SynchronousTestCase):
             return database
 
         with patch.object(sqlite3, "connect", traced), patch.object(module, "_LOCK_TIMEOUT", 0.0):
-            self.log._checkpoints._move("NORMAL")
+            self.log._checkpoints._sync_and_checkpoint("NORMAL")
         return found
 
     def test_no_checkpoint_overlaps_a_write_transaction(self) -> None:
@@ -121,26 +121,26 @@ class CheckpointTests(SynchronousTestCase):
         self.log._checkpoints.is_possible = False  # no real thread
         streams = iter(range(2))
 
-        def write_meanwhile(checkpoints: Checkpoints) -> None:
+        def write_meanwhile(checkpoints: Checkpointer) -> None:
             stream = ("b" * 64, next(streams))
             for seq in range(1, count + 1):
                 self.log.append(stream, seq, b"x", 0.0)
             self.log.withdraw(stream, count)
             self.log.commit()
 
-        self.patch(Checkpoints, "_sync_segments", write_meanwhile)
+        self.patch(Checkpointer, "_sync_segments", write_meanwhile)
         count = 1
         self.assertEqual(self.checkpoint(), [])
         count = 20_000
         self.assertEqual(self.checkpoint(), [True])
 
     def test_commit_waits_once_slow_checkpoint_falls_too_far_behind(self) -> None:
-        checkpoints = Checkpoints(self.path)
+        checkpoints = Checkpointer(self.path)
         checkpoints._thread = slow = SlowThread()
         for _ in range(3):
-            checkpoints.committed(JOURNAL_BYTES // 2, "NORMAL")
+            checkpoints.on_commit(JOURNAL_BYTES // 2, "NORMAL")
         self.assertEqual(slow.waited, 0)
-        checkpoints.committed(JOURNAL_BYTES // 2, "NORMAL")
+        checkpoints.on_commit(JOURNAL_BYTES // 2, "NORMAL")
         self.assertEqual(slow.waited, 1)
 
     def test_commit_succeeds_if_thread_cannot_start_and_later_commit_retries(self) -> None:
@@ -153,7 +153,7 @@ class CheckpointTests(SynchronousTestCase):
         patched.restore()
         self.assertEqual((len(self.log), self.threads), (9, []))
         self.write(10, 10)
-        self.log._checkpoints.end()
+        self.log._checkpoints.wait()
         self.assertEqual((len(self.log), set(self.threads)), (10, {"p2p checkpoint"}))
 
     @posix_only("Windows cannot rename a file that SQLite has open")

@@ -5,30 +5,30 @@ from unittest.mock import patch
 
 import attrs
 
-from tests.store.log.test_logs import MUCH, A, B, C, filled, seqs
-from tests.store.log.test_sqlitelog import Case
+from tests.store.log.test_logs import NO_BYTE_LIMIT, A, B, C, filled, seqs
+from tests.store.log.test_sqlitelog import SqliteLogCase
 from twisted_p2p.core.config import LAN
-from twisted_p2p.store.log.checkpoints import Checkpoints
-from twisted_p2p.store.log.segments import Segments, segments_of
+from twisted_p2p.store.log.checkpoints import Checkpointer
+from twisted_p2p.store.log.segments import SegmentFiles, list_segments
 from twisted_p2p.store.log.sqlitelog import SqliteLog
 
 SEGMENT = 20_000
 
 
-class CompactionTests(Case):
+class CompactionTests(SqliteLogCase):
     """A log with small segments."""
 
     def setUp(self) -> None:
         """Start a new segment every 20 kB."""
         super().setUp()
-        for name, value in (("segments.SEGMENT", SEGMENT), ("unindexed.BATCH_BYTES", 5_000)):
+        for name, value in (("segments.MAX_SEGMENT_BYTES", SEGMENT), ("unindexed.BATCH_BYTES", 5_000)):
             patched = patch(f"twisted_p2p.store.log.{name}", value)
             patched.start()
             self.addCleanup(patched.stop)
 
     def numbers(self) -> list[int]:
         """Return the numbers of the existing segments."""
-        return [*segments_of(self.path)]
+        return [*list_segments(self.path)]
 
     def expire(self, log: SqliteLog) -> None:
         """Expire all entries by age."""
@@ -40,7 +40,7 @@ class CompactionTests(Case):
         log = self.opened(attrs.evolve(LAN, retention_count=100))
         for seq in range(1, 1001, 10):
             filled(log, A, seq, seq + 9, size=1_000)
-            size = sum(path.stat().st_size for path in segments_of(self.path).values())
+            size = sum(path.stat().st_size for path in list_segments(self.path).values())
             self.assertLess(size, 100 * 1_300 + 2 * SEGMENT)
         self.assertGreater(self.numbers()[0], 30)
         with log._open() as database:
@@ -66,7 +66,7 @@ class CompactionTests(Case):
 
     def lowered(self) -> SqliteLog:
         """Return a log whose segments were written under a higher retention limit."""
-        with patch("twisted_p2p.store.log.segments.SEGMENT", 20 * SEGMENT):
+        with patch("twisted_p2p.store.log.segments.MAX_SEGMENT_BYTES", 20 * SEGMENT):
             filled(filled(self.opened(), B, 1, 1), A, 1, 700, size=1_000).close()
         self.assertEqual(self.numbers()[:2], [1, 2])
         return self.opened(attrs.evolve(LAN, retention_bytes=100_000))
@@ -81,38 +81,38 @@ class CompactionTests(Case):
     def test_lower_limit_compacts_large_segments_of_an_idle_log(self) -> None:
         log = self.lowered()
         self.clear(log)
-        size = sum(path.stat().st_size for path in segments_of(self.path).values())
+        size = sum(path.stat().st_size for path in list_segments(self.path).values())
         self.assertLess(size, 2 * log.size + 5 * SEGMENT)
         self.assertNotIn(1, self.numbers())
         self.assertEqual((seqs(log, B, 1), seqs(log, A, 700)), ([1], [700]))
 
     def test_segment_left_by_kill_before_removal_is_removed_after_restart(self) -> None:
         log = filled(self.opened(attrs.evolve(LAN, retention_count=10)), B, 1, 1)
-        with patch.object(Segments, "remove"):
+        with patch.object(SegmentFiles, "remove"):
             filled(log, A, 1, 100, size=1_000)
             log.close()
         self.assertEqual(self.numbers()[:3], [1, 2, 3])
         log = self.opened(log.config)
-        before = [*log.entries(0, MUCH)]
+        before = [*log.entries(0, NO_BYTE_LIMIT)]
         self.clear(log)
         self.assertLess(len(self.numbers()), 4)
-        self.assertEqual([*log.entries(0, MUCH)], before)
+        self.assertEqual([*log.entries(0, NO_BYTE_LIMIT)], before)
 
     def test_segment_is_removed_only_after_index_is_synced(self) -> None:
         """The index holds the only other copy of the moved lines."""
         calls = list[str]()
-        sync, remove = Checkpoints.sync_index, Segments.remove
+        sync, remove = Checkpointer.sync_index, SegmentFiles.remove
 
-        def synced(checkpoints: Checkpoints) -> bool:
+        def synced(checkpoints: Checkpointer) -> bool:
             calls.append("sync")
             return is_working and sync(checkpoints)
 
-        def removed(segments: Segments, number: int) -> None:
+        def removed(segments: SegmentFiles, number: int) -> None:
             calls.append("remove")
             remove(segments, number)
 
-        self.patch(Checkpoints, "sync_index", synced)
-        self.patch(Segments, "remove", removed)
+        self.patch(Checkpointer, "sync_index", synced)
+        self.patch(SegmentFiles, "remove", removed)
         is_working = False
         log = self.lowered()
         self.clear(log)
@@ -129,17 +129,17 @@ class CompactionTests(Case):
         """Only the synced state of the index survives here."""
         on_disk = dict[Path, bytes]()
 
-        def synced(checkpoints: Checkpoints) -> bool:
+        def synced(checkpoints: Checkpointer) -> bool:
             for ending in ("", "-wal"):
                 path = self.path.with_name(self.path.name + ending)
                 on_disk[path] = path.read_bytes()
             return True
 
-        self.patch(Checkpoints, "sync_index", synced)
+        self.patch(Checkpointer, "sync_index", synced)
         log = self.lowered()
         self.clear(log)
         self.assertNotIn(1, self.numbers())
-        log._let_go()
+        log._close_files()
         for path, data in on_disk.items():
             path.write_bytes(data)
         log = self.opened(log.config, boot_id=lambda: "another start")
@@ -154,7 +154,7 @@ class CompactionTests(Case):
             log.append(C, seq, bytes(1_000), 0.0)
         log.history(0.0, None, 1)
         log.rollback()
-        self.assertEqual((self.numbers(), log.entries(16, MUCH)), (before, []))
+        self.assertEqual((self.numbers(), log.entries(16, NO_BYTE_LIMIT)), (before, []))
         self.assertEqual(filled(log, C, 1, 1).last, 17)
 
     def test_segment_with_live_entries_is_kept_despite_wrong_counter(self) -> None:

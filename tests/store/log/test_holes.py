@@ -4,14 +4,14 @@ import contextlib
 import sqlite3
 from unittest.mock import patch
 
-from tests.store.log.test_logs import MUCH, A, B, C, filled, seqs, told
+from tests.store.log.test_logs import NO_BYTE_LIMIT, A, B, C, filled, numbers_and_seqs, seqs
 from tests.store.log.test_replay import ReplayCase
 from twisted_p2p.core.interfaces import LogEntry, Stream
 from twisted_p2p.errors import LogDamaged
 from twisted_p2p.store.log import holes
-from twisted_p2p.store.log.cleanshutdown import JUMP
+from twisted_p2p.store.log.cleanshutdown import LOSS_JUMP
 from twisted_p2p.store.log.database import PAGE_BYTES
-from twisted_p2p.store.log.segments import Segments
+from twisted_p2p.store.log.segments import SegmentFiles
 from twisted_p2p.store.log.sqlitelog import SqliteLog
 
 
@@ -33,21 +33,21 @@ class HoleTests(ReplayCase):
 
     def repaired(self) -> SqliteLog:
         """Open the log, expect the damage to be reported, and open it again."""
-        log, _ = self.next()
-        self.assertRaises(LogDamaged, log.entries, 0, MUCH)
+        log, _ = self.reopen()
+        self.assertRaises(LogDamaged, log.entries, 0, NO_BYTE_LIMIT)
         log.load()
         return log
 
     def test_any_stale_page_loses_nothing(self) -> None:
         """Whichever page has its older content, all entries and positions are there after at most one repair."""
-        log, _ = self.next()
+        log, _ = self.reopen()
         append(log, A, 1, 300)
         log.close()
         old = self.path.read_bytes()
         log.load()
         append(log, B, 1, 200)
         append(log, A, 301, 800)
-        expected = log.entries(0, MUCH)
+        expected = log.entries(0, NO_BYTE_LIMIT)
         log.close()
         files = {path: path.read_bytes() for path in self.folder.iterdir()}
         new = files[self.path]
@@ -61,71 +61,73 @@ class HoleTests(ReplayCase):
                 path.write_bytes(data)
             log.load()
             with contextlib.suppress(LogDamaged):
-                log.entries(0, MUCH)
-                log.read(A, 1, MUCH)
-                log.read(B, 1, MUCH)
+                log.entries(0, NO_BYTE_LIMIT)
+                log.read(A, 1, NO_BYTE_LIMIT)
+                log.read(B, 1, NO_BYTE_LIMIT)
             self.assertEqual(log.load().positions, {A: 801, B: 201}, page)
-            self.assertTrue(log.entries(0, MUCH) == expected, page)
+            self.assertTrue(log.entries(0, NO_BYTE_LIMIT) == expected, page)
             self.assertEqual((seqs(log, A, 1), seqs(log, B, 1)), ([*range(1, 801)], [*range(1, 201)]), page)
             log.close()
 
     def test_missing_rows_are_restored_at_any_position(self) -> None:
         """Rows that are missing at the start, in the middle or at the end come back from the segments."""
-        filled(self.next()[0], A, 1, 9).close()
+        filled(self.reopen()[0], A, 1, 9).close()
         for number in (1, 5, 9):
             self.execute(f"DELETE FROM entries WHERE number = {number}")
             log = self.repaired()
-            self.assertEqual(told(log), [(each, each) for each in range(1, 10)])
+            self.assertEqual(numbers_and_seqs(log), [(each, each) for each in range(1, 10)])
             log.close()
 
     def test_repair_restores_nothing_that_was_removed_on_purpose(self) -> None:
         """This covers withdrawn bundles and forgotten streams, even if a new stream has reused the forgotten id."""
-        log = filled(filled(self.next()[0], A, 1, 5), B, 1, 3)
+        log = filled(filled(self.reopen()[0], A, 1, 5), B, 1, 3)
         log.withdraw(A, 5)
         log.forget(B)
         log.expire(0.0)
         log.commit()
         log.load()
         filled(log, C, 10, 11)
-        expected = log.entries(0, MUCH)
+        expected = log.entries(0, NO_BYTE_LIMIT)
         log.close()
         self.execute("DELETE FROM entries WHERE number = 2")
-        self.assertEqual(self.repaired().entries(0, MUCH), expected)
+        self.assertEqual(self.repaired().entries(0, NO_BYTE_LIMIT), expected)
 
     def test_rows_without_a_segment_become_a_gap(self) -> None:
         """A missing row whose line is damaged too is reported as a gap."""
-        filled(self.next()[0], A, 1, 9, size=20).close()
+        filled(self.reopen()[0], A, 1, 9, size=20).close()
         self.execute("DELETE FROM entries WHERE number = 5")
-        self.spoil(b"....5")
-        gaps = [entry for entry in self.repaired().entries(0, MUCH) if entry.line is None]
+        self.corrupt(b"....5")
+        gaps = [entry for entry in self.repaired().entries(0, NO_BYTE_LIMIT) if entry.line is None]
         self.assertEqual(gaps, [LogEntry(5, ("", 0), 5, None, 5)])
 
     def test_jump_is_no_gap_after_a_repair(self) -> None:
         """The numbers that were skipped after a power failure are not reported as lost messages."""
-        self.left(filled(self.next()[0], A, 1, 3))
-        filled(self.next("another start")[0], A, 4, 5).close()
+        self.kill(filled(self.reopen()[0], A, 1, 3))
+        filled(self.reopen("another start")[0], A, 4, 5).close()
         self.execute("DELETE FROM entries WHERE number = 3")
-        self.assertEqual(told(self.repaired()), [(1, 1), (2, 2), (3, 3), (4 + JUMP, 4), (5 + JUMP, 5)])
+        self.assertEqual(
+            numbers_and_seqs(self.repaired()), [(1, 1), (2, 2), (3, 3), (4 + LOSS_JUMP, 4), (5 + LOSS_JUMP, 5)]
+        )
 
     def test_harmless_holes_cost_one_scan(self) -> None:
         """The holes of a forgotten stream are no damage, and all readers together cause one scan of the index."""
-        log, _ = self.next()
+        log, _ = self.reopen()
         for seq in range(1, 51):
             filled(filled(log, A, seq, seq), B, seq, seq)
         log.forget(B)
         filled(filled(log, A, 51, 51), A, 52, 52)
         with patch.object(holes, "count_bundles", wraps=holes.count_bundles) as scan:
             for _ in range(2):
-                self.assertEqual([seq for _, seq in told(log)], [*range(1, 53)])
+                self.assertEqual([seq for _, seq in numbers_and_seqs(log)], [*range(1, 53)])
         self.assertEqual(scan.call_count, 1)
 
     def test_wrong_totals_are_recounted_without_segments(self) -> None:
         """Totals that contradict the streams are corrected, also where no segment lists the streams."""
-        log, _ = self.next()
+        log, _ = self.reopen()
         log.move(A, 7)
         log.commit()
         log.close()
-        Segments(self.path).remove(1)
+        SegmentFiles(self.path).remove(1)
         self.execute("UPDATE state SET count = 3")
-        log, saved = self.next()
+        log, saved = self.reopen()
         self.assertEqual((len(log), saved.positions), (0, {A: 7}))

@@ -8,14 +8,14 @@ import attrs
 from twisted.trial.unittest import SynchronousTestCase
 from zope.interface.verify import verifyObject
 
-from tests.store.log.model import STREAMS, NaiveLog, lives
+from tests.store.log.model import STREAMS, NaiveLog, log_scenarios
 from twisted_p2p.core.config import LAN, Config
-from twisted_p2p.core.interfaces import IMessageLog, LogEntry, Saved, Stream
+from twisted_p2p.core.interfaces import IMessageLog, LogEntry, SavedState, Stream
 from twisted_p2p.store.log.sqlitelog import SqliteLog
 from twisted_p2p.store.log.streamlog import MemoryLog
 
 A, B, C = ("a" * 64, 1), ("b" * 64, 1), ("c" * 64, 1)
-MUCH = 1 << 30
+NO_BYTE_LIMIT = 1 << 30
 
 
 def filled(log: Any, stream: Stream, first: int, last: int, now: float = 0.0, size: int = 10) -> Any:
@@ -26,12 +26,12 @@ def filled(log: Any, stream: Stream, first: int, last: int, now: float = 0.0, si
     return log
 
 
-def seqs(log: Any, stream: Stream, seq: int, max_bytes: int = MUCH) -> list[int]:
+def seqs(log: Any, stream: Stream, seq: int, max_bytes: int = NO_BYTE_LIMIT) -> list[int]:
     """Return the seqs that the log serves from `seq` on."""
     return [int(line.strip(b".")) for line in log.read(stream, seq, max_bytes)]
 
 
-def told(log: Any, after: int = 0, max_bytes: int = MUCH) -> list[tuple[int, int]]:
+def numbers_and_seqs(log: Any, after: int = 0, max_bytes: int = NO_BYTE_LIMIT) -> list[tuple[int, int]]:
     """Return (number, seq) of the entries after number `after`."""
     return [(entry.number, entry.seq) for entry in log.entries(after, max_bytes)]
 
@@ -45,7 +45,7 @@ class LogSuite:
         """Return a new, open log."""
         raise NotImplementedError
 
-    def again(self, log: Any) -> tuple[Any, Saved]:
+    def again(self, log: Any) -> tuple[Any, SavedState]:
         """Restart the log, and return it with its saved state."""
         raise NotImplementedError
 
@@ -73,7 +73,7 @@ class LogSuite:
     def test_uncommitted_bundles_are_readable_within_their_turn(self) -> None:
         log = self.make()
         self.assertEqual([log.append(A, seq, b"%d" % seq, 0.0) for seq in (1, 2)], [1, 2])
-        self.assertEqual((log.floor(A), seqs(log, A, 1), told(log)), (1, [1, 2], [(1, 1), (2, 2)]))
+        self.assertEqual((log.floor(A), seqs(log, A, 1), numbers_and_seqs(log)), (1, [1, 2], [(1, 1), (2, 2)]))
         log.append(A, 3, b"3", 0.0)
         self.assertEqual((seqs(log, A, 2), log.history(0.0, None, 1)), ([2, 3], {A: 3}))
 
@@ -103,7 +103,7 @@ class LogSuite:
         filled(log, A, 1, 5000)
         self.assertEqual(seqs(log, A, log.floor(A)), list(range(4901, 5001)))
         self.assertEqual(seqs(log, A, 4950, 20), [4950, 4951])
-        self.assertEqual((log.first, log.last, told(log, 0, 10)), (4901, 5000, [(4901, 4901)]))
+        self.assertEqual((log.first, log.last, numbers_and_seqs(log, 0, 10)), (4901, 5000, [(4901, 4901)]))
 
     # --- entries
 
@@ -116,12 +116,14 @@ class LogSuite:
         log.commit()
         before = [LogEntry(1, A, 1, b"a1")] if self.is_durable else []
         self.assertEqual(
-            list(log.entries(0, MUCH)),
+            list(log.entries(0, NO_BYTE_LIMIT)),
             [*before, LogEntry(2, B, 1, b"b1", 0, True), LogEntry(3, A, 2, None, 5), LogEntry(4, A, 6, b"a6")],
         )
         self.assertEqual(log.first, 1 if self.is_durable else 2)
-        self.assertEqual((told(log, 2), told(log, 4), told(log, 99)), ([(3, 2), (4, 6)], [], []))
-        self.assertEqual((told(log, 1, 3), told(log, 1, 0)), ([(2, 1), (3, 2)], [(2, 1)]))
+        self.assertEqual(
+            (numbers_and_seqs(log, 2), numbers_and_seqs(log, 4), numbers_and_seqs(log, 99)), ([(3, 2), (4, 6)], [], [])
+        )
+        self.assertEqual((numbers_and_seqs(log, 1, 3), numbers_and_seqs(log, 1, 0)), ([(2, 1), (3, 2)], [(2, 1)]))
 
     def test_bundles_before_gap_are_still_served(self) -> None:
         """The memory log drops them once the stream continues."""
@@ -137,10 +139,10 @@ class LogSuite:
         log.commit()
         self.assertEqual((log.floor(A), seqs(log, A, 1), len(log)), (1, [1], 2))
         filled(log, A, 2, 2)
-        self.assertEqual(told(log), [(1, 1), (4, 1), (5, 2)])
+        self.assertEqual(numbers_and_seqs(log), [(1, 1), (4, 1), (5, 2)])
         log.withdraw(A, 1)
         log.commit()
-        self.assertEqual((log.floor(A), told(log), log.last), (0, [(4, 1)], 5))
+        self.assertEqual((log.floor(A), numbers_and_seqs(log), log.last), (0, [(4, 1)], 5))
         self.assertEqual(filled(log, A, 1, 1).last, 6)
 
     def test_numbers_of_withdrawn_newest_entries_are_not_reused_after_restart(self) -> None:
@@ -197,7 +199,7 @@ class LogSuite:
         log = filled(self.make(), A, 1, 3)
         log.expire(1e9)
         self.assertEqual((log.floor(A), seqs(log, A, 3), len(log)), (3, [3], 1))
-        self.assertEqual((told(log), log.first), ([], 4))
+        self.assertEqual((numbers_and_seqs(log), log.first), ([], 4))
         filled(log, A, 4, 4, 1e9)
         self.assertEqual((log.floor(A), seqs(log, A, 4), len(log)), (4, [4], 1))
 
@@ -311,12 +313,14 @@ class LogSuite:
         filled(log, B, 4, 9)
         held = [LogEntry(number, B, number - 2, b"%d" % (number - 2)) for number in (8, 9, 10, 11)]
         for after, first in [(0, 1), (1, 1), (2, 2), (3, 3)]:
-            entries = [entry for entry in log.entries(after, MUCH) if entry.number <= 4]
+            entries = [entry for entry in log.entries(after, NO_BYTE_LIMIT) if entry.number <= 4]
             self.assertEqual(entries[-1:], [LogEntry(4, B, first, None, 3)])
-        self.assertEqual([entry.seq for entry in log.entries(4, MUCH)], [2, 4, 6, 7, 8, 9])
-        self.assertEqual(log.entries(4, MUCH)[1], LogEntry(7, B, 4, None, 5))
-        self.assertEqual(log.entries(6, MUCH)[0], LogEntry(7, B, 5, None, 5))
-        self.assertEqual([attrs.evolve(entry, line=entry.line.strip(b".")) for entry in log.entries(7, MUCH)], held)
+        self.assertEqual([entry.seq for entry in log.entries(4, NO_BYTE_LIMIT)], [2, 4, 6, 7, 8, 9])
+        self.assertEqual(log.entries(4, NO_BYTE_LIMIT)[1], LogEntry(7, B, 4, None, 5))
+        self.assertEqual(log.entries(6, NO_BYTE_LIMIT)[0], LogEntry(7, B, 5, None, 5))
+        self.assertEqual(
+            [attrs.evolve(entry, line=entry.line.strip(b".")) for entry in log.entries(7, NO_BYTE_LIMIT)], held
+        )
         self.assertEqual((log.first, log.last), (1, 11))
 
     def test_gap_across_several_streams_has_a_count_but_no_stream(self) -> None:
@@ -324,17 +328,17 @@ class LogSuite:
         for seq in (1, 2, 3, 4):
             filled(log, B, seq, seq)
             filled(log, (B[0], 2), seq, seq)
-        self.assertEqual(log.entries(1, MUCH)[0], LogEntry(5, ("", 0), 2, None, 5))
-        self.assertEqual(log.entries(3, MUCH)[0], LogEntry(5, ("", 0), 4, None, 5))
-        self.assertEqual(told(log, 5), [(6, 3), (7, 3), (8, 4), (9, 4)])
+        self.assertEqual(log.entries(1, NO_BYTE_LIMIT)[0], LogEntry(5, ("", 0), 2, None, 5))
+        self.assertEqual(log.entries(3, NO_BYTE_LIMIT)[0], LogEntry(5, ("", 0), 4, None, 5))
+        self.assertEqual(numbers_and_seqs(log, 5), [(6, 3), (7, 3), (8, 4), (9, 4)])
 
     def test_bundles_dropped_at_front_advance_first_instead_of_leaving_gap(self) -> None:
         log = filled(self.make(attrs.evolve(LAN, retention_count=4)), B, 1, 4)
         filled(log, A, 1, 1)
-        self.assertEqual((log.first, log.entries(0, MUCH)[0].number), (2, 2))
+        self.assertEqual((log.first, log.entries(0, NO_BYTE_LIMIT)[0].number), (2, 2))
         filled(log, A, 2, 2)
         filled(log, B, 5, 9, 1e5)
-        self.assertEqual((log.first, [entry.number for entry in log.entries(0, MUCH)]), (9, [9, 10, 11]))
+        self.assertEqual((log.first, [entry.number for entry in log.entries(0, NO_BYTE_LIMIT)]), (9, [9, 10, 11]))
 
     def test_history_starts_at_bundles_retained_after_flood(self) -> None:
         log = filled(self.make(attrs.evolve(LAN, retention_count=6)), A, 1, 2, 10.0)
@@ -355,7 +359,7 @@ class LogSuite:
         filled(log, B, 6, 7)
         self.assertEqual((log.floor(A), log.floor(B), len(log)), (1, 3, 8))
         log, _ = self.again(log)
-        self.assertEqual(log.entries(3, MUCH)[0], LogEntry(5, B, 1, None, 2))
+        self.assertEqual(log.entries(3, NO_BYTE_LIMIT)[0], LogEntry(5, B, 1, None, 2))
 
     # --- transactions and restarts
 
@@ -412,7 +416,7 @@ class LogSuite:
             self.assertEqual(seqs(log, A, 1), [1, 2, 3])
             log.rollback()
             self.assertEqual((seqs(log, A, 1), log.floor(B), len(log), log.size), ([1, 2], 0, 2, 20))
-            self.assertEqual((log.last, told(log)), (2, [(1, 1), (2, 2)]))
+            self.assertEqual((log.last, numbers_and_seqs(log)), (2, [(1, 1), (2, 2)]))
         log.commit()
         saved = self.again(log)[1]
         self.assertEqual((saved.positions, saved.peers, saved.values), ({A: 3}, [], {}))
@@ -424,7 +428,7 @@ class LogSuite:
         log.rollback()
         self.assertEqual((log.floor(A), log.floor(B), len(log), log.size), (0, 0, 0, 0))
 
-    def like_the_model(self, turns: list[Any], count: int, size: int, share: float, max_bytes: int) -> None:
+    def assert_matches_model(self, turns: list[Any], count: int, size: int, share: float, max_bytes: int) -> None:
         """Apply the turns to the log and to the reference model, and compare all query results."""
         bounds = {"retention_count": count, "retention_bytes": size, "retention_share": share}
         config = attrs.evolve(LAN, retention_age=60.0, **bounds)
@@ -433,8 +437,8 @@ class LogSuite:
         for operations, end in turns:
             before = dict(nexts)
             for operation in operations:
-                now = self.say(operation, log, model, nexts, now)
-                self.assertEqual((len(log), log.size, log.last), (len(model.lines), model.size, model.kept.last))
+                now = self.apply_operation(operation, log, model, nexts, now)
+                self.assertEqual((len(log), log.size, log.last), (len(model.lines), model.size, model.state.last))
                 for stream, following in nexts.items():
                     self.assertEqual(log.floor(stream), model.floor(stream))
                     for start in {1, following - 4, following - 2}:
@@ -451,45 +455,45 @@ class LogSuite:
                     log.rollback()
                 else:
                     log, saved = self.again(log)
-                    kept = model.kept
+                    kept = model.state
                     self.assertEqual((saved.positions, saved.values), (kept.positions, kept.values))
                     self.assertCountEqual(saved.peers, kept.peers.values())
-            self.assertEqual((len(log), log.size, log.last), (len(model.lines), model.size, model.kept.last))
-            self.assertEqual(log.first, model.kept.first)
-            for after in (max(0, model.kept.last - back) for back in (1, 7, 12)):
-                for most in (max_bytes, MUCH):
+            self.assertEqual((len(log), log.size, log.last), (len(model.lines), model.size, model.state.last))
+            self.assertEqual(log.first, model.state.first)
+            for after in (max(0, model.state.last - back) for back in (1, 7, 12)):
+                for most in (max_bytes, NO_BYTE_LIMIT):
                     self.assertEqual(list(log.entries(after, most)), model.entries(after, most))
-            self.assertEqual(list(log.entries(0, MUCH)), model.entries(0, MUCH))
+            self.assertEqual(list(log.entries(0, NO_BYTE_LIMIT)), model.entries(0, NO_BYTE_LIMIT))
             for age, newest in [(None, None), (30.0, None), (None, 3), (30.0, 3)]:
                 self.assertEqual(log.history(now, age, newest), model.history(now, age, newest))
 
-    def say(self, operation: Any, log: Any, model: NaiveLog, nexts: dict[Stream, int], now: float) -> float:
+    def apply_operation(self, operation: Any, log: Any, model: NaiveLog, nexts: dict[Stream, int], now: float) -> float:
         """Apply one operation to the log and the model, and return the new time."""
-        name, *words = operation
+        name, *arguments = operation
         if name == "append":
-            stream, hole, length, pause, replayed = words
+            stream, hole, length, pause, replayed = arguments
             now += pause
             seq = nexts[stream] + hole
-            words = [stream, seq, f"{seq}".encode().rjust(length, b"."), now, replayed]
+            arguments = [stream, seq, f"{seq}".encode().rjust(length, b"."), now, replayed]
             nexts[stream] = seq + 1
         elif name == "skip":
-            stream, length = words
+            stream, length = arguments
             first = nexts[stream]
             nexts[stream] += length
-            words = [stream, first, first + length - 1, now]
+            arguments = [stream, first, first + length - 1, now]
         elif name == "withdraw":
-            stream, back = words
+            stream, back = arguments
             nexts[stream] = max(1, nexts[stream] - back)
-            words = [stream, nexts[stream]]
+            arguments = [stream, nexts[stream]]
         elif name == "expire":
-            now += words[0]
+            now += arguments[0]
             while log.expire(now):
                 pass
             model.expire(now)
             return now
         elif name == "keep_peer":
-            words = [words[0], b"record", b"claim" if words[1] % 2 else None, float(words[1])]
-        self.assertEqual(getattr(log, name)(*words), getattr(model, name)(*words))
+            arguments = [arguments[0], b"record", b"claim" if arguments[1] % 2 else None, float(arguments[1])]
+        self.assertEqual(getattr(log, name)(*arguments), getattr(model, name)(*arguments))
         return now
 
 
@@ -501,16 +505,16 @@ class MemoryLogTests(LogSuite, SynchronousTestCase):
     def make(self, config: Config = LAN) -> Any:
         return MemoryLog(config)
 
-    def again(self, log: Any) -> tuple[Any, Saved]:
+    def again(self, log: Any) -> tuple[Any, SavedState]:
         """Reload the same object, which survives for as long as the process does."""
         log.close()
         return log, log.load()
 
-    @lives
+    @log_scenarios
     def test_random_operations_match_reference_model(
         self, turns: list[Any], count: int, size: int, share: float, max_bytes: int
     ) -> None:
-        self.like_the_model(turns, count, size, share, max_bytes)
+        self.assert_matches_model(turns, count, size, share, max_bytes)
 
 
 class SqliteLogTests(LogSuite, SynchronousTestCase):
@@ -530,7 +534,7 @@ class SqliteLogTests(LogSuite, SynchronousTestCase):
         self.addCleanup(log.close)
         return log
 
-    def again(self, log: Any) -> tuple[Any, Saved]:
+    def again(self, log: Any) -> tuple[Any, SavedState]:
         """Close the log, and open its files with a new object."""
         log.close()
         log = SqliteLog(log.path, log.config, "OFF")
@@ -541,38 +545,38 @@ class SqliteLogTests(LogSuite, SynchronousTestCase):
         log = filled(self.make(), A, 1, 3, size=20_000)
         log.withdraw(A, 3)
         log.append(A, 3, bytes(20_000), 0.0)
-        self.assertEqual(log.read(A, 3, MUCH), [bytes(20_000)])
+        self.assertEqual(log.read(A, 3, NO_BYTE_LIMIT), [bytes(20_000)])
         log.rollback()
         self.assertEqual(seqs(log, A, 2), [2, 3])
 
-    @lives
+    @log_scenarios
     def test_random_operations_match_reference_model(
         self, turns: list[Any], count: int, size: int, share: float, max_bytes: int
     ) -> None:
         # Cache lines of 10 bytes or more, so that the cache of recent lines is exercised.
-        with patch.multiple("twisted_p2p.store.log.newest", LONG=10, MOST=60):
-            self.like_the_model(turns, count, size, share, max_bytes)
+        with patch.multiple("twisted_p2p.store.log.newest", MIN_LINE_BYTES=10, MAX_CACHE_BYTES=60):
+            self.assert_matches_model(turns, count, size, share, max_bytes)
 
-    @lives
+    @log_scenarios
     def test_random_operations_match_model_with_small_batches_and_segments(
         self, turns: list[Any], count: int, size: int, share: float, max_bytes: int
     ) -> None:
         with (
             patch.multiple("twisted_p2p.store.log.unindexed", BATCH_BYTES=300, ENTRY_BYTES=20, TURN_BYTES=20),
-            patch("twisted_p2p.store.log.segments.SEGMENT", 1000),
-            patch("twisted_p2p.store.log.compaction.SPARE", 1),
+            patch("twisted_p2p.store.log.segments.MAX_SEGMENT_BYTES", 1000),
+            patch("twisted_p2p.store.log.compaction.SPARE_SEGMENTS", 1),
         ):
-            self.like_the_model(turns, count, size, share, max_bytes)
+            self.assert_matches_model(turns, count, size, share, max_bytes)
 
-    @lives
+    @log_scenarios
     def test_random_operations_match_model_when_every_run_is_killed(
         self, turns: list[Any], count: int, size: int, share: float, max_bytes: int
     ) -> None:
         """The files may contain any part of the interrupted turn."""
 
-        def again(log: SqliteLog) -> tuple[Any, Saved]:
-            log._turns._began = None
-            log._let_go()
+        def again(log: SqliteLog) -> tuple[Any, SavedState]:
+            log._turns._turn_start = None
+            log._close_files()
             log = SqliteLog(log.path, log.config, "OFF")
             self.addCleanup(log.close)
             return log, log.load()
@@ -580,6 +584,6 @@ class SqliteLogTests(LogSuite, SynchronousTestCase):
         with (
             patch.object(self, "again", again),
             patch.multiple("twisted_p2p.store.log.unindexed", BATCH_BYTES=600, ENTRY_BYTES=20, TURN_BYTES=20),
-            patch("twisted_p2p.store.log.segments.SEGMENT", 2000),
+            patch("twisted_p2p.store.log.segments.MAX_SEGMENT_BYTES", 2000),
         ):
-            self.like_the_model(turns, count, size, share, max_bytes)
+            self.assert_matches_model(turns, count, size, share, max_bytes)

@@ -77,16 +77,16 @@ class FullDiskTests(ReplayCase):
 
     def test_freeing_space_does_not_hide_a_power_failure(self) -> None:
         """The next start still reports that the end may be missing, because the peer has not handled that yet."""
-        self.left(self.log)
+        self.kill(self.log)
         self.restart("another start").close()
-        self.assertFalse(self.next("another start")[1].is_whole)
+        self.assertFalse(self.reopen("another start")[1].is_whole)
 
     def test_restarts_with_the_same_limit_keep_the_reserve(self) -> None:
         """Each failed restart drops nothing, and the peer can still recover with a lower limit."""
         self.log.close()
         self.disk.fill()
         for _ in range(3):
-            log, _ = self.next()
+            log, _ = self.reopen()
             self.assertEqual(len(log), self.seq * len(STREAMS))
             log.append(A, 1, bytes(2 * MIB), 0.0)
             self.fails(log.commit, "disk is full", "--retention")

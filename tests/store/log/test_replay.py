@@ -9,36 +9,36 @@ from unittest.mock import patch
 
 import attrs
 
-from tests.store.log.test_logs import MUCH, A, B, filled, seqs, told
-from tests.store.log.test_sqlitelog import ROOT, Case
+from tests.store.log.test_logs import NO_BYTE_LIMIT, A, B, filled, numbers_and_seqs, seqs
+from tests.store.log.test_sqlitelog import ROOT, SqliteLogCase
 from twisted_p2p.core.config import LAN
-from twisted_p2p.core.interfaces import LogEntry, Saved
-from twisted_p2p.store.log.segments import segments_of
+from twisted_p2p.core.interfaces import LogEntry, SavedState
+from twisted_p2p.store.log.segments import list_segments
 from twisted_p2p.store.log.sqlitelog import SqliteLog
 from twisted_p2p.system import disk
 
 
-class ReplayCase(Case):
+class ReplayCase(SqliteLogCase):
     """Helpers for killing a log and tampering with its files."""
 
-    def left(self, log: SqliteLog) -> None:
+    def kill(self, log: SqliteLog) -> None:
         """Abandon a log as SIGKILL would."""
-        log._turns._began = None
-        log._let_go()
+        log._turns._turn_start = None
+        log._close_files()
 
-    def next(self, boot: str | None = "one start") -> tuple[SqliteLog, Saved]:
+    def reopen(self, boot: str | None = "one start") -> tuple[SqliteLog, SavedState]:
         """Open the log as the next run does, with this boot id."""
         log = SqliteLog(self.path, LAN, boot_id=lambda: boot)
         self.addCleanup(log.close)
         return log, log.load()
 
     def segments(self) -> list[Path]:
-        return [*segments_of(self.path).values()]
+        return [*list_segments(self.path).values()]
 
     def segment(self, number: int = 1) -> Path:
-        return segments_of(self.path)[number]
+        return list_segments(self.path)[number]
 
-    def spoil(self, words: bytes, back: int = 0, size: int = 1) -> None:
+    def corrupt(self, words: bytes, back: int = 0, size: int = 1) -> None:
         """Corrupt `size` bytes of the first segment, starting `back` bytes before the given content."""
         data = bytearray(self.segment().read_bytes())
         at = data.index(words) - back
@@ -57,8 +57,8 @@ class CrashTests(ReplayCase):
         filled(log, A, 1, 100, size=400)
         self.assertEqual(wal.read_bytes(), before)
         self.assertLess(self.segment().stat().st_size - size, 100 * 1024)
-        self.left(log)
-        log, saved = self.next()
+        self.kill(log)
+        log, saved = self.reopen()
         self.assertEqual((seqs(log, A, 1), saved.is_whole, log.last), ([*range(1, 101)], True, 100))
 
     def test_long_line_is_written_once_even_if_turn_changes_older_entries(self) -> None:
@@ -72,31 +72,31 @@ class CrashTests(ReplayCase):
 
     def test_torn_last_turn_is_discarded(self) -> None:
         log = filled(self.opened(boot_id=lambda: "one start"), A, 1, 3)
-        self.left(log)
+        self.kill(log)
         whole = {path: path.read_bytes() for path in self.folder.iterdir()}
         for cut in (1, 30, 100):
             for path, data in whole.items():
                 path.write_bytes(data[:-cut] if path == self.segment() else data)
-            log, saved = self.next()
+            log, saved = self.reopen()
             self.assertEqual((seqs(log, A, 1), saved.is_whole, log.last), ([1, 2], True, 2))
             self.assertEqual(seqs(filled(log, A, 3, 4), A, 1), [1, 2, 3, 4])
-            self.left(log)
+            self.kill(log)
 
     def test_turn_that_changed_older_entries_is_discarded_unless_index_committed_it(self) -> None:
         log = filled(self.opened(boot_id=lambda: "one start"), A, 1, 5)
         log.withdraw(A, 4)
         log.append(A, 4, b"other", 0.0)
         log.history(0.0, None, 1)
-        self.left(log)
-        log, saved = self.next()
+        self.kill(log)
+        log, saved = self.reopen()
         self.assertEqual((seqs(log, A, 1), saved.is_whole), ([1, 2, 3, 4, 5], True))
         filled(log, A, 6, 6)
-        self.left(log)
-        log, saved = self.next()
+        self.kill(log)
+        log, saved = self.reopen()
         self.assertEqual((seqs(log, A, 1), saved.is_whole), ([1, 2, 3, 4, 5, 6], True))
 
     def test_acknowledged_turns_survive_kill_at_any_time(self) -> None:
-        told_last = 0
+        last_turn = 0
         for count in (1, 40, 130, 260, 400):
             command = [sys.executable, "-c", KILLED, str(self.path)]
             environment = {**os.environ, "PYTHONPATH": str(ROOT)}
@@ -107,13 +107,13 @@ class CrashTests(ReplayCase):
                 child.kill()
                 line = (line + child.stdout.read()).split(b"\n")[-2]
             turn, a, b = map(int, line.split())
-            self.assertGreater(turn, told_last)
+            self.assertGreater(turn, last_turn)
             log = SqliteLog(self.path, SMALL)
             saved = log.load()
-            told_last, positions = saved.values["turn"], (saved.positions[A], saved.positions[B])
+            last_turn, positions = saved.values["turn"], (saved.positions[A], saved.positions[B])
             self.assertTrue(saved.is_whole)
-            self.assertIn(told_last, (turn, turn + 1))
-            if told_last == turn:
+            self.assertIn(last_turn, (turn, turn + 1))
+            if last_turn == turn:
                 self.assertEqual(positions, (a, b))
             for stream, position in zip((A, B), positions, strict=True):
                 floor = log.floor(stream) or position
@@ -129,7 +129,7 @@ from tests.store.log.test_logs import A, B
 from tests.store.log.test_replay import SMALL
 from twisted_p2p.store.log.sqlitelog import SqliteLog
 patch("twisted_p2p.store.log.unindexed.BATCH_BYTES", 50_000).start()
-patch("twisted_p2p.store.log.segments.SEGMENT", 100_000).start()
+patch("twisted_p2p.store.log.segments.MAX_SEGMENT_BYTES", 100_000).start()
 log = SqliteLog(sys.argv[1], SMALL)
 saved = log.load()
 nexts, turn = {A: saved.positions.get(A, 1), B: saved.positions.get(B, 1)}, saved.values.get("turn", 0)
@@ -171,25 +171,25 @@ class PowerFailureTests(ReplayCase):
         log = filled(self.filled(), B, 1, 3)
         log.history(0.0, None, 1)
         log.commit()
-        self.left(log)
+        self.kill(log)
         for seq, size in ((200, 3), (250, 30_000)):
             data = bytearray(self.segment().read_bytes())
             at = data.index(b"%d\xf1" % seq)
             data[at : at + size] = bytes(min(size, len(data) - at))
             self.segment().write_bytes(data)
-        log, saved = self.next("another start")
+        log, saved = self.reopen("another start")
         self.assertEqual((saved.positions, saved.is_whole), ({A: 200}, False))
         self.assertEqual((seqs(log, A, 1), log.floor(B), len(log)), ([*range(1, 200)], 0, 199))
         filled(log, A, 200, 210)
-        self.left(log)
-        log, saved = self.next("another start")
+        self.kill(log)
+        log, saved = self.reopen("another start")
         self.assertEqual((seqs(log, A, 1), saved.is_whole), ([*range(1, 211)], True))
 
     def test_turns_before_lost_end_of_segment_survive(self) -> None:
-        self.left(self.filled())
+        self.kill(self.filled())
         data = self.segment().read_bytes()
         self.segment().write_bytes(data[: data.index(b"200\xf1")] + bytes(5_000))
-        log, saved = self.next("another start")
+        log, saved = self.reopen("another start")
         self.assertEqual((saved.positions, saved.is_whole, seqs(log, A, 1)), ({A: 200}, False, [*range(1, 200)]))
 
     def test_outdated_index_does_not_revive_withdrawn_or_forgotten_bundles(self) -> None:
@@ -199,7 +199,7 @@ class PowerFailureTests(ReplayCase):
         filled(filled(log, B, 1, 10), A, 1, 50)
         log.history(0.0, None, 1)
         log.commit()
-        self.left(log)
+        self.kill(log)
         older = {path: path.read_bytes() for path in self.folder.glob("*sqlite*") if path not in self.segments()}
         log = self.opened(config, boot_id=lambda: "one start")
         log.forget(B)
@@ -208,28 +208,28 @@ class PowerFailureTests(ReplayCase):
         filled(log, A, 85, 100)
         log.keep("epoch", 1)
         log.commit()
-        before = log.read(A, 80, MUCH)
-        self.left(log)
+        before = log.read(A, 80, NO_BYTE_LIMIT)
+        self.kill(log)
         for path, content in older.items():
             path.write_bytes(content)
         log = self.opened(config, boot_id=lambda: "one start")
-        self.assertEqual((log.floor(B), log.last, log.read(A, 80, MUCH)), (0, 116, before))
-        self.assertEqual(len(log), len([entry for entry in log.entries(0, MUCH) if entry.line]))
+        self.assertEqual((log.floor(B), log.last, log.read(A, 80, NO_BYTE_LIMIT)), (0, 116, before))
+        self.assertEqual(len(log), len([entry for entry in log.entries(0, NO_BYTE_LIMIT) if entry.line]))
         filled(log, A, 101, 130)
         self.assertEqual((len(log), log.size, log.floor(A)), (60, 600, 71))
         self.assertEqual(seqs(log, A, 71), [*range(71, 131)])
 
     def test_missing_newest_segment_is_treated_as_lost_end(self) -> None:
         """A new file may not have reached its folder, although the index lists it."""
-        with patch("twisted_p2p.store.log.segments.SEGMENT", 10_000):
+        with patch("twisted_p2p.store.log.segments.MAX_SEGMENT_BYTES", 10_000):
             log = self.filled()
             log.history(0.0, None, 1)
             log.commit()
-            self.left(log)
-        newest = max(segments_of(self.path))
+            self.kill(log)
+        newest = max(list_segments(self.path))
         self.assertGreater(newest, 1)
         self.segment(newest).unlink()
-        log, saved = self.next("another start")
+        log, saved = self.reopen("another start")
         self.assertFalse(saved.is_whole)
         self.assertEqual(seqs(log, A, 1), [*range(1, saved.positions[A])])
         filled(log, A, saved.positions[A], 300)
@@ -242,19 +242,19 @@ class DamageTests(ReplayCase):
     def test_damaged_line_loses_only_that_entry(self) -> None:
         log = self.opened(boot_id=lambda: "one start")
         filled(log, A, 1, 9, size=20)
-        self.left(log)
-        self.spoil(b"....5")
-        log, saved = self.next()
+        self.kill(log)
+        self.corrupt(b"....5")
+        log, saved = self.reopen()
         self.assertEqual((saved.is_whole, log.last, len(log)), (True, 9, 8))
         self.assertEqual(
-            [entry for entry in log.entries(0, MUCH) if entry.line is None], [LogEntry(5, ("", 0), 5, None, 5)]
+            [entry for entry in log.entries(0, NO_BYTE_LIMIT) if entry.line is None], [LogEntry(5, ("", 0), 5, None, 5)]
         )
         self.assertEqual((seqs(log, A, 1), seqs(log, A, 6)), ([1, 2, 3, 4], [6, 7, 8, 9]))
 
     def test_unreadable_sector_loses_only_its_entries(self) -> None:
         log = self.opened(boot_id=lambda: "one start")
         filled(log, A, 1, 90, size=1_000)
-        self.left(log)
+        self.kill(log)
         read = disk.read_at
 
         def broken(file: int, length: int, begin: int) -> bytes:
@@ -263,10 +263,10 @@ class DamageTests(ReplayCase):
             return read(file, length, begin)
 
         self.patch(disk, "read_at", broken)
-        log, saved = self.next()
+        log, saved = self.reopen()
         self.assertEqual((saved.is_whole, log.last), (False, 90))
         self.assertGreater(len(log), 84)
-        lines = [entry.line for entry in log.entries(0, MUCH) if entry.line]
+        lines = [entry.line for entry in log.entries(0, NO_BYTE_LIMIT) if entry.line]
         self.assertEqual(len(lines), len(log))
 
     def test_damaged_record_loses_only_its_turn_and_marks_log_incomplete(self) -> None:
@@ -275,27 +275,29 @@ class DamageTests(ReplayCase):
             log.append(A, seq, b"%d" % seq, 0.0)
             log.keep("epoch", seq)
             log.commit()
-        self.left(log)
-        self.spoil(b"5\xf1p2", back=60)
-        log, saved = self.next()
+        self.kill(log)
+        self.corrupt(b"5\xf1p2", back=60)
+        log, saved = self.reopen()
         self.assertEqual((saved.is_whole, saved.values, log.last), (False, {"epoch": 9}, 9))
-        self.assertEqual(told(log), [(1, 1), (2, 2), (3, 3), (4, 4), (5, 5), (6, 6), (7, 7), (8, 8), (9, 9)])
+        self.assertEqual(
+            numbers_and_seqs(log), [(1, 1), (2, 2), (3, 3), (4, 4), (5, 5), (6, 6), (7, 7), (8, 8), (9, 9)]
+        )
         self.assertEqual((seqs(log, A, 1), seqs(log, A, 6)), ([1, 2, 3, 4], [6, 7, 8, 9]))
         filled(log, A, 10, 10)
-        self.left(log)
-        log, saved = self.next()
+        self.kill(log)
+        log, saved = self.reopen()
         self.assertEqual((saved.is_whole, seqs(log, A, 6)), (True, [6, 7, 8, 9, 10]))
 
     def test_older_copy_of_index_is_caught_up_from_segments(self) -> None:
         log = filled(self.opened(boot_id=lambda: "one start"), A, 1, 20)
         log.close()
         shutil.copy(self.path, self.folder / "copy")
-        log, _ = self.next()
+        log, _ = self.reopen()
         filled(log, A, 21, 30)
         log.withdraw(A, 25)
         filled(log, A, 25, 40)
         log.close()
         shutil.copy(self.folder / "copy", self.path)
-        log, _ = self.next()
+        log, _ = self.reopen()
         self.assertEqual(seqs(log, A, 1), [*range(1, 41)])
         self.assertEqual(len(log), 40)

@@ -7,15 +7,15 @@ from pathlib import Path
 
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.store.log.test_logs import MUCH, A, B, filled, seqs
+from tests.store.log.test_logs import NO_BYTE_LIMIT, A, B, filled, seqs
 from twisted_p2p.core.config import LAN
-from twisted_p2p.core.interfaces import LogEntry, Saved
+from twisted_p2p.core.interfaces import LogEntry, SavedState
 from twisted_p2p.errors import LogDamaged, LogError
-from twisted_p2p.store.log.cleanshutdown import JUMP
-from twisted_p2p.store.log.segments import Segments, segments_of
+from twisted_p2p.store.log.cleanshutdown import LOSS_JUMP
+from twisted_p2p.store.log.segments import SegmentFiles, list_segments
 from twisted_p2p.store.log.sqlitelog import SqliteLog
 
-NOBODY = ("", 0)
+NO_STREAM = ("", 0)
 COUNT = 3_000
 
 
@@ -40,7 +40,7 @@ class DamageCase(SynchronousTestCase):
         self.addCleanup(log.close)
         return log
 
-    def spoil(self, where: Callable[[bytes], bool], number: int = 0) -> None:
+    def corrupt_page(self, where: Callable[[bytes], bool], number: int = 0) -> None:
         """Overwrite a page of the index with garbage."""
         whole = self.path.read_bytes()
         size = int.from_bytes(whole[16:18], "big")
@@ -49,9 +49,9 @@ class DamageCase(SynchronousTestCase):
             out.seek(starts[number])
             out.write(b"\x55" * size)
 
-    def spoil_line(self, seq: int, size: int = 3) -> None:
+    def corrupt_line(self, seq: int, size: int = 3) -> None:
         """Corrupt some bytes of a line of A, in whichever file holds it."""
-        for path in [self.path, *segments_of(self.path).values()]:
+        for path in [self.path, *list_segments(self.path).values()]:
             found = path.read_bytes().find(f"{seq}".encode().rjust(1_000, b"."))
             if found >= 0:
                 with open(path, "r+b") as out:
@@ -62,11 +62,11 @@ class DamageCase(SynchronousTestCase):
 
     def read_all(self, log: SqliteLog) -> list[LogEntry]:
         found: list[LogEntry] = []
-        while more := log.entries(found[-1].number if found else 0, MUCH):
+        while more := log.entries(found[-1].number if found else 0, NO_BYTE_LIMIT):
             found += more
         return found
 
-    def assert_repaired(self, most: int) -> None:
+    def assert_repaired(self, max_lost: int) -> None:
         """Assert that damage raises LogDamaged and blocks commits, and that reloading leaves one small gap."""
         log = self.opened()
         self.assertRaises(LogDamaged, self.read_all, log)
@@ -77,19 +77,19 @@ class DamageCase(SynchronousTestCase):
         self.assertEqual(len(saved.peers), 2_000)
         found = self.read_all(log)
         [gap] = [entry for entry in found if entry.line is None]
-        self.assertEqual(gap.stream, NOBODY)
+        self.assertEqual(gap.stream, NO_STREAM)
         lost = gap.last - gap.seq + 1
-        self.assertLessEqual(lost, most)
+        self.assertLessEqual(lost, max_lost)
         self.assertEqual((len(found) - 1 + lost, len(log)), (COUNT + 3, COUNT + 3 - lost))
         # The bundles before and after the damage are served, and the stream continues.
         first, last = gap.seq - 3, gap.last - 3
         self.assertEqual((log.floor(A), log.floor(A, first)), (1, last + 1))
-        self.assertEqual((seqs(log, A, 1), log.read(A, last, MUCH)), ([*range(1, first)], []))
+        self.assertEqual((seqs(log, A, 1), log.read(A, last, NO_BYTE_LIMIT)), ([*range(1, first)], []))
         self.assertEqual(seqs(log, A, last + 1), [*range(last + 1, COUNT + 1)])
         self.assertEqual(log.history(0.0, None, None)[A], 1)
-        self.assert_goes_on(log)
+        self.assert_usable(log)
 
-    def assert_goes_on(self, log: SqliteLog) -> None:
+    def assert_usable(self, log: SqliteLog) -> None:
         filled(log, A, COUNT + 1, COUNT + 1)
         self.assertEqual(seqs(log, A, COUNT + 1), [COUNT + 1])
         log.expire(1e9)
@@ -98,36 +98,36 @@ class DamageCase(SynchronousTestCase):
 
 class DamagedSegmentTests(DamageCase):
     def test_damaged_line_loses_only_that_entry(self) -> None:
-        self.spoil_line(1_500)
-        self.assert_repaired(most=1)
+        self.corrupt_line(1_500)
+        self.assert_repaired(max_lost=1)
 
     def test_damaged_sector_loses_only_overlapping_lines(self) -> None:
-        self.spoil_line(1_500, 4_096)
-        self.assert_repaired(most=6)
+        self.corrupt_line(1_500, 4_096)
+        self.assert_repaired(max_lost=6)
 
     def test_close_repairs_damage_for_next_start(self) -> None:
         """The application may exit because of the error."""
-        self.spoil_line(1_500)
+        self.corrupt_line(1_500)
         log = self.opened()
         self.assertRaises(LogDamaged, self.read_all, log)
         log.close()
         self.assertEqual(len(self.read_all(self.opened())), COUNT + 3)
 
     def test_stream_is_served_and_continues_after_losing_its_newest_bundle(self) -> None:
-        self.spoil_line(COUNT)
+        self.corrupt_line(COUNT)
         log = self.opened()
-        self.assertRaises(LogDamaged, log.read, A, COUNT, MUCH)
+        self.assertRaises(LogDamaged, log.read, A, COUNT, NO_BYTE_LIMIT)
         log.load()
         self.assertEqual((log.floor(A), log.floor(A, COUNT), seqs(log, A, COUNT - 1)), (1, 0, [COUNT - 1]))
-        self.assert_goes_on(log)
+        self.assert_usable(log)
 
     def test_missing_segment_is_detected_at_open_and_loses_only_its_entries(self) -> None:
         """No reader gets an error."""
-        Segments(self.path).remove(1)
+        SegmentFiles(self.path).remove(1)
         log = self.opened()
         self.assertEqual((self.read_all(log), len(log), log.first), ([], 0, COUNT + 4))
         self.assertEqual(self.saved.positions, {A: COUNT + 1})
-        self.assert_goes_on(log)
+        self.assert_usable(log)
 
 
 class DamagedIndexTests(DamageCase):
@@ -138,14 +138,14 @@ class DamagedIndexTests(DamageCase):
         return page[0] == 0x0D and int.from_bytes(page[3:5], "big") > 80 and b"record" not in page
 
     def test_damaged_entries_page_is_recovered_from_segments(self) -> None:
-        self.spoil(self.entries_page, number=10)
+        self.corrupt_page(self.entries_page, number=10)
         log = self.opened()
         self.assertRaises(LogDamaged, self.read_all, log)
         saved = log.load()
         self.assertEqual((saved.positions, saved.values, saved.is_whole), ({A: COUNT + 1}, {"epoch": 7}, True))
         self.assertEqual([entry.number for entry in self.read_all(log)], [*range(1, COUNT + 4)])
         self.assertEqual((seqs(log, A, 1), len(log)), ([*range(1, COUNT + 1)], COUNT + 3))
-        self.assert_goes_on(log)
+        self.assert_usable(log)
 
     def test_salvage_does_not_revive_withdrawn_or_expired_bundles(self) -> None:
         log = self.opened()
@@ -155,29 +155,29 @@ class DamagedIndexTests(DamageCase):
         log.commit()
         before = self.read_all(log)
         log.close()
-        self.spoil(self.entries_page, number=-1)
+        self.corrupt_page(self.entries_page, number=-1)
         log = self.opened()
         self.assertRaises(LogDamaged, self.read_all, log)
         log.load()
         self.assertEqual(self.read_all(log), before)
 
-    def assert_anew(self, saved: Saved) -> None:
+    def assert_rebuilt(self, saved: SavedState) -> None:
         """Assert that all state was recovered, and that the end is flagged as possibly missing."""
         self.assertEqual((saved.positions, saved.values, saved.is_whole), ({A: COUNT + 1}, {"epoch": 7}, False))
 
     def test_damaged_streams_page_rebuilds_index_from_segments(self) -> None:
-        self.spoil(lambda page: page[0] == 0x0D and B[0].encode() in page)
+        self.corrupt_page(lambda page: page[0] == 0x0D and B[0].encode() in page)
         log = self.opened()
-        self.assert_anew(self.saved)
+        self.assert_rebuilt(self.saved)
         self.assertEqual([entry.number for entry in self.read_all(log)], [*range(1, COUNT + 4)])
-        self.assertEqual(log.last, COUNT + 3 + JUMP)
-        self.assert_goes_on(log)
+        self.assertEqual(log.last, COUNT + 3 + LOSS_JUMP)
+        self.assert_usable(log)
 
     def test_overwritten_or_missing_index_is_rebuilt_from_segments(self) -> None:
         for change in (lambda: self.path.write_bytes(b"nonsense" * 2_000), self.path.unlink):
             change()
             log = self.opened()
-            self.assert_anew(self.saved)
+            self.assert_rebuilt(self.saved)
             self.assertEqual(seqs(log, A, 1), [*range(1, COUNT + 1)])
             log.close()
 
@@ -187,7 +187,7 @@ class DamagedOlderFormatTests(DamageCase):
 
     def setUp(self) -> None:
         super().setUp()
-        files = Segments(self.path)
+        files = SegmentFiles(self.path)
         with contextlib.closing(sqlite3.connect(self.path)) as database:
             rows = database.execute("SELECT place, length, number FROM entries").fetchall()
             lines = files.read([(place, length) for place, length, _ in rows])
@@ -207,16 +207,16 @@ class DamagedOlderFormatTests(DamageCase):
 
     def test_corrupt_btree_page_loses_only_its_lines(self) -> None:
         """SQLite detects this damage."""
-        self.spoil(self.lines_page, number=50)
-        self.assert_repaired(most=40)
+        self.corrupt_page(self.lines_page, number=50)
+        self.assert_repaired(max_lost=40)
 
     def test_corrupt_line_loses_only_that_entry(self) -> None:
         """Only the checksum detects this damage."""
-        self.spoil_line(1_500)
-        self.assert_repaired(most=1)
+        self.corrupt_line(1_500)
+        self.assert_repaired(max_lost=1)
 
     def test_unreadable_positions_fail_with_advice_and_leave_log_unchanged(self) -> None:
-        self.spoil(lambda page: page[0] == 0x0D and B[0].encode() in page)
+        self.corrupt_page(lambda page: page[0] == 0x0D and B[0].encode() in page)
         before = self.path.stat().st_size
         for _ in range(2):
             self.assertIn(

@@ -8,20 +8,22 @@ from hypothesis import strategies as st
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.store.log.test_logs import A
-from twisted_p2p.store.log.records import Turn, packed, records, sum_of
-from twisted_p2p.store.log.segments import Segments, place_of, segments_of
+from twisted_p2p.store.log.records import TurnChanges, encode_record, line_checksum, parse_records
+from twisted_p2p.store.log.segments import SegmentFiles, list_segments, make_location
 from twisted_p2p.system import disk
 
 
-def turn_of(number: int, *lines: bytes, is_part: bool = False) -> Turn:
+def turn_of(number: int, *lines: bytes, is_part: bool = False) -> TurnChanges:
     """Return a turn that appends these lines to one stream."""
-    entries = [(at, 1, at, 0, 1.5, False, sum_of(line), len(line)) for at, line in enumerate(lines, 1)]
-    return Turn(number, is_part, (len(lines), 1, len(lines), 9), entries, [(*A, 1, 2, 1, 2, 1, 1, 9)], {}, {"epoch": 7})
+    entries = [(at, 1, at, 0, 1.5, False, line_checksum(line), len(line)) for at, line in enumerate(lines, 1)]
+    return TurnChanges(
+        number, is_part, (len(lines), 1, len(lines), 9), entries, [(*A, 1, 2, 1, 2, 1, 1, 9)], {}, {"epoch": 7}
+    )
 
 
 def numbers_in(data: bytes) -> list[int | None]:
     """Return the turn numbers of the records in `data`, with None for a damaged region."""
-    return [None if record is None else record.turn.number for record in records(data)]
+    return [None if record is None else record.turn.number for record in parse_records(data)]
 
 
 class RecordTests(SynchronousTestCase):
@@ -29,13 +31,13 @@ class RecordTests(SynchronousTestCase):
 
     def setUp(self) -> None:
         self.parts = [
-            packed(turn_of(number, b"one", b"line %d" % number), [b"one", b"line %d" % number])[0]
+            encode_record(turn_of(number, b"one", b"line %d" % number), [b"one", b"line %d" % number])[0]
             for number in range(1, 4)
         ]
         self.whole = b"".join(self.parts)
 
     def test_record_round_trips_with_offsets_of_its_lines(self) -> None:
-        [first, second, _] = records(self.whole)
+        [first, second, _] = parse_records(self.whole)
         assert first is not None and second is not None
         expected: Any = turn_of(1, b"one", b"line 1")
         self.assertEqual([list(entry) for entry in first.turn.entries], [list(entry) for entry in expected.entries])
@@ -52,7 +54,7 @@ class RecordTests(SynchronousTestCase):
         for at in range(begin, end):
             spoilt = bytearray(self.whole)
             spoilt[at] ^= 0x41
-            found = [record for record in records(bytes(spoilt)) if record is not None]
+            found = [record for record in parse_records(bytes(spoilt)) if record is not None]
             if at < end - len(b"oneline 2"):
                 self.assertEqual(numbers_in(bytes(spoilt)), [1, None, 3])
             else:
@@ -68,7 +70,7 @@ class SegmentFilesTests(SynchronousTestCase):
     def setUp(self) -> None:
         folder = Path(self.mktemp())
         folder.mkdir(parents=True)
-        self.files = Segments(folder / "log")
+        self.files = SegmentFiles(folder / "log")
         self.addCleanup(self.files.close)
         self.files.begin_next()
 
@@ -98,7 +100,7 @@ class SegmentFilesTests(SynchronousTestCase):
         patch = self.patch(disk, "write_at", half)
         self.assertRaises(OSError, self.files.append, turn_of(2, b"2"), [b"2"], False)
         patch.restore()
-        self.assertEqual((self.files.end, self.files.name(1).stat().st_size), (end, end - place_of(1)))
+        self.assertEqual((self.files.end, self.files.path_of(1).stat().st_size), (end, end - make_location(1)))
         self.files.append(turn_of(2, b"two"), [b"two"], False)
         self.assertEqual([found[0] and found[0].turn.number for found in self.files.turns(0)], [1, 2])
 
@@ -111,4 +113,4 @@ class SegmentFilesTests(SynchronousTestCase):
     def test_files_with_similar_names_are_not_segments(self) -> None:
         for name in ("log-wal", "log-1", "log-000000012", "logs-00000002", "log-00000003"):
             (self.files.path.parent / name).touch()
-        self.assertEqual([*segments_of(self.files.path)], [1, 3])
+        self.assertEqual([*list_segments(self.files.path)], [1, 3])

@@ -14,17 +14,17 @@ import attrs
 from twisted.trial.unittest import SynchronousTestCase
 
 from tests.store.disk import Disk
-from tests.store.log.test_logs import MUCH, A, B, filled, seqs, told
+from tests.store.log.test_logs import NO_BYTE_LIMIT, A, B, filled, numbers_and_seqs, seqs
 from tests.systems import posix_only
 from twisted_p2p.core.config import LAN, Config
 from twisted_p2p.core.interfaces import LogEntry
 from twisted_p2p.errors import LogError
-from twisted_p2p.store.log.cleanshutdown import JUMP
+from twisted_p2p.store.log.cleanshutdown import LOSS_JUMP
 from twisted_p2p.store.log.database import is_damage
-from twisted_p2p.store.log.expiry import SLICE, SLICE_BYTES
-from twisted_p2p.store.log.segments import Segments
+from twisted_p2p.store.log.expiry import MAX_DROP_BYTES_PER_TURN, MAX_DROPS_PER_TURN
+from twisted_p2p.store.log.segments import SegmentFiles
 from twisted_p2p.store.log.sqlitelog import SqliteLog
-from twisted_p2p.store.log.streamlog import ROOM
+from twisted_p2p.store.log.streamlog import EVICTION_DIVISOR
 
 ROOT = Path(__file__).resolve().parents[3]
 PROGRAM = """
@@ -39,7 +39,7 @@ log = SqliteLog(sys.argv[1], LAN)
 """
 
 
-class Case(SynchronousTestCase):
+class SqliteLogCase(SynchronousTestCase):
     """Helpers for logs in a temporary folder."""
 
     def setUp(self) -> None:
@@ -70,7 +70,7 @@ class Case(SynchronousTestCase):
         return done.stdout
 
 
-class FileTests(Case):
+class FileTests(SqliteLogCase):
     """Creating and closing the files, and their permissions."""
 
     @posix_only("Windows has access lists instead of modes: see test_winrights")
@@ -108,7 +108,7 @@ class FileTests(Case):
         self.assertRaises(ValueError, SqliteLog, self.path, LAN, "SOMETIMES")
 
 
-class CrashTests(Case):
+class CrashTests(SqliteLogCase):
     """The state after a process is killed or a log is reopened."""
 
     def test_kill_keeps_committed_turns_and_discards_uncommitted_turn(self) -> None:
@@ -150,7 +150,7 @@ class CrashTests(Case):
         self.path.mkdir()
         self.fails(log.load)
         self.assertEqual((log.last, log.first), (3, 2))
-        self.fails(lambda: log.entries(0, MUCH), "is not open")
+        self.fails(lambda: log.entries(0, NO_BYTE_LIMIT), "is not open")
         self.path.rmdir()
         (self.folder / "elsewhere").rename(self.path)
         log.load()
@@ -159,7 +159,7 @@ class CrashTests(Case):
         self.assertEqual((log.last, log.first), (0, 1))
 
 
-class LossDetectionTests(Case):
+class LossDetectionTests(SqliteLogCase):
     """Detecting whether the end of the log may be missing."""
 
     def survivor(self, boot: str | None, synchronous: str = "NORMAL", clean: bool = False) -> SqliteLog:
@@ -178,11 +178,11 @@ class LossDetectionTests(Case):
     def test_reboot_without_clean_shutdown_flags_loss_and_skips_numbers(self) -> None:
         log = self.survivor("one start")
         self.assertFalse(log.load().is_whole)
-        self.assertEqual((seqs(log, A, 1), log.last), ([1, 2, 3], 3 + JUMP))
+        self.assertEqual((seqs(log, A, 1), log.last), ([1, 2, 3], 3 + LOSS_JUMP))
         filled(log, A, 4, 5)
         cursor_of_a_reader = 5
-        self.assertEqual(told(log, cursor_of_a_reader), [(4 + JUMP, 4), (5 + JUMP, 5)])
-        self.assertEqual([seq for _, seq in told(log)], [1, 2, 3, 4, 5])
+        self.assertEqual(numbers_and_seqs(log, cursor_of_a_reader), [(4 + LOSS_JUMP, 4), (5 + LOSS_JUMP, 5)])
+        self.assertEqual([seq for _, seq in numbers_and_seqs(log)], [1, 2, 3, 4, 5])
         log.close()
 
     def test_kill_without_reboot_loses_nothing(self) -> None:
@@ -219,7 +219,7 @@ class LossDetectionTests(Case):
         self.assertFalse(log.load().is_whole)
         log.close()
         self.assertFalse(log.load().is_whole)
-        self.assertEqual(log.last, 3 + JUMP)
+        self.assertEqual(log.last, 3 + LOSS_JUMP)
         log.keep("epoch", 2)
         log.commit()
         self.assertTrue(log.load().is_whole)
@@ -231,26 +231,34 @@ class LossDetectionTests(Case):
         self.assertTrue(SqliteLog(self.path, LAN).load().is_whole)
 
 
-class RetentionTests(Case):
+class RetentionTests(SqliteLogCase):
     """Retention drops a bounded amount in each turn."""
 
     def test_expiry_drops_bounded_batches_and_queries_see_the_remainder(self) -> None:
         log = self.opened()
-        for seq in range(1, 2 * SLICE + 11):
+        for seq in range(1, 2 * MAX_DROPS_PER_TURN + 11):
             log.append(A, seq, b"x", 0.0)
         log.commit()
         self.assertTrue(log.expire(1e9))
-        self.assertEqual((log.floor(A), log.first, len(log)), (SLICE + 1, SLICE + 1, SLICE + 10))
+        self.assertEqual(
+            (log.floor(A), log.first, len(log)),
+            (MAX_DROPS_PER_TURN + 1, MAX_DROPS_PER_TURN + 1, MAX_DROPS_PER_TURN + 10),
+        )
         log.commit()
         self.assertTrue(log.expire(1e9))
         self.assertFalse(log.expire(1e9))
-        self.assertEqual((log.floor(A), log.first, len(log)), (2 * SLICE + 10, 2 * SLICE + 11, 1))
+        self.assertEqual(
+            (log.floor(A), log.first, len(log)), (2 * MAX_DROPS_PER_TURN + 10, 2 * MAX_DROPS_PER_TURN + 11, 1)
+        )
         log.rollback()
-        self.assertEqual((log.floor(A), log.first, len(log)), (SLICE + 1, SLICE + 1, SLICE + 10))
+        self.assertEqual(
+            (log.floor(A), log.first, len(log)),
+            (MAX_DROPS_PER_TURN + 1, MAX_DROPS_PER_TURN + 1, MAX_DROPS_PER_TURN + 10),
+        )
 
     def test_forgotten_stream_is_hidden_at_once_and_deleted_in_batches(self) -> None:
         log = filled(filled(self.opened(), B, 1, 1), (B[0], 2), 1, 1)
-        for seq in range(1, 2 * SLICE + 11):
+        for seq in range(1, 2 * MAX_DROPS_PER_TURN + 11):
             log.append(A, seq, b"x", 0.0)
         log.commit()
         filled(log, B, 2, 2)
@@ -263,11 +271,13 @@ class RetentionTests(Case):
         whole = rows()
         log.forget(A)
         log.rollback()
-        self.assertEqual((len(log), log.floor(A, SLICE)), (2 * SLICE + 13, SLICE))
+        self.assertEqual(
+            (len(log), log.floor(A, MAX_DROPS_PER_TURN)), (2 * MAX_DROPS_PER_TURN + 13, MAX_DROPS_PER_TURN)
+        )
         log.forget(A)
         log.commit()
         self.assertEqual((len(log), log.floor(A), rows()), (3, 0, whole))
-        self.assertEqual(told(log), [(1, 1), (2, 1), (2 * SLICE + 13, 2)])
+        self.assertEqual(numbers_and_seqs(log), [(1, 1), (2, 1), (2 * MAX_DROPS_PER_TURN + 13, 2)])
         # Streams that start meanwhile are unaffected, before and after a restart.
         filled(log, A, 1, 1)
         log.close()
@@ -282,17 +292,17 @@ class RetentionTests(Case):
         self.assertEqual((rows(), len(log), seqs(log, A, 1)), (5, 5, [1]))
 
     def test_full_log_frees_room_for_several_bundles_at_once(self) -> None:
-        log = self.opened(attrs.evolve(LAN, retention_count=4 * ROOM))
-        seq, held = 4 * ROOM, list[int]()
+        log = self.opened(attrs.evolve(LAN, retention_count=4 * EVICTION_DIVISOR))
+        seq, held = 4 * EVICTION_DIVISOR, list[int]()
         filled(log, A, 1, seq)
         for _ in range(7):
             seq += 1
             filled(log, A, seq, seq)
-            held.append(4 * ROOM - len(log))
+            held.append(4 * EVICTION_DIVISOR - len(log))
         self.assertEqual(held, [4, 3, 2, 1, 0, 4, 3])
 
     def test_expiry_batches_are_limited_by_bytes(self) -> None:
-        line = bytes(SLICE_BYTES // 8)
+        line = bytes(MAX_DROP_BYTES_PER_TURN // 8)
         log = self.opened(attrs.evolve(LAN, retention_bytes=20 * len(line)))
         for seq in range(1, 21):
             log.append(A, seq, line, 0.0)
@@ -309,36 +319,41 @@ class RetentionTests(Case):
 
     def test_expiry_of_exactly_one_batch_reports_no_more_work(self) -> None:
         log = self.opened(attrs.evolve(LAN, retention_age=10.0))
-        for seq in range(1, SLICE + 11):
-            log.append(A, seq, b"x", 0.0 if seq <= SLICE else 100.0)
+        for seq in range(1, MAX_DROPS_PER_TURN + 11):
+            log.append(A, seq, b"x", 0.0 if seq <= MAX_DROPS_PER_TURN else 100.0)
         log.commit()
         self.assertFalse(log.expire(50.0))
-        self.assertEqual(log.floor(A), SLICE + 1)
+        self.assertEqual(log.floor(A), MAX_DROPS_PER_TURN + 1)
 
     def test_share_is_enforced_in_batches_and_continues_after_restart(self) -> None:
         log = filled(self.opened(), A, 1, 3)
-        for seq in range(1, 2 * SLICE + 101):
+        for seq in range(1, 2 * MAX_DROPS_PER_TURN + 101):
             log.append(B, seq, b"x", 0.0)
         log.commit()
         log.config = config = attrs.evolve(LAN, retention_count=100)
         log.keep("epoch", 1)
         log.commit()
-        self.assertEqual((log.floor(A), log.floor(B), len(log)), (1, SLICE + 1, SLICE + 103))
-        self.assertEqual(log.entries(3, MUCH)[0], LogEntry(SLICE + 3, B, 1, None, SLICE))
+        self.assertEqual((log.floor(A), log.floor(B), len(log)), (1, MAX_DROPS_PER_TURN + 1, MAX_DROPS_PER_TURN + 103))
+        self.assertEqual(
+            log.entries(3, NO_BYTE_LIMIT)[0], LogEntry(MAX_DROPS_PER_TURN + 3, B, 1, None, MAX_DROPS_PER_TURN)
+        )
         log.close()
         log = self.opened(config)
         self.assertTrue(log.expire(0.0))
-        self.assertEqual(log.floor(B), 2 * SLICE + 1)
+        self.assertEqual(log.floor(B), 2 * MAX_DROPS_PER_TURN + 1)
         log.rollback()
-        self.assertEqual((log.floor(B), len(log)), (SLICE + 1, SLICE + 103))
+        self.assertEqual((log.floor(B), len(log)), (MAX_DROPS_PER_TURN + 1, MAX_DROPS_PER_TURN + 103))
         self.assertTrue(log.expire(0.0))
         self.assertFalse(log.expire(0.0))
         log.commit()
-        self.assertEqual((log.floor(A), log.floor(B), len(log)), (1, 2 * SLICE + 4, 100))
-        self.assertEqual(log.entries(3, MUCH)[0], LogEntry(2 * SLICE + 6, B, 1, None, 2 * SLICE + 3))
+        self.assertEqual((log.floor(A), log.floor(B), len(log)), (1, 2 * MAX_DROPS_PER_TURN + 4, 100))
+        self.assertEqual(
+            log.entries(3, NO_BYTE_LIMIT)[0],
+            LogEntry(2 * MAX_DROPS_PER_TURN + 6, B, 1, None, 2 * MAX_DROPS_PER_TURN + 3),
+        )
 
     def test_share_batches_are_limited_by_bytes(self) -> None:
-        line = bytes(SLICE_BYTES // 8)
+        line = bytes(MAX_DROP_BYTES_PER_TURN // 8)
         log = filled(self.opened(), A, 1, 3)
         for seq in range(1, 21):
             log.append(B, seq, line, 0.0)
@@ -350,8 +365,10 @@ class RetentionTests(Case):
     def test_bundles_before_hole_count_towards_share_and_are_dropped(self) -> None:
         log = filled(self.opened(attrs.evolve(LAN, retention_count=6)), A, 1, 2)
         filled(filled(log, B, 1, 3), B, 10, 11)
-        self.assertEqual((log.floor(B), told(log)), (2, [(1, 1), (2, 2), (3, 1), (4, 2), (5, 3), (6, 10), (7, 11)]))
-        self.assertEqual((log.entries(2, MUCH)[0], len(log)), (LogEntry(3, B, 1, None, 1), 6))
+        self.assertEqual(
+            (log.floor(B), numbers_and_seqs(log)), (2, [(1, 1), (2, 2), (3, 1), (4, 2), (5, 3), (6, 10), (7, 11)])
+        )
+        self.assertEqual((log.entries(2, NO_BYTE_LIMIT)[0], len(log)), (LogEntry(3, B, 1, None, 1), 6))
 
     def test_committed_usage_and_dropped_ranges_survive_kill(self) -> None:
         self.run_program(
@@ -361,17 +378,19 @@ class RetentionTests(Case):
         )
         log = self.opened(attrs.evolve(LAN, retention_count=8))
         self.assertEqual((log.floor(A), log.floor(B), len(log)), (1, 5, 8))
-        self.assertEqual(log.entries(3, MUCH)[0], LogEntry(7, B, 1, None, 4))
+        self.assertEqual(log.entries(3, NO_BYTE_LIMIT)[0], LogEntry(7, B, 1, None, 4))
         filled(log, B, 10, 10)
         self.assertEqual((log.floor(A), log.floor(B), len(log)), (1, 6, 8))
 
     def test_gap_of_forgotten_stream_is_reported_without_stream(self) -> None:
         log = filled(self.opened(attrs.evolve(LAN, retention_count=4)), A, 1, 1)
         filled(filled(log, B, 1, 6), A, 2, 2)
-        self.assertEqual(log.entries(1, MUCH)[0], LogEntry(5, B, 1, None, 4))
+        self.assertEqual(log.entries(1, NO_BYTE_LIMIT)[0], LogEntry(5, B, 1, None, 4))
         log.forget(B)
         log.commit()
-        self.assertEqual([*log.entries(1, MUCH)], [LogEntry(5, ("", 0), 2, None, 5), LogEntry(8, A, 2, b".........2")])
+        self.assertEqual(
+            [*log.entries(1, NO_BYTE_LIMIT)], [LogEntry(5, ("", 0), 2, None, 5), LogEntry(8, A, 2, b".........2")]
+        )
 
     def test_spared_bundles_are_served_and_can_be_dropped_after_restart(self) -> None:
         config = attrs.evolve(LAN, retention_count=2)
@@ -380,25 +399,25 @@ class RetentionTests(Case):
         log.commit()
         log.close()
         log = self.opened(config)
-        self.assertEqual((seqs(log, A, 1), seqs(log, B, 1), told(log)), ([1], [1], []))
+        self.assertEqual((seqs(log, A, 1), seqs(log, B, 1), numbers_and_seqs(log)), ([1], [1], []))
         filled(log, B, 2, 3, 1e9)
         self.assertEqual((log.floor(A), log.floor(B), len(log)), (1, 3, 2))
 
     def test_bundles_before_hole_are_kept_until_retention_drops_them(self) -> None:
         log = filled(filled(self.opened(attrs.evolve(LAN, retention_count=4)), A, 1, 3), A, 10, 11)
-        self.assertEqual(log.entries(0, MUCH)[0].line, b".........2")
-        self.assertEqual((log.floor(A), told(log)), (2, [(2, 2), (3, 3), (4, 10), (5, 11)]))
+        self.assertEqual(log.entries(0, NO_BYTE_LIMIT)[0].line, b".........2")
+        self.assertEqual((log.floor(A), numbers_and_seqs(log)), (2, [(2, 2), (3, 3), (4, 10), (5, 11)]))
 
     def test_appending_lower_seq_replaces_later_bundles(self) -> None:
         log = filled(self.opened(), A, 1, 5)
         filled(log, A, 3, 3)
-        self.assertEqual((seqs(log, A, 1), told(log)), ([1, 2, 3], [(1, 1), (2, 2), (6, 3)]))
+        self.assertEqual((seqs(log, A, 1), numbers_and_seqs(log)), ([1, 2, 3], [(1, 1), (2, 2), (6, 3)]))
         log.skip(B, 5, 9, 0.0)
         filled(log, B, 5, 5)
         self.assertEqual(seqs(log, B, 5), [5])
 
 
-class DiskFailureTests(Case):
+class DiskFailureTests(SqliteLogCase):
     """The errors when the disk fails, and recovery afterwards."""
 
     def damaged(self, file: Path, first: int) -> None:
@@ -453,7 +472,7 @@ class DiskFailureTests(Case):
 
     @posix_only("Windows has no such limit")
     def test_file_size_limit_rolls_back_turn_and_keeps_committed_data(self) -> None:
-        said = self.run_program(
+        output = self.run_program(
             "signal.signal(signal.SIGXFSZ, signal.SIG_IGN); log.load(); filled(log, A, 1, 3)\n"
             "resource.setrlimit(resource.RLIMIT_FSIZE, (65536, resource.getrlimit(resource.RLIMIT_FSIZE)[1]))\n"
             "log.append(A, 4, bytes(100_000), 0.0)\n"
@@ -464,7 +483,7 @@ class DiskFailureTests(Case):
             "filled(log, A, 4, 4); print(seqs(log, A, 1), log.last)"
         )
         self.assertEqual(
-            said.splitlines(),
+            output.splitlines(),
             [
                 f"Cannot read or write the log {self.path}. Check its disk.",
                 "[1, 2, 3] 3",
@@ -476,13 +495,13 @@ class DiskFailureTests(Case):
     @posix_only("Windows has no such limit")
     def test_large_turn_needs_no_temporary_file(self) -> None:
         """A container may have no writable folder for one."""
-        said = self.run_program(
+        output = self.run_program(
             "log.load(); filled(log, A, 1, 3); free = os.dup(0); os.close(free)\n"
             "resource.setrlimit(resource.RLIMIT_NOFILE, (free, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))\n"
             "for seq in range(4, 14): log.append(A, seq, b'%d' % seq + bytes(250_000), 0.0)\n"
             "log.withdraw(A, 13); log.commit(); print(len(log), log.last)"
         )
-        self.assertEqual(said, "12 13\n")
+        self.assertEqual(output, "12 13\n")
 
     def test_read_only_disk_is_reported_for_existing_and_new_log(self) -> None:
         disk = Disk(self.folder / "disk", 1024)
@@ -542,7 +561,7 @@ class DiskFailureTests(Case):
 
     def test_damaged_index_without_segments_fails_at_every_load(self) -> None:
         filled(self.opened(), A, 1, 500, size=100).close()
-        Segments(self.path).remove(1)
+        SegmentFiles(self.path).remove(1)
         self.damaged(self.path, 4096)
         for _ in range(2):
             self.fails(SqliteLog(self.path, LAN).load, "is damaged", "Move it")
@@ -550,7 +569,7 @@ class DiskFailureTests(Case):
     def test_damaged_schema_fails_unless_it_can_be_salvaged(self) -> None:
         """An oversized length also counts as damage."""
         filled(self.opened(), A, 1, 5).close()
-        Segments(self.path).remove(1)
+        SegmentFiles(self.path).remove(1)
         whole = self.path.read_bytes()
         self.path.write_bytes(whole.replace(b"floor INTEGER", b"xloor INTEGER"))
         self.fails(SqliteLog(self.path, LAN).load, "is damaged", "Move it")
@@ -570,7 +589,7 @@ class DiskFailureTests(Case):
         for number, change in enumerate(changes):
             path = self.folder / f"{number}"
             filled(self.opened(path=path), A, 1, 5).close()
-            Segments(path).remove(1)
+            SegmentFiles(path).remove(1)
             with contextlib.closing(sqlite3.connect(path)) as database:
                 database.execute(change)
                 database.commit()
@@ -598,17 +617,17 @@ class DiskFailureTests(Case):
             database.execute("UPDATE entries SET line = 7 WHERE seq = 3")
             database.commit()
         log = self.opened()
-        self.fails(lambda: log.read(A, 1, MUCH), "is damaged")
-        self.fails(lambda: log.entries(0, MUCH), "is damaged")
+        self.fails(lambda: log.read(A, 1, NO_BYTE_LIMIT), "is damaged")
+        self.fails(lambda: log.entries(0, NO_BYTE_LIMIT), "is damaged")
 
     def test_damaged_segment_fails_every_affected_read_but_no_other(self) -> None:
         filled(self.opened(), A, 1, 500, size=100).close()
-        with open(Segments(self.path).name(1), "r+b") as out:
+        with open(SegmentFiles(self.path).path_of(1), "r+b") as out:
             out.seek(out.read().index(b".250") // 4096 * 4096)
             out.write(b"\x5a" * 4096)
         log = self.opened()
         for _ in range(2):
-            self.fails(lambda: log.read(A, 1, MUCH), "is damaged")
+            self.fails(lambda: log.read(A, 1, NO_BYTE_LIMIT), "is damaged")
         self.assertEqual(seqs(log, A, 1, 1), [1])
 
     def test_entry_of_unknown_stream_is_damage(self) -> None:
@@ -617,12 +636,12 @@ class DiskFailureTests(Case):
             database.execute("UPDATE streams SET id = id + 1")
         database.close()
         log = self.opened()
-        for call in (lambda: log.entries(0, MUCH), lambda: log.expire(1e9), lambda: log.history(0.0, None, 5)):
+        for call in (lambda: log.entries(0, NO_BYTE_LIMIT), lambda: log.expire(1e9), lambda: log.history(0.0, None, 5)):
             self.fails(call, "is damaged")
 
     def test_empty_state_table_is_damage(self) -> None:
         self.opened().close()
-        Segments(self.path).remove(1)
+        SegmentFiles(self.path).remove(1)
         with sqlite3.connect(self.path) as database:
             database.execute("DELETE FROM state")
         database.close()

@@ -6,9 +6,9 @@ import sqlite3
 from typing import Any
 
 from tests.logs import logged, texts
-from tests.store.log.test_logs import MUCH, A, filled
+from tests.store.log.test_logs import NO_BYTE_LIMIT, A, filled
 from tests.store.log.test_replay import ReplayCase
-from twisted_p2p.store.log.checkpoints import Checkpoints
+from twisted_p2p.store.log.checkpoints import Checkpointer
 from twisted_p2p.system import disk
 
 
@@ -18,7 +18,7 @@ class SyncErrorTests(ReplayCase):
     def setUp(self) -> None:
         """A log with three bundles."""
         super().setUp()
-        self.log = filled(self.next()[0], A, 1, 3)
+        self.log = filled(self.reopen()[0], A, 1, 3)
         self.events = logged(self)
 
     def sync_with_error(self, name: str, number: int) -> None:
@@ -50,13 +50,13 @@ class SyncErrorTests(ReplayCase):
         written = self.record_writes()
         self.log.load()
         self.assertEqual((written, len(self.log)), ([self.segment().read_bytes()], 3))
-        self.assertEqual(len(filled(self.log, A, 4, 4).read(A, 1, MUCH)), 4)
+        self.assertEqual(len(filled(self.log, A, 4, 4).read(A, 1, NO_BYTE_LIMIT)), 4)
 
     def test_later_sync_proves_nothing(self) -> None:
         """After a failed fsync, a successful one does not mark the segment as being on the disk."""
         self.sync_with_error("sync", errno.EIO)
         self.log._checkpoints._move("NORMAL")
-        self.assertEqual(self.log._checkpoints.sound, 0)
+        self.assertEqual(self.log._checkpoints.first_unsynced, 0)
 
     def test_error_before_closing_is_logged(self) -> None:
         """An error that no commit has reported is logged, and the segment is written again."""
@@ -78,21 +78,21 @@ class SyncErrorTests(ReplayCase):
         patch.restore()
         [warning] = texts(self.events)
         self.assertIn("not closed cleanly", warning)
-        self.assertFalse(self.next("another start")[1].is_whole)
+        self.assertFalse(self.reopen("another start")[1].is_whole)
 
     def test_checkpoint_error_fails_the_next_commit(self) -> None:
         """An I/O error of SQLite in the thread is reported too, also by a turn that changes nothing."""
 
-        def fail(checkpoints: Checkpoints, synchronous: str, is_busy: bool) -> None:
+        def fail(checkpoints: Checkpointer, synchronous: str, is_busy: bool) -> None:
             raise sqlite3.OperationalError("disk I/O error")
 
-        self.patch(Checkpoints, "_checkpoint", fail)
+        self.patch(Checkpointer, "_checkpoint", fail)
         self.log._checkpoints._move("NORMAL")
         self.fails(self.log.commit, "Check its disk")
 
     def test_lack_of_descriptors_only_postpones_the_sync(self) -> None:
         """A peer that has no file descriptor left keeps running."""
         self.sync_with_error("open_file", errno.EMFILE)
-        self.assertEqual((len(filled(self.log, A, 4, 4)), self.log._checkpoints.sound), (4, 0))
+        self.assertEqual((len(filled(self.log, A, 4, 4)), self.log._checkpoints.first_unsynced), (4, 0))
         self.log._checkpoints._move("NORMAL")
-        self.assertEqual(self.log._checkpoints.sound, 1)
+        self.assertEqual(self.log._checkpoints.first_unsynced, 1)

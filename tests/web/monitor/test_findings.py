@@ -9,19 +9,19 @@ from typing import Any
 from prometheus_client.parser import text_string_to_metric_families
 from twisted.trial.unittest import SynchronousTestCase
 
-from tests.web.client import Answer, connect
-from twisted_p2p.core.actions import Fork, Gap, Objection, Refused
-from twisted_p2p.core.directory.reachability import hidden
+from tests.web.client import HttpResponse, connect
+from twisted_p2p.core.actions import AdmissionRefused, Fork, Gap, RefusalReason
+from twisted_p2p.core.directory.reachability import behind_nat
 from twisted_p2p.core.interfaces import LogEntry
-from twisted_p2p.core.links.access import Access
+from twisted_p2p.core.links.access import AccessRules
 from twisted_p2p.core.wire import bundle_line
 from twisted_p2p.errors import LogError
 from twisted_p2p.testing import MemoryNetwork
 from twisted_p2p.web.api import make_root
 from twisted_p2p.web.monitor import findings
-from twisted_p2p.web.monitor.findings import CODES
-from twisted_p2p.web.monitor.overview import Overview
-from twisted_p2p.web.monitor.vitals import Disk, Lag, Rate, agreed, time_of
+from twisted_p2p.web.monitor.findings import WARNING_DELAYS
+from twisted_p2p.web.monitor.overview import NodeOverview
+from twisted_p2p.web.monitor.vitals import DiskSpaceMonitor, LoopLag, RateMeter, median_offset, time_of
 
 DOCS = Path(__file__).resolve().parents[3] / "docs" / "operate"
 
@@ -35,9 +35,9 @@ class FindingsCase(SynchronousTestCase):
     def begin(self, *keys: bytes) -> None:
         """Create a network with these keys."""
         self.network = MemoryNetwork()
-        self.network.world.access = Access(keys)
+        self.network.world.access = AccessRules(keys)
         self.ann = self.network.node(about={"nick": "ann"})
-        self.overview = Overview(self.ann, self.network.world.seconds)
+        self.overview = NodeOverview(self.ann, self.network.world.seconds)
         self.findings = self.overview.findings
         self.vitals = self.findings.vitals
         self.bob = self.network.node()
@@ -45,7 +45,7 @@ class FindingsCase(SynchronousTestCase):
         self.overview.start()
         self.network.advance(2.5)
 
-    def get(self, path: str) -> Answer:
+    def get(self, path: str) -> HttpResponse:
         connection = connect(make_root(self.overview))
         connection.send("GET", path)
         return connection.answer
@@ -58,8 +58,8 @@ class FindingsCase(SynchronousTestCase):
         (check,) = [check for check in self.get("/api/doctor").json if check["check"] == "clock"]
         return check["ok"], check["text"]
 
-    def refuse(self, why: Objection) -> None:
-        self.network._peers[self.ann].refused.append(Refused("", "192.0.2.1", why))
+    def refuse(self, why: RefusalReason) -> None:
+        self.network._peers[self.ann].refused.append(AdmissionRefused("", "192.0.2.1", why))
 
     def metrics(self) -> dict[Any, float]:
         """Parse the metrics as Prometheus does, and return the values by name and labels."""
@@ -81,7 +81,7 @@ class WarningTests(FindingsCase):
 
     def test_failed_join_warns_with_the_cause_after_ten_seconds(self) -> None:
         node = self.network.node(start=False)
-        self.overview = Overview(node, self.network.world.seconds)
+        self.overview = NodeOverview(node, self.network.world.seconds)
         self.network.kill(self.ann)
         self.network.kill(self.bob)
         node.startService()
@@ -119,7 +119,9 @@ class WarningTests(FindingsCase):
     def test_web_page_handles_every_warning_code(self) -> None:
         page = (Path(findings.__file__).parents[1] / "static" / "reasons.js").read_text()
         told = page.partition("CAUSES = {")[2].partition("const describePeers")[0]
-        self.assertEqual({code for code in CODES if f"  {code}: [" not in told and f'"{code}"' not in told}, set())
+        self.assertEqual(
+            {code for code in WARNING_DELAYS if f"  {code}: [" not in told and f'"{code}"' not in told}, set()
+        )
 
     def test_no_warning_after_all_other_peers_leave_gracefully(self) -> None:
         self.network.result(self.bob.stopService())
@@ -127,9 +129,9 @@ class WarningTests(FindingsCase):
         self.assertEqual(self.codes(), [])
 
     def test_one_off_events_warn_for_an_hour_and_stay_in_the_counters(self) -> None:
-        self.ann._Node__parts.told(Gap(self.bob.peer, 1, 1, 2))
-        self.ann._Node__parts.told(Fork(self.ann.peer, 1, 1, b"", b""))
-        self.refuse(Objection.WRONG_KEY)
+        self.ann._Node__parts.on_shell_event(Gap(self.bob.peer, 1, 1, 2))
+        self.ann._Node__parts.on_shell_event(Fork(self.ann.peer, 1, 1, b"", b""))
+        self.refuse(RefusalReason.WRONG_KEY)
         self.assertEqual(self.codes(), [])
         self.network.advance(1.5)
         self.assertEqual(self.codes(), ["gap", "key-copied", "wrong-key"])
@@ -145,23 +147,23 @@ class WarningTests(FindingsCase):
         ann, bob = (self.network._peers[node] for node in (self.ann, self.bob))
         for keys in ((old, new), (new, old)):
             for peer in (ann, bob):
-                peer.admit(Access(keys))
-        ann.admit(Access((new,)))
+                peer.admit(AccessRules(keys))
+        ann.admit(AccessRules((new,)))
         self.network.advance(60.0)
         self.assertEqual(self.metrics()["p2p_refused_total", ("reason", "key_retired")], 1)
         self.assertEqual((self.codes(), len(self.vitals.state.neighbours)), ([], 1))
-        bob.admit(Access((old,)))
+        bob.admit(AccessRules((old,)))
         self.network.advance(60.0)
         self.assertIn("wrong-key", self.codes())
 
     def test_missing_network_key_warns_until_a_key_is_set(self) -> None:
         core = self.ann.shell.core
-        core.lives.had_key = True
+        core.restart_state.had_key = True
         self.network.advance(1.5)
         self.assertEqual(self.codes(), ["no-key"])
         (check,) = [check for check in self.get("/api/doctor").json if check["check"] == "keys"]
         self.assertIn("--network-key-file", check["do"])
-        core.links.access = Access((b"k" * 32,))
+        core.links.access = AccessRules((b"k" * 32,))
         self.network.advance(1.5)
         self.assertEqual(self.codes(), [])
 
@@ -185,21 +187,21 @@ class WarningTests(FindingsCase):
         for _ in range(60):
             self.network.advance(1.0)
             self.assertNotIn("clock", self.codes())
-        self.assertEqual(self.overview.figures.heard, 1)
+        self.assertEqual(self.overview.figures.received_count, 1)
 
     def test_log_failure_suppresses_the_not_joined_warning(self) -> None:
         shell = self.ann.shell
         shell.failure = LogError("The disk is full.")  # type: ignore[attr-defined]  # as in the socket shell
-        shell.core.belonging.member_since = None
+        shell.core.join_state.member_since = None
         self.network.advance(12.0)
         self.assertEqual(self.codes(), ["log-failed"])
 
     def test_unreachable_warning_names_the_peers_whose_dials_failed(self) -> None:
         core = self.ann.shell.core
-        core.membership.standing = hidden()
+        core.membership.reachability = behind_nat()
         self.network.advance(12.0)
         self.assertIn("Outside peers cannot connect to ", self.get("/api/status").json["warnings"][0]["text"])
-        core.reach.in_vain.update({self.bob.peer: None, "c" * 64: None})
+        core.reach.failed_diallers.update({self.bob.peer: None, "c" * 64: None})
         self.network.advance(1.0)
         (check,) = [check for check in self.get("/api/doctor").json if check["check"] == "reachable"]
         self.assertTrue(check["text"].startswith(f"{self.bob.peer[:8]} and cccccccc cannot connect to "), check)
@@ -223,7 +225,7 @@ class MetricsTests(FindingsCase):
         self.network.result(self.bob.broadcast("c"))
         self.network.advance(1.0)
         metrics = self.metrics()
-        self.assertEqual({name[1][1] for name in metrics if name[0] == "p2p_warning"}, {*CODES})
+        self.assertEqual({name[1][1] for name in metrics if name[0] == "p2p_warning"}, {*WARNING_DELAYS})
         self.assertEqual((metrics["p2p_peers",], metrics["p2p_neighbours",], metrics["p2p_ready",]), (2, 1, 1))
         self.assertEqual(metrics["p2p_messages_total", ("direction", "in")], 1)
         self.assertEqual(metrics["p2p_messages_total", ("direction", "out")], 2)
@@ -232,7 +234,7 @@ class MetricsTests(FindingsCase):
         self.assertEqual(metrics["p2p_loop_lag_seconds_bucket", ("le", "+Inf")], metrics["p2p_loop_lag_seconds_count",])
 
     def test_alerts_and_dashboard_use_only_exported_metrics(self) -> None:
-        self.refuse(Objection.DENIED)
+        self.refuse(RefusalReason.DENIED)
         self.vitals.disk.free = 1
         known = {name[0] for name in self.metrics()}
         alerts = (DOCS / "alerts.yml").read_text()
@@ -254,7 +256,7 @@ class MetricsTests(FindingsCase):
     def test_peer_without_neighbours_becomes_ready_after_the_grace_period(self) -> None:
         self.network.kill(self.bob)
         self.network.advance(2.0)
-        alone = Overview(self.ann, self.network.world.seconds).findings
+        alone = NodeOverview(self.ann, self.network.world.seconds).findings
         self.network.advance(5.0)
         self.assertEqual((self.ann.connections, alone.is_ready), ([], False))
         self.network.advance(31.0)
@@ -265,7 +267,7 @@ class VitalsTests(SynchronousTestCase):
     """Unit tests for the individual measurements."""
 
     def test_lag_average_dampens_one_pause_but_tracks_sustained_lag(self) -> None:
-        lag = Lag()
+        lag = LoopLag()
         lag.add(10.0)
         self.assertLess(lag.recent, 2.0)
         for _ in range(30):
@@ -274,10 +276,10 @@ class VitalsTests(SynchronousTestCase):
         self.assertEqual(lag.counts, [0, 0, 0, 0, 30, 1])
 
     def test_time_until_disk_full_is_estimated_after_enough_observation(self) -> None:
-        disk = Disk(None, free=3_600_000)
+        disk = DiskSpaceMonitor(None, free=3_600_000)
         for minute in range(61):
             disk.free = 3_600_000 - minute * 30_000
-            disk.note(minute * 60.0)
+            disk.record(minute * 60.0)
             if minute == 5:
                 self.assertEqual(disk.full_in(300.0), float("inf"))
             if minute == 20:
@@ -293,25 +295,25 @@ class VitalsTests(SynchronousTestCase):
 
     def low(self, total: int, *free: int) -> list[bool]:
         """Return `is_low` for each of the `free` values on a disk of `total` bytes."""
-        sizes, disk, found = [*free], Disk(Path()), []
+        sizes, disk, found = [*free], DiskSpaceMonitor(Path()), []
         self.patch(shutil, "disk_usage", lambda _: (total, total - sizes[0], sizes.pop(0)))
         for second in range(len(free)):
-            disk.look(float(second))
+            disk.measure(float(second))
             found.append(disk.is_low)
         return found
 
     def test_rate_is_averaged_only_over_the_time_since_the_start(self) -> None:
-        rate = Rate()
-        rate.look(0, 100.0)
-        self.assertEqual((rate.a_second(10, 101.0), rate.a_second(200, 110.0)), (2.0, 20.0))
+        rate = RateMeter()
+        rate.record(0, 100.0)
+        self.assertEqual((rate.per_second(10, 101.0), rate.per_second(200, 110.0)), (2.0, 20.0))
         for second in range(101, 300):
-            rate.look((second - 100) * 20, float(second))
-        self.assertEqual(rate.a_second(4_000, 300.0), 20.0)
+            rate.record((second - 100) * 20, float(second))
+        self.assertEqual(rate.per_second(4_000, 300.0), 20.0)
 
     def test_median_offset_ignores_one_wrong_clock(self) -> None:
-        self.assertIsNone(agreed([]))
-        self.assertEqual(agreed([0.1, 4000.0, 0.2]), 0.2)
-        self.assertEqual((agreed([4000.0, 0.1]), agreed([-4000.0, -0.1])), (0.1, -0.1))
+        self.assertIsNone(median_offset([]))
+        self.assertEqual(median_offset([0.1, 4000.0, 0.2]), 0.2)
+        self.assertEqual((median_offset([4000.0, 0.1]), median_offset([-4000.0, -0.1])), (0.1, -0.1))
 
     def test_undecodable_log_entry_has_no_timestamp(self) -> None:
         for messages in (b"[]", b"[1]", b'[{"time":"x"}]'):

@@ -9,20 +9,20 @@ from twisted.internet.defer import CancelledError
 from twisted.trial.unittest import SynchronousTestCase
 
 from twisted_p2p import NotRunning
-from twisted_p2p.core.broadcast.waves import short
+from twisted_p2p.core.broadcast.waves import short_id
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.pull.failures import BadReply
 from twisted_p2p.nodes.pull.replies import decode
-from twisted_p2p.nodes.topology import MAP
+from twisted_p2p.nodes.topology import MAP_TOPIC
 from twisted_p2p.testing import MemoryNetwork
-from twisted_p2p.web.monitor.map import EVERY, Map, Outlined, find_ways, join_links
+from twisted_p2p.web.monitor.map import MIN_POLL_INTERVAL, TopologyMap, TopologyResponse, find_paths, merge_links
 
 A, B, C, D = (digit * 64 for digit in "abcd")
-PEERS = {short(peer): peer for peer in (A, B, C, D)}
+PEERS = {short_id(peer): peer for peer in (A, B, C, D)}
 
 
-def answer(tree: tuple[str, ...] = (), other: tuple[str, ...] = (), trips: tuple[int, ...] = ()) -> Outlined:
-    return Outlined("".join(map(short, tree)), "".join(map(short, other)), [*trips])
+def answer(tree: tuple[str, ...] = (), other: tuple[str, ...] = (), trips: tuple[int, ...] = ()) -> TopologyResponse:
+    return TopologyResponse("".join(map(short_id, tree)), "".join(map(short_id, other)), [*trips])
 
 
 class MergeLinksTests(SynchronousTestCase):
@@ -30,14 +30,14 @@ class MergeLinksTests(SynchronousTestCase):
 
     def test_tree_link_needs_both_ends_and_uses_the_lower_rtt(self) -> None:
         answers = {A: answer((B,), (C,), (7, -1)), B: answer((A, C), trips=(9, 3)), C: answer((A,), (B,))}
-        self.assertEqual(join_links(answers, PEERS), ({(A, B): 7}, {(A, C): -1, (B, C): 3}))
+        self.assertEqual(merge_links(answers, PEERS), ({(A, B): 7}, {(A, C): -1, (B, C): 3}))
 
     def test_link_to_a_silent_peer_is_taken_from_the_other_end(self) -> None:
-        self.assertEqual(join_links({A: answer((B,), trips=(5,))}, PEERS), ({(A, B): 5}, {}))
+        self.assertEqual(merge_links({A: answer((B,), trips=(5,))}, PEERS), ({(A, B): 5}, {}))
 
     def test_unconfirmed_self_and_unknown_links_are_dropped(self) -> None:
-        self.assertEqual(join_links({A: answer((B, A, B), (B,)), B: answer()}, PEERS), ({}, {}))
-        self.assertEqual(join_links({A: answer(("f" * 64,))}, PEERS), ({}, {}))
+        self.assertEqual(merge_links({A: answer((B, A, B), (B,)), B: answer()}, PEERS), ({}, {}))
+        self.assertEqual(merge_links({A: answer(("f" * 64,))}, PEERS), ({}, {}))
 
     def test_malformed_response_is_rejected(self) -> None:
         for wrong in (
@@ -53,17 +53,17 @@ class MergeLinksTests(SynchronousTestCase):
             {"trips": [10**400]},
             {"trips": [-(10**400)]},
         ):
-            self.assertRaises(BadReply, decode, json.dumps(wrong).encode(), Outlined)
-        self.assertEqual(decode(b'{"tree": "x", "more": 1}', Outlined), Outlined("x"))
+            self.assertRaises(BadReply, decode, json.dumps(wrong).encode(), TopologyResponse)
+        self.assertEqual(decode(b'{"tree": "x", "more": 1}', TopologyResponse), TopologyResponse("x"))
 
 
 class FindPathsTests(SynchronousTestCase):
     """Tests for the path of a broadcast to each peer."""
 
     def test_path_follows_the_tree_and_sums_the_rtts(self) -> None:
-        ways = find_ways(A, {(A, B): 10, (B, C): 5}, {(A, C): 1})
+        ways = find_paths(A, {(A, B): 10, (B, C): 5}, {(A, C): 1})
         self.assertEqual(
-            [(ways[peer].through, ways[peer].hops, ways[peer].trip) for peer in (A, B, C)],
+            [(ways[peer].through, ways[peer].hops, ways[peer].rtt) for peer in (A, B, C)],
             [
                 ("", 0, 0.0),
                 (A, 1, 0.01),
@@ -72,7 +72,7 @@ class FindPathsTests(SynchronousTestCase):
         )
 
     def test_non_tree_link_bridges_a_cut_and_disconnected_peers_have_no_path(self) -> None:
-        ways = find_ways(A, {(A, B): 10, (C, D): 5}, {(B, C): -1})
+        ways = find_paths(A, {(A, B): 10, (C, D): 5}, {(B, C): -1})
         self.assertEqual(
             [(peer, way.through, way.hops) for peer, way in ways.items()],
             [
@@ -82,8 +82,8 @@ class FindPathsTests(SynchronousTestCase):
                 (D, C, 3),
             ],
         )
-        self.assertIsNone(ways[D].trip)
-        self.assertEqual({*find_ways(A, {(C, D): 1}, {})}, {A})
+        self.assertIsNone(ways[D].rtt)
+        self.assertEqual({*find_paths(A, {(C, D): 1}, {})}, {A})
 
 
 class TopologyMapTests(SynchronousTestCase):
@@ -98,7 +98,7 @@ class TopologyMapTests(SynchronousTestCase):
                 node.broadcast("hello")
             self.network.advance(1)
         self.asked = 0
-        self.map = Map(self.nodes[0], self.network.world.seconds)
+        self.map = TopologyMap(self.nodes[0], self.network.world.seconds)
         ask = self.nodes[0].puller.poll
 
         def poll(*arguments: Any, **named: Any) -> Any:
@@ -107,13 +107,13 @@ class TopologyMapTests(SynchronousTestCase):
 
         self.nodes[0].puller.poll = poll  # type: ignore[method-assign]
 
-    def look(self) -> Any:
-        return self.network.result(self.map.look())
+    def get_snapshot(self) -> Any:
+        return self.network.result(self.map.get_snapshot())
 
     def test_snapshot_has_all_links_a_spanning_tree_and_a_path_to_every_peer(self) -> None:
-        picture = self.look()
-        everybody = {node.peer for node in self.nodes}
-        self.assertEqual({*picture.ways}, everybody)
+        picture = self.get_snapshot()
+        all_peers = {node.peer for node in self.nodes}
+        self.assertEqual({*picture.paths}, all_peers)
         self.assertEqual(len(picture.tree), 9)
         links = {(min(a, b), max(a, b)) for a, b in self.real_links()}
         self.assertEqual({*picture.tree, *picture.other}, links)
@@ -122,11 +122,11 @@ class TopologyMapTests(SynchronousTestCase):
         return [(node.peer, str(other["peer"])) for node in self.nodes for other in node.connections]
 
     def test_json_links_index_a_peer_list_that_starts_with_the_local_peer(self) -> None:
-        facts = self.network.result(self.map.look()).facts()
+        facts = self.network.result(self.map.get_snapshot()).facts()
         peers = [peer["peer"] for peer in facts["peers"]]
         self.assertEqual(peers[0], self.nodes[0].peer)
-        told = {frozenset(peers[end] for end in link.ends) for link in facts["links"]}
-        self.assertEqual(told, {frozenset(link) for link in self.real_links()})
+        reported = {frozenset(peers[end] for end in link.ends) for link in facts["links"]}
+        self.assertEqual(reported, {frozenset(link) for link in self.real_links()})
         for peer in facts["peers"][1:]:
             self.assertEqual(facts["peers"][peer["through"]]["hops"], peer["hops"] - 1)
             self.assertTrue(0 < peer["trip"] < 0.1, peer)
@@ -134,46 +134,46 @@ class TopologyMapTests(SynchronousTestCase):
     def test_peers_are_polled_only_on_request(self) -> None:
         self.network.advance(60)
         self.assertEqual(self.asked, 0)
-        self.look()
+        self.get_snapshot()
         self.network.advance(60)
         self.assertEqual(self.asked, 1)
 
     def test_concurrent_and_repeated_requests_share_one_poll(self) -> None:
-        looks = [self.map.look() for _ in range(5)]
+        looks = [self.map.get_snapshot() for _ in range(5)]
         gone = looks.pop()
         gone.cancel()
         self.failureResultOf(gone, CancelledError)
         pictures = [self.network.result(look) for look in looks]
         self.assertEqual(len({id(picture) for picture in pictures}), 1)
-        self.network.advance(EVERY / 2)
-        self.assertIs(self.look(), pictures[0])
+        self.network.advance(MIN_POLL_INTERVAL / 2)
+        self.assertIs(self.get_snapshot(), pictures[0])
         self.assertEqual(self.asked, 1)
-        self.network.advance(EVERY)
-        self.assertIsNot(self.look(), pictures[0])
+        self.network.advance(MIN_POLL_INTERVAL)
+        self.assertIsNot(self.get_snapshot(), pictures[0])
         self.assertEqual(self.asked, 2)
 
     def test_frozen_peer_times_out_but_stays_on_the_map(self) -> None:
         self.network.freeze(self.nodes[5])
-        picture = self.look()
+        picture = self.get_snapshot()
         self.assertNotIn(self.nodes[5].peer, picture.answers)
-        self.assertIn(self.nodes[5].peer, picture.ways)
+        self.assertIn(self.nodes[5].peer, picture.paths)
 
     def test_time_behind_accumulates_across_polls(self) -> None:
         behind = self.nodes[3]
-        behind.directs._own = {MAP: lambda _: {**behind.outline.answer(), "behind": 5}}  # type: ignore[dict-item]
-        self.look()
+        behind.directs._own = {MAP_TOPIC: lambda _: {**behind.outline.answer(), "behind": 5}}  # type: ignore[dict-item]
+        self.get_snapshot()
         self.network.advance(6)
-        picture = self.look()
+        picture = self.get_snapshot()
         self.assertEqual(picture.answers[behind.peer].behind, 5)
         self.assertEqual([*picture.behind_for], [behind.peer])
         self.assertTrue(6 <= picture.behind_for[behind.peer] < 7)
 
     def test_requests_fail_when_the_node_stops(self) -> None:
-        look = self.map.look()
+        look = self.map.get_snapshot()
         self.nodes[0].stopService()
         self.failureResultOf(look, NotRunning)
         self.network.advance(10)
-        self.failureResultOf(self.map.look(), NotRunning)
+        self.failureResultOf(self.map.get_snapshot(), NotRunning)
 
 
 class LargeNetworkTests(SynchronousTestCase):
@@ -190,4 +190,4 @@ class LargeNetworkTests(SynchronousTestCase):
             outline = MemoryNetwork().node().outline
 
         many: Node = Many()  # type: ignore[assignment]
-        self.assertEqual(Map(many, lambda: 0.0)._draw({}).every, 20.0)
+        self.assertEqual(TopologyMap(many, lambda: 0.0)._build_snapshot({}).every, 20.0)

@@ -5,10 +5,10 @@ from twisted.internet.defer import Deferred
 
 from tests.web.monitor.test_findings import FindingsCase
 from twisted_p2p.nodes.pull.health import FAILURES_REPORTED, STALLED_AFTER
-from twisted_p2p.nodes.pull.job import Job
+from twisted_p2p.nodes.pull.job import PullJob
 from twisted_p2p.nodes.pull.source import Source
 
-JOB = Job("dictionary", "scores", "p2p-test")
+JOB = PullJob("dictionary", "scores", "p2p-test")
 
 
 class SyncWarningTests(FindingsCase):
@@ -21,7 +21,7 @@ class SyncWarningTests(FindingsCase):
 
     def test_job_without_progress_warns_until_it_ends(self) -> None:
         """The warning names the job and the silent peer."""
-        self.bob.directs.answer_own(JOB.topic, lambda request: Deferred())
+        self.bob.directs.set_internal_handler(JOB.topic, lambda request: Deferred())
 
         async def work(source: Source) -> bool:
             return bool(await source.ask(None, bool))
@@ -46,7 +46,7 @@ class SyncWarningTests(FindingsCase):
     def test_repeated_failures_give_one_printable_warning(self) -> None:
         """Other jobs are counted, and a peer's error text cannot control the terminal."""
         for name in ["a", "b", "c"] * FAILURES_REPORTED:
-            self.ann.puller.health.record_failure(Job("file", name, JOB.topic), {self.bob.peer: "no\x1b[2J"})
+            self.ann.puller.health.record_failure(PullJob("file", name, JOB.topic), {self.bob.peer: "no\x1b[2J"})
         self.network.advance(2)
         [warning] = self.get("/api/status").json["warnings"]
         self.assertTrue(warning["text"].isprintable())

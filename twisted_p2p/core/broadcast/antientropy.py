@@ -18,27 +18,27 @@ import msgspec
 
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Reason
-from twisted_p2p.core.broadcast.baseline import Baseline, facts
+from twisted_p2p.core.broadcast.baseline import Baseline, membership_frame
 from twisted_p2p.core.broadcast.catchup import CatchUp
-from twisted_p2p.core.broadcast.flow import Flow
-from twisted_p2p.core.broadcast.positions import Positions
+from twisted_p2p.core.broadcast.flow import LinkFlow
+from twisted_p2p.core.broadcast.positions import StreamPositions
 from twisted_p2p.core.broadcast.push import EagerPush
 from twisted_p2p.core.directory.digest import BUCKETS, differing
 from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.interfaces import Stream
 from twisted_p2p.core.links.link import Link
-from twisted_p2p.core.links.links import Links
-from twisted_p2p.core.turn import Turn
+from twisted_p2p.core.links.links import LinkManager
+from twisted_p2p.core.turn import TurnContext
 from twisted_p2p.core.wire import Digest, NodesInNetwork, Position, Roots
 
 Hashes = dict[int, str]
 
-_LOOKS = 4
+_PARTITION_ROUNDS = 4
 """The number of comparison rounds without progress after which two peers assume a network partition."""
 
 
 @attrs.define(eq=False, repr=False)
-class Sync:
+class InitialSync:
     """The state of the first comparison on a neighbour link.
 
     Attributes:
@@ -49,12 +49,12 @@ class Sync:
         received: The positions that the neighbour sent.
     """
 
-    flow: Flow
+    flow: LinkFlow
     ours: Hashes
     theirs: Hashes | None = None
     own: int = 1
-    told: dict[Stream, int] | None = None
-    heard: dict[Stream, int] = attrs.field(factory=dict)
+    sent: dict[Stream, int] | None = None
+    received: dict[Stream, int] = attrs.field(factory=dict)
 
 
 @attrs.define(eq=False, repr=False)
@@ -71,133 +71,133 @@ class Comparison:
 
     ours: dict[Stream, int] = attrs.field(factory=dict)
     theirs: dict[Stream, int] = attrs.field(factory=dict)
-    looks: int = 0
-    told: dict[Stream, int] = attrs.field(factory=dict)
+    rounds: int = 0
+    received: dict[Stream, int] = attrs.field(factory=dict)
     buckets: list[int] = attrs.field(factory=list)
 
 
 @attrs.define(eq=False, repr=False)
-class AntiEntropy:
+class GossipAntiEntropy:
     """Compares the local directory and positions with those of other peers, so that all peers converge."""
 
-    turn: Turn
+    turn: TurnContext
     membership: Membership
-    links: Links
-    positions: Positions
-    spread: EagerPush
+    links: LinkManager
+    positions: StreamPositions
+    push: EagerPush
     catchup: CatchUp
     baseline: Baseline
-    on_split: Callable[[Link], None]
+    on_partition: Callable[[Link], None]
     """Called with a link to a non-neighbour that is on the other side of a network partition."""
     on_live: Callable[[], None]
     """Called when a neighbour link has finished its initial sync and can carry bundles."""
-    _syncs: dict[int, Sync] = attrs.field(factory=dict)
-    _compared: dict[int, Comparison] = attrs.field(factory=dict)
+    _syncs: dict[int, InitialSync] = attrs.field(factory=dict)
+    _comparisons: dict[int, Comparison] = attrs.field(factory=dict)
 
     def start(self) -> None:
         """Schedule the next periodic comparison with a random neighbour."""
-        self.turn.now_and_then(self.turn.config.sync_interval, self._compare_with_neighbour)
+        self.turn.after_about(self.turn.config.sync_interval, self._compare_with_neighbour)
 
     # --- initial sync on a new neighbour link
 
-    def neighbour_up(self, link: Link) -> None:
+    def on_neighbour_up(self, link: Link) -> None:
         """Compare directories with a new neighbour now, and positions once both ends have a baseline."""
-        self.spread.sender.open(link)
-        self._compared.pop(link.id, None)
+        self.push.sender.open(link)
+        self._comparisons.pop(link.id, None)
         self.links.send(link, self._roots(answer=False))
         if link.baseline and not self.baseline.is_member:
-            self.baseline.ask(link)
-        elif self.baseline.is_there:
-            self._begin(link)
+            self.baseline.request_from(link)
+        elif self.baseline.is_ready:
+            self._start_sync(link)
 
-    def lost(self, link: Link) -> None:
+    def on_link_lost(self, link: Link) -> None:
         """Drop all broadcast state of a closed link."""
         self._syncs.pop(link.id, None)
-        self._compared.pop(link.id, None)
-        self.spread.sender.close(link)
-        self.catchup.lost(link)
-        self.baseline.lost(link)
+        self._comparisons.pop(link.id, None)
+        self.push.sender.close(link)
+        self.catchup.on_link_lost(link)
+        self.baseline.on_link_lost(link)
 
     def compare_all(self) -> None:
         """Start the initial sync on the neighbour links that were waiting for our baseline."""
-        for flow in [*self.spread.flows.values()]:
+        for flow in [*self.push.flows.values()]:
             if not flow.live:
-                self._begin(flow.link)
+                self._start_sync(flow.link)
 
-    def _begin(self, link: Link) -> None:
+    def _start_sync(self, link: Link) -> None:
         hashes = self.positions.digest.hashes()
         sync = self._syncs.get(link.id)
         if sync is None:
-            sync = self._syncs[link.id] = Sync(self.spread.flows[link.id], hashes)
-        elif sync.told is not None:
+            sync = self._syncs[link.id] = InitialSync(self.push.flows[link.id], hashes)
+        elif sync.sent is not None:
             return
-        sync.ours, sync.told, sync.own = hashes, {}, self.positions.of(self.spread.own)
+        sync.ours, sync.sent, sync.own = hashes, {}, self.positions.of(self.push.own)
         # From now on, the flow records the streams that advance, because the digest does not include those changes.
-        sync.flow.level_on_all()
+        sync.flow.mark_all_level()
         self.links.send(link, self._digest("streams", hashes))
         if sync.theirs is not None:
-            self._tell(link, sync)
+            self._send_differing_positions(link, sync)
 
     def on_digest(self, link: Link, frame: Digest) -> None:
         """Handle the bucket hashes of a peer's directory or positions."""
-        theirs = _numbered(frame.buckets)
+        theirs = _parse_buckets(frame.buckets)
         if theirs is None:
             self.links.hang_up(link, Reason.BAD_FRAME)
         elif frame.of == "nodes":
             if not self.membership.is_sample:
-                self._send_facts(link, differing(self.membership.digest.hashes(), theirs))
-        elif link.is_neighbour and not self.spread.flows[link.id].live:
+                self._send_membership_updates(link, differing(self.membership.digest.hashes(), theirs))
+        elif link.is_neighbour and not self.push.flows[link.id].live:
             self._sync_digest(link, theirs)
-        elif self.baseline.is_there:
+        elif self.baseline.is_ready:
             self._send_positions(link, differing(self.positions.digest.hashes(), theirs))
 
     def _sync_digest(self, link: Link, theirs: Hashes) -> None:
-        link.has_baseline()
+        link.mark_baseline()
         sync = self._syncs.get(link.id)
         if sync is None:
-            self._syncs[link.id] = Sync(self.spread.flows[link.id], {}, theirs)
-            if not self.baseline.is_there:
-                self.baseline.ask(link)
+            self._syncs[link.id] = InitialSync(self.push.flows[link.id], {}, theirs)
+            if not self.baseline.is_ready:
+                self.baseline.request_from(link)
             return
         if sync.theirs is not None:
             self.links.hang_up(link, Reason.BAD_FRAME)
             return
         sync.theirs = theirs
-        if sync.told is not None:
-            self._tell(link, sync)
+        if sync.sent is not None:
+            self._send_differing_positions(link, sync)
 
-    def _tell(self, link: Link, sync: Sync) -> None:
+    def _send_differing_positions(self, link: Link, sync: InitialSync) -> None:
         """Send our positions in the buckets that differ, now that both ends have exchanged digests."""
         buckets = differing(sync.ours, sync.theirs or {})
         if not buckets:
             self._go_live(link, sync)
             return
-        sync.told = self._send_positions(link, buckets)
+        sync.sent = self._send_positions(link, buckets)
 
-    def _go_live(self, link: Link, sync: Sync) -> None:
+    def _go_live(self, link: Link, sync: InitialSync) -> None:
         """Finish the initial sync: start sending bundles, and request the missing ones."""
-        told = sync.told or {}
+        reported = sync.sent or {}
         del self._syncs[link.id]
-        self._prove_own_stream(sync, told)
-        self.baseline.met()
-        self.spread.sender.go_live(sync.flow, told, sync.heard)
-        for stream in {**told, **sync.heard}:
-            theirs = sync.heard.get(stream, 1)
-            if theirs > told.get(stream, 1):
-                self.catchup.behind(link, stream, theirs)
+        self._prove_own_stream(sync, reported)
+        self.baseline.mark_shared()
+        self.push.sender.go_live(sync.flow, reported, sync.received)
+        for stream in {**reported, **sync.received}:
+            theirs = sync.received.get(stream, 1)
+            if theirs > reported.get(stream, 1):
+                self.catchup.on_remote_position(link, stream, theirs)
         if link.attempt.is_arranged and sync.flow.eager:
             # Each end of a hole-punched link decides independently whether it starts lazy. See `BundleSender.open`.
-            self.catchup.grafts.stay_eager(link)
-        self.spread.is_heard()
+            self.catchup.grafts.request_eager(link)
+        self.push.mark_distributed()
         self.on_live()
 
-    def _prove_own_stream(self, sync: Sync, told: dict[Stream, int]) -> None:
+    def _prove_own_stream(self, sync: InitialSync, reported: dict[Stream, int]) -> None:
         """Use the first neighbour's position to detect a stale log that lacks bundles of our own stream."""
-        own = self.spread.own
-        is_equal = own not in told and own not in sync.heard
-        theirs = sync.own if is_equal else sync.heard.get(own, 1)
-        if self.spread.prove(theirs):
-            told[own], sync.heard[own] = self.positions.of(own), theirs
+        own = self.push.own
+        is_equal = own not in reported and own not in sync.received
+        theirs = sync.own if is_equal else sync.received.get(own, 1)
+        if self.push.prove(theirs):
+            reported[own], sync.received[own] = self.positions.of(own), theirs
 
     def on_nodes_in_network(self, link: Link, frame: NodesInNetwork) -> bool:
         """Merge records, claims and any page of the baseline. Return False if a signature is invalid."""
@@ -207,32 +207,32 @@ class AntiEntropy:
         if frame.again and self.membership.digest.root() != before:
             self.links.send(link, self._digest("nodes", self.membership.digest.hashes()))
         if is_page:
-            self.baseline.take_page(link, frame)
+            self.baseline.apply_page(link, frame)
         return True
 
     # --- periodic comparisons
 
     def _compare_with_neighbour(self) -> None:
         self.start()
-        live = [flow.link for flow in self.spread.flows.values() if flow.live]
+        live = [flow.link for flow in self.push.flows.values() if flow.live]
         if live:
             self.compare(self.turn.rng.choice(live))
 
     def compare(self, link: Link) -> None:
         """Start comparing the directory and positions with the peer on an open link."""
-        self._compared[link.id] = Comparison()
+        self._comparisons[link.id] = Comparison()
         self.links.send(link, self._roots(answer=True))
 
     def compare_with_neighbours(self) -> None:
         """Start a comparison with every neighbour. `is_comparing` is true until all have responded."""
-        for flow in self.spread.flows.values():
-            if flow.live and flow.link.id not in self._compared:
+        for flow in self.push.flows.values():
+            if flow.live and flow.link.id not in self._comparisons:
                 self.compare(flow.link)
 
     @property
     def is_comparing(self) -> bool:
         """Whether a neighbour's response is still outstanding."""
-        return any(flow.live and number in self._compared for number, flow in self.spread.flows.items())
+        return any(flow.live and number in self._comparisons for number, flow in self.push.flows.items())
 
     def compare_once(self, link: Link) -> None:
         """Compare directories with the genesis, and close the link shortly afterwards.
@@ -244,7 +244,7 @@ class AntiEntropy:
             self.links.hang_up(link, Reason.DONE)
         else:
             self.links.send(link, self._roots(answer=True))
-            self.turn.timers.after(self.turn.config.graft_timeout, lambda: self._done(link))
+            self.turn.timers.after(self.turn.config.graft_timeout, lambda: self._close_unless_neighbour(link))
 
     def on_roots(self, link: Link, frame: Roots) -> None:
         """Handle a peer's root hashes, and send a digest for each root that differs."""
@@ -253,125 +253,125 @@ class AntiEntropy:
         if frame.nodes != self.membership.digest.root() and not self.membership.is_sample:
             self.links.send(link, self._digest("nodes", self.membership.digest.hashes()))
         if frame.streams == self.positions.digest.root():
-            self.spread.sender.level_on_all(link)
-        comparison = self._compared.get(link.id)
-        if comparison is None or comparison.looks or (link.is_asked and not link.is_neighbour):
+            self.push.sender.mark_all_level(link)
+        comparison = self._comparisons.get(link.id)
+        if comparison is None or comparison.rounds or (link.is_asked and not link.is_neighbour):
             # While our neighbour request is pending, the peer would mistake our digest for the start of an initial
             # sync.
             return
-        if frame.streams == self.positions.digest.root() or not self.baseline.is_there:
+        if frame.streams == self.positions.digest.root() or not self.baseline.is_ready:
             self._compared_equal(link)
         else:
-            self._look(link, comparison)
+            self._start_round(link, comparison)
 
-    def _look(self, link: Link, comparison: Comparison) -> None:
-        comparison.looks += 1
-        comparison.told, comparison.buckets = {}, []
+    def _start_round(self, link: Link, comparison: Comparison) -> None:
+        comparison.rounds += 1
+        comparison.received, comparison.buckets = {}, []
         self.links.send(link, self._digest("streams", self.positions.digest.hashes()))
 
     def on_positions(self, link: Link, frame: wire.Positions) -> None:
         """Handle positions sent for the initial sync, for a later comparison, or because we are behind the sender."""
-        told = {(origin, epoch): position for origin, epoch, position in frame.streams}
-        sync, comparison = self._syncs.get(link.id), self._compared.get(link.id)
+        reported = {(origin, epoch): position for origin, epoch, position in frame.streams}
+        sync, comparison = self._syncs.get(link.id), self._comparisons.get(link.id)
         if sync is not None:
-            sync.heard.update(told)
-            if self._is_bounded(link, sync.heard) and not frame.more and sync.told is not None:
+            sync.received.update(reported)
+            if self._is_bounded(link, sync.received) and not frame.more and sync.sent is not None:
                 self._go_live(link, sync)
-        elif comparison is not None and comparison.looks:
-            comparison.told.update(told)
+        elif comparison is not None and comparison.rounds:
+            comparison.received.update(reported)
             comparison.buckets = frame.buckets
-            if self._is_bounded(link, comparison.told) and not frame.more:
-                self._looked(link, comparison)
+            if self._is_bounded(link, comparison.received) and not frame.more:
+                self._finish_round(link, comparison)
         elif link.is_neighbour:
-            self._behind(link, told)
+            self._apply_remote_positions(link, reported)
 
-    def _is_bounded(self, link: Link, told: dict[Stream, int]) -> bool:
+    def _is_bounded(self, link: Link, reported: dict[Stream, int]) -> bool:
         """Return whether a peer has reported at most `max_streams` positions. Otherwise close its link."""
-        if len(told) > self.turn.config.max_streams:
+        if len(reported) > self.turn.config.max_streams:
             self.links.hang_up(link, Reason.BAD_FRAME)
             return False
         return True
 
-    def _looked(self, link: Link, comparison: Comparison) -> None:
+    def _finish_round(self, link: Link, comparison: Comparison) -> None:
         """Evaluate a round whose positions have all arrived.
 
         If the peer did not list a stream that we have in a differing bucket, its position in that stream is 1.
         """
         for bucket in comparison.buckets:
             for origin, epoch, _ in self.positions.in_bucket(bucket):
-                comparison.told.setdefault((origin, epoch), 1)
+                comparison.received.setdefault((origin, epoch), 1)
         if link.is_neighbour:
-            self._look_at_neighbour(link, comparison)
-        elif comparison.looks == 1:
-            self._first_look(link, comparison)
+            self._finish_with_neighbour(link, comparison)
+        elif comparison.rounds == 1:
+            self._finish_first_round(link, comparison)
         else:
-            self._later_look(link, comparison)
+            self._finish_later_round(link, comparison)
 
-    def _look_at_neighbour(self, link: Link, comparison: Comparison) -> None:
+    def _finish_with_neighbour(self, link: Link, comparison: Comparison) -> None:
         """Finish a comparison with a neighbour: request what we lack, and send the positions in which we are ahead."""
-        del self._compared[link.id]
-        self._behind(link, comparison.told)
-        back = [(*s, self.positions.of(s)) for s, there in comparison.told.items() if there < self.positions.of(s)]
-        self._send_pages(link, back, [], answers=False)
+        del self._comparisons[link.id]
+        self._apply_remote_positions(link, comparison.received)
+        back = [(*s, self.positions.of(s)) for s, there in comparison.received.items() if there < self.positions.of(s)]
+        self._send_pages(link, back, [], is_response=False)
 
     def on_frontier(self, link: Link, frame: wire.Frontier) -> None:
         """Handle the positions that a neighbour announces on a lazy link in place of bundles."""
         if link.is_neighbour:
-            self._behind(link, {(origin, epoch): position for origin, epoch, position in frame.streams})
+            self._apply_remote_positions(link, {(origin, epoch): position for origin, epoch, position in frame.streams})
 
-    def _behind(self, link: Link, told: dict[Stream, int]) -> None:
-        for stream, position in told.items():
+    def _apply_remote_positions(self, link: Link, reported: dict[Stream, int]) -> None:
+        for stream, position in reported.items():
             ours = self.positions.of(stream)
             if position >= ours:
-                self.spread.sender.as_far(link, stream, position)
+                self.push.sender.mark_caught_up(link, stream, position)
             if position > ours:
-                self.catchup.behind(link, stream, position, patient=True)
+                self.catchup.on_remote_position(link, stream, position, delay_request=True)
 
-    def _first_look(self, link: Link, comparison: Comparison) -> None:
+    def _finish_first_round(self, link: Link, comparison: Comparison) -> None:
         """Record the first round with a non-neighbour, and compare again once the bundles in transit have arrived."""
-        comparison.theirs = comparison.told
-        comparison.ours = {stream: self.positions.of(stream) for stream in comparison.told}
-        self._look_later(link, comparison)
+        comparison.theirs = comparison.received
+        comparison.ours = {stream: self.positions.of(stream) for stream in comparison.received}
+        self._schedule_round(link, comparison)
 
-    def _look_later(self, link: Link, comparison: Comparison) -> None:
+    def _schedule_round(self, link: Link, comparison: Comparison) -> None:
         def again() -> None:
-            if self._compared.get(link.id) is comparison:
-                self._look(link, comparison)
+            if self._comparisons.get(link.id) is comparison:
+                self._start_round(link, comparison)
 
         self.turn.timers.after(self.turn.config.graft_timeout, again)
 
-    def _later_look(self, link: Link, comparison: Comparison) -> None:
+    def _finish_later_round(self, link: Link, comparison: Comparison) -> None:
         """Decide whether the overlay still connects the two peers.
 
         It does not if either peer is still behind and has received none of its missing bundles. A peer that is catching
         up does receive some. It must not become a neighbour of every peer that finds it behind, because it would lose
         the neighbours that are serving it.
         """
-        ours, theirs, told = comparison.ours, comparison.theirs, comparison.told
-        is_behind = gets_on = False
+        ours, theirs, reported = comparison.ours, comparison.theirs, comparison.received
+        is_behind = has_progressed = False
         for stream, there in theirs.items():
             here = ours[stream]
             if there > here:
-                is_behind |= self.positions.of(stream) < there and not self.spread.refusals.stops(stream, here)
-                gets_on |= self.positions.of(stream) > here
+                is_behind |= self.positions.of(stream) < there and not self.push.refusals.blocks(stream, here)
+                has_progressed |= self.positions.of(stream) > here
             elif there < here:
-                is_behind |= told.get(stream, here) < here
-                gets_on |= told.get(stream, here) > there
-        if not is_behind or gets_on:
+                is_behind |= reported.get(stream, here) < here
+                has_progressed |= reported.get(stream, here) > there
+        if not is_behind or has_progressed:
             self._compared_equal(link)
-        elif comparison.looks < _LOOKS:
-            self._look_later(link, comparison)
+        elif comparison.rounds < _PARTITION_ROUNDS:
+            self._schedule_round(link, comparison)
         else:
-            del self._compared[link.id]
+            del self._comparisons[link.id]
             self.turn.counts["splits"] += 1
-            self.on_split(link)
+            self.on_partition(link)
 
     def _compared_equal(self, link: Link) -> None:
-        del self._compared[link.id]
+        del self._comparisons[link.id]
         if not link.is_neighbour:
-            self.turn.timers.after(self.turn.config.graft_timeout, lambda: self._done(link))
+            self.turn.timers.after(self.turn.config.graft_timeout, lambda: self._close_unless_neighbour(link))
 
-    def _done(self, link: Link) -> None:
+    def _close_unless_neighbour(self, link: Link) -> None:
         if link.end is None and not link.is_neighbour:
             self.links.hang_up(link, Reason.DONE)
 
@@ -384,7 +384,7 @@ class AntiEntropy:
         buckets = {str(bucket): value for bucket, value in hashes.items()}
         return Digest("nodes" if of == "nodes" else "streams", buckets)
 
-    def _send_facts(self, link: Link, buckets: list[int]) -> None:
+    def _send_membership_updates(self, link: Link, buckets: list[int]) -> None:
         """Send up to one page of the records and claims in `buckets`. The peer asks again while it gets new entries."""
         peers, size = (
             [peer for bucket in buckets for peer in self.membership.digest.keys(bucket)],
@@ -392,25 +392,25 @@ class AntiEntropy:
         )
         if len(peers) > size:
             peers = self.turn.rng.sample(peers, size)
-            self.links.send(link, msgspec.structs.replace(facts(self.membership, peers), again=True))
+            self.links.send(link, msgspec.structs.replace(membership_frame(self.membership, peers), again=True))
         elif peers:
-            self.links.send(link, facts(self.membership, peers))
+            self.links.send(link, membership_frame(self.membership, peers))
 
     def _send_positions(self, link: Link, buckets: list[int]) -> dict[Stream, int]:
         """Send our positions in `buckets`, and return them."""
         positions = [position for bucket in buckets for position in self.positions.in_bucket(bucket)]
-        self._send_pages(link, positions, buckets, answers=True)
+        self._send_pages(link, positions, buckets, is_response=True)
         return {(origin, epoch): position for origin, epoch, position in positions}
 
-    def _send_pages(self, link: Link, positions: list[Position], buckets: list[int], answers: bool) -> None:
+    def _send_pages(self, link: Link, positions: list[Position], buckets: list[int], is_response: bool) -> None:
         """Send positions in pages. Send an empty page only as a response, as indicated by `is_response`."""
         size = self.turn.config.page
-        for begin in range(0, max(len(positions), int(answers)), size):
+        for begin in range(0, max(len(positions), int(is_response)), size):
             more = begin + size < len(positions)
             self.links.send(link, wire.Positions(positions[begin : begin + size], buckets, more))
 
 
-def _numbered(buckets: dict[str, str]) -> Hashes | None:
+def _parse_buckets(buckets: dict[str, str]) -> Hashes | None:
     """Return a frame's hashes by bucket number, or None if a key is not a valid bucket number."""
     try:
         numbered = {int(key): value for key, value in buckets.items()}

@@ -17,24 +17,24 @@ from collections.abc import Callable, Iterable, Iterator
 
 import attrs
 
-from twisted_p2p.core.broadcast.positions import Positions
+from twisted_p2p.core.broadcast.positions import StreamPositions
 from twisted_p2p.core.broadcast.push import EagerPush
 from twisted_p2p.core.buckets import TokenBuckets
 from twisted_p2p.core.directory.digest import BUCKETS, bucket_of
 from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.interfaces import Stream
 from twisted_p2p.core.links.link import Link
-from twisted_p2p.core.links.links import Links
-from twisted_p2p.core.turn import Turn
+from twisted_p2p.core.links.links import LinkManager
+from twisted_p2p.core.turn import TurnContext
 from twisted_p2p.core.wire import GiveNodesInNetwork, History, NodesInNetwork, Position
 
-_GIVERS = 4
+_MAX_HISTORY_SOURCES = 4
 """The maximum number of neighbours that are asked for history."""
-TOGETHER = 60.0
+SIMULTANEOUS_START_WINDOW = 60.0
 """Peers that start at most this many seconds apart count as having started together."""
 
 
-def facts(membership: Membership, peers: Iterable[str]) -> NodesInNetwork:
+def membership_frame(membership: Membership, peers: Iterable[str]) -> NodesInNetwork:
     """Return a frame with the records and claims that we hold for `peers`.
 
     The frame includes the record of each claim's accuser, without which the receiver would ignore the claim.
@@ -52,7 +52,7 @@ def facts(membership: Membership, peers: Iterable[str]) -> NodesInNetwork:
     return NodesInNetwork(records, found)
 
 
-class Phase(enum.Enum):
+class BaselinePhase(enum.Enum):
     """The source of the baseline. A leaving peer keeps its phase, because it serves other peers until it stops."""
 
     JOINING = enum.auto()
@@ -72,32 +72,32 @@ class Baseline:
         wanted: The history from before the join that the user wants, or None.
     """
 
-    turn: Turn
+    turn: TurnContext
     membership: Membership
-    links: Links
-    positions: Positions
-    spread: EagerPush
+    links: LinkManager
+    positions: StreamPositions
+    push: EagerPush
     on_adopted: Callable[[], None]
     """Called after adopting the baseline of a network."""
-    on_there: Callable[[], None]
+    on_ready: Callable[[], None]
     """Called once there is a baseline, so that positions can be compared."""
-    phase: Phase = Phase.JOINING
+    phase: BaselinePhase = BaselinePhase.JOINING
     wanted: History | None = None
 
-    _equal_since: float | None = None
+    _founder_since: float | None = None
     """The `turn.now` at which this peer became one of the possible founders of the network, or None for a joining peer.
     """
-    _waiting: list[Link] = attrs.field(factory=list)
+    _candidates: list[Link] = attrs.field(factory=list)
     """The neighbours that can serve a baseline."""
-    _asked: Link | None = None
+    _source: Link | None = None
     """The neighbour that is currently sending pages."""
     _after: str = ""
     """The last peer id of the latest page. If another neighbour takes over, it continues after this id."""
-    _begun: dict[Stream, tuple[int, int]] = attrs.field(factory=dict)
+    _started_streams: dict[Stream, tuple[int, int]] = attrs.field(factory=dict)
     """For each stream listed in a page: the seq at which we started it, and its position in that page."""
-    _givers: int = 0
+    _completed_sources: int = 0
     """The number of neighbours that have sent all their pages."""
-    _gathers_until: float | None = None
+    _gather_deadline: float | None = None
     """The deadline for collecting more neighbours to ask for history."""
 
     _histories: dict[int, tuple[float, dict[Stream, int]]] = attrs.field(factory=dict)
@@ -112,98 +112,98 @@ class Baseline:
     # --- phases
 
     @property
-    def is_there(self) -> bool:
+    def is_ready(self) -> bool:
         """Whether there is a baseline, either our own or a network's."""
-        return self.phase is not Phase.JOINING
+        return self.phase is not BaselinePhase.JOINING
 
     @property
     def is_member(self) -> bool:
         """Whether the baseline is shared by a network of several peers."""
-        return self.phase is Phase.MEMBER
+        return self.phase is BaselinePhase.MEMBER
 
     def resume(self) -> None:
         """Continue as a member after a restart, with all positions restored from the log."""
-        self.phase = Phase.MEMBER
+        self.phase = BaselinePhase.MEMBER
 
-    def be_alone(self) -> None:
+    def start_alone(self) -> None:
         """Use our own positions as the baseline, because there is no network to adopt one from."""
-        self.be_equal()
-        self._begin(Phase.ALONE)
+        self.start_as_founder()
+        self._enter_phase(BaselinePhase.ALONE)
 
-    def be_equal(self) -> None:
+    def start_as_founder(self) -> None:
         """Miss no broadcast from now on, because the peers that admit us may have started at the same time."""
-        if self._equal_since is None:
-            self._equal_since = self.turn.now
+        if self._founder_since is None:
+            self._founder_since = self.turn.now
 
-    def met(self) -> None:
+    def mark_shared(self) -> None:
         """Record that another peer now shares our baseline, which makes it a network's baseline."""
-        if self.phase is Phase.ALONE:
-            self.phase = Phase.MEMBER
+        if self.phase is BaselinePhase.ALONE:
+            self.phase = BaselinePhase.MEMBER
 
-    def give_up(self) -> None:
+    def discard(self) -> None:
         """Discard the baseline that we had while alone, in order to join a network."""
-        self._equal_since = None
-        self.phase = Phase.JOINING
+        self._founder_since = None
+        self.phase = BaselinePhase.JOINING
 
-    def _begin(self, phase: Phase) -> None:
+    def _enter_phase(self, phase: BaselinePhase) -> None:
         self.phase = phase
-        self._asked, self._waiting, self._after = None, [], ""
-        self.on_there()
+        self._source, self._candidates, self._after = None, [], ""
+        self.on_ready()
 
     # --- links
 
-    def lost(self, link: Link) -> None:
+    def on_link_lost(self, link: Link) -> None:
         """Forget a former neighbour link. If it was sending pages, ask another neighbour."""
         self._histories.pop(link.id, None)
         if not self.membership.is_alive(link.peer):
-            self.membership.where.presence.went(link.peer)
-        if link in self._waiting:
-            self._waiting.remove(link)
-        if link is self._asked:
-            self._asked = None
-            self._ask()
+            self.membership.live_peers.presence.record_departure(link.peer)
+        if link in self._candidates:
+            self._candidates.remove(link)
+        if link is self._source:
+            self._source = None
+            self._request_from_next()
 
     # --- requesting a baseline
 
-    def ask(self, link: Link) -> None:
+    def request_from(self, link: Link) -> None:
         """Request this neighbour's baseline, or queue the neighbour if another transfer is in progress."""
-        if link not in self._waiting:
-            self._waiting.append(link)
-            self._ask()
+        if link not in self._candidates:
+            self._candidates.append(link)
+            self._request_from_next()
 
-    def _ask(self) -> None:
+    def _request_from_next(self) -> None:
         """Request pages from the next neighbour. After a timeout, another neighbour is asked for the rest."""
-        if self._asked is not None:
+        if self._source is not None:
             return
-        if not self._waiting:
+        if not self._candidates:
             self._after = ""
-            if self._givers:
+            if self._completed_sources:
                 self._adopt()
             return
         if self.wanted is not None and self._is_gathering():
             return
-        link = self._asked = self._waiting[0]
-        self._ask_for_page(link)
-        self.turn.timers.after(self.turn.config.handshake_timeout, lambda: self._ask_another(link), judges=True)
+        link = self._source = self._candidates[0]
+        self._request_page(link)
+        self.turn.timers.after(self.turn.config.handshake_timeout, lambda: self._on_timeout(link), detects_failure=True)
 
-    def _ask_for_page(self, link: Link) -> None:
+    def _request_page(self, link: Link) -> None:
         self.links.send(link, GiveNodesInNetwork(self._after, self._wanted_from(link)))
 
     def _wanted_from(self, link: Link) -> History | None:
         """Return the history to request on `link`: what the user wants, or else everything since our own start."""
-        if self.wanted is not None or self._equal_since is None:
+        if self.wanted is not None or self._founder_since is None:
             return self.wanted
         # The request is in transit for less time than it took to open the link.
-        on_its_way = min(self.turn.now - link.since, self.turn.config.handshake_timeout)
-        return History(age=self.turn.now - self._equal_since + on_its_way)
+        transit_time = min(self.turn.now - link.since, self.turn.config.handshake_timeout)
+        return History(age=self.turn.now - self._founder_since + transit_time)
 
-    def _ask_another(self, link: Link) -> None:
-        if self._asked is link:
-            self._waiting.remove(link)
-            if not self._givers:
-                self._waiting.append(link)
-            self._asked = None
-            self._ask()
+    def _on_timeout(self, link: Link) -> None:
+        if self._source is link:
+            self._candidates.remove(link)
+            if not self._completed_sources:
+                self._candidates.append(link)
+            self._source = None
+            self._request_from_next()
 
     def _is_gathering(self) -> bool:
         """Return whether to wait for more neighbours before requesting history.
@@ -211,71 +211,71 @@ class Baseline:
         The first neighbour may have only just joined, and have no history.
         """
         pause = self.turn.config.refill_interval
-        if self._gathers_until is None:
-            self._gathers_until = self.turn.now + pause
-            self.turn.timers.after(pause, self._ask)
-        return self.turn.now < self._gathers_until
+        if self._gather_deadline is None:
+            self._gather_deadline = self.turn.now + pause
+            self.turn.timers.after(pause, self._request_from_next)
+        return self.turn.now < self._gather_deadline
 
     def is_page(self, link: Link, frame: NodesInNetwork) -> bool:
         """Return whether `frame` is a page of the requested baseline."""
-        return link is self._asked and frame.streams is not None
+        return link is self._source and frame.streams is not None
 
-    def take_page(self, link: Link, frame: NodesInNetwork) -> None:
+    def apply_page(self, link: Link, frame: NodesInNetwork) -> None:
         """Start the streams listed in a page, and request the next page."""
         history = frame.history if self._wanted_from(link) is not None else ()
         begins = {(origin, epoch): first for origin, epoch, first in history}
         for origin, epoch, position in frame.streams or ():
-            if self._equal_since is not None and self._is_of_together(epoch, self._equal_since + self.turn.ahead):
+            if self._founder_since is not None and self._started_together(epoch, self._founder_since + self.turn.ahead):
                 position = 1
             self._begin_stream((origin, epoch), min(begins.get((origin, epoch), position), position), position)
         if frame.next is None:
-            self._given(link)
+            self._finish_transfer(link)
         elif frame.next > self._after:
             self._after = frame.next
-            self._ask_for_page(link)
+            self._request_page(link)
 
     @staticmethod
-    def _is_of_together(epoch: int, start: float) -> bool:
+    def _started_together(epoch: int, start: float) -> bool:
         """Return whether a stream started together with a peer that started at the Unix time `start`, or later."""
-        return epoch >= (start - TOGETHER) * 1000
+        return epoch >= (start - SIMULTANEOUS_START_WINDOW) * 1000
 
     def _begin_stream(self, stream: Stream, first: int, position: int) -> None:
         """Start a stream at seq `first`. Bundles from `position` onwards are broadcast after our join."""
-        begun = self._begun.get(stream)
+        begun = self._started_streams.get(stream)
         if begun is not None:
             # Another neighbour's page has already started this stream. Its start can move back only while nothing has
             # been delivered, and a genesis may already be receiving bundles on a live link.
             if first < begun[0] == self.positions.of(stream):
-                self.spread.begin_replayed(stream, first, begun[1])
-                self._begun[stream] = first, begun[1]
-        elif stream != self.spread.own and not self.positions.knows(stream) and self.spread.may_begin(stream):
+                self.push.begin_replayed(stream, first, begun[1])
+                self._started_streams[stream] = first, begun[1]
+        elif stream != self.push.own and not self.positions.knows(stream) and self.push.may_begin(stream):
             if first < position and self.wanted is not None:
-                self.spread.begin_replayed(stream, first, position)
+                self.push.begin_replayed(stream, first, position)
             else:
-                self.spread.begin_at(stream, first)
-            self._begun[stream] = first, position
+                self.push.begin_at(stream, first)
+            self._started_streams[stream] = first, position
 
-    def _given(self, link: Link) -> None:
+    def _finish_transfer(self, link: Link) -> None:
         """Finish the transfer from one neighbour. If history is wanted, continue with further neighbours."""
-        self._givers += 1
-        self._waiting.remove(link)
-        if self.wanted is None or self._givers >= _GIVERS:
+        self._completed_sources += 1
+        self._candidates.remove(link)
+        if self.wanted is None or self._completed_sources >= _MAX_HISTORY_SOURCES:
             self._adopt()
             return
-        self._asked, self._after = None, ""
-        self._ask()
+        self._source, self._after = None, ""
+        self._request_from_next()
 
     def _adopt(self) -> None:
-        self._begun, self._givers, self._gathers_until = {}, 0, None
-        self.phase = Phase.MEMBER
+        self._started_streams, self._completed_sources, self._gather_deadline = {}, 0, None
+        self.phase = BaselinePhase.MEMBER
         self.on_adopted()
-        self._begin(Phase.MEMBER)
+        self._enter_phase(BaselinePhase.MEMBER)
 
     # --- serving a baseline
 
     def on_give_nodes_in_network(self, link: Link, frame: GiveNodesInNetwork) -> None:
         """Respond with a page of the directory and of our positions, ordered by peer id."""
-        if not (self.is_there and self._may_look_up(link, frame)):
+        if not (self.is_ready and self._may_look_up(link, frame)):
             self.turn.counts["baseline_not_given"] += 1
             return
         peers, streams = list[str](), list[Position]()
@@ -288,15 +288,15 @@ class Baseline:
             streams += positions
         if link.baseline and link.record is not None:
             streams = self._for_genesis(streams, link.record.incarnation / 1000)
-        self.met()
+        self.mark_shared()
         known = self.membership.is_alive if self.membership.is_sample else self.membership.entries.__contains__
-        page = facts(self.membership, filter(known, peers))
+        page = membership_frame(self.membership, filter(known, peers))
         begins = self._history(link, frame, following is None)
         history = [(origin, epoch, begins[origin, epoch]) for origin, epoch, _ in streams if (origin, epoch) in begins]
         self.links.send(link, NodesInNetwork(page.nodes, page.claims, streams, following, history=history))
         if following is None and link.is_neighbour:
             # The new peer may report its join before its record arrives here. It receives our broadcasts from now on.
-            self.membership.where.presence.came(link.peer)
+            self.membership.live_peers.presence.record_arrival(link.peer)
 
     def _for_genesis(self, streams: list[Position], start: float) -> list[Position]:
         """Return the positions to send to a genesis that started at the Unix time `start` and has been alone since.
@@ -305,9 +305,9 @@ class Baseline:
         A genesis takes whole streams that started together with it, but an older release does so only if their reported
         position is 1.
         """
-        unheard = self.spread.unheard
+        undistributed = self.push.undistributed
         return [
-            (origin, epoch, 1 if self._is_of_together(epoch, start) else unheard.get((origin, epoch), position))
+            (origin, epoch, 1 if self._started_together(epoch, start) else undistributed.get((origin, epoch), position))
             for origin, epoch, position in streams
         ]
 
@@ -324,7 +324,7 @@ class Baseline:
         """
         if frame.history is None:
             return {}
-        now, log = self.turn.now, self.spread.log
+        now, log = self.turn.now, self.push.log
         moment, begins = self._histories.pop(link.id, (None, {}))
         if moment is None:
             begins = log.history(now, frame.history.age, frame.history.count)

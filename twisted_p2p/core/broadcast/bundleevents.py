@@ -12,10 +12,10 @@ from twisted_p2p.core.links.link import Link
 
 if TYPE_CHECKING:
     from twisted_p2p.core.broadcast.catchup import CatchUp
-    from twisted_p2p.core.broadcast.flow import Flow
+    from twisted_p2p.core.broadcast.flow import LinkFlow
     from twisted_p2p.core.broadcast.promises import Promises
     from twisted_p2p.core.broadcast.receipts import Receipts
-    from twisted_p2p.core.broadcast.tree import Tree
+    from twisted_p2p.core.broadcast.tree import BroadcastTree
 
 
 @attrs.define(eq=False, repr=False)
@@ -31,48 +31,48 @@ class BundleEvents:
 
     promises: Promises = attrs.field(init=False)
     catchup: CatchUp = attrs.field(init=False)
-    tree: Tree = attrs.field(init=False)
+    tree: BroadcastTree = attrs.field(init=False)
     receipts: Receipts = attrs.field(init=False)
     seek: Callable[[str], None] = attrs.field(init=False)
 
-    def log_loaded(self, values: Mapping[str, int]) -> None:
+    def on_log_loaded(self, values: Mapping[str, int]) -> None:
         """Handle the values that were read from the log at start-up."""
         self.receipts.waves.delivered.load(values)
 
-    def published(self, stream: Stream, seq: int, groups: list[bytes]) -> None:
+    def on_published(self, stream: Stream, seq: int, groups: list[bytes]) -> None:
         """Handle a bundle that the local peer has built from these message groups."""
-        self.receipts.published(stream, seq, groups)
+        self.receipts.on_published(stream, seq, groups)
 
-    def accepted(self, link: Link | None, stream: Stream, seq: int) -> None:
+    def on_accepted(self, link: Link | None, stream: Stream, seq: int) -> None:
         """Handle the next bundle of a stream. `link` is None if the bundle is our own or was buffered."""
-        self.tree.accepted(link, stream, seq)
-        self.catchup.progressed(link, stream, seq + 1)
+        self.tree.on_accepted(link, stream, seq)
+        self.catchup.on_progress(link, stream, seq + 1)
 
-    def arrived_early(self, link: Link, stream: Stream, seq: int) -> None:
+    def on_out_of_order(self, link: Link, stream: Stream, seq: int) -> None:
         """Handle a bundle that arrived out of order."""
-        self.catchup.arrived_early(link, stream, seq)
+        self.catchup.on_out_of_order(link, stream, seq)
 
     def ends_gap(self, stream: Stream, seq: int) -> bool:
         """Return whether to accept a bundle that follows a gap. If so, `EagerPush.skip_to` has been called."""
         return self.catchup.ends_gap(stream, seq)
 
-    def came_again(self, flow: Flow, stream: Stream, seq: int) -> None:
+    def on_duplicate(self, flow: LinkFlow, stream: Stream, seq: int) -> None:
         """Handle a duplicate bundle from a neighbour."""
-        self.promises.kept(flow.link, stream)
-        self.promises.serves(flow.link)
-        self.tree.duplicate(flow, stream, seq)
-        needless = self.catchup.lateness.came_again(flow.link, stream, seq)
+        self.promises.mark_kept(flow.link, stream)
+        self.promises.on_any_bundle(flow.link)
+        self.tree.on_duplicate(flow, stream, seq)
+        needless = self.catchup.graft_timeout.on_duplicate(flow.link, stream, seq)
         if needless is not None:
-            self.tree.give_back(needless)
+            self.tree.undo_graft(needless)
 
-    def not_pushed(self, flow: Flow, stream: Stream) -> None:
+    def on_not_pushed(self, flow: LinkFlow, stream: Stream) -> None:
         """Handle a new bundle that was not sent on a link because the link is lazy."""
-        self.tree.moved(flow, stream)
+        self.tree.announce(flow, stream)
 
-    def forgotten(self, stream: Stream) -> None:
+    def on_stream_forgotten(self, stream: Stream) -> None:
         """Handle the removal of a stream's position."""
         self.catchup.forget(stream)
 
-    def nobody_has(self, origin: str) -> None:
+    def on_unavailable(self, origin: str) -> None:
         """Handle missing bundles of `origin` that no neighbour holds."""
         self.seek(origin)

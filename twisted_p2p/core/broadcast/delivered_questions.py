@@ -18,7 +18,7 @@ _PREFIX = "question "
 
 
 @attrs.define(eq=False, repr=False)
-class DeliveredQuestions:
+class DeliveredPolls:
     """The names of the most recent polls that were delivered to the application, before or after a restart."""
 
     log: IMessageLog

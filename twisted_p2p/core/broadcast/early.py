@@ -5,12 +5,12 @@ from __future__ import annotations
 import attrs
 
 from twisted_p2p.core.interfaces import Stream
-from twisted_p2p.core.turn import Turn
+from twisted_p2p.core.turn import TurnContext
 from twisted_p2p.core.wire import Broadcast
 
 
 @attrs.frozen(eq=False)
-class Held:
+class BufferedBundle:
     """A buffered bundle and the id of the link that delivered it."""
 
     frame: Broadcast
@@ -19,7 +19,7 @@ class Held:
 
 
 @attrs.define(eq=False, repr=False)
-class _Brought:
+class _LinkShare:
     """The buffered bundles of one link, in arrival order."""
 
     size: int = 0
@@ -27,7 +27,7 @@ class _Brought:
 
 
 @attrs.define(eq=False, repr=False)
-class Early:
+class ReorderBuffer:
     """Buffers out-of-order bundles until their predecessors arrive.
 
     When the buffer is full, the link that uses the most space loses its newest bundle, which is requested again later.
@@ -35,46 +35,46 @@ class Early:
     that they do not need.
     """
 
-    turn: Turn
-    streams: dict[Stream, dict[int, Held]] = attrs.field(factory=dict)
+    turn: TurnContext
+    streams: dict[Stream, dict[int, BufferedBundle]] = attrs.field(factory=dict)
     """The bundles by stream and seq. Streams without buffered bundles have no entry."""
     count: int = 0
     size: int = 0
-    _links: dict[int, _Brought] = attrs.field(factory=dict)
+    _links: dict[int, _LinkShare] = attrs.field(factory=dict)
 
     def add(self, link: int, frame: Broadcast, line: bytes) -> None:
         """Buffer a bundle if there is space, or if space can be taken from another link."""
         if not self._make_room(link, len(line)):
             self.turn.counts["early_dropped"] += 1
             return
-        self.streams.setdefault(frame.stream, {})[frame.seq] = Held(frame, line, link)
-        brought = self._links.setdefault(link, _Brought())
-        brought.bundles[frame.stream, frame.seq] = None
-        brought.size += len(line)
+        self.streams.setdefault(frame.stream, {})[frame.seq] = BufferedBundle(frame, line, link)
+        share = self._links.setdefault(link, _LinkShare())
+        share.bundles[frame.stream, frame.seq] = None
+        share.size += len(line)
         self.count += 1
         self.size += len(line)
 
     def _make_room(self, link: int, size: int) -> bool:
         config = self.turn.config
-        mine = self._links.get(link, _Brought())
-        while (is_many := self.count >= config.early_max) or self.size + size > config.early_bytes:
-            most = max(self._links.values(), key=lambda brought: _taken(brought, is_many), default=mine)
-            if _taken(most, is_many) <= _taken(mine, is_many) + (1 if is_many else size):
+        mine = self._links.get(link, _LinkShare())
+        while (is_count_limited := self.count >= config.early_max) or self.size + size > config.early_bytes:
+            largest = max(self._links.values(), key=lambda share: _usage(share, is_count_limited), default=mine)
+            if _usage(largest, is_count_limited) <= _usage(mine, is_count_limited) + (1 if is_count_limited else size):
                 return False
-            self.take(*next(reversed(most.bundles)))
+            self.take(*next(reversed(largest.bundles)))
             self.turn.counts["early_dropped"] += 1
         return True
 
-    def take(self, stream: Stream, seq: int) -> Held:
+    def take(self, stream: Stream, seq: int) -> BufferedBundle:
         """Remove a bundle, and return it."""
         early = self.streams[stream]
         held = early.pop(seq)
         if not early:
             del self.streams[stream]
-        brought = self._links[held.link]
-        del brought.bundles[stream, seq]
-        brought.size -= len(held.line)
-        if not brought.bundles:
+        share = self._links[held.link]
+        del share.bundles[stream, seq]
+        share.size -= len(held.line)
+        if not share.bundles:
             del self._links[held.link]
         self.count -= 1
         self.size -= len(held.line)
@@ -90,6 +90,6 @@ class Early:
             self.take(stream, seq)
 
 
-def _taken(brought: _Brought, is_many: bool) -> int:
+def _usage(share: _LinkShare, is_count_limited: bool) -> int:
     """Return a link's use of the exhausted resource: its number of bundles, or their size in bytes."""
-    return len(brought.bundles) if is_many else brought.size
+    return len(share.bundles) if is_count_limited else share.size

@@ -16,17 +16,17 @@ from collections.abc import Callable, Mapping
 import attrs
 
 from twisted_p2p.core.broadcast.bundleevents import BundleEvents
-from twisted_p2p.core.broadcast.positions import Positions
+from twisted_p2p.core.broadcast.positions import StreamPositions
 from twisted_p2p.core.interfaces import IMessageLog, Stream
 from twisted_p2p.core.links.link import Link
-from twisted_p2p.core.links.links import Links
+from twisted_p2p.core.links.links import LinkManager
 from twisted_p2p.core.timers import Timer
-from twisted_p2p.core.turn import Turn
+from twisted_p2p.core.turn import TurnContext
 from twisted_p2p.core.wire import Floor
 
 
 @attrs.define(eq=False)
-class Flow:
+class LinkFlow:
     """The send state of one neighbour link.
 
     Sets of streams are dicts without values, so that their order is deterministic.
@@ -45,24 +45,24 @@ class Flow:
     """The owed streams that the neighbour has requested. They are sent however slowly it reads, because it asks no
     other peer for them.
     """
-    moved: dict[Stream, None] = attrs.field(factory=dict)
+    unannounced: dict[Stream, None] = attrs.field(factory=dict)
     """On a lazy link, the streams whose new positions have yet to be announced."""
     quiet_until: float = 0.0
     """The earliest time for the next announcement."""
     served: dict[Stream, int] = attrs.field(factory=dict)
     """The position up to which each stream was sent from the log."""
     grafts_sent: int = 0
-    grafts_heard: int = 0
+    grafts_received: int = 0
 
     # --- the neighbour's positions
 
-    def level(self, stream: Stream) -> None:
+    def mark_level(self, stream: Stream) -> None:
         """Record that the neighbour is level in this stream, so that it gets the next bundle immediately."""
         self.cursor.pop(stream, None)
 
-    def level_on_all(self) -> None:
+    def mark_all_level(self) -> None:
         """Record that the neighbour is level in every stream."""
-        self.moved.clear()
+        self.unannounced.clear()
         self.cursor.clear()
 
     def wait_at(self, stream: Stream, position: int) -> None:
@@ -70,12 +70,12 @@ class Flow:
         self.cursor[stream] = position
         self.owed.pop(stream, None)
 
-    def brought(self, stream: Stream, seq: int) -> None:
+    def on_bundle_received(self, stream: Stream, seq: int) -> None:
         """Advance the cursor past a bundle that the neighbour itself has sent."""
         if self.cursor.get(stream, seq + 1) <= seq:
             self.cursor[stream] = seq + 1
 
-    def ahead(self, stream: Stream, position: int) -> None:
+    def mark_ahead(self, stream: Stream, position: int) -> None:
         """Record that the neighbour is ahead in this stream, and needs nothing before `position`."""
         self.cursor.setdefault(stream, position)
 
@@ -87,11 +87,11 @@ class Flow:
         self.grafts_sent += 1
         return self.grafts_sent
 
-    def grafted(self, number: int) -> None:
+    def on_graft(self, number: int) -> None:
         """Make the link eager because of the neighbour's GRAFT with this serial number."""
-        self.eager, self.grafts_heard = True, number
+        self.eager, self.grafts_received = True, number
 
-    def rest(self) -> None:
+    def make_lazy(self) -> None:
         """Make the link lazy. Owed streams are still sent; for other streams, only positions are announced."""
         self.eager = False
         self.cursor = {stream: cursor for stream, cursor in self.cursor.items() if stream in self.owed}
@@ -103,32 +103,32 @@ class Flow:
             del self.owed[stream]
         return dropped
 
-    def tell_of(self, stream: Stream) -> None:
+    def queue_announcement(self, stream: Stream) -> None:
         """Queue an announcement of our position in this stream."""
-        self.moved[stream] = None
+        self.unannounced[stream] = None
 
-    def take_moved(self, quiet_until: float) -> list[Stream]:
+    def take_unannounced(self, quiet_until: float) -> list[Stream]:
         """Return and clear the streams whose positions have yet to be announced.
 
         Args:
             quiet_until: The earliest time for the next announcement.
         """
-        moved = list(self.moved)
-        self.moved.clear()
+        moved = list(self.unannounced)
+        self.unannounced.clear()
         self.quiet_until = quiet_until
         return moved
 
 
 @attrs.define(eq=False)
-class Sender:
+class BundleSender:
     """Sends bundles on all neighbour links, within each link's byte budget per turn."""
 
-    turn: Turn
-    links: Links
-    positions: Positions
+    turn: TurnContext
+    links: LinkManager
+    positions: StreamPositions
     log: IMessageLog
     events: BundleEvents
-    flows: dict[int, Flow] = attrs.field(factory=dict)
+    flows: dict[int, LinkFlow] = attrs.field(factory=dict)
     """The flows by link id."""
     _pump: Timer | None = None
 
@@ -139,7 +139,7 @@ class Sender:
         through it has two hops, and no other tree is shorter for every peer.
         """
         has_others = any(not flow.link.attempt.is_arranged for flow in self.flows.values())
-        self.flows[link.id] = Flow(link, eager=not (link.attempt.is_arranged and has_others))
+        self.flows[link.id] = LinkFlow(link, eager=not (link.attempt.is_arranged and has_others))
 
     def close(self, link: Link) -> None:
         """Remove the flow of a link that closed or is no longer a neighbour link."""
@@ -148,10 +148,10 @@ class Sender:
     def forget(self, stream: Stream) -> None:
         """Drop the state that each link has for a forgotten stream."""
         for flow in self.flows.values():
-            for by_stream in (flow.cursor, flow.owed, flow.requested, flow.moved, flow.served):
+            for by_stream in (flow.cursor, flow.owed, flow.requested, flow.unannounced, flow.served):
                 by_stream.pop(stream, None)
 
-    def go_live(self, flow: Flow, told: Mapping[Stream, int], heard: Mapping[Stream, int]) -> None:
+    def go_live(self, flow: LinkFlow, sent: Mapping[Stream, int], received: Mapping[Stream, int]) -> None:
         """Start sending after the initial sync. An end that reported a lower position requests the missing bundles.
 
         Args:
@@ -161,14 +161,14 @@ class Sender:
         flow.live = True
         # An existing cursor belongs to a stream that has advanced since we sent our positions.
         moved = dict(flow.cursor)
-        for stream in {**told, **heard}:
+        for stream in {**sent, **received}:
             moved.pop(stream, None)
-            theirs, now = heard.get(stream, 1), self.positions.of(stream)
+            theirs, now = received.get(stream, 1), self.positions.of(stream)
             if theirs == now:
-                flow.level(stream)
+                flow.mark_level(stream)
                 continue
             flow.cursor[stream] = theirs
-            if told.get(stream, 1) <= theirs < now:
+            if sent.get(stream, 1) <= theirs < now:
                 # The neighbour cannot know that we have overtaken it, so it will not send a request.
                 self._owe(flow, stream)
         for stream in moved:
@@ -185,7 +185,7 @@ class Sender:
         Args:
             source: The link on which the bundle arrived, if any.
         """
-        write = self.turn.write_payload if is_own else self.turn.pass_on
+        write = self.turn.write_payload if is_own else self.turn.forward
         for flow in self.flows.values():
             if flow.link is source:
                 if flow.cursor.get(stream) == seq + 1:
@@ -195,9 +195,9 @@ class Sender:
             else:
                 if stream not in flow.owed:
                     flow.cursor.pop(stream, None)
-                self.events.not_pushed(flow, stream)
+                self.events.on_not_pushed(flow, stream)
 
-    def _push(self, flow: Flow, stream: Stream, seq: int, line: bytes, write: Callable[[int, bytes], None]) -> None:
+    def _push(self, flow: LinkFlow, stream: Stream, seq: int, line: bytes, write: Callable[[int, bytes], None]) -> None:
         cursor = flow.cursor.get(stream)
         if cursor is not None:
             if not seq <= cursor <= seq + 1:
@@ -207,9 +207,9 @@ class Sender:
             del flow.cursor[stream]
             if cursor == seq + 1:
                 return
-        if flow.live and not flow.link.congested and self.turn.room(flow.link.id) > 0:
+        if flow.live and not flow.link.congested and self.turn.payload_budget(flow.link.id) > 0:
             write(flow.link.id, line)
-            flow.link.wrote(len(line))
+            flow.link.count_payload(len(line))
             return
         flow.cursor[stream] = seq
         if flow.live:
@@ -217,19 +217,19 @@ class Sender:
 
     # --- sending bundles from the log
 
-    def send_from(self, flow: Flow, stream: Stream, position: int) -> None:
+    def send_from(self, flow: LinkFlow, stream: Stream, position: int) -> None:
         """Schedule sending a stream from `position` onwards, as the neighbour requested."""
         flow.cursor[stream] = position
         flow.requested[stream] = None
         self._owe(flow, stream)
 
-    def drained(self, link: Link) -> None:
+    def on_drained(self, link: Link) -> None:
         """Resume sending on a link that is no longer congested."""
         flow = self.flows.get(link.id)
         if flow is not None and flow.owed:
             self._pump_soon()
 
-    def _owe(self, flow: Flow, stream: Stream) -> None:
+    def _owe(self, flow: LinkFlow, stream: Stream) -> None:
         flow.owed[stream] = None
         self._pump_soon()
 
@@ -246,10 +246,10 @@ class Sender:
         if waiting:
             self._pump_soon()
 
-    def _serve(self, flow: Flow) -> None:
+    def _serve(self, flow: LinkFlow) -> None:
         """Send a link's owed streams in round-robin order, until its budget for this turn is used up."""
         link = flow.link
-        while flow.owed and not link.congested and self.turn.room(link.id) > 0:
+        while flow.owed and not link.congested and self.turn.payload_budget(link.id) > 0:
             stream = next(iter(flow.owed))
             del flow.owed[stream]
             is_requested = stream in flow.requested
@@ -257,14 +257,14 @@ class Sender:
             cursor, position = flow.cursor.get(stream), self.positions.of(stream)
             if cursor is None or cursor > position:
                 continue
-            lines = self.log.read(stream, cursor, self.turn.room(link.id)) if cursor < position else []
+            lines = self.log.read(stream, cursor, self.turn.payload_budget(link.id)) if cursor < position else []
             if cursor < position and not lines:
                 # Retention has since dropped the bundle, so the neighbour must find it elsewhere.
                 self.send_floor(link, stream, cursor)
                 continue
             for line in lines:
                 self.turn.write_payload(link.id, line)
-                link.wrote(len(line))
+                link.count_payload(len(line))
             if lines:
                 flow.served[stream] = max(cursor + len(lines), flow.served.get(stream, 1))
             if cursor + len(lines) == position:
@@ -286,28 +286,28 @@ class Sender:
 
     # --- neighbours' positions
 
-    def as_far(self, link: Link, stream: Stream, position: int) -> None:
+    def mark_caught_up(self, link: Link, stream: Stream, position: int) -> None:
         """Record that the neighbour is level or ahead in a stream, and needs no announcement.
 
         A neighbour that is level gets the next bundle immediately.
         """
         flow = self.flows.get(link.id)
         if flow is not None and flow.live:
-            flow.moved.pop(stream, None)
+            flow.unannounced.pop(stream, None)
             if position == self.positions.of(stream):
-                flow.level(stream)
+                flow.mark_level(stream)
 
-    def level_on_all(self, link: Link) -> None:
+    def mark_all_level(self, link: Link) -> None:
         """Record that the peer on `link` is level in every stream."""
         flow = self.flows.get(link.id)
         if flow is not None and flow.live:
-            flow.level_on_all()
+            flow.mark_all_level()
 
-    def skipped_to(self, stream: Stream, position: int) -> None:
+    def on_skipped(self, stream: Stream, position: int) -> None:
         """Handle a skip over a gap: push the next bundle to each neighbour that waits for an earlier one.
 
         The neighbour thereby learns that we are ahead, and requests the bundles in between from us or from other peers.
         """
         for flow in self.flows.values():
             if flow.cursor.get(stream, position + 1) <= position and stream not in flow.owed:
-                flow.level(stream)
+                flow.mark_level(stream)

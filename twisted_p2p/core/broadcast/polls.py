@@ -13,31 +13,31 @@ import attrs
 import msgspec
 
 from twisted_p2p.core import wire
-from twisted_p2p.core.actions import Asked, Polled, PollState, Withdrawn
-from twisted_p2p.core.broadcast.waves import Carried, Waves
+from twisted_p2p.core.actions import PollState, PollUpdate, RequestCancelled, RequestReceived
+from twisted_p2p.core.broadcast.waves import CarriedRequest, Waves
 from twisted_p2p.core.buckets import TokenBuckets
-from twisted_p2p.core.directory.facts import OURS
+from twisted_p2p.core.directory.facts import RESERVED_PREFIX
 from twisted_p2p.core.interfaces import ISigner, IVerifier
-from twisted_p2p.core.turn import Turn
+from twisted_p2p.core.turn import TurnContext
 
-WAVES = 2**64
+POLL_NUMBER_OFFSET = 2**64
 """The application sees a poll's name plus this offset as the request number. All other request numbers are lower."""
-AT_ONCE, PAUSE = 10, 1.0
+POLL_BURST, POLL_INTERVAL = 10, 1.0
 """The rate limit on our own polls: the burst size, and the seconds between further polls."""
-BORNE = 2 * AT_ONCE
+FORWARDED_POLL_BURST = 2 * POLL_BURST
 """The burst of polls forwarded per requester. It exceeds our own burst because transit times vary."""
-REMEMBERED = 100_000
+MAX_SEEN_POLLS = 100_000
 """The number of polls remembered for deduplication: more than a day's worth at one per second."""
-REPEATS = 8
+MAX_WAVES_PER_POLL = 8
 """The maximum number of waves forwarded per poll, because the peer that repeats it may be hostile."""
-_PROMPT = 0.5
+_PROMPT_FRACTION = 0.5
 """The fraction of a wave's time within which no peer up to six hops away times out, since each hop passes on 90%."""
-_AGAIN = 0.5
+_REPEAT_DELAY = 0.5
 """The delay in seconds before the second repeat of a poll. It doubles with each further repeat."""
 
 
 @attrs.define(eq=False, repr=False)
-class _Poll:
+class _OutgoingPoll:
     """A poll started by the local peer.
 
     Attributes:
@@ -64,7 +64,7 @@ class _Poll:
 
 
 @attrs.define(eq=False, repr=False)
-class _Heard:
+class _IncomingPoll:
     """Another peer's poll that can still be answered.
 
     Attributes:
@@ -73,10 +73,10 @@ class _Heard:
         is_answered: The application has responded, or will not be asked. `reply` then holds the response, if any.
     """
 
-    asker: str
+    requester: str
     sig: str
     waves: dict[str, None]
-    times: int = 1
+    wave_count: int = 1
     is_answered: bool = False
     reply: wire.Reply | None = None
 
@@ -85,51 +85,53 @@ class _Heard:
 class Polls:
     """Runs the local peer's polls, and responds to the polls of other peers."""
 
-    turn: Turn
+    turn: TurnContext
     network: str
     signer: ISigner
     verifier: IVerifier
     waves: Waves
-    _polls: dict[str, _Poll] = attrs.field(factory=dict)
+    _polls: dict[str, _OutgoingPoll] = attrs.field(factory=dict)
     """Our polls by name."""
     _queue: dict[str, None] = attrs.field(factory=dict)
     """The names of our polls that are waiting for the rate limit. Other peers would drop polls that exceed it."""
-    _heard: dict[str, _Heard] = attrs.field(factory=dict)
+    _incoming: dict[str, _IncomingPoll] = attrs.field(factory=dict)
     """The open polls of other peers, by name."""
-    _had: dict[str, None] = attrs.field(factory=dict)
+    _seen: dict[str, None] = attrs.field(factory=dict)
     """The names of all received polls, oldest first."""
     _was_internal: bool = False
     """Whether the last request that left the queue was internal to the protocol."""
-    _since: float = 0.0
+    _started_at: float = 0.0
     """When this peer started."""
-    _rates: TokenBuckets = attrs.field(factory=lambda: TokenBuckets(BORNE, PAUSE))
-    _pace: TokenBuckets = attrs.field(factory=lambda: TokenBuckets(AT_ONCE, PAUSE))
+    _rates: TokenBuckets = attrs.field(factory=lambda: TokenBuckets(FORWARDED_POLL_BURST, POLL_INTERVAL))
+    _own_rate: TokenBuckets = attrs.field(factory=lambda: TokenBuckets(POLL_BURST, POLL_INTERVAL))
 
     def __attrs_post_init__(self) -> None:
-        self.waves.carry_questions(self._asked, self._answered, self._cut, self._done, self._late)
+        self.waves.set_poll_handlers(
+            self._on_request, self._on_responses, self._on_cut, self._on_wave_done, self._on_wave_expired
+        )
 
     def start(self) -> None:
         """Record the start time, to recognise polls from before a restart."""
-        self._since = self.turn.now
+        self._started_at = self.turn.now
 
     # --- outgoing polls
 
     def ask(self, caller: int, topic: str, value: bytes, timeout: float, is_streamed: bool = False) -> None:
-        """Poll all peers. A final `Polled` action carries the responses once all have arrived or the timeout expires.
+        """Poll all peers. A final `PollUpdate` action carries the responses once all have arrived or the timeout expires.
 
         The timeout starts now, even if the poll has to wait in the queue.
         """
         peer, name, now = self.signer.peer, self.waves.new_name(), self.turn.now
         sig = self.signer.sign(wire.inquiry_bytes(self.network, peer, name, topic, value))
         inquiry = wire.Inquiry(peer, msgspec.Raw(value), sig, topic)
-        self._polls[name] = _Poll(caller, inquiry, now, now + timeout, is_waiting=True, is_streamed=is_streamed)
+        self._polls[name] = _OutgoingPoll(caller, inquiry, now, now + timeout, is_waiting=True, is_streamed=is_streamed)
         self._queue[name] = None
         if len(self._queue) == 1:
-            self._ask_next()
+            self._send_queued()
         if name in self._queue:
-            self.turn.timers.after(timeout, lambda: self._leave_queue(name))
+            self.turn.timers.after(timeout, lambda: self._expire_queued(name))
 
-    def _ask_next(self) -> None:
+    def _send_queued(self) -> None:
         """Send as many queued polls as the rate limit allows."""
         while self._queue:
             # Alternate between the application and the protocol, so that neither starves the other.
@@ -137,41 +139,41 @@ class Polls:
             name = next(others, next(iter(self._queue)))
             if self._polls[name].until <= self.turn.now:
                 # On a slow machine, a poll may reach the head of the queue before its expired timer fires.
-                self._leave_queue(name)
+                self._expire_queued(name)
                 continue
-            if not self._pace.try_take("", self.turn.now):
-                self.turn.timers.after(PAUSE, self._ask_next)
+            if not self._own_rate.try_take("", self.turn.now):
+                self.turn.timers.after(POLL_INTERVAL, self._send_queued)
                 return
             del self._queue[name]
             self._was_internal = self._is_internal(name)
             self._send(name, name)
 
     def _is_internal(self, name: str) -> bool:
-        return self._polls[name].inquiry.topic.startswith(OURS)
+        return self._polls[name].inquiry.topic.startswith(RESERVED_PREFIX)
 
-    def _leave_queue(self, name: str) -> None:
+    def _expire_queued(self, name: str) -> None:
         """Fail a poll that timed out while still in the queue."""
         if name in self._queue:
             del self._queue[name]
             self.turn.counts["polls_not_asked"] += 1
-            self.turn.tell(Polled(self._polls.pop(name).caller, {}, PollState.NOT_SENT))
+            self.turn.notify(PollUpdate(self._polls.pop(name).caller, {}, PollState.NOT_SENT))
 
     def _send(self, name: str, wave: str) -> None:
         """Send the poll `name` in a wave named `wave`."""
         poll = self._polls[name]
         poll.is_waiting, poll.is_cut, poll.waves[wave] = False, False, None
-        poll.prompt_until = self.turn.now + _PROMPT * (poll.until - self.turn.now)
+        poll.prompt_until = self.turn.now + _PROMPT_FRACTION * (poll.until - self.turn.now)
         age = round(self.turn.now - poll.began, 2) if wave != name else 0.0
-        self.waves.poll(wave, Carried(name, poll.inquiry, age), poll.until - self.turn.now)
+        self.waves.poll(wave, CarriedRequest(name, poll.inquiry, age), poll.until - self.turn.now)
 
-    def abandon(self) -> list[Polled]:
+    def abandon(self) -> list[PollUpdate]:
         """Return the final results of all open polls, because this core is stopping."""
         return [
-            Polled(poll.caller, poll.answers, PollState.NOT_SENT if name in self._queue else PollState.UNFINISHED)
+            PollUpdate(poll.caller, poll.answers, PollState.NOT_SENT if name in self._queue else PollState.UNFINISHED)
             for name, poll in self._polls.items()
         ]
 
-    def _answered(self, name: str, wave: str, answers: Sequence[wire.Reply]) -> None:
+    def _on_responses(self, name: str, wave: str, answers: Sequence[wire.Reply]) -> None:
         """Collect responses to our poll. Verify each signature, because a forwarding peer may have forged responses."""
         poll = self._polls.get(name)
         if poll is None:
@@ -182,18 +184,18 @@ class Polls:
             if peer not in poll.answers and self.verifier.verify(peer, signed, sig):
                 poll.answers[peer] = new[peer] = bytes(value)
         if new and poll.is_streamed:
-            self.turn.tell(Polled(poll.caller, new, PollState.RUNNING))
+            self.turn.notify(PollUpdate(poll.caller, new, PollState.RUNNING))
 
-    def _cut(self, name: str) -> None:
+    def _on_cut(self, name: str) -> None:
         """Repeat a poll after the loss of a link with outstanding responses. Peers that have responded do so again."""
         poll = self._polls.get(name)
         if poll is None:
             return
         poll.is_cut = True
-        if poll.is_waiting or poll.repeats >= REPEATS - 1:
+        if poll.is_waiting or poll.repeats >= MAX_WAVES_PER_POLL - 1:
             return
         poll.is_waiting = True
-        pause = _AGAIN * 2 ** (poll.repeats - 1) if poll.repeats else 0.0
+        pause = _REPEAT_DELAY * 2 ** (poll.repeats - 1) if poll.repeats else 0.0
         poll.repeats += 1
         self.turn.timers.after(pause, lambda: self._repeat(name))
 
@@ -204,7 +206,7 @@ class Polls:
         elif poll is not None:
             self._finish(name)
 
-    def _done(self, name: str, wave: str) -> None:
+    def _on_wave_done(self, name: str, wave: str) -> None:
         """Finish the poll if this was its last wave."""
         poll = self._polls.get(name)
         if poll is not None:
@@ -215,44 +217,55 @@ class Polls:
     def _finish(self, name: str) -> None:
         poll = self._polls.pop(name)
         is_finished = self.turn.now < poll.prompt_until and not poll.is_cut
-        self.turn.tell(Polled(poll.caller, poll.answers, PollState.FINISHED if is_finished else PollState.UNFINISHED))
+        self.turn.notify(
+            PollUpdate(poll.caller, poll.answers, PollState.FINISHED if is_finished else PollState.UNFINISHED)
+        )
 
     # --- incoming polls
 
-    def _asked(self, wave: str, question: Carried, source: str) -> bool:
+    def _on_request(self, wave: str, request: CarriedRequest, source: str) -> bool:
         """Deliver a wave's request to the application if it is new. Return whether to forward the wave."""
-        name, inquiry = question.name, question.inquiry
-        heard = self._heard.get(name)
-        if heard is not None and name != wave and heard.sig == inquiry.sig and heard.times < REPEATS:
-            heard.times += 1
-            heard.waves[wave] = None
-            self._reply_soon(heard, wave)
+        name, inquiry = request.name, request.inquiry
+        incoming = self._incoming.get(name)
+        if (
+            incoming is not None
+            and name != wave
+            and incoming.sig == inquiry.sig
+            and incoming.wave_count < MAX_WAVES_PER_POLL
+        ):
+            incoming.wave_count += 1
+            incoming.waves[wave] = None
+            self._reply_soon(incoming, wave)
             return True
-        if name in self._had:
+        if name in self._seen:
             self.turn.counts["polls_repeated"] += 1
             return False
-        if not self._is_good(name, inquiry, source):
+        if not self._is_acceptable(name, inquiry, source):
             return False
-        self._had[name] = None
-        if len(self._had) > REMEMBERED:
-            del self._had[next(iter(self._had))]
-        heard = self._heard[name] = _Heard(inquiry.peer, inquiry.sig, {wave: None})
-        if name in self.waves.delivered or question.age > self.turn.now - self._since:
+        self._seen[name] = None
+        if len(self._seen) > MAX_SEEN_POLLS:
+            del self._seen[next(iter(self._seen))]
+        incoming = self._incoming[name] = _IncomingPoll(inquiry.peer, inquiry.sig, {wave: None})
+        if name in self.waves.delivered or request.age > self.turn.now - self._started_at:
             # The request predates our restart, so the application may have responded already.
-            heard.is_answered = True
-            self._reply_soon(heard, wave)
+            incoming.is_answered = True
+            self._reply_soon(incoming, wave)
         else:
             self.waves.delivered.add(name)
-            self.turn.tell(Asked(inquiry.peer, WAVES + int(name, 16), inquiry.topic, bytes(inquiry.value), answer=True))
+            self.turn.notify(
+                RequestReceived(
+                    inquiry.peer, POLL_NUMBER_OFFSET + int(name, 16), inquiry.topic, bytes(inquiry.value), answer=True
+                )
+            )
         return True
 
-    def _is_good(self, name: str, inquiry: wire.Inquiry, source: str) -> bool:
+    def _is_acceptable(self, name: str, inquiry: wire.Inquiry, source: str) -> bool:
         """Return whether a request is signed by its requester and is within the size and rate limits."""
         now, peer, value = self.turn.now, inquiry.peer, inquiry.value
         # Keys are free to create (Sybil attack), so charge an unknown requester's polls to the forwarding neighbour.
         is_known = self.waves.membership.is_sample or self.waves.membership.is_alive(peer)
         payer = peer if is_known else source
-        if peer == self.signer.peer or len(value) > wire.QUESTION_MAX or not self._rates.has(payer, now):
+        if peer == self.signer.peer or len(value) > wire.INQUIRY_MAX or not self._rates.has(payer, now):
             self.turn.counts["polls_dropped"] += 1
             return False
         if not self.verifier.verify(
@@ -263,34 +276,34 @@ class Polls:
         self._rates.take(payer, now)
         return True
 
-    def _reply_soon(self, heard: _Heard, wave: str) -> None:
+    def _reply_soon(self, incoming: _IncomingPoll, wave: str) -> None:
         """Send any existing response once the incoming wave has been registered."""
-        if heard.is_answered:
-            self.turn.timers.after(0, lambda: self.waves.reply(wave, heard.reply))
+        if incoming.is_answered:
+            self.turn.timers.after(0, lambda: self.waves.reply(wave, incoming.reply))
 
     def answer(self, number: int, value: bytes, error: str) -> None:
         """Send the application's response to a poll. If `error` is set, send no response."""
-        name = f"{number - WAVES:016x}"
-        heard = self._heard.get(name)
-        if heard is None or heard.is_answered:
+        name = f"{number - POLL_NUMBER_OFFSET:016x}"
+        incoming = self._incoming.get(name)
+        if incoming is None or incoming.is_answered:
             return
-        heard.is_answered = True
+        incoming.is_answered = True
         if not error and len(value) <= wire.REPLY_MAX:
             sig = self.signer.sign(wire.reply_bytes(self.network, self.signer.peer, name, value))
-            heard.reply = self.signer.peer, msgspec.Raw(value), sig
-        for wave in heard.waves:
-            self.waves.reply(wave, heard.reply)
+            incoming.reply = self.signer.peer, msgspec.Raw(value), sig
+        for wave in incoming.waves:
+            self.waves.reply(wave, incoming.reply)
 
-    def _late(self, name: str, wave: str) -> None:
+    def _on_wave_expired(self, name: str, wave: str) -> None:
         """Handle the expiry of a wave. After the last wave, withdraw the request if it is still unanswered."""
-        heard = self._heard.get(name)
-        if heard is None:
+        incoming = self._incoming.get(name)
+        if incoming is None:
             return
-        heard.waves.pop(wave, None)
-        if not heard.waves:
-            del self._heard[name]
-            if not heard.is_answered:
-                self.turn.tell(Withdrawn(heard.asker, WAVES + int(name, 16)))
+        incoming.waves.pop(wave, None)
+        if not incoming.waves:
+            del self._incoming[name]
+            if not incoming.is_answered:
+                self.turn.notify(RequestCancelled(incoming.requester, POLL_NUMBER_OFFSET + int(name, 16)))
 
     def expire(self) -> None:
         """Drop the rate-limit state of idle requesters."""

@@ -12,12 +12,12 @@ from twisted_p2p.core.directory.digest import BucketDigest, bucket_of
 from twisted_p2p.core.interfaces import Stream
 
 
-def _new_digest(positions: Positions) -> BucketDigest[Stream]:
+def _new_digest(positions: StreamPositions) -> BucketDigest[Stream]:
     return BucketDigest(lambda stream: f"{stream[0]} {stream[1]} {positions.of(stream)}")
 
 
 @attrs.define(eq=False, repr=False)
-class Positions:
+class StreamPositions:
     """The stream positions of one peer. An unknown stream is at position 1.
 
     A stream is *idle* if its origin has left the directory and no further bundle arrives.
@@ -25,7 +25,7 @@ class Positions:
 
     moved: dict[Stream, None] = attrs.field(factory=dict)
     """The streams whose changed positions have yet to be written to the log."""
-    rested: dict[Stream, None] = attrs.field(factory=dict)
+    idle_changed: dict[Stream, None] = attrs.field(factory=dict)
     """The streams whose changed idle state has yet to be written to the log."""
     tombstones: Tombstones = attrs.field(factory=Tombstones)
 
@@ -46,17 +46,17 @@ class Positions:
             self.tombstones.discard(stream)
         self._at[stream] = position
         self.moved[stream] = None
-        self._wake(stream)
+        self._mark_active(stream)
         self.digest.touch(bucket_of(stream[0]), stream)
 
-    def restore(self, positions: Mapping[Stream, int], resting: Mapping[Stream, float]) -> None:
+    def restore(self, positions: Mapping[Stream, int], idle_times: Mapping[Stream, float]) -> None:
         """Restore positions and idle times from the log.
 
         Without the idle times, we would announce streams that other peers have already forgotten.
         """
         for stream, position in positions.items():
             self.move(stream, position)
-        self._idle = {stream: since for stream, since in resting.items() if stream in positions}
+        self._idle = {stream: since for stream, since in idle_times.items() if stream in positions}
         self.moved.clear()
 
     def epochs(self, origin: str) -> int:
@@ -77,20 +77,20 @@ class Positions:
         moved, self.moved = self.moved, {}
         return moved
 
-    def take_rested(self) -> dict[Stream, None]:
+    def take_idle_changed(self) -> dict[Stream, None]:
         """Return the streams that have become idle or active since the last call."""
-        rested, self.rested = self.rested, {}
-        return rested
+        changed, self.idle_changed = self.idle_changed, {}
+        return changed
 
-    def rests_since(self, stream: Stream) -> float | None:
+    def idle_since(self, stream: Stream) -> float | None:
         """Return when a stream became idle, or None if it is active."""
         return self._idle.get(stream)
 
-    def _wake(self, stream: Stream) -> bool:
+    def _mark_active(self, stream: Stream) -> bool:
         """Mark a stream as active, and return whether it was idle."""
         if self._idle.pop(stream, None) is None:
             return False
-        self.rested[stream] = None
+        self.idle_changed[stream] = None
         return True
 
     def expire(
@@ -117,13 +117,13 @@ class Positions:
         """
         forgotten = list[Stream]()
         for stream in list(self._at):
-            if (stream[0] in known or stream[0] == own) and not self._is_over(stream, epochs):
-                if self._wake(stream):
+            if (stream[0] in known or stream[0] == own) and not self._is_superseded(stream, epochs):
+                if self._mark_active(stream):
                     self.digest.touch(bucket_of(stream[0]), stream)
                 continue
             if stream not in self._idle:
                 self._idle[stream] = gone.get(stream[0], now)
-                self.rested[stream] = None
+                self.idle_changed[stream] = None
             since = self._idle[stream]
             if now - since > age:
                 self.digest.drop(bucket_of(stream[0]), stream)
@@ -132,25 +132,25 @@ class Positions:
                     forgotten.append(stream)
         return forgotten
 
-    def displace(self, may_go: Callable[[Stream], bool], count: int) -> list[Stream]:
+    def evict(self, may_evict: Callable[[Stream], bool], count: int) -> list[Stream]:
         """Evict the `count` oldest streams that `may_evict` allows, and return them.
 
         The oldest streams are those with the lowest epochs, so all peers evict nearly the same streams.
         """
-        gone = nsmallest(count, filter(may_go, self._at), key=lambda stream: (stream[1], stream[0]))
+        gone = nsmallest(count, filter(may_evict, self._at), key=lambda stream: (stream[1], stream[0]))
         for stream in gone:
             self.digest.drop(bucket_of(stream[0]), stream)
             self._forget(stream)
         return gone
 
-    def _is_over(self, stream: Stream, epochs: int) -> bool:
+    def _is_superseded(self, stream: Stream, epochs: int) -> bool:
         """Return whether the origin has started at least `epochs` newer streams."""
         begun = self._epochs[stream[0]]
         return len(begun) > epochs and stream[1] < sorted(begun)[-epochs]
 
     def _forget(self, stream: Stream) -> None:
         self.tombstones.add(stream, self._at.pop(stream))
-        self._wake(stream)
+        self._mark_active(stream)
         self.moved.pop(stream, None)
         epochs = self._epochs[stream[0]]
         del epochs[stream[1]]

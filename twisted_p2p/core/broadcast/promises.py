@@ -14,13 +14,13 @@ import attrs
 from twisted_p2p.core.actions import Reason
 from twisted_p2p.core.interfaces import Stream
 from twisted_p2p.core.links.link import Link
-from twisted_p2p.core.links.links import Links
+from twisted_p2p.core.links.links import LinkManager
 from twisted_p2p.core.timers import Timer
-from twisted_p2p.core.turn import Turn
+from twisted_p2p.core.turn import TurnContext
 
 
 @attrs.define
-class Score:
+class PromiseScore:
     """A peer's number of broken promises at time `at`. It decreases with each kept promise, and decays over time."""
 
     broken: float
@@ -31,108 +31,108 @@ class Score:
 class Promises:
     """Tracks outstanding bundle requests, and scores the neighbours that ignore them."""
 
-    turn: Turn
-    links: Links
+    turn: TurnContext
+    links: LinkManager
     _expected: dict[int, dict[Stream, float]] = attrs.field(factory=dict)
     """For each link, the requested streams and the time of each request, oldest first."""
     _served: dict[int, float] = attrs.field(factory=dict)
     """When each link last delivered any bundle."""
-    _scores: dict[str, Score] = attrs.field(factory=dict)
+    _scores: dict[str, PromiseScore] = attrs.field(factory=dict)
     """The scores by peer id, so that reconnecting does not reset a score."""
-    _over: dict[int, Link] = attrs.field(factory=dict)
+    _over_limit: dict[int, Link] = attrs.field(factory=dict)
     """Links of peers that have broken too many promises."""
     _timer: Timer | None = None
 
-    def expect(self, number: int, stream: Stream) -> None:
+    def expect(self, link_id: int, stream: Stream) -> None:
         """Record a request on a link whose peer has announced a higher position in `stream`."""
-        self._expected.setdefault(number, {}).setdefault(stream, self.turn.now)
+        self._expected.setdefault(link_id, {}).setdefault(stream, self.turn.now)
         if self._timer is None:
-            self._timer = self.turn.timers.after(self.turn.config.ping_timeout, self._look)
+            self._timer = self.turn.timers.after(self.turn.config.ping_timeout, self._check_timeouts)
 
     @property
-    def are_open(self) -> bool:
+    def has_outstanding(self) -> bool:
         """Whether any request is outstanding."""
         return bool(self._expected)
 
-    def serves(self, link: Link) -> None:
+    def on_any_bundle(self, link: Link) -> None:
         """Record that a link delivered some bundle. The requested bundle may be queued after it."""
         if link.id in self._expected:
             self._served[link.id] = self.turn.now
 
-    def void(self, number: int, stream: Stream) -> None:
+    def cancel(self, link_id: int, stream: Stream) -> None:
         """Cancel the promise for a stream that we no longer need from this link. The caller notifies the neighbour."""
-        streams = self._expected.get(number)
+        streams = self._expected.get(link_id)
         if streams is not None and streams.pop(stream, None) is not None and not streams:
-            del self._expected[number]
+            del self._expected[link_id]
 
-    def kept(self, link: Link, stream: Stream) -> None:
+    def mark_kept(self, link: Link, stream: Stream) -> None:
         """Record that a link delivered a bundle of a requested stream, or reported why it cannot."""
         streams = self._expected.get(link.id)
         if streams is None or stream not in streams:
             return
-        self.void(link.id, stream)
+        self.cancel(link.id, stream)
         if link.peer in self._scores:
             self._change(link.peer, -1.0)
 
-    def doubted(self, link: Link, weight: float) -> None:
+    def penalise(self, link: Link, weight: float) -> None:
         """Penalise a peer for an unhelpful report about its log. It is asked last, but this alone never closes its
         link.
         """
-        score, most = self._scores.get(link.peer), self.turn.config.promises_max / 2
-        before = self._left(score) if score is not None else 0.0
-        self._change(link.peer, max(0.0, min(weight, most - before)))
+        score, limit = self._scores.get(link.peer), self.turn.config.promises_max / 2
+        before = self._decayed(score) if score is not None else 0.0
+        self._change(link.peer, max(0.0, min(weight, limit - before)))
 
-    def _broken(self, link: Link) -> None:
+    def _mark_broken(self, link: Link) -> None:
         self._change(link.peer, 1.0)
         score = self._scores.get(link.peer)
         if score is not None and score.broken >= self.turn.config.promises_max:
-            self._over[link.id] = link
+            self._over_limit[link.id] = link
 
     def _change(self, peer: str, by: float) -> None:
         now, score = self.turn.now, self._scores.get(peer)
-        before = self._left(score) if score is not None else 0.0
+        before = self._decayed(score) if score is not None else 0.0
         if before + by > 0:
-            self._scores[peer] = Score(before + by, now)
+            self._scores[peer] = PromiseScore(before + by, now)
         else:
             self._scores.pop(peer, None)
 
-    def _left(self, score: Score) -> float:
+    def _decayed(self, score: PromiseScore) -> float:
         return max(0.0, score.broken - (self.turn.now - score.at) / self.turn.config.promises_decay)
 
-    def doubt(self, number: int) -> float:
+    def penalty(self, link_id: int) -> float:
         """Return a link's penalty. The link with the lowest penalty is asked first."""
-        link = self.links.by_id.get(number)
+        link = self.links.by_id.get(link_id)
         score = self._scores.get(link.peer) if link is not None else None
-        streams, timeout = self._expected.get(number), self.turn.config.graft_timeout
+        streams, timeout = self._expected.get(link_id), self.turn.config.graft_timeout
         is_late = streams is not None and self.turn.now - next(iter(streams.values())) >= timeout
-        return is_late + (self._left(score) if score is not None else 0.0)
+        return is_late + (self._decayed(score) if score is not None else 0.0)
 
-    def _look(self) -> None:
+    def _check_timeouts(self) -> None:
         """Count one broken promise for each link that has ignored its requests, however many streams they cover."""
         self._timer = None
-        now, patience = self.turn.now, self.turn.config.ping_timeout
-        for number, streams in list(self._expected.items()):
-            since = max(next(iter(streams.values())), self._served.get(number, 0.0))
-            if now - since < patience:
+        now, timeout = self.turn.now, self.turn.config.ping_timeout
+        for link_id, streams in list(self._expected.items()):
+            since = max(next(iter(streams.values())), self._served.get(link_id, 0.0))
+            if now - since < timeout:
                 continue
-            del self._expected[number]
-            link = self.links.by_id.get(number)
-            if link is not None and not self.turn.health.stood_still_since(since):
+            del self._expected[link_id]
+            link = self.links.by_id.get(link_id)
+            if link is not None and not self.turn.health.has_stalled_since(since):
                 self.turn.counts["broken_promises"] += 1
-                self._broken(link)
-        self._scores = {peer: score for peer, score in self._scores.items() if self._left(score) > 0}
+                self._mark_broken(link)
+        self._scores = {peer: score for peer, score in self._scores.items() if self._decayed(score) > 0}
         if self._expected:
-            self._timer = self.turn.timers.after(patience / 2, self._look)
+            self._timer = self.turn.timers.after(timeout / 2, self._check_timeouts)
 
-    def lost(self, link: Link) -> None:
+    def on_link_lost(self, link: Link) -> None:
         """Forget a closed link, but keep its peer's score."""
         self._expected.pop(link.id, None)
         self._served.pop(link.id, None)
-        self._over.pop(link.id, None)
+        self._over_limit.pop(link.id, None)
 
-    def judge(self) -> None:
+    def close_offenders(self) -> None:
         """Close the links of peers that have broken too many promises. A peer that returns keeps half of its score."""
-        while self._over:
-            _, link = self._over.popitem()
+        while self._over_limit:
+            _, link = self._over_limit.popitem()
             self._change(link.peer, -self.turn.config.promises_max / 2)
             self.links.hang_up(link, Reason.BROKEN_PROMISE)

@@ -13,22 +13,22 @@ import attrs
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Bundle, Fork, Gap, Reason
 from twisted_p2p.core.broadcast.bundleevents import BundleEvents
-from twisted_p2p.core.broadcast.early import Early
-from twisted_p2p.core.broadcast.flow import Flow, Sender
-from twisted_p2p.core.broadcast.positions import Positions
-from twisted_p2p.core.broadcast.refusals import Refusals
+from twisted_p2p.core.broadcast.early import ReorderBuffer
+from twisted_p2p.core.broadcast.flow import BundleSender, LinkFlow
+from twisted_p2p.core.broadcast.positions import StreamPositions
+from twisted_p2p.core.broadcast.refusals import RefusedBundles
 from twisted_p2p.core.broadcast.streamlimits import NewStreamLimit
 from twisted_p2p.core.interfaces import IMessageLog, ISigner, IVerifier, Stream
 from twisted_p2p.core.links.link import Link
-from twisted_p2p.core.links.links import Links
-from twisted_p2p.core.turn import Turn
+from twisted_p2p.core.links.links import LinkManager
+from twisted_p2p.core.turn import TurnContext
 from twisted_p2p.core.wire import Broadcast, Unreadable
 
-_REPLAY = "replay "
+_REPLAY_KEY_PREFIX = "replay "
 """The prefix of the log key that stores the end of a stream's replayed history. The origin and the epoch follow."""
-_DISPLACED = "displaced"
+_EVICTED_EPOCH_KEY = "displaced"
 """The log key that stores the highest epoch among the evicted streams."""
-_PAUSE = 10.0
+_EVICTION_RETRY_DELAY = 10.0
 """The seconds to wait before searching for evictable streams again, after a search found none."""
 
 
@@ -36,14 +36,14 @@ _PAUSE = 10.0
 class EagerPush:
     """Publishes, receives and forwards bundles."""
 
-    turn: Turn
+    turn: TurnContext
     network: str
     signer: ISigner
     verifier: IVerifier
-    links: Links
-    positions: Positions
+    links: LinkManager
+    positions: StreamPositions
     log: IMessageLog
-    sender: Sender
+    sender: BundleSender
     new_streams: NewStreamLimit
     events: BundleEvents
     epoch: int = 0
@@ -54,23 +54,25 @@ class EagerPush:
     """
     replay: dict[Stream, int] = attrs.field(factory=dict)
     """For each stream with history from before our join: the first seq that was broadcast after the join."""
-    _went_on: bool = False
+    _is_resumed: bool = False
     """Whether our stream predates this run, in which case the log may be a stale copy."""
     _full_until: float = float("-inf")
     """No eviction is attempted before this time."""
-    _has_twin: bool = False
+    _has_duplicate_identity: bool = False
     """Whether a record has shown that another process uses our key."""
     _forked: dict[Stream, None] = attrs.field(factory=dict)
     """The streams whose forks have been reported to the application."""
-    unheard: dict[Stream, int] = attrs.field(factory=dict)
+    undistributed: dict[Stream, int] = attrs.field(factory=dict)
     """For each of our own streams, the first seq that no neighbour has received yet."""
-    early: Early = attrs.field(default=attrs.Factory(lambda spread: Early(spread.turn), takes_self=True))
-    refusals: Refusals = attrs.field(
-        default=attrs.Factory(lambda spread: Refusals(spread.turn.config.max_wants), takes_self=True)
+    reorder_buffer: ReorderBuffer = attrs.field(
+        default=attrs.Factory(lambda push: ReorderBuffer(push.turn), takes_self=True)
+    )
+    refusals: RefusedBundles = attrs.field(
+        default=attrs.Factory(lambda push: RefusedBundles(push.turn.config.max_wants), takes_self=True)
     )
 
     @property
-    def flows(self) -> Mapping[int, Flow]:
+    def flows(self) -> Mapping[int, LinkFlow]:
         """The flow of each neighbour link, by link id."""
         return self.sender.flows
 
@@ -90,17 +92,17 @@ class EagerPush:
             unproven: The value of `unproven` at the end of the previous run.
         """
         if epoch and is_whole:
-            self.epoch, self._went_on = epoch, True
+            self.epoch, self._is_resumed = epoch, True
             self.unproven = unproven or self.positions.of(self.own)
         else:
             self.epoch = max(int(self.turn.date * 1000), epoch + 1)
 
     def resume_replay(self, values: Mapping[str, int]) -> None:
         """Restore from the log which history from before our join is still outstanding."""
-        self.new_streams.displaced = values.get(_DISPLACED, 0)
+        self.new_streams.evicted_epoch = values.get(_EVICTED_EPOCH_KEY, 0)
         for name, position in values.items():
-            if name.startswith(_REPLAY):
-                origin, epoch = name.removeprefix(_REPLAY).split()
+            if name.startswith(_REPLAY_KEY_PREFIX):
+                origin, epoch = name.removeprefix(_REPLAY_KEY_PREFIX).split()
                 stream = (origin, int(epoch))
                 self.replay[stream] = position
                 if not self.positions.knows(stream) or self.positions.of(stream) >= position:
@@ -109,21 +111,21 @@ class EagerPush:
     def end_replay(self, stream: Stream) -> None:
         """Record that all of a stream's history from before our join has arrived."""
         if self.replay.pop(stream, None) is not None:
-            self.log.keep(_replay_of(stream), None)
+            self.log.keep(_replay_key(stream), None)
 
     def forget(self, stream: Stream) -> None:
         """Drop all state of a forgotten stream."""
         self._forked.pop(stream, None)
         self.end_replay(stream)
         self.sender.forget(stream)
-        self.events.forgotten(stream)
+        self.events.on_stream_forgotten(stream)
 
     def revive(self, stream: Stream, link: Link) -> None:
         """Resume a forgotten stream at its tombstone, if it has one and this neighbour may introduce the stream."""
         position = self.positions.tombstones.positions.get(stream)
         if position is not None and self.may_begin(stream, link):
             self.turn.counts["streams_revived"] += 1
-            self.new_streams.begins(stream, link.peer)
+            self.new_streams.on_stream_started(stream, link.peer)
             self.positions.move(stream, position)
 
     def prove(self, position: int) -> bool:
@@ -134,8 +136,8 @@ class EagerPush:
         """
         first, self.unproven = self.unproven, 0
         if not first or position <= first:
-            if first and self._has_twin:
-                self._renew()
+            if first and self._has_duplicate_identity:
+                self._start_new_stream()
             return False
         old, lines = self.own, list[bytes]()
         while more := self.log.read(old, first + len(lines), self.turn.config.line_max):
@@ -145,29 +147,29 @@ class EagerPush:
             self.log.withdraw(old, first)
             self.positions.move(old, first)
         for flow in self.flows.values():
-            flow.level(old)
-        self._renew()
+            flow.mark_level(old)
+        self._start_new_stream()
         self.publish([group for line in lines for group in wire.groups_of(line)])
         return True
 
-    def met_twin(self) -> None:
+    def on_duplicate_identity(self) -> None:
         """Handle a record with our id that we did not create: another process has our key, or the log is a stale copy.
 
         Start a new stream before two bundles get the same seq. Do so only once per run, because the other process does
         the same. If no neighbour has confirmed our stream yet, leave the switch to `prove`.
         """
-        if self._has_twin:
+        if self._has_duplicate_identity:
             return
-        self._has_twin = True
-        self.turn.tell(Fork(*self.own, self.positions.of(self.own), b"", b""))
+        self._has_duplicate_identity = True
+        self.turn.notify(Fork(*self.own, self.positions.of(self.own), b"", b""))
         if not self.unproven:
-            self._renew()
+            self._start_new_stream()
 
     # --- publishing
 
-    def is_heard(self) -> None:
+    def mark_distributed(self) -> None:
         """Record that a neighbour receives our bundles from now on."""
-        self.unheard.clear()
+        self.undistributed.clear()
 
     def publish(self, groups: list[bytes]) -> None:
         """Broadcast encoded message groups in order, packing as many into each bundle as fit."""
@@ -185,10 +187,10 @@ class EagerPush:
         stream, body = self.own, b"[%b]" % b",".join(groups)
         seq = self.positions.of(stream)
         if not any(flow.live for flow in self.flows.values()):
-            self.unheard.setdefault(stream, seq)
+            self.undistributed.setdefault(stream, seq)
         sig = self.signer.sign(wire.bundle_bytes(self.network, *stream, seq, body))
         self._accept(None, stream, seq, wire.bundle_line(*stream, seq, sig, body), None)
-        self.events.published(stream, seq, groups)
+        self.events.on_published(stream, seq, groups)
 
     def unsent(self) -> int:
         """Return how many of our own bundles have not been sent to any neighbour, or 0 if there is no neighbour."""
@@ -213,42 +215,42 @@ class EagerPush:
             self.revive(stream, link)
             position = self.positions.of(stream)
         if flow.cursor:
-            flow.brought(stream, seq)
+            flow.on_bundle_received(stream, seq)
             if flow.cursor.get(stream) == position and stream not in flow.owed:
-                flow.level(stream)  # The neighbour has caught up through another peer.
-        early = self.early.streams.get(stream)
+                flow.mark_level(stream)  # The neighbour has caught up through another peer.
+        early = self.reorder_buffer.streams.get(stream)
         if seq < position or (early is not None and seq in early):
             self.turn.counts["duplicate"] += 1
             held = self.log.read(stream, seq, 1) if seq < position or early is None else [early[seq].line]
             if held and held[0] != line:
-                self._differs(link, frame, line, held[0])
+                self._on_fork(link, frame, line, held[0])
             elif seq < position:
-                self.events.came_again(flow, stream, seq)
+                self.events.on_duplicate(flow, stream, seq)
             return
         if self.refusals.has(link.peer, stream, position) or (position == 1 and not self.may_begin(stream, link)):
             return
-        if not self._check(link, frame):
+        if not self._verify(link, frame):
             return
         if stream == self.own:
-            self._tell_fork(frame, b"", line)
-            self._renew()
+            self._report_fork(frame, b"", line)
+            self._start_new_stream()
         if seq > position and self.events.ends_gap(stream, seq):
             position = self.positions.of(stream)
             if seq < position:
                 return
         if seq > position:
             if flow.eager and (self.positions.knows(stream) or len(flow.cursor) < self.turn.config.max_streams):
-                flow.ahead(stream, seq + 1)
-            self.early.add(link.id, frame, line)
-            self.events.arrived_early(link, stream, seq)
+                flow.mark_ahead(stream, seq + 1)
+            self.reorder_buffer.add(link.id, frame, line)
+            self.events.on_out_of_order(link, stream, seq)
             return
         if position == 1 and not self.positions.knows(stream):
-            self.new_streams.begins(stream, link.peer)
+            self.new_streams.on_stream_started(stream, link.peer)
         self._accept(link, stream, seq, line, frame)
         if early is not None:
             self._release(stream)
 
-    def _check(self, link: Link, frame: Broadcast) -> bool:
+    def _verify(self, link: Link, frame: Broadcast) -> bool:
         """Verify a bundle, and close the sender's link if it is invalid.
 
         If only the origin is at fault and the sender merely forwarded the bundle, refuse the bundle but keep the link.
@@ -260,50 +262,52 @@ class EagerPush:
         if self.verifier.verify(frame.origin, data, frame.sig):
             if not isinstance(frame, Unreadable):
                 return True
-            reason, is_origins = Reason.BAD_FRAME, True
+            reason, is_origin_at_fault = Reason.BAD_FRAME, True
         else:
             # `is_disputed` costs more than a signature check, so run it only once per origin.
             reason = Reason.BAD_SIGNATURE
-            is_origins = self.refusals.concern(frame.origin) or self.verifier.is_disputed(frame.origin, data, frame.sig)
-        if not is_origins or link.peer == frame.origin:
+            is_origin_at_fault = self.refusals.has_origin(frame.origin) or self.verifier.is_disputed(
+                frame.origin, data, frame.sig
+            )
+        if not is_origin_at_fault or link.peer == frame.origin:
             self.links.hang_up(link, reason)
             return False
         self.turn.counts["refused"] += 1
         if not self.positions.knows(frame.stream):
-            self.new_streams.begins(frame.stream, link.peer)
+            self.new_streams.on_stream_started(frame.stream, link.peer)
         self.refusals.add(link, frame)
         return False
 
-    def _differs(self, link: Link, frame: Broadcast, line: bytes, kept: bytes) -> None:
+    def _on_fork(self, link: Link, frame: Broadcast, line: bytes, kept: bytes) -> None:
         """Handle a fork: the origin has signed two different bundles with the same seq. The first bundle is kept."""
-        if self._check(link, frame):
+        if self._verify(link, frame):
             self.turn.counts["forks"] += 1
             if self.positions.knows(frame.stream):
                 # Report only known streams, because any peer can invent an unlimited number of unknown streams.
-                self._tell_fork(frame, kept, line)
+                self._report_fork(frame, kept, line)
             if frame.stream == self.own:
-                self._renew()
+                self._start_new_stream()
 
-    def _tell_fork(self, frame: Broadcast, kept: bytes, line: bytes) -> None:
+    def _report_fork(self, frame: Broadcast, kept: bytes, line: bytes) -> None:
         """Report a fork to the application, once per stream."""
         if frame.stream not in self._forked:
             self._forked[frame.stream] = None
-            self.turn.tell(Fork(*frame.stream, frame.seq, kept, line))
+            self.turn.notify(Fork(*frame.stream, frame.seq, kept, line))
 
-    def _renew(self) -> None:
+    def _start_new_stream(self) -> None:
         """Start a new stream, because another process has broadcast in ours."""
         self.turn.counts["own_forks"] += 1
         self.epoch = max(int(self.turn.date * 1000), self.epoch + 1)
-        self.unproven, self._went_on = 0, False
+        self.unproven, self._is_resumed = 0, False
 
-    def doubt_own(self) -> None:
+    def on_own_stream_disputed(self) -> None:
         """Handle neighbours that claim to be ahead in our own stream, but hold no bundle that proves it.
 
         The log may be a stale copy, so start a new stream. Accept such a claim only once per run: no other peer can be
         ahead in a stream that has only just started.
         """
-        if self._went_on:
-            self._renew()
+        if self._is_resumed:
+            self._start_new_stream()
 
     def may_begin(self, stream: Stream, link: Link | None = None) -> bool:
         """Return whether a stream is known or may be added.
@@ -320,36 +324,38 @@ class EagerPush:
         if link is not None and not self.new_streams.may_begin(stream, link.peer):
             self.turn.counts["streams_over_rate"] += 1
             return False
-        if self.positions.epochs(stream[0]) >= config.max_epochs or not self._has_room():
+        if self.positions.epochs(stream[0]) >= config.max_epochs or not self._make_room():
             self.turn.counts["streams_full"] += 1
             return False
         return True
 
-    def _has_room(self) -> bool:
+    def _make_room(self) -> bool:
         """Return whether another stream fits, evicting the oldest streams of departed peers if necessary.
 
         Every program that starts without a data directory, broadcasts and stops leaves such a stream behind.
         """
-        membership, most = self.new_streams.membership, self.turn.config.max_streams
-        if len(self.positions) < most:
+        membership, limit = self.new_streams.membership, self.turn.config.max_streams
+        if len(self.positions) < limit:
             return True
         if membership.is_sample or self.turn.now < self._full_until:
             return False
         own = self.signer.peer
-        gone = self.positions.displace(
-            lambda stream: stream[0] != own and not membership.is_alive(stream[0]), max(1, most // 100)
+        gone = self.positions.evict(
+            lambda stream: stream[0] != own and not membership.is_alive(stream[0]), max(1, limit // 100)
         )
         if not gone:
             # The search is slow, and any peer can trigger it with a new stream.
-            self._full_until = self.turn.now + _PAUSE
+            self._full_until = self.turn.now + _EVICTION_RETRY_DELAY
             return False
         for stream in gone:
             self.log.forget(stream)
             self.forget(stream)
         # An invented stream can have any epoch. A future epoch must not block the streams of other peers.
         past = [epoch for _, epoch in gone if epoch <= self.turn.date * 1000]
-        self.new_streams.displaced = max(self.new_streams.displaced, *past) if past else self.new_streams.displaced
-        self.log.keep(_DISPLACED, self.new_streams.displaced)
+        self.new_streams.evicted_epoch = (
+            max(self.new_streams.evicted_epoch, *past) if past else self.new_streams.evicted_epoch
+        )
+        self.log.keep(_EVICTED_EPOCH_KEY, self.new_streams.evicted_epoch)
         self.turn.counts["streams_displaced"] += len(gone)
         return True
 
@@ -367,7 +373,7 @@ class EagerPush:
         self.sender.forward(source, stream, seq, line, is_own)
         if frame is not None and not is_own:
             self.turn.deliver(Bundle(frame.origin, frame.epoch, seq, frame.messages, number, is_replayed))
-        self.events.accepted(source, stream, seq)
+        self.events.on_accepted(source, stream, seq)
 
     def _is_replayed(self, stream: Stream, seq: int) -> bool:
         """Return whether the next bundle of a stream was broadcast before our join."""
@@ -378,8 +384,8 @@ class EagerPush:
 
     def _release(self, stream: Stream) -> None:
         """Accept the buffered bundles that are now in order, and drop those that have arrived by another path."""
-        while (seq := self.early.earliest(stream)) is not None and seq <= self.positions.of(stream):
-            held = self.early.take(stream, seq)
+        while (seq := self.reorder_buffer.earliest(stream)) is not None and seq <= self.positions.of(stream):
+            held = self.reorder_buffer.take(stream, seq)
             if seq == self.positions.of(stream):
                 self._accept(None, stream, seq, held.line, held.frame)
 
@@ -393,7 +399,7 @@ class EagerPush:
     def begin_replayed(self, stream: Stream, first: int, position: int) -> None:
         """Start a stream at seq `first`. Bundles before `position` were broadcast before our join."""
         self.replay[stream] = position
-        self.log.keep(_replay_of(stream), position)
+        self.log.keep(_replay_key(stream), position)
         self.begin_at(stream, first)
 
     # --- reporting gaps
@@ -401,15 +407,15 @@ class EagerPush:
     def skip_to(self, stream: Stream, position: int) -> None:
         """Report a gap and continue at `position`, because no peer holds the bundles before it."""
         if stream == self.own:
-            self._renew()
+            self._start_new_stream()
         first, last = self.positions.of(stream), position - 1
-        self.turn.tell(Gap(*stream, first, last, self.log.skip(stream, first, last, self.turn.now)))
-        self.sender.skipped_to(stream, position)
+        self.turn.notify(Gap(*stream, first, last, self.log.skip(stream, first, last, self.turn.now)))
+        self.sender.on_skipped(stream, position)
         if position >= self.replay.get(stream, position + 1):
             self.end_replay(stream)
         self.begin_at(stream, position)
 
 
-def _replay_of(stream: Stream) -> str:
+def _replay_key(stream: Stream) -> str:
     """Return the log key that stores the end of a stream's replayed history."""
-    return f"{_REPLAY}{stream[0]} {stream[1]}"
+    return f"{_REPLAY_KEY_PREFIX}{stream[0]} {stream[1]}"

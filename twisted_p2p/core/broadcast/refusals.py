@@ -19,22 +19,22 @@ Key = TypeVar("Key")
 
 
 @attrs.define(eq=False, repr=False)
-class Refusals:
+class RefusedBundles:
     """A bounded record of refused bundles. The oldest are forgotten, and are then requested and refused again."""
 
     _bound: int
-    _held: dict[tuple[str, Stream], int] = attrs.field(factory=dict)
+    _by_peer: dict[tuple[str, Stream], int] = attrs.field(factory=dict)
     """The seq of the refused bundle, by sending peer and stream."""
     _streams: dict[Stream, int] = attrs.field(factory=dict)
     _origins: dict[str, int] = attrs.field(factory=dict)
-    _news: list[tuple[Link, Stream]] = attrs.field(factory=list)
+    _recent: list[tuple[Link, Stream]] = attrs.field(factory=list)
 
     def add(self, link: Link, frame: Broadcast) -> None:
         """Record a refused bundle that arrived on `link`."""
         self._note(self._streams, frame.stream, frame.seq)
         self._note(self._origins, frame.origin, frame.seq)
-        self._note(self._held, (link.peer, frame.stream), frame.seq)
-        self._news.append((link, frame.stream))
+        self._note(self._by_peer, (link.peer, frame.stream), frame.seq)
+        self._recent.append((link, frame.stream))
 
     def _note(self, known: dict[Key, int], key: Key, seq: int) -> None:
         known.pop(key, None)
@@ -44,17 +44,17 @@ class Refusals:
 
     def has(self, peer: str, stream: Stream, position: int) -> bool:
         """Return whether `peer` cannot supply a stream, because it sent a refused bundle at or after `position`."""
-        return bool(self._held) and self._held.get((peer, stream), 0) >= position
+        return bool(self._by_peer) and self._by_peer.get((peer, stream), 0) >= position
 
-    def stops(self, stream: Stream, position: int) -> bool:
+    def blocks(self, stream: Stream, position: int) -> bool:
         """Return whether refused bundles may be the only reason why we lack the rest of a stream."""
         return self._streams.get(stream, 0) >= position
 
-    def concern(self, origin: str) -> bool:
+    def has_origin(self, origin: str) -> bool:
         """Return whether a bundle of `origin` has been refused before."""
         return origin in self._origins
 
-    def take_news(self) -> list[tuple[Link, Stream]]:
+    def take_recent(self) -> list[tuple[Link, Stream]]:
         """Return the link and stream of each bundle refused since the last call."""
-        news, self._news = self._news, []
-        return news
+        recent, self._recent = self._recent, []
+        return recent

@@ -5,26 +5,26 @@ from __future__ import annotations
 import attrs
 
 from twisted_p2p.core.actions import Reason
-from twisted_p2p.core.broadcast.flow import Flow
-from twisted_p2p.core.broadcast.positions import Positions
+from twisted_p2p.core.broadcast.flow import LinkFlow
+from twisted_p2p.core.broadcast.positions import StreamPositions
 from twisted_p2p.core.broadcast.push import EagerPush
-from twisted_p2p.core.buckets import Bucket, TokenBuckets
+from twisted_p2p.core.buckets import OverdraftBucket, TokenBuckets
 from twisted_p2p.core.interfaces import Stream
 from twisted_p2p.core.links.link import Link
-from twisted_p2p.core.links.links import Links
-from twisted_p2p.core.turn import Turn
+from twisted_p2p.core.links.links import LinkManager
+from twisted_p2p.core.turn import TurnContext
 from twisted_p2p.core.wire import Graft
 
 
 @attrs.define(eq=False, repr=False)
-class Serving:
+class GraftServer:
     """Responds to GRAFTs, and tracks how much each peer has requested."""
 
-    turn: Turn
-    links: Links
-    positions: Positions
-    spread: EagerPush
-    _budgets: dict[str, Bucket] = attrs.field(factory=dict)
+    turn: TurnContext
+    links: LinkManager
+    positions: StreamPositions
+    push: EagerPush
+    _budgets: dict[str, OverdraftBucket] = attrs.field(factory=dict)
     """Each peer's budget for bundles that it may already have received."""
     _repeats: TokenBuckets = attrs.field(init=False)
     """The rate limit on resending a stream, by link and stream."""
@@ -38,16 +38,16 @@ class Serving:
 
     def on_graft(self, link: Link, frame: Graft) -> None:
         """Handle a neighbour's request for streams from the given positions onwards."""
-        flow = self.spread.flows.get(link.id)
+        flow = self.push.flows.get(link.id)
         if flow is None:
             self.turn.counts["graft_by_stranger"] += 1
             return
-        flow.grafted(frame.n)
+        flow.on_graft(frame.n)
         if not flow.live:
             # Send nothing before the initial sync, which may reveal that our log is a stale copy.
             self.turn.counts["graft_too_early"] += 1
             return
-        sender, is_refused = self.spread.sender, False
+        sender, is_refused = self.push.sender, False
         for origin, epoch, position in frame.streams:
             stream = (origin, epoch)
             if not self.positions.knows(stream):
@@ -55,7 +55,7 @@ class Serving:
                 continue
             ours = self.positions.of(stream)
             if position == ours:
-                flow.level(stream)
+                flow.mark_level(stream)
                 continue
             if position < flow.served.get(stream, 1) and not self._may_repeat(flow, stream):
                 is_refused = True
@@ -69,18 +69,18 @@ class Serving:
                 flow.wait_at(stream, position)
                 sender.send_floor(link, stream, position)
         if is_refused:
-            self._was_refused(link)
+            self._count_refusal(link)
 
     def _may_serve(self, peer: str, bundles: int) -> bool:
         """Return whether `peer` has budget left for bundles that it may already have, and charge `bundles` to it."""
         config, now = self.turn.config, self.turn.now
-        bucket = self._budgets.setdefault(peer, Bucket(config.served_burst, config.served_rate))
-        if bucket.missing(now):
+        bucket = self._budgets.setdefault(peer, OverdraftBucket(config.served_burst, config.served_rate))
+        if bucket.seconds_overdrawn(now):
             return False
         bucket.spend(max(0, bundles), now)
         return True
 
-    def _may_repeat(self, flow: Flow, stream: Stream) -> bool:
+    def _may_repeat(self, flow: LinkFlow, stream: Stream) -> bool:
         """Return whether to resend a stream on a link that has already carried it."""
         key = (flow.link.id, stream)
         if self._repeats.try_take(key, self.turn.now):
@@ -88,7 +88,7 @@ class Serving:
         self.turn.counts["graft_refused"] += 1
         return False
 
-    def _was_refused(self, link: Link) -> None:
+    def _count_refusal(self, link: Link) -> None:
         """Count a refused request for bundles that were already sent, and close the link if it persists.
 
         The bundles may still be in transit, perhaps for a hundred streams at once. So the limit counts requests rather

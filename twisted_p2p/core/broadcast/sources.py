@@ -6,47 +6,47 @@ import attrs
 
 from twisted_p2p.core.broadcast.push import EagerPush
 from twisted_p2p.core.interfaces import Stream
-from twisted_p2p.core.turn import Turn
+from twisted_p2p.core.turn import TurnContext
 
 
 @attrs.define(eq=False, repr=False)
-class Bringers:
+class StreamSources:
     """Predicts which link will deliver a missing bundle, and reports whether that link is busy.
 
     An announcement is small, and can overtake a bundle that is queued on another link. A link is therefore not late
     with one stream while it delivers missing bundles of other streams.
     """
 
-    turn: Turn
-    spread: EagerPush
+    turn: TurnContext
+    push: EagerPush
     _streams: dict[Stream, int] = attrs.field(factory=dict)
     """The id of the link that last delivered each stream."""
     _served: dict[int, float] = attrs.field(factory=dict)
     """When each link last delivered a bundle that was known to be missing."""
 
-    def brought(self, number: int, stream: Stream) -> None:
+    def on_bundle(self, link_id: int, stream: Stream) -> None:
         """Record that a link delivered a new bundle of `stream`."""
         if len(self._streams) >= self.turn.config.max_wants and stream not in self._streams:
             del self._streams[next(iter(self._streams))]
-        self._streams[stream] = number
+        self._streams[stream] = link_id
 
-    def served(self, number: int) -> None:
+    def on_missing_bundle(self, link_id: int) -> None:
         """Record that a link delivered a bundle that was known to be missing."""
-        self._served[number] = self.turn.now
+        self._served[link_id] = self.turn.now
 
     def of(self, stream: Stream) -> int | None:
         """Return the link that is likely to deliver the next bundle. Its peer may have stopped pushing the stream."""
-        flows = self.spread.flows
-        number = self._streams.get(stream, 0)
-        if number in flows and not flows[number].eager:
+        flows = self.push.flows
+        link_id = self._streams.get(stream, 0)
+        if link_id in flows and not flows[link_id].eager:
             # The link is lazy because another link delivers the same bundles.
-            eager = [number for number in self._served if number in flows and flows[number].eager]
-            number = max(eager, key=self._served.__getitem__, default=0)
-        return number if number in flows else None
+            eager = [link_id for link_id in self._served if link_id in flows and flows[link_id].eager]
+            link_id = max(eager, key=self._served.__getitem__, default=0)
+        return link_id if link_id in flows else None
 
-    def has_paused(self, number: int, seconds: float) -> bool:
+    def has_paused(self, link_id: int, seconds: float) -> bool:
         """Return whether a link has delivered no missing bundle for `seconds`."""
-        return self._served.get(number, 0.0) + seconds <= self.turn.now
+        return self._served.get(link_id, 0.0) + seconds <= self.turn.now
 
-    def lost(self, number: int) -> None:
-        self._served.pop(number, None)
+    def on_link_lost(self, link_id: int) -> None:
+        self._served.pop(link_id, None)

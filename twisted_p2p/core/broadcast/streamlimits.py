@@ -10,7 +10,7 @@ import attrs
 from twisted_p2p.core.buckets import TokenBuckets
 from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.interfaces import Stream
-from twisted_p2p.core.turn import Turn
+from twisted_p2p.core.turn import TurnContext
 
 
 @attrs.define(eq=False, repr=False)
@@ -20,10 +20,10 @@ class NewStreamLimit:
     If the directory is only a sample of the network, most origins are outside it, and no limit applies.
     """
 
-    turn: Turn
+    turn: TurnContext
     membership: Membership
-    _ration: TokenBuckets = attrs.field(init=False)
-    displaced: int = 0
+    _rate_limit: TokenBuckets = attrs.field(init=False)
+    evicted_epoch: int = 0
     """The highest epoch among the streams that were evicted because there were too many."""
     _expected: dict[Stream, None] = attrs.field(factory=dict)
     """The requested streams. They already count against the limit; otherwise a neighbour could trigger unlimited
@@ -32,11 +32,11 @@ class NewStreamLimit:
 
     def __attrs_post_init__(self) -> None:
         config = self.turn.config
-        self._ration = TokenBuckets(config.introductions_burst, config.introductions_interval)
+        self._rate_limit = TokenBuckets(config.introductions_burst, config.introductions_interval)
 
     def may_begin(self, stream: Stream, source: str) -> bool:
         """Return whether the neighbour `source` may deliver or announce a new stream."""
-        return stream in self._expected or self._is_known(stream[0]) or self._ration.has(source, self.turn.now)
+        return stream in self._expected or self._is_known(stream[0]) or self._rate_limit.has(source, self.turn.now)
 
     def is_forgotten(self, stream: Stream) -> bool:
         """Return whether this may be a stream that we have forgotten, whose bundles are therefore not new.
@@ -51,7 +51,7 @@ class NewStreamLimit:
             # The stream passed this check when we requested it, and forgetting a stream cancels its request.
             return False
         origin, epoch = stream
-        if epoch <= self.displaced and not self.membership.is_alive(origin):
+        if epoch <= self.evicted_epoch and not self.membership.is_alive(origin):
             return True
         config = self.turn.config
         oldest = self.turn.date - config.departed_keep - 2 * config.retention_age
@@ -60,10 +60,10 @@ class NewStreamLimit:
     def expect(self, stream: Stream, source: str) -> None:
         """Charge a new stream that we are requesting to the neighbour that announced it."""
         if not (stream in self._expected or self._is_known(stream[0])):
-            self._ration.take(source, self.turn.now)
+            self._rate_limit.take(source, self.turn.now)
         self._expected[stream] = None
 
-    def begins(self, stream: Stream, source: str) -> None:
+    def on_stream_started(self, stream: Stream, source: str) -> None:
         """Charge a new stream to the neighbour that delivered its first bundle, unless it is already charged."""
         self.expect(stream, source)
         self.forget(stream)
@@ -77,4 +77,4 @@ class NewStreamLimit:
 
     def expire(self) -> None:
         """Drop the rate-limit state of neighbours that have not introduced a stream recently."""
-        self._ration.expire(self.turn.now)
+        self._rate_limit.expire(self.turn.now)

@@ -14,56 +14,56 @@ import attrs
 
 from twisted_p2p.core import wire
 from twisted_p2p.core.broadcast.catchup import CatchUp
-from twisted_p2p.core.broadcast.flow import Flow
+from twisted_p2p.core.broadcast.flow import LinkFlow
 from twisted_p2p.core.broadcast.push import EagerPush
 from twisted_p2p.core.interfaces import Stream
 from twisted_p2p.core.links.link import Link
-from twisted_p2p.core.links.links import Links
+from twisted_p2p.core.links.links import LinkManager
 from twisted_p2p.core.timers import Timer
-from twisted_p2p.core.turn import Turn
+from twisted_p2p.core.turn import TurnContext
 
-_SELDOM = 5
+_PUNCHED_INTERVAL_FACTOR = 5
 """The factor by which announcements are less frequent on a hole-punched link. A peer behind NAT has several such links,
 as a fallback for when no relay is left.
 """
-_SLOW = 2.0
+_CONGESTION_TIMEOUT_FACTOR = 2.0
 """How long a link may stay congested before it becomes lazy, in initial graft timeouts. When many peers share a
 machine's cores, each may stall for most of a second. That alone must not cut the tree, because a repaired tree carries
 every bundle twice for a while.
 """
-_LOWEST = 16
+_MAX_TRACKED_ORIGINS = 16
 """The number of origins whose last bundle time is tracked: the reference origin and its possible successors."""
 
 
 @attrs.define(eq=False)
-class Tree:
+class BroadcastTree:
     """Decides which of the local peer's links are eager."""
 
-    turn: Turn
-    links: Links
-    spread: EagerPush
+    turn: TurnContext
+    links: LinkManager
+    push: EagerPush
     catchup: CatchUp
-    _heard: dict[str, float] = attrs.field(factory=dict)
+    _last_bundle_at: dict[str, float] = attrs.field(factory=dict)
     """When the last bundle of each origin arrived. Only the lowest ids are tracked."""
     _marker: tuple[Stream, int] = (("", 0), 0)
-    _marked: float = float("-inf")
+    _marked_at: float = float("-inf")
     """When the current marker was chosen."""
     _parent: int = 0
     """The id of the link on which the marker arrived first."""
-    _duplicates: dict[int, Flow] = attrs.field(factory=dict)
+    _duplicates: dict[int, LinkFlow] = attrs.field(factory=dict)
     """The links on which a duplicate of the marker arrived."""
-    _slow: dict[int, Timer] = attrs.field(factory=dict)
+    _congestion_timers: dict[int, Timer] = attrs.field(factory=dict)
     """For each congested link, the timer that makes it lazy."""
-    _telling: Timer | None = None
+    _announce_timer: Timer | None = None
 
     # --- pruning
 
-    def accepted(self, source: Link | None, stream: Stream, seq: int) -> None:
+    def on_accepted(self, source: Link | None, stream: Stream, seq: int) -> None:
         """Consider a new bundle as the marker. `source` is None if it is our own or came from the reorder buffer."""
         origin, now, config = stream[0], self.turn.now, self.turn.config
         if not self._is_reference(origin):
             return
-        age = now - self._marked
+        age = now - self._marked_at
         if age < config.prune_interval:
             # A bundle of a lower origin can replace the current marker, but only shortly after that was chosen.
             if age >= config.prune_delay or origin >= self._marker[0][0]:
@@ -71,10 +71,10 @@ class Tree:
         elif not self._is_due(stream, seq):
             return
         # A requested or buffered bundle did not arrive along the tree, so it reveals nothing about the tree.
-        if self.catchup.has_asked(stream) or (source is None and stream != self.spread.own):
+        if self.catchup.has_asked(stream) or (source is None and stream != self.push.own):
             return
         if age >= config.prune_interval:
-            self._marked = now
+            self._marked_at = now
             self.turn.timers.after(config.prune_delay, self._prune)
         self._marker, self._duplicates = (stream, seq), {}
         self._parent = source.id if source is not None else 0
@@ -84,14 +84,14 @@ class Tree:
 
         All peers therefore choose the same origin, and soon choose the same successor if it falls silent.
         """
-        now, keep, heard = self.turn.now, self.turn.config.reference_keep, self._heard
-        heard[origin] = now
-        if len(heard) > _LOWEST:
-            del heard[max(heard)]
-        for other in [other for other in heard if other < origin]:
-            if now - heard[other] < keep:
+        now, keep, last_bundle_at = self.turn.now, self.turn.config.reference_keep, self._last_bundle_at
+        last_bundle_at[origin] = now
+        if len(last_bundle_at) > _MAX_TRACKED_ORIGINS:
+            del last_bundle_at[max(last_bundle_at)]
+        for other in [other for other in last_bundle_at if other < origin]:
+            if now - last_bundle_at[other] < keep:
                 return False
-            del heard[other]
+            del last_bundle_at[other]
         return True
 
     def _is_due(self, stream: Stream, seq: int) -> bool:
@@ -102,11 +102,11 @@ class Tree:
         last_stream, last = self._marker
         return stream != last_stream or seq <= last or seq % (1 << (seq - last).bit_length() - 1) == 0
 
-    def duplicate(self, flow: Flow, stream: Stream, seq: int) -> None:
+    def on_duplicate(self, flow: LinkFlow, stream: Stream, seq: int) -> None:
         """Prune a link that delivers a duplicate of the marker. On a slow link, the duplicate may arrive late."""
         if (stream, seq) != self._marker:
             return
-        if self.turn.now - self._marked > self.turn.config.prune_delay:
+        if self.turn.now - self._marked_at > self.turn.config.prune_delay:
             self._prune_one(flow)
         else:
             self._duplicates[flow.link.id] = flow
@@ -117,110 +117,116 @@ class Tree:
         for flow in duplicates.values():
             self._prune_one(flow)
 
-    def _prune_one(self, flow: Flow) -> None:
-        if flow.eager and flow.link.id != self._parent and self._others(flow):
-            flow.rest()
+    def _prune_one(self, flow: LinkFlow) -> None:
+        if flow.eager and flow.link.id != self._parent and self._has_other_eager(flow):
+            flow.make_lazy()
             self.turn.counts["pruned"] += 1
-            self.links.send(flow.link, wire.Prune(flow.grafts_heard))
+            self.links.send(flow.link, wire.Prune(flow.grafts_received))
 
-    def give_back(self, number: int) -> None:
+    def undo_graft(self, link_id: int) -> None:
         """Prune a link that was grafted needlessly, because the missing bundle arrived along the tree after all."""
-        flow = self.spread.flows.get(number)
+        flow = self.push.flows.get(link_id)
         if flow is not None:
             self._prune_one(flow)
 
     def on_prune(self, link: Link, frame: wire.Prune) -> None:
         """Stop pushing on a link as requested, unless it delivered the marker or is the last eager link."""
-        flow = self.spread.flows.get(link.id)
+        flow = self.push.flows.get(link.id)
         if flow is None or not flow.eager:
             return
         if frame.n != flow.grafts_sent:
             self.turn.counts["prune_stale"] += 1
-        elif link.id == self._parent or not self._others(flow):
+        elif link.id == self._parent or not self._has_other_eager(flow):
             self.turn.counts["prune_refused"] += 1
-            self.catchup.grafts.stay_eager(link)
+            self.catchup.grafts.request_eager(link)
         else:
-            flow.rest()
+            flow.make_lazy()
 
-    def congested(self, link: Link) -> None:
+    def on_congested(self, link: Link) -> None:
         """Schedule pruning a link whose peer reads too slowly, so that no other peer depends on it.
 
         This differs from the paper, where only duplicates make a link lazy.
         """
-        if link.id in self.spread.flows and link.id not in self._slow:
-            lateness = self.catchup.lateness
-            patience = max(_SLOW * self.turn.config.graft_timeout, lateness.timeout) + lateness.backlog
-            self._slow[link.id] = self.turn.timers.after(patience, lambda: self._relieve(link))
+        if link.id in self.push.flows and link.id not in self._congestion_timers:
+            estimator = self.catchup.graft_timeout
+            timeout = (
+                max(_CONGESTION_TIMEOUT_FACTOR * self.turn.config.graft_timeout, estimator.timeout) + estimator.backlog
+            )
+            self._congestion_timers[link.id] = self.turn.timers.after(timeout, lambda: self._prune_congested(link))
 
-    def _relieve(self, link: Link) -> None:
+    def _prune_congested(self, link: Link) -> None:
         """Stop pushing on a link that is still congested, and announce what its peer lacks so that it can request that.
 
         Requested streams are still sent. The peer asks no other neighbour for them, and would count a broken promise.
         """
-        del self._slow[link.id]
-        flow = self.spread.flows.get(link.id)
+        del self._congestion_timers[link.id]
+        flow = self.push.flows.get(link.id)
         if flow is None or link.end is not None or not link.congested:
             return
-        if flow.eager and flow.live and self._others(flow):
+        if flow.eager and flow.live and self._has_other_eager(flow):
             dropped = flow.drop_unrequested()
-            flow.rest()
+            flow.make_lazy()
             for stream in dropped:
-                self.moved(flow, stream)
+                self.announce(flow, stream)
             self.turn.counts["pruned_slow"] += 1
-            self.links.send(link, wire.Prune(flow.grafts_heard))
-        self.congested(link)
+            self.links.send(link, wire.Prune(flow.grafts_received))
+        self.on_congested(link)
 
-    def _others(self, flow: Flow) -> bool:
-        return any(other.eager and other.live and other is not flow for other in self.spread.flows.values())
+    def _has_other_eager(self, flow: LinkFlow) -> bool:
+        return any(other.eager and other.live and other is not flow for other in self.push.flows.values())
 
     # --- repairing the tree
 
-    def lost(self, link: Link) -> None:
+    def on_link_lost(self, link: Link) -> None:
         """Graft a lazy link when an eager link closes, because the tree may be cut there.
 
         If only hole-punched links remain, it is not yet known which of them the tree needs, so graft them all.
         """
-        flow = self.spread.flows.get(link.id)
+        flow = self.push.flows.get(link.id)
         if flow is None or not flow.eager:
             return
-        lazy = [other.link for other in self.spread.flows.values() if not other.eager]
+        lazy = [other.link for other in self.push.flows.values() if not other.eager]
         if lazy:
             self.turn.counts["bridged"] += 1
-            others = [other.link for other in self.spread.flows.values() if other is not flow]
-            is_last_door = not link.attempt.is_arranged and all(other.attempt.is_arranged for other in others)
-            for chosen in lazy if is_last_door else [self.turn.rng.choice(lazy)]:
-                self.catchup.grafts.stay_eager(chosen)
+            others = [other.link for other in self.push.flows.values() if other is not flow]
+            is_last_relay = not link.attempt.is_arranged and all(other.attempt.is_arranged for other in others)
+            for chosen in lazy if is_last_relay else [self.turn.rng.choice(lazy)]:
+                self.catchup.grafts.request_eager(chosen)
 
     # --- announcements on lazy links
 
-    def moved(self, flow: Flow, stream: Stream) -> None:
+    def announce(self, flow: LinkFlow, stream: Stream) -> None:
         """Schedule an announcement for a stream whose new bundle was not pushed on this lazy link."""
-        flow.tell_of(stream)
-        self._tell_soon()
+        flow.queue_announcement(stream)
+        self._schedule_announcements()
 
-    def drained(self, link: Link) -> None:
+    def on_drained(self, link: Link) -> None:
         """Cancel the pruning of a link that is no longer congested, and schedule its pending announcements."""
-        patience = self._slow.pop(link.id, None)
-        if patience is not None:
-            patience.cancel()
-        flow = self.spread.flows.get(link.id)
-        if flow is not None and flow.moved:
-            self._tell_soon()
+        timeout = self._congestion_timers.pop(link.id, None)
+        if timeout is not None:
+            timeout.cancel()
+        flow = self.push.flows.get(link.id)
+        if flow is not None and flow.unannounced:
+            self._schedule_announcements()
 
-    def _tell_soon(self) -> None:
-        if self._telling is None:
-            self._telling = self.turn.timers.after(self.turn.jitter(self.turn.config.frontier_interval), self._tell)
+    def _schedule_announcements(self) -> None:
+        if self._announce_timer is None:
+            self._announce_timer = self.turn.timers.after(
+                self.turn.jitter(self.turn.config.frontier_interval), self._send_announcements
+            )
 
-    def _tell(self) -> None:
-        self._telling = None
+    def _send_announcements(self) -> None:
+        self._announce_timer = None
         size, now = self.turn.config.page, self.turn.now
-        for flow in self.spread.flows.values():
-            if flow.link.congested or not flow.moved:
+        for flow in self.push.flows.values():
+            if flow.link.congested or not flow.unannounced:
                 continue
             if now < flow.quiet_until:
-                self._tell_soon()
+                self._schedule_announcements()
                 continue
-            quiet = _SELDOM * self.turn.config.frontier_interval if flow.link.attempt.is_arranged else 0.0
-            positions = [(*stream, self.spread.positions.of(stream)) for stream in flow.take_moved(now + quiet)]
+            quiet = (
+                _PUNCHED_INTERVAL_FACTOR * self.turn.config.frontier_interval if flow.link.attempt.is_arranged else 0.0
+            )
+            positions = [(*stream, self.push.positions.of(stream)) for stream in flow.take_unannounced(now + quiet)]
             for begin in range(0, len(positions), size):
                 self.links.send(flow.link, wire.Frontier(positions[begin : begin + size]))

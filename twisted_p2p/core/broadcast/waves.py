@@ -14,49 +14,49 @@ import attrs
 import msgspec
 
 from twisted_p2p.core import wire
-from twisted_p2p.core.broadcast.delivered_questions import DeliveredQuestions
+from twisted_p2p.core.broadcast.delivered_questions import DeliveredPolls
 from twisted_p2p.core.broadcast.push import EagerPush
 from twisted_p2p.core.buckets import TokenBuckets
 from twisted_p2p.core.directory.membership import Membership
-from twisted_p2p.core.directory.reachability import TALKS, level_of
+from twisted_p2p.core.directory.reachability import DIRECT_LEVEL, level_of
 from twisted_p2p.core.links.link import Link
 from twisted_p2p.core.timers import Timer
-from twisted_p2p.core.turn import Turn
+from twisted_p2p.core.turn import TurnContext
 
-TICK = 0.25
+ECHO_INTERVAL = 0.25
 """The seconds after which partial results are sent up."""
-SHARE = 0.9
+CHILD_TIMEOUT_FRACTION = 0.9
 """The fraction of its own timeout that a peer gives to its children, so that they finish first."""
-_SHORTEST = 0.05
+_MIN_WAIT = 0.05
 """A wave with fewer seconds left than this is not forwarded, so that no wave travels for ever."""
-BURST, RATE = 500, 50
+WAVE_BURST, WAVE_RATE = 500, 50
 """The rate limit on waves per link: the burst size, and waves per second. A peer forwards the waves of all its
 neighbours.
 """
-KEPT = 2_000
+MAX_WAVES = 2_000
 """The maximum number of tracked waves. Above it, the oldest wave of another peer is dropped."""
-HELD = 32 * 2**20
+MAX_BUFFERED_BYTES = 32 * 2**20
 """The maximum bytes of short ids and responses buffered for all waves. A neighbour may send waves and never read the
 echoes.
 """
-ANSWERS = 4 * 2**20
+MAX_RESPONSE_BYTES = 4 * 2**20
 """The maximum bytes of responses forwarded for one request."""
-_AROUND = 200
+_RESPONSE_OVERHEAD = 200
 """The size of a response without its value, in bytes."""
-_PAGE = 100
+_RESPONSES_PER_ECHO = 100
 """The maximum number of responses in one echo."""
-_LONGEST = 60.0
-SPARE = 100
+_MAX_WAIT = 60.0
+SPARE_SHORT_IDS = 100
 """An echo may list twice as many peers as we know, plus this number."""
 
 
-def short(peer: str) -> str:
+def short_id(peer: str) -> str:
     """Return the short id that echoes use: the first 48 bits of the peer id. A collision gains a peer nothing."""
     return urlsafe_b64encode(bytes.fromhex(peer[:12])).decode()
 
 
 @attrs.frozen
-class Carried:
+class CarriedRequest:
     """A poll request that a wave carries.
 
     Attributes:
@@ -70,12 +70,12 @@ class Carried:
 
 
 @attrs.define(eq=False, repr=False)
-class _Wave:
+class _WaveState:
     """The state of a wave that the local peer has started or received."""
 
     name: str
-    place: wire.Place | None
-    question: Carried | None
+    place: wire.BundleRef | None
+    request: CarriedRequest | None
     source: Link | None
     """The link on which the wave arrived, or None if the local peer started it."""
     until: float
@@ -84,11 +84,11 @@ class _Wave:
     has: str = ""
     lost: str = ""
     """The short ids not yet sent up: `has` for peers that have the bundle, and `lost` for peers that never will."""
-    answers: list[wire.Reply] = attrs.field(factory=list)
+    responses: list[wire.Reply] = attrs.field(factory=list)
     """The responses not yet sent up."""
     size: int = 0
     """The total bytes of responses received."""
-    held: int = 0
+    buffered_bytes: int = 0
     """The bytes of short ids and responses not yet sent up."""
     is_settled: bool = False
     """Whether the local response is ready, or there will be none."""
@@ -102,60 +102,60 @@ class _Wave:
 class Waves:
     """Forwards waves and collects their echoes."""
 
-    turn: Turn
+    turn: TurnContext
     membership: Membership
-    spread: EagerPush
-    on_names: Callable[[wire.Place, str, str], None]
+    push: EagerPush
+    on_names: Callable[[wire.BundleRef, str, str], None]
     """Called with the results of our own wave: the peers that have the bundle, and the peers that never will."""
-    _on_question: Callable[[str, Carried, str], bool] = lambda wave, question, source: False
+    _on_request: Callable[[str, CarriedRequest, str], bool] = lambda wave, question, source: False
     """Called with a wave's name, its request and the forwarding peer. Returns whether the local peer takes part, in
     which case `reply` must be called.
     """
-    _on_answers: Callable[[str, str, Sequence[wire.Reply]], None] = lambda question, wave, answers: None
+    _on_responses: Callable[[str, str, Sequence[wire.Reply]], None] = lambda question, wave, answers: None
     """Called when a wave returns responses to our poll."""
     _on_cut: Callable[[str], None] = lambda question: None
     """Called when a link was lost, so that some peers may have missed our poll."""
     _on_done: Callable[[str, str], None] = lambda question, wave: None
     """Called when a wave will return no more responses to our poll."""
-    _on_late: Callable[[str, str], None] = lambda question, wave: None
+    _on_expired: Callable[[str, str], None] = lambda question, wave: None
     """Called when a wave that carried another peer's poll expires."""
-    _waves: dict[str, _Wave] = attrs.field(factory=dict)
-    _held: int = 0
+    _waves: dict[str, _WaveState] = attrs.field(factory=dict)
+    _buffered_bytes: int = 0
     """The bytes of short ids and responses buffered for all waves."""
-    _rates: TokenBuckets = attrs.field(factory=lambda: TokenBuckets(BURST, 1 / RATE))
+    _rates: TokenBuckets = attrs.field(factory=lambda: TokenBuckets(WAVE_BURST, 1 / WAVE_RATE))
     _ticking: Timer | None = None
-    delivered: DeliveredQuestions = attrs.field(
-        default=attrs.Factory(lambda waves: DeliveredQuestions(waves.spread.log), takes_self=True)
+    delivered: DeliveredPolls = attrs.field(
+        default=attrs.Factory(lambda waves: DeliveredPolls(waves.spread.log), takes_self=True)
     )
 
-    def carry_questions(
+    def set_poll_handlers(
         self,
-        on_question: Callable[[str, Carried, str], bool],
-        on_answers: Callable[[str, str, Sequence[wire.Reply]], None],
+        on_request: Callable[[str, CarriedRequest, str], bool],
+        on_responses: Callable[[str, str, Sequence[wire.Reply]], None],
         on_cut: Callable[[str], None],
         on_done: Callable[[str, str], None],
-        on_late: Callable[[str, str], None],
+        on_expired: Callable[[str, str], None],
     ) -> None:
         """Register the callbacks that handle polls and their results."""
-        self._on_question, self._on_answers, self._on_late = on_question, on_answers, on_late
+        self._on_request, self._on_responses, self._on_expired = on_request, on_responses, on_expired
         self._on_cut, self._on_done = on_cut, on_done
 
-    def begin(self, place: wire.Place, wait: float, is_all: bool) -> None:
+    def begin(self, place: wire.BundleRef, wait: float, is_all: bool) -> None:
         """Ask all peers whether they have one of our bundles.
 
         Args:
             wait: The timeout for responses, in seconds.
             is_all: Send the wave on all neighbour links instead of only along the tree.
         """
-        self._pass_on(self._begin(place, wait), wait, is_all)
+        self._forward(self._begin(place, wait), wait, is_all)
 
-    def begin_on(self, link: Link, place: wire.Place, wait: float) -> None:
+    def begin_on(self, link: Link, place: wire.BundleRef, wait: float) -> None:
         """Start a receipt wave on a single link, whose peer and subtree may be unreachable through our neighbours."""
-        if _knows_waves(link):
+        if _supports_waves(link):
             wave = self._begin(place, wait)
             self._send(link, wave, wire.Wave(wave.name, round(wait, 2), place, all=True))
 
-    def _begin(self, place: wire.Place, wait: float) -> _Wave:
+    def _begin(self, place: wire.BundleRef, wait: float) -> _WaveState:
         wave = self._add(self.new_name(), place, None, None, wait)
         wave.is_settled = True
         return wave
@@ -164,23 +164,23 @@ class Waves:
         """Return a random name for a new wave."""
         return f"{self.turn.rng.getrandbits(64):016x}"
 
-    def poll(self, name: str, question: Carried, wait: float) -> None:
+    def poll(self, name: str, question: CarriedRequest, wait: float) -> None:
         """Send our poll request to all peers. A wave whose name differs from the request's name is a repeat.
 
         The wave uses all links, because the tree may be disconnected while no peer broadcasts.
         """
         wave = self._add(name, None, question, None, wait)
         wave.is_settled = True
-        self._pass_on(wave, min(wait, _LONGEST), is_all=True)
-        self._tell(wave)
+        self._forward(wave, min(wait, _MAX_WAIT), is_all=True)
+        self._send_results(wave)
 
     def reply(self, name: str, reply: wire.Reply | None) -> None:
         """Supply the local response to the request in the wave `name`, or None for no response."""
         wave = self._waves.get(name)
         if wave is not None and not wave.is_settled:
             wave.is_settled = True
-            wave.answers += [] if reply is None else [reply]
-            self._tell(wave)
+            wave.responses += [] if reply is None else [reply]
+            self._send_results(wave)
 
     def on_wave(self, link: Link, frame: wire.Wave) -> None:
         """Handle a wave from a neighbour or another member."""
@@ -191,72 +191,72 @@ class Waves:
         wave = self._waves.get(frame.wave)
         question = None
         if frame.question is not None:
-            question = Carried(frame.repeats or frame.wave, frame.question, frame.age)
-        if wave is None and self._is_taken(link, frame, question):
+            question = CarriedRequest(frame.repeats or frame.wave, frame.question, frame.age)
+        if wave is None and self._is_accepted(link, frame, question):
             wave = self._add(frame.wave, frame.has, question, link, frame.wait)
             # `wait` is rounded to 0.01 s. Without a minimum decrease, 0.05 would be passed on as 0.05 for ever.
-            self._pass_on(wave, min(frame.wait * SHARE, frame.wait - 0.01), frame.all)
-            self._look(wave)
-            self._tell(wave)
+            self._forward(wave, min(frame.wait * CHILD_TIMEOUT_FRACTION, frame.wait - 0.01), frame.all)
+            self._check_bundle(wave)
+            self._send_results(wave)
         elif wave is not None and link.id in wave.awaited:
             # The wave crossed with our own copy on this link, so neither end owes an echo.
             del wave.awaited[link.id]
-            self._tell(wave)
+            self._send_results(wave)
         elif wave is None or wave.source is not link:
-            self.spread.links.send(link, wire.Echo(frame.wave))
+            self.push.links.send(link, wire.Echo(frame.wave))
 
-    def _is_taken(self, link: Link, frame: wire.Wave, question: Carried | None) -> bool:
+    def _is_accepted(self, link: Link, frame: wire.Wave, question: CarriedRequest | None) -> bool:
         """Return whether a new wave is well formed, has enough time left, and is within its initiator's limits."""
-        if frame.wait < _SHORTEST:
+        if frame.wait < _MIN_WAIT:
             return False
         if frame.has is not None:
             return True
-        return question is not None and self._on_question(frame.wave, question, link.peer)
+        return question is not None and self._on_request(frame.wave, question, link.peer)
 
     def _add(
-        self, name: str, place: wire.Place | None, question: Carried | None, source: Link | None, wait: float
-    ) -> _Wave:
-        if len(self._waves) >= KEPT:
-            eldest = next(iter(self._waves.values()))
-            self._end(next((other for other in self._waves.values() if other.source is not None), eldest))
+        self, name: str, place: wire.BundleRef | None, question: CarriedRequest | None, source: Link | None, wait: float
+    ) -> _WaveState:
+        if len(self._waves) >= MAX_WAVES:
+            oldest = next(iter(self._waves.values()))
+            self._end(next((other for other in self._waves.values() if other.source is not None), oldest))
             self.turn.counts["waves_displaced"] += 1
-        wave = self._waves[name] = _Wave(name, place, question, source, self.turn.now + wait)
+        wave = self._waves[name] = _WaveState(name, place, question, source, self.turn.now + wait)
         if self._ticking is None:
-            self._ticking = self.turn.timers.after(TICK, self._tick)
+            self._ticking = self.turn.timers.after(ECHO_INTERVAL, self._tick)
         return wave
 
-    def _pass_on(self, wave: _Wave, wait: float, is_all: bool) -> None:
+    def _forward(self, wave: _WaveState, wait: float, is_all: bool) -> None:
         """Forward a wave along the tree, or on all links if a neighbour of an older release would cut the tree."""
-        flows = [flow for flow in self.spread.flows.values() if flow.live and flow.link is not wave.source]
-        is_all = is_all or any(flow.eager and not _knows_waves(flow.link) for flow in flows)
+        flows = [flow for flow in self.push.flows.values() if flow.live and flow.link is not wave.source]
+        is_all = is_all or any(flow.eager and not _supports_waves(flow.link) for flow in flows)
         frame = wire.Wave(wave.name, round(wait, 2), wave.place, is_all)
-        if wave.question is not None:
-            frame = msgspec.structs.replace(frame, question=wave.question.inquiry)
-            if wave.question.name != wave.name:
-                frame = msgspec.structs.replace(frame, repeats=wave.question.name, age=wave.question.age)
+        if wave.request is not None:
+            frame = msgspec.structs.replace(frame, question=wave.request.inquiry)
+            if wave.request.name != wave.name:
+                frame = msgspec.structs.replace(frame, repeats=wave.request.name, age=wave.request.age)
         for flow in flows:
-            if not (flow.eager or is_all) or not _knows_waves(flow.link):
+            if not (flow.eager or is_all) or not _supports_waves(flow.link):
                 continue
             if not flow.link.congested:
                 self._send(flow.link, wave, frame)
-            elif wave.question is not None and wave.question.name == wave.name:
+            elif wave.request is not None and wave.request.name == wave.name:
                 # The peers beyond a congested link may be reachable on other links.
                 wave.is_cut = True
 
-    def _send(self, link: Link, wave: _Wave, frame: wire.Wave) -> None:
+    def _send(self, link: Link, wave: _WaveState, frame: wire.Wave) -> None:
         known = self.turn.config.max_peers if self.membership.is_sample else self.membership.living
-        wave.awaited[link.id] = len(short(link.peer)) * (2 * known + SPARE)
-        self.spread.links.send(link, frame)
+        wave.awaited[link.id] = len(short_id(link.peer)) * (2 * known + SPARE_SHORT_IDS)
+        self.push.links.send(link, frame)
 
-    def _look(self, wave: _Wave) -> None:
+    def _check_bundle(self, wave: _WaveState) -> None:
         """Add the local peer to a receipt wave's results once it is certain whether we have the bundle."""
         if wave.is_settled or wave.place is None:
             return
         origin, epoch, seq, sig = wave.place
-        if self.spread.positions.of((origin, epoch)) <= seq:
+        if self.push.positions.of((origin, epoch)) <= seq:
             return
         wave.is_settled = True
-        name, held = short(self.membership.own.peer), self.spread.log.read((origin, epoch), seq, 1)
+        name, held = short_id(self.membership.own.peer), self.push.log.read((origin, epoch), seq, 1)
         if held and wire.signature_of(held[0]).startswith(sig):
             wave.has += name
         else:
@@ -271,75 +271,75 @@ class Waves:
         size = len(frame.peers) + len(frame.lost)
         wave.awaited[link.id] -= size
         # All short ids go up the tree in one frame, together with our own.
-        longest = max(len(wave.has) + len(frame.peers), len(wave.lost) + len(frame.lost)) + len(short(link.peer))
+        longest = max(len(wave.has) + len(frame.peers), len(wave.lost) + len(frame.lost)) + len(short_id(link.peer))
         are_taken = wave.place is not None and wave.awaited[link.id] >= 0 and longest <= wire.NAMES_MAX
-        if are_taken and self._has_room(wave, size):
+        if are_taken and self._reserve(wave, size):
             wave.has += frame.peers
             wave.lost += frame.lost
         elif size:
             self.turn.counts["echo_too_long"] += 1
-        for reply in frame.answers if wave.question is not None else ():
-            size = len(reply[1]) + _AROUND
+        for reply in frame.answers if wave.request is not None else ():
+            size = len(reply[1]) + _RESPONSE_OVERHEAD
             wave.size += size
-            if len(reply[1]) <= wire.REPLY_MAX and wave.size <= ANSWERS and self._has_room(wave, size):
-                wave.answers.append(reply)
-        wave.is_cut |= frame.cut and wave.question is not None
+            if len(reply[1]) <= wire.REPLY_MAX and wave.size <= MAX_RESPONSE_BYTES and self._reserve(wave, size):
+                wave.responses.append(reply)
+        wave.is_cut |= frame.cut and wave.request is not None
         if not frame.more:
             del wave.awaited[link.id]
-        self._tell(wave)
+        self._send_results(wave)
 
-    def _has_room(self, wave: _Wave, size: int) -> bool:
+    def _reserve(self, wave: _WaveState, size: int) -> bool:
         """Reserve `size` bytes of buffer space, and return whether that succeeded."""
-        has = self._held + size <= HELD
+        has = self._buffered_bytes + size <= MAX_BUFFERED_BYTES
         if has:
-            wave.held += size
-            self._held += size
+            wave.buffered_bytes += size
+            self._buffered_bytes += size
         return has
 
-    def _clear(self, wave: _Wave) -> None:
+    def _clear(self, wave: _WaveState) -> None:
         """Discard a wave's buffered results, and release their space."""
-        self._held -= wave.held
-        wave.has, wave.lost, wave.answers, wave.held, wave.is_cut = "", "", [], 0, False
+        self._buffered_bytes -= wave.buffered_bytes
+        wave.has, wave.lost, wave.responses, wave.buffered_bytes, wave.is_cut = "", "", [], 0, False
 
-    def gone(self, link: Link) -> None:
+    def on_link_lost(self, link: Link) -> None:
         """Stop expecting echoes from a closed link, and stop sending echoes to it."""
         for wave in self._waves.values():
             if wave.source is link:
                 wave.is_over = True
                 self._clear(wave)
             if wave.awaited.pop(link.id, None) is not None:
-                wave.is_cut = wave.question is not None
-                self._tell(wave)
+                wave.is_cut = wave.request is not None
+                self._send_results(wave)
 
-    def _tell(self, wave: _Wave, is_late: bool = False) -> None:
+    def _send_results(self, wave: _WaveState, is_late: bool = False) -> None:
         """Send the results up once they are complete, or send partial results if `is_late`."""
         is_done = wave.is_settled and not wave.awaited
         if wave.is_over:
             return
         if wave.source is None:
-            if wave.question is not None:
-                self._tell_asker(wave, wave.question.name, is_done)
+            if wave.request is not None:
+                self._report_to_poll(wave, wave.request.name, is_done)
             elif wave.place is not None and (wave.has or wave.lost):
                 self.on_names(wave.place, wave.has, wave.lost)
-        elif not (is_done or (is_late and self._has_news(wave))) or wave.source.congested:
+        elif not (is_done or (is_late and self._has_results(wave))) or wave.source.congested:
             return
         else:
-            while len(wave.answers) > _PAGE:
-                page, wave.answers = wave.answers[:_PAGE], wave.answers[_PAGE:]
-                self.spread.links.send(wave.source, wire.Echo(wave.name, more=True, answers=page))
-            echo = wire.Echo(wave.name, wave.has, wave.lost, not is_done, wave.answers, wave.is_cut)
-            self.spread.links.send(wave.source, echo)
+            while len(wave.responses) > _RESPONSES_PER_ECHO:
+                page, wave.responses = wave.responses[:_RESPONSES_PER_ECHO], wave.responses[_RESPONSES_PER_ECHO:]
+                self.push.links.send(wave.source, wire.Echo(wave.name, more=True, answers=page))
+            echo = wire.Echo(wave.name, wave.has, wave.lost, not is_done, wave.responses, wave.is_cut)
+            self.push.links.send(wave.source, echo)
         self._clear(wave)
         wave.is_over = is_done
 
     @staticmethod
-    def _has_news(wave: _Wave) -> bool:
-        return bool(wave.has or wave.lost or wave.answers or wave.is_cut)
+    def _has_results(wave: _WaveState) -> bool:
+        return bool(wave.has or wave.lost or wave.responses or wave.is_cut)
 
-    def _tell_asker(self, wave: _Wave, question: str, is_done: bool) -> None:
+    def _report_to_poll(self, wave: _WaveState, question: str, is_done: bool) -> None:
         """Report the progress of our own poll."""
-        if wave.answers:
-            self._on_answers(question, wave.name, wave.answers)
+        if wave.responses:
+            self._on_responses(question, wave.name, wave.responses)
         if wave.is_cut:
             self._on_cut(question)
         if is_done:
@@ -349,29 +349,29 @@ class Waves:
         self._ticking = None
         for wave in [*self._waves.values()]:
             if not wave.is_over:
-                self._look(wave)
+                self._check_bundle(wave)
             if wave.until <= self.turn.now:
                 self._end(wave)
             else:
-                self._tell(wave, is_late=True)
+                self._send_results(wave, is_late=True)
         if self._waves:
-            self._ticking = self.turn.timers.after(TICK, self._tick)
+            self._ticking = self.turn.timers.after(ECHO_INTERVAL, self._tick)
 
-    def _end(self, wave: _Wave) -> None:
+    def _end(self, wave: _WaveState) -> None:
         """Expire a wave: send up its remaining results, and forget it."""
         del self._waves[wave.name]
         wave.is_settled = True
         wave.awaited.clear()
-        self._tell(wave, is_late=True)
+        self._send_results(wave, is_late=True)
         self._clear(wave)
-        if wave.question is not None and wave.source is not None:
-            self._on_late(wave.question.name, wave.name)
+        if wave.request is not None and wave.source is not None:
+            self._on_expired(wave.request.name, wave.name)
 
     def expire(self) -> None:
         """Drop the rate-limit state of peers that have not sent a wave recently."""
         self._rates.expire(self.turn.now)
 
 
-def _knows_waves(link: Link) -> bool:
+def _supports_waves(link: Link) -> bool:
     record = link.record
-    return record is not None and level_of(record.more) >= TALKS
+    return record is not None and level_of(record.more) >= DIRECT_LEVEL

@@ -9,33 +9,33 @@ from itertools import islice
 import attrs
 import msgspec
 
-from twisted_p2p.core.actions import Asked, Reason, Withdrawn
-from twisted_p2p.core.direct.sendqueues import KEPT, KINDLY, Outgoing, Outlets
+from twisted_p2p.core.actions import Reason, RequestCancelled, RequestReceived
+from twisted_p2p.core.direct.sendqueues import GRACEFUL_REASONS, LINK_LINGER, QueuedFrame, SendQueues
 from twisted_p2p.core.links.link import Link
-from twisted_p2p.core.links.links import Links
-from twisted_p2p.core.turn import Turn
+from twisted_p2p.core.links.links import LinkManager
+from twisted_p2p.core.turn import TurnContext
 from twisted_p2p.core.wire import Answer, Ask, Cancel
 
-OPEN, OPEN_ALL, BYTES_ALL = 64, 1_000, 64 * 2**20
+MAX_OPEN_PER_PEER, MAX_OPEN_REQUESTS, MAX_OPEN_BYTES = 64, 1_000, 64 * 2**20
 """The limits on open requests: the number per peer, the total number, and the total bytes of requests and responses."""
-_SAID, _SAID_BYTES = 1_000, 8 * 2**20
+_MAX_CACHED_RESPONSES, _MAX_CACHED_BYTES = 1_000, 8 * 2**20
 """The number and total bytes of cached responses. A link may close before a written response arrives."""
-_ASKERS, _NUMBERS = 1_000, 2 * OPEN
+_MAX_RECENT_REQUESTERS, _NUMBERS_PER_REQUESTER = 1_000, 2 * MAX_OPEN_PER_PEER
 """The number of peers whose recent request numbers are kept, and how many numbers are kept for each."""
-_PACKED = 50_000
+_MAX_PACKED_REQUESTERS = 50_000
 """The number of further requesters for which only the highest numbers are kept, at about 300 bytes each."""
-_LIFE = 2**32
+_RUN_NUMBER_SPAN = 2**32
 """Request numbers that are at least this far apart belong to different runs of the requester."""
-_LIVES = 16
+_MAX_RUNS_PER_REQUESTER = 16
 """The number of runs per peer whose highest numbers are kept."""
 
 BUSY = "It has too many questions at the moment."
-_LOST = "It has answered, but the answer is lost."
+_RESPONSE_LOST = "It has answered, but the answer is lost."
 """Wire format, like `BUSY`: peers compare these error texts, so they must never be reworded."""
 
 
 @attrs.define(eq=False, repr=False)
-class Held:
+class IncomingRequest:
     """A request that the application is handling, or whose response is waiting to be written.
 
     Attributes:
@@ -46,12 +46,12 @@ class Held:
     link: Link
     size: int
     answer: Answer | None = None
-    waits: Outgoing | None = None
+    queued: QueuedFrame | None = None
     """The response, while it is in a send queue."""
 
 
 @attrs.define(eq=False, repr=False)
-class _Numbers:
+class _SeenRequests:
     """The request numbers received from one peer. A relay may drop requests, so retries can arrive out of order."""
 
     last: deque[int] = attrs.field(factory=deque)
@@ -64,39 +64,39 @@ class _Numbers:
     def add(self, number: int) -> None:
         """Record a received request."""
         self.last.append(number)
-        self.pack(_NUMBERS)
+        self.pack(_NUMBERS_PER_REQUESTER)
 
     def pack(self, rest: int = 0) -> tuple[int, ...]:
         """Keep `rest` individual numbers, fold the others into `highest`, and return `highest`."""
         while len(self.last) > rest:
             number = self.last.popleft()
-            others = [high for high in self.highest if abs(high - number) >= _LIFE]
-            same = [high for high in self.highest if abs(high - number) < _LIFE]
-            self.highest = (*others[1 - _LIVES :], max([number, *same]))
+            others = [high for high in self.highest if abs(high - number) >= _RUN_NUMBER_SPAN]
+            same = [high for high in self.highest if abs(high - number) < _RUN_NUMBER_SPAN]
+            self.highest = (*others[1 - _MAX_RUNS_PER_REQUESTER :], max([number, *same]))
         return self.highest
 
     def has(self, number: int) -> bool:
         """Return whether this request has been received, in any run of the peer."""
-        return number in self.last or any(0 <= high - number < _LIFE for high in self.highest)
+        return number in self.last or any(0 <= high - number < _RUN_NUMBER_SPAN for high in self.highest)
 
 
 @attrs.define(eq=False, repr=False)
-class Answering:
+class RequestServer:
     """Tracks and deduplicates the requests of other peers."""
 
-    turn: Turn
-    links: Links
-    outlets: Outlets
+    turn: TurnContext
+    links: LinkManager
+    send_queues: SendQueues
     on_forgotten: Callable[[], None] = lambda: None
     """Called after old request numbers have been forgotten, which would let a relay replay those requests."""
-    open: dict[str, dict[int, Held]] = attrs.field(factory=dict)
+    open: dict[str, dict[int, IncomingRequest]] = attrs.field(factory=dict)
     """The open requests, by requester and number."""
     _count: int = 0
     _bytes: int = 0
-    _said: dict[tuple[str, int], Answer] = attrs.field(factory=dict)
+    _cache: dict[tuple[str, int], Answer] = attrs.field(factory=dict)
     """The most recent responses, oldest first."""
-    _said_bytes: int = 0
-    _had: dict[str, _Numbers] = attrs.field(factory=dict)
+    _cache_bytes: int = 0
+    _seen: dict[str, _SeenRequests] = attrs.field(factory=dict)
     """The request numbers of recent requesters, with the most recent requester last."""
     _packed: dict[str, tuple[int, ...]] = attrs.field(factory=dict)
     """`_SeenRequests.highest` for the requesters that have dropped out of `_seen`."""
@@ -104,122 +104,126 @@ class Answering:
     def on_ask(self, link: Link, frame: Ask) -> None:
         """Handle a request. For a duplicate, only redirect the response to this link."""
         peer, number, size = link.peer, frame.n, len(frame.value)
-        mine = self.open.get(peer, {})
-        if number in mine:
-            self._move(peer, mine[number], link)
-        elif (peer, number) in self._said:
-            self._say_again(peer, number, link)
+        peer_requests = self.open.get(peer, {})
+        if number in peer_requests:
+            self._redirect(peer, peer_requests[number], link)
+        elif (peer, number) in self._cache:
+            self._resend_response(peer, number, link)
         elif (frame.again or link.id < 0) and self._numbers_of(peer).has(number):
-            self.outlets.say(link, Answer(number, error=_LOST))
-        elif len(mine) >= OPEN or self._count >= OPEN_ALL or self._bytes + size > BYTES_ALL:
+            self.send_queues.send(link, Answer(number, error=_RESPONSE_LOST))
+        elif (
+            len(peer_requests) >= MAX_OPEN_PER_PEER
+            or self._count >= MAX_OPEN_REQUESTS
+            or self._bytes + size > MAX_OPEN_BYTES
+        ):
             self.turn.counts["questions_over_bound"] += 1
-            self.outlets.say(link, Answer(number, error=BUSY))
-            if len(mine) >= OPEN:
-                self.links.needless(link)
+            self.send_queues.send(link, Answer(number, error=BUSY))
+            if len(peer_requests) >= MAX_OPEN_PER_PEER:
+                self.links.count_needless_frame(link)
         else:
             self._note(peer, number)
-            self._hold(peer, number, Held(link, size))
-            self.turn.tell(Asked(peer, number, frame.topic, bytes(frame.value), frame.answer))
+            self._hold(peer, number, IncomingRequest(link, size))
+            self.turn.notify(RequestReceived(peer, number, frame.topic, bytes(frame.value), frame.answer))
 
-    def _numbers_of(self, peer: str) -> _Numbers:
-        return self._had.get(peer) or _Numbers(highest=self._packed.get(peer, ()))
+    def _numbers_of(self, peer: str) -> _SeenRequests:
+        return self._seen.get(peer) or _SeenRequests(highest=self._packed.get(peer, ()))
 
     def _note(self, peer: str, number: int) -> None:
         numbers = self._numbers_of(peer)
         numbers.add(number)
-        self._had.pop(peer, None)
+        self._seen.pop(peer, None)
         self._packed.pop(peer, None)
-        self._had[peer] = numbers
-        if len(self._had) > _ASKERS:
-            eldest = next(iter(self._had))
-            self._packed[eldest] = self._had.pop(eldest).pack()
-        if len(self._packed) > _PACKED:
-            for eldest in [*islice(self._packed, _PACKED // 2)]:
-                del self._packed[eldest]
+        self._seen[peer] = numbers
+        if len(self._seen) > _MAX_RECENT_REQUESTERS:
+            oldest = next(iter(self._seen))
+            self._packed[oldest] = self._seen.pop(oldest).pack()
+        if len(self._packed) > _MAX_PACKED_REQUESTERS:
+            for oldest in [*islice(self._packed, _MAX_PACKED_REQUESTERS // 2)]:
+                del self._packed[oldest]
             self.on_forgotten()
 
-    def _hold(self, peer: str, number: int, held: Held) -> None:
-        self.open.setdefault(peer, {})[number] = held
+    def _hold(self, peer: str, number: int, request: IncomingRequest) -> None:
+        self.open.setdefault(peer, {})[number] = request
         self._count += 1
-        self._bytes += held.size
-        held.link.begin_talk()
+        self._bytes += request.size
+        request.link.begin_request()
 
-    def _move(self, peer: str, held: Held, link: Link) -> None:
+    def _redirect(self, peer: str, request: IncomingRequest, link: Link) -> None:
         """Redirect a response to another link. It is queued on one link at a time, so retries cost no extra memory."""
-        if held.link is link:
+        if request.link is link:
             return
-        held.link.end_talk(held.link.kept_until)
-        link.begin_talk()
-        held.link = link
-        if held.answer is not None:
-            self._say(peer, held, held.answer)
+        request.link.end_request(request.link.kept_until)
+        link.begin_request()
+        request.link = link
+        if request.answer is not None:
+            self._send_response(peer, request, request.answer)
 
-    def _say_again(self, peer: str, number: int, link: Link) -> None:
+    def _resend_response(self, peer: str, number: int, link: Link) -> None:
         """Resend a cached response, because its link closed and it may not have arrived."""
-        answer = self._said.pop((peer, number))
-        self._said_bytes -= len(answer.value)
-        held = Held(link, len(answer.value), answer)
-        self._hold(peer, number, held)
-        self._say(peer, held, answer)
+        answer = self._cache.pop((peer, number))
+        self._cache_bytes -= len(answer.value)
+        request = IncomingRequest(link, len(answer.value), answer)
+        self._hold(peer, number, request)
+        self._send_response(peer, request, answer)
 
-    def _say(self, peer: str, held: Held, answer: Answer) -> None:
-        if held.waits is not None:
-            held.waits.take_back()
-        held.waits = self.outlets.say(held.link, answer, lambda: self._written(peer, answer))
+    def _send_response(self, peer: str, request: IncomingRequest, answer: Answer) -> None:
+        if request.queued is not None:
+            request.queued.cancel()
+        request.queued = self.send_queues.send(request.link, answer, lambda: self._on_written(peer, answer))
 
     def answer(self, peer: str, number: int, value: bytes, error: str = "") -> None:
         """Send the application's response, unless the request has been withdrawn."""
-        held = self.open.get(peer, {}).get(number)
-        if held is None or held.answer is not None:
+        request = self.open.get(peer, {}).get(number)
+        if request is None or request.answer is not None:
             return
-        if self._bytes + len(value) > BYTES_ALL:
+        if self._bytes + len(value) > MAX_OPEN_BYTES:
             value, error = b"null", BUSY
-        held.answer = Answer(number, msgspec.Raw(value), error)
-        held.size += len(value)
+        request.answer = Answer(number, msgspec.Raw(value), error)
+        request.size += len(value)
         self._bytes += len(value)
-        self._say(peer, held, held.answer)
+        self._send_response(peer, request, request.answer)
 
-    def _written(self, peer: str, answer: Answer) -> None:
+    def _on_written(self, peer: str, answer: Answer) -> None:
         """Cache a response that was written, or whose link closed first. In that case the peer retries."""
         if self._close(peer, answer.n) is None:
             return
-        self._said[peer, answer.n] = answer
-        self._said_bytes += len(answer.value)
-        while len(self._said) > _SAID or self._said_bytes > _SAID_BYTES:
-            self._said_bytes -= len(self._said.pop(next(iter(self._said))).value)
+        self._cache[peer, answer.n] = answer
+        self._cache_bytes += len(answer.value)
+        while len(self._cache) > _MAX_CACHED_RESPONSES or self._cache_bytes > _MAX_CACHED_BYTES:
+            self._cache_bytes -= len(self._cache.pop(next(iter(self._cache))).value)
 
-    def _close(self, peer: str, number: int) -> Held | None:
-        held = self.open.get(peer, {}).pop(number, None)
-        if held is not None:
+    def _close(self, peer: str, number: int) -> IncomingRequest | None:
+        request = self.open.get(peer, {}).pop(number, None)
+        if request is not None:
             if not self.open[peer]:
                 del self.open[peer]
             self._count -= 1
-            self._bytes -= held.size
-            held.link.end_talk(self.turn.now + KEPT)
-        return held
+            self._bytes -= request.size
+            request.link.end_request(self.turn.now + LINK_LINGER)
+        return request
 
     def on_cancel(self, link: Link, frame: Cancel) -> None:
         """Withdraw a request that the peer has cancelled."""
         self._withdraw(link.peer, frame.n)
 
     def _withdraw(self, peer: str, number: int) -> None:
-        held = self._close(peer, number)
-        if held is not None and held.answer is None:
-            self.turn.tell(Withdrawn(peer, number))
+        request = self._close(peer, number)
+        if request is not None and request.answer is None:
+            self.turn.notify(RequestCancelled(peer, number))
 
-    def lost(self, link: Link, reason: Reason) -> None:
+    def on_link_lost(self, link: Link, reason: Reason) -> None:
         """Withdraw the requests of a closed link, after a grace period if the peer may retry them.
 
         A restarted peer does not retry. On a relayed link, the reason does not show whether the peer restarted.
         """
         if link.peer not in self.open:
             return
-        if reason in KINDLY or link.id < 0:
-            self.turn.timers.after(KEPT, lambda: self._forget(link))
+        if reason in GRACEFUL_REASONS or link.id < 0:
+            self.turn.timers.after(LINK_LINGER, lambda: self._forget(link))
         else:
             self._forget(link)
 
     def _forget(self, link: Link) -> None:
-        for number, held in [*self.open.get(link.peer, {}).items()]:
-            if held.link is link:
+        for number, request in [*self.open.get(link.peer, {}).items()]:
+            if request.link is link:
                 self._withdraw(link.peer, number)

@@ -14,229 +14,234 @@ import attrs
 
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Reason
-from twisted_p2p.core.direct.sendqueues import KEPT, KINDLY, Outlets
-from twisted_p2p.core.direct.throttle import LetterThrottle
+from twisted_p2p.core.direct.sendqueues import GRACEFUL_REASONS, LINK_LINGER, SendQueues
+from twisted_p2p.core.direct.throttle import RelayedMessageThrottle
 from twisted_p2p.core.directory.membership import Membership
-from twisted_p2p.core.directory.reachability import level_of, standing_of
+from twisted_p2p.core.directory.reachability import level_of, parse_reachability
 from twisted_p2p.core.interfaces import ISigner
-from twisted_p2p.core.links.link import Attempt, Link, Purpose
-from twisted_p2p.core.links.links import Links
-from twisted_p2p.core.turn import Turn
+from twisted_p2p.core.links.link import DialAttempt, Link, LinkPurpose
+from twisted_p2p.core.links.links import LinkManager
+from twisted_p2p.core.turn import TurnContext
 from twisted_p2p.core.wire import Answer, Ask, Cancel, Letter, Returned
 
-_WAYS = 1_000
+_MAX_ROUTES = 1_000
 """The maximum number of routes. Above it, the oldest route without an open request is dropped; open requests have their
 own limits.
 """
-_PAIRS = 100
+_MAX_CORRESPONDENTS = 100
 """The number of correspondent links that a relay remembers for each link, in order to notify them when it closes."""
 
-_LEFT_OUT = "It does not admit this peer."
+_NOT_ADMITTED = "It does not admit this peer."
 _RESTARTED = "It was restarted before this arrived. Try again in a moment."
 """Wire format: peers compare these two error texts (see `nodes.summaries`), so they must never be reworded."""
 
 
 @attrs.define(eq=False)
-class _Way:
+class _RelayRoute:
     """A route to a peer through a relay, used like a link. Messages are valid only for the run with `incarnation`."""
 
     link: Link
-    door: Link
-    life: int
+    relay_link: Link
+    incarnation: int
 
 
 @attrs.define(eq=False)
-class Letters:
+class RelayedMessaging:
     """Sends and receives relayed messages, and forwards those of other peers."""
 
-    turn: Turn
+    turn: TurnContext
     network: str
     membership: Membership
-    links: Links
-    outlets: Outlets
+    links: LinkManager
+    send_queues: SendQueues
     signer: ISigner
     link_with: Callable[[str], Link | None]
     """Returns an open link to a peer, or None."""
     on_frame: Callable[[Link, Ask | Answer | Cancel], None]
     on_lost: Callable[[Link, Reason], None]
-    on_doubt: Callable[[Link, Reason], None]
+    on_delivery_uncertain: Callable[[Link, Reason], None]
     """Called when the requests sent on a route may not have arrived."""
-    on_no_way: Callable[[Link, str], None]
+    on_no_route: Callable[[Link, str], None]
     """Called with a route and its relay if the relay cannot forward messages to the peer."""
-    throttle: LetterThrottle = attrs.field(init=False)
-    _ways: dict[int, _Way] = attrs.field(factory=dict)
-    _by_end: dict[tuple[str, int], int] = attrs.field(factory=dict)
+    throttle: RelayedMessageThrottle = attrs.field(init=False)
+    _routes: dict[int, _RelayRoute] = attrs.field(factory=dict)
+    _route_ids: dict[tuple[str, int], int] = attrs.field(factory=dict)
     """The id of each route, by remote peer and the id of the link to the relay."""
     _numbers: count[int] = attrs.field(factory=lambda: count(1))
-    _born: int = 0
+    _first_incarnation: int = 0
     """Our first incarnation in this run."""
-    _asked_since: int = 0
+    _min_request_incarnation: int = 0
     """The lowest incarnation of ours that a relayed request may name."""
-    _pairs: dict[int, dict[int, Link]] = attrs.field(factory=dict)
+    _correspondents: dict[int, dict[int, Link]] = attrs.field(factory=dict)
     """For each link id, the links with which it has exchanged forwarded messages, most recently used last."""
 
     def __attrs_post_init__(self) -> None:
-        self.throttle = LetterThrottle(self.turn, self._forward)
+        self.throttle = RelayedMessageThrottle(self.turn, self._forward)
 
     def start(self) -> None:
         """Start accepting messages, but only those addressed to this run."""
-        self._born = self._asked_since = self.membership.own.incarnation
+        self._first_incarnation = self._min_request_incarnation = self.membership.own.incarnation
 
-    def refuse_old_questions(self) -> None:
+    def refuse_old_requests(self) -> None:
         """Accept only requests written from now on, because a relay could replay older ones.
 
         Senders learn of the new incarnation in the usual way.
         """
         self.membership.begin_incarnation()
-        self._asked_since = self.membership.own.incarnation
+        self._min_request_incarnation = self.membership.own.incarnation
 
     # --- routes
 
-    def way_to(self, peer: str, besides: Container[str]) -> Link | None:
+    def relayed_link_to(self, peer: str, exclude: Container[str]) -> Link | None:
         """Return a relayed link to a NATed peer through a connected relay that is not in `exclude`, or None."""
         entry = self.membership.entries.get(peer)
         if entry is None or not self.membership.is_alive(peer):
             return None
-        for door in self.membership.where.doors(standing_of(entry.record.more)):
-            link = None if door.peer in besides else self.link_with(door.peer)
+        for relay in self.membership.live_peers.relays_of(parse_reachability(entry.record.more)):
+            link = None if relay.peer in exclude else self.link_with(relay.peer)
             if link is not None and link.record is not None and level_of(link.record.more) > 1:
-                way = self._way(peer, link, entry.record.incarnation)
-                way.link.record = entry.record
-                return way.link
+                route = self._get_route(peer, link, entry.record.incarnation)
+                route.link.record = entry.record
+                return route.link
         return None
 
-    def _way(self, peer: str, door: Link, life: int) -> _Way:
-        known = self._ways.get(self._by_end.get((peer, door.id), 0))
+    def _get_route(self, peer: str, relay: Link, incarnation: int) -> _RelayRoute:
+        known = self._routes.get(self._route_ids.get((peer, relay.id), 0))
         if known is not None:
-            known.life = life
+            known.incarnation = incarnation
             return known
         number = -next(self._numbers)
-        link = Link(number, Attempt(Purpose.INBOUND, ("", 0)), peer=peer, is_open=True)
-        way = self._ways[number] = _Way(link, door, life)
-        self._by_end[peer, door.id] = number
-        if len(self._ways) > _WAYS:
-            idle = next(each for each in self._ways.values() if each is way or not each.link.talks)
-            if idle is not way:
+        link = Link(number, DialAttempt(LinkPurpose.INBOUND, ("", 0)), peer=peer, is_open=True)
+        route = self._routes[number] = _RelayRoute(link, relay, incarnation)
+        self._route_ids[peer, relay.id] = number
+        if len(self._routes) > _MAX_ROUTES:
+            idle = next(each for each in self._routes.values() if each is route or not each.link.pending_requests)
+            if idle is not route:
                 self._drop(idle)
-        return way
+        return route
 
-    def _drop(self, way: _Way) -> None:
-        del self._ways[way.link.id]
-        del self._by_end[way.link.peer, way.door.id]
+    def _drop(self, route: _RelayRoute) -> None:
+        del self._routes[route.link.id]
+        del self._route_ids[route.link.peer, route.relay_link.id]
 
-    def _end(self, way: _Way, reason: Reason) -> None:
-        self._drop(way)
-        way.link.end = reason
-        self.on_lost(way.link, reason)
+    def _end(self, route: _RelayRoute, reason: Reason) -> None:
+        self._drop(route)
+        route.link.end = reason
+        self.on_lost(route.link, reason)
 
-    def lost(self, link: Link, reason: Reason) -> None:
+    def on_link_lost(self, link: Link, reason: Reason) -> None:
         """Close the routes that used this link, and notify the peers whose messages we forwarded on it."""
         self.throttle.discard(link)
-        for way in [way for way in self._ways.values() if way.door is link]:
-            self._end(way, Reason.DONE)
-        for other in self._pairs.pop(link.id, {}).values():
-            del self._pairs[other.id][link.id]
+        for route in [route for route in self._routes.values() if route.relay_link is link]:
+            self._end(route, Reason.DONE)
+        for other in self._correspondents.pop(link.id, {}).values():
+            del self._correspondents[other.id][link.id]
             self.links.send(other, Returned(link.peer, reason.value))
 
     # --- our own messages
 
-    def put(self, link: Link, line: bytes) -> tuple[Link, bytes] | None:
+    def seal(self, link: Link, line: bytes) -> tuple[Link, bytes] | None:
         """Encrypt a line for a relayed link. Return the link to the relay and the frame to send on it, or None."""
-        way = self._ways.get(link.id)
-        if way is None:
+        route = self._routes.get(link.id)
+        if route is None:
             return None
-        head = wire.letter_head(self.network, way.life, self.membership.own.incarnation)
+        head = wire.relayed_header(self.network, route.incarnation, self.membership.own.incarnation)
         box = self.signer.seal(link.peer, head + line)
         if box is None:
             return None
-        way.door.keep(self.turn.now + KEPT)
+        route.relay_link.keep_open(self.turn.now + LINK_LINGER)
         text = base64.b64encode(box).decode()
-        return way.door, wire.encode(Letter(link.peer, self.signer.peer, text))
+        return route.relay_link, wire.encode(Letter(link.peer, self.signer.peer, text))
 
-    def _open(self, door: Link, letter: Letter) -> None:
+    def _receive(self, relay: Link, message: Letter) -> None:
         """Decrypt and dispatch a message addressed to us. A damaged message cannot be attributed to any peer."""
         try:
-            text = self.signer.unseal(letter.origin, base64.b64decode(letter.box, validate=True))
-            life, theirs, line = wire.read_letter(self.network, text or b"")
+            text = self.signer.unseal(message.origin, base64.b64decode(message.box, validate=True))
+            incarnation, theirs, line = wire.parse_relayed(self.network, text or b"")
             frame = wire.decode(line)
         except (ValueError, wire.BadFrame):
-            life, theirs, frame = 0, 0, None
+            incarnation, theirs, frame = 0, 0, None
         # If our clock was far ahead at start-up and has been corrected, our incarnations restart from the corrected
         # time.
-        first = self._asked_since if isinstance(frame, Ask) else self._born
-        is_late = life < min(first, self.membership.own.incarnation)
+        first = self._min_request_incarnation if isinstance(frame, Ask) else self._first_incarnation
+        is_late = incarnation < min(first, self.membership.own.incarnation)
         if is_late or not isinstance(frame, (Ask, Answer, Cancel)):
             self.turn.counts["letters_unread"] += 1
             if not isinstance(frame, Ask):
                 return
-        way = self._way(letter.origin, door, theirs).link
-        if isinstance(frame, Ask) and not self._admits(letter.origin):
-            self.outlets.say(way, Answer(frame.n, error=_LEFT_OUT))
+        route = self._get_route(message.origin, relay, theirs).link
+        if isinstance(frame, Ask) and not self._admits(message.origin):
+            self.send_queues.send(route, Answer(frame.n, error=_NOT_ADMITTED))
         elif isinstance(frame, Ask) and is_late:
             # The request predates our restart. Reply with an error, because the sender may have no timeout.
-            self.outlets.say(way, Answer(frame.n, error=_RESTARTED))
+            self.send_queues.send(route, Answer(frame.n, error=_RESTARTED))
         else:
-            self.on_frame(way, frame)
+            self.on_frame(route, frame)
 
     def _admits(self, peer: str) -> bool:
         """Return whether we would accept a link from `peer`. The same rules apply to relayed messages."""
-        return self.links.access.admits_letters(peer) and not self.links.conduct.is_banned(peer)
+        return self.links.access.admits_relayed(peer) and not self.links.penalties.is_banned(peer)
 
     # --- forwarding
 
-    def on_letter(self, link: Link, letter: Letter) -> None:
+    def on_letter(self, link: Link, message: Letter) -> None:
         """Receive a message addressed to us, or forward it if its sender or recipient is our neighbour."""
-        if letter.to == self.signer.peer:
-            self._open(link, letter)
+        if message.to == self.signer.peer:
+            self._receive(link, message)
             return
-        if letter.origin != link.peer:
-            self.links.needless(link)
+        if message.origin != link.peer:
+            self.links.count_needless_frame(link)
             return
-        other = self._way_back(link, letter.to) or self.link_with(letter.to)
-        may = letter.to != link.peer and other is not None and (other.is_neighbour or link.is_neighbour)
-        if other is None or not may or not self._is_new(other) or not self.outlets.has_room(other):
-            self.links.send(link, Returned(letter.to))
+        other = self._return_link(link, message.to) or self.link_with(message.to)
+        may = message.to != link.peer and other is not None and (other.is_neighbour or link.is_neighbour)
+        if (
+            other is None
+            or not may
+            or not self._supports_relayed_messages(other)
+            or not self.send_queues.has_room(other)
+        ):
+            self.links.send(link, Returned(message.to))
             return
         for end, far in ((link, other), (other, link)):
-            end.keep(self.turn.now + KEPT)
+            end.keep_open(self.turn.now + LINK_LINGER)
             self._pair(end, far)
-        if not self.throttle.forward(other, link, wire.encode(letter)):
-            self.links.send(link, Returned(letter.to))
+        if not self.throttle.forward(other, link, wire.encode(message)):
+            self.links.send(link, Returned(message.to))
 
     def _forward(self, link: Link, line: bytes) -> None:
-        link.keep(self.turn.now + KEPT)
-        self.outlets.pass_on(link, line)
+        link.keep_open(self.turn.now + LINK_LINGER)
+        self.send_queues.forward(link, line)
 
-    def _way_back(self, link: Link, peer: str) -> Link | None:
+    def _return_link(self, link: Link, peer: str) -> Link | None:
         """Return the link on which `peer` last exchanged messages with the peer on `link`.
 
         A peer may have several links to us, and retries a request only if the link that carried it closes. The response
         must therefore use that link: on another link, it could be lost without the peer noticing.
         """
-        others = reversed(self._pairs.get(link.id, {}).values())
+        others = reversed(self._correspondents.get(link.id, {}).values())
         return next((other for other in others if other.peer == peer and other.end is None), None)
 
     def _pair(self, link: Link, other: Link) -> None:
-        others = self._pairs.setdefault(link.id, {})
+        others = self._correspondents.setdefault(link.id, {})
         others.pop(other.id, None)
         others[other.id] = other
-        if len(others) > _PAIRS:
-            eldest = next(iter(others))
-            del others[eldest], self._pairs[eldest][link.id]
+        if len(others) > _MAX_CORRESPONDENTS:
+            oldest = next(iter(others))
+            del others[oldest], self._correspondents[oldest][link.id]
 
-    def _is_new(self, link: Link) -> bool:
+    def _supports_relayed_messages(self, link: Link) -> bool:
         return link.record is not None and level_of(link.record.more) > 1
 
     def on_returned(self, link: Link, frame: Returned) -> None:
         """Handle a relay's notice that it cannot forward a message, or has lost its link to the peer."""
-        way = self._ways.get(self._by_end.get((frame.to, link.id), 0))
-        if way is None:
+        route = self._routes.get(self._route_ids.get((frame.to, link.id), 0))
+        if route is None:
             return
         if frame.reason is None:
-            self.on_no_way(way.link, link.peer)
-        elif (reason := Reason.of(frame.reason)) in KINDLY:
+            self.on_no_route(route.link, link.peer)
+        elif (reason := Reason.of(frame.reason)) in GRACEFUL_REASONS:
             # The peer has not restarted. It may already have resent its requests on its next link to the relay, so keep
             # the route. Our own requests may be lost.
-            self.on_doubt(way.link, reason)
+            self.on_delivery_uncertain(route.link, reason)
         else:
-            self._end(way, reason)
+            self._end(route, reason)

@@ -7,13 +7,13 @@ from collections.abc import Callable
 
 import attrs
 
-from twisted_p2p.core.actions import Pause
-from twisted_p2p.core.buckets import Bucket
+from twisted_p2p.core.actions import PauseReading
+from twisted_p2p.core.buckets import OverdraftBucket
 from twisted_p2p.core.links.link import Link
 from twisted_p2p.core.timers import Timer
-from twisted_p2p.core.turn import Turn
+from twisted_p2p.core.turn import TurnContext
 
-SHORT_LETTER = 4_096
+SHORT_MESSAGE_BYTES = 4_096
 """The size in bytes up to which a relayed message is neither counted nor delayed by the relay rate."""
 MAX_QUEUED, MAX_QUEUED_BYTES = 250, 4 * 2**20
 """Limits of the queue for one link."""
@@ -23,17 +23,17 @@ _BURST_SECONDS = 0.25
 
 
 @attrs.define(eq=False, repr=False)
-class _Queue:
+class _ThrottledQueue:
     """The messages queued for one link, each with its sender, and the timer that ends the wait."""
 
-    letters: deque[tuple[str, bytes]] = attrs.field(factory=deque)
+    messages: deque[tuple[str, bytes]] = attrs.field(factory=deque)
     senders: Counter[str] = attrs.field(factory=Counter)
     size: int = 0
     timer: Timer | None = None
 
 
 @attrs.define(eq=False, repr=False)
-class LetterThrottle:
+class RelayedMessageThrottle:
     """Delays long relayed messages. After each, the link waits for the token bucket, as a relay circuit does.
 
     Pausing a sender's link also delays its pings and broadcasts, so that is done only when the queue fills up.
@@ -44,26 +44,26 @@ class LetterThrottle:
             it, so that both share one rate limit.
     """
 
-    turn: Turn
+    turn: TurnContext
     write: Callable[[Link, bytes], None]
     charge: Callable[[int], float] = attrs.field(init=False)
-    _queues: dict[int, _Queue] = attrs.field(factory=dict)
+    _queues: dict[int, _ThrottledQueue] = attrs.field(factory=dict)
 
     def __attrs_post_init__(self) -> None:
         rate = self.turn.config.relay_rate
-        bucket = Bucket(_BURST_SECONDS * rate, rate)
+        bucket = OverdraftBucket(_BURST_SECONDS * rate, rate)
         self.charge = lambda size: bucket.spend(size, self.turn.now) if rate else 0.0
 
     def forward(self, link: Link, source: Link, line: bytes) -> bool:
         """Write a message now or later, after the sender's earlier ones. Return False if the link's queue is full."""
         queue, sender = self._queues.get(link.id), source.peer
-        if len(line) <= SHORT_LETTER and (queue is None or sender not in queue.senders):
+        if len(line) <= SHORT_MESSAGE_BYTES and (queue is None or sender not in queue.senders):
             self.write(link, line)
             return True
-        queue = self._queues.setdefault(link.id, _Queue())
-        if len(queue.letters) >= MAX_QUEUED or queue.size >= MAX_QUEUED_BYTES:
+        queue = self._queues.setdefault(link.id, _ThrottledQueue())
+        if len(queue.messages) >= MAX_QUEUED or queue.size >= MAX_QUEUED_BYTES:
             return False
-        queue.letters.append((sender, line))
+        queue.messages.append((sender, line))
         queue.senders[sender] += 1
         queue.size += len(line)
         if queue.timer is None:
@@ -76,20 +76,20 @@ class LetterThrottle:
         """Stop reading from a sender until the excess should have gone, but briefly enough for its pings."""
         config = self.turn.config
         seconds = min(excess / config.relay_rate, config.ping_interval)
-        if self.turn.now + seconds > source.rests_until:
-            source.rests_until = self.turn.now + seconds
-            self.turn.connect(Pause(source.id, seconds))
+        if self.turn.now + seconds > source.paused_until:
+            source.paused_until = self.turn.now + seconds
+            self.turn.connect(PauseReading(source.id, seconds))
 
-    def _release(self, link: Link, queue: _Queue) -> None:
+    def _release(self, link: Link, queue: _ThrottledQueue) -> None:
         """Write messages until the rate limit requires a wait. Short messages directly after a long one go with it."""
         wait = 0.0
-        while queue.letters and link.end is None and (not wait or len(queue.letters[0][1]) <= SHORT_LETTER):
-            sender, line = queue.letters.popleft()
+        while queue.messages and link.end is None and (not wait or len(queue.messages[0][1]) <= SHORT_MESSAGE_BYTES):
+            sender, line = queue.messages.popleft()
             queue.size -= len(line)
             queue.senders[sender] -= 1
             if not queue.senders[sender]:
                 del queue.senders[sender]
-            if len(line) > SHORT_LETTER:
+            if len(line) > SHORT_MESSAGE_BYTES:
                 wait = self.charge(len(line))
             self.write(link, line)
         if wait and link.end is None:

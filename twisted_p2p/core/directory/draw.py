@@ -13,32 +13,32 @@ class DrawSet:
     """A set of strings with constant-time insertion, removal and random selection."""
 
     _items: list[str] = attrs.field(factory=list)
-    _places: dict[str, int] = attrs.field(factory=dict)
+    _indexes: dict[str, int] = attrs.field(factory=dict)
 
     def add(self, item: str) -> None:
-        if item not in self._places:
-            self._places[item] = len(self._items)
+        if item not in self._indexes:
+            self._indexes[item] = len(self._items)
             self._items.append(item)
 
     def discard(self, item: str) -> None:
         """Remove an element by moving the last element into its slot."""
-        place = self._places.pop(item, None)
-        if place is not None:
+        index = self._indexes.pop(item, None)
+        if index is not None:
             last = self._items.pop()
             if last != item:
-                self._items[place] = last
-                self._places[last] = place
+                self._items[index] = last
+                self._indexes[last] = index
 
     def draw(self, rng: random.Random) -> Iterator[str]:
         """Yield all elements in random order (lazy Fisher-Yates shuffle). Do not modify the set while iterating."""
         moved = dict[int, int]()
         for last in reversed(range(len(self._items))):
-            place = rng.randrange(last + 1)
-            yield self._items[moved.get(place, place)]
-            moved[place] = moved.get(last, last)
+            index = rng.randrange(last + 1)
+            yield self._items[moved.get(index, index)]
+            moved[index] = moved.get(last, last)
 
     def __contains__(self, item: str) -> bool:
-        return item in self._places
+        return item in self._indexes
 
     def __len__(self) -> int:
         return len(self._items)

@@ -6,7 +6,7 @@ import attrs
 
 from twisted_p2p.core.wire import Claim, Record
 
-Fact = Record | Claim
+MembershipUpdate = Record | Claim
 
 ALIVE, FAILED, LEFT = "alive", "failed", "left"
 
@@ -28,7 +28,7 @@ class PeerEntry:
         return self.record.state
 
     @property
-    def said(self) -> float:
+    def departed_at(self) -> float:
         """When a departed peer departed, in seconds since 1970 by the clock of the peer that reported it."""
         return (self.claim.time if self.claim else self.record.incarnation) / 1000
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Mapping
 from urllib.parse import parse_qsl, urlencode
 
-from twisted_p2p.core.directory.reachability import PROTOCOL_ROOM
+from twisted_p2p.core.directory.reachability import PROTOCOL_FIELDS_LENGTH
 from twisted_p2p.core.wire.fields import MORE_MAX
 
-ROOM = MORE_MAX - PROTOCOL_ROOM - len("&")
+MAX_ABOUT_LENGTH = MORE_MAX - PROTOCOL_FIELDS_LENGTH - len("&")
 """The maximum length of the URL-encoded metadata, in characters."""
-OURS = "p2p"
+RESERVED_PREFIX = "p2p"
 """Metadata keys and request topics with this prefix are reserved for the protocol."""
 
 
@@ -20,21 +20,21 @@ def write_about(about: Mapping[str, str] | None) -> str:
         return ""
     if not isinstance(about, Mapping) or not all(isinstance(text, str) for pair in about.items() for text in pair):
         raise TypeError(f"about must be a dict of strings, such as {{'nick': 'ann'}}, not {about!r}.")
-    if any(name.startswith(OURS) for name in about):
-        raise ValueError(f"Keys in about must not start with {OURS!r}, which is reserved for the protocol.")
+    if any(name.startswith(RESERVED_PREFIX) for name in about):
+        raise ValueError(f"Keys in about must not start with {RESERVED_PREFIX!r}, which is reserved for the protocol.")
     try:
         written = urlencode(about)
     except UnicodeEncodeError as error:
         raise ValueError(f"about contains a character that cannot be encoded as UTF-8: {error.reason}.") from None
-    if len(written) > ROOM:
-        raise ValueError(f"about is {len(written)} characters long when URL-encoded; the limit is {ROOM}.")
+    if len(written) > MAX_ABOUT_LENGTH:
+        raise ValueError(f"about is {len(written)} characters long when URL-encoded; the limit is {MAX_ABOUT_LENGTH}.")
     return written
 
 
 def read_about(more: str) -> dict[str, str]:
     """Return the application metadata in a record's `more` field. The first value of a repeated key wins."""
-    said = dict[str, str]()
+    metadata = dict[str, str]()
     for name, value in parse_qsl(more, keep_blank_values=True):
-        if not name.startswith(OURS):
-            said.setdefault(name, value)
-    return said
+        if not name.startswith(RESERVED_PREFIX):
+            metadata.setdefault(name, value)
+    return metadata

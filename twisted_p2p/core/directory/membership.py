@@ -15,13 +15,13 @@ import msgspec
 from twisted_p2p.core import wire
 from twisted_p2p.core.actions import Changed, Kind
 from twisted_p2p.core.directory.digest import BucketDigest, bucket_of
-from twisted_p2p.core.directory.entry import ALIVE, FAILED, LEFT, Fact, PeerEntry, claim_order, record_order
-from twisted_p2p.core.directory.livepeers import Whereabouts
-from twisted_p2p.core.directory.ratelimits import Rations
-from twisted_p2p.core.directory.reachability import OPEN, Standing, more_of, standing_of
+from twisted_p2p.core.directory.entry import ALIVE, FAILED, LEFT, MembershipUpdate, PeerEntry, claim_order, record_order
+from twisted_p2p.core.directory.livepeers import LivePeerIndex
+from twisted_p2p.core.directory.ratelimits import DirectoryRateLimits
+from twisted_p2p.core.directory.reachability import REACHABLE, Reachability, encode_reachability, parse_reachability
 from twisted_p2p.core.groups import is_public, is_this_machine
 from twisted_p2p.core.interfaces import ISigner, IVerifier
-from twisted_p2p.core.turn import Turn
+from twisted_p2p.core.turn import TurnContext
 from twisted_p2p.core.wire import Claim, Record
 
 _encode = msgspec.json.encode
@@ -33,13 +33,13 @@ _decode_claim = msgspec.json.Decoder(Claim).decode
 class Membership:
     """The records and failure claims of all known peers, including the local peer."""
 
-    turn: Turn
+    turn: TurnContext
     network: str
     signer: ISigner
     verifier: IVerifier
-    is_kept: Callable[[str], bool] = lambda peer: False
+    is_pinned: Callable[[str], bool] = lambda peer: False
     """Returns whether a peer must stay in a sample, as neighbours must."""
-    on_twin: Callable[[], None] = lambda: None
+    on_duplicate_identity: Callable[[], None] = lambda: None
     """Called for a record of ours that we did not create, which means that another process uses our key."""
     on_diverse: Callable[[], None] = lambda: None
     """Called when the known peers start to span more than one address range."""
@@ -49,14 +49,14 @@ class Membership:
     digest: BucketDigest[str] = attrs.field(init=False)
     own: Record = attrs.field(init=False)
     """Our own record. It enters the directory only once we have joined."""
-    standing: Standing = OPEN
+    reachability: Reachability = REACHABLE
     """Our reachability, as advertised in our record."""
     about: str = ""
     """The application's metadata, encoded as in `more`."""
-    _home: str = ""
+    _own_host: str = ""
     """Our own host, once we have created a record."""
-    _news: list[Fact] = attrs.field(factory=list)
-    where: Whereabouts = attrs.field(init=False)
+    _pending_updates: list[MembershipUpdate] = attrs.field(factory=list)
+    live_peers: LivePeerIndex = attrs.field(init=False)
     """The index of all other live peers."""
     _departed: dict[str, None] = attrs.field(factory=dict)
     """All other peers that have left or failed, in the order in which we learned of it."""
@@ -65,12 +65,12 @@ class Membership:
 
     Another peer accepts a claim only together with its accuser's record.
     """
-    _rations: Rations = attrs.field(init=False)
+    _rate_limits: DirectoryRateLimits = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
         self.digest = BucketDigest(self._text)
-        self.where = Whereabouts(self.signer.peer, self.turn.rng)
-        self._rations = Rations(self.turn, self.signer.peer)
+        self.live_peers = LivePeerIndex(self.signer.peer, self.turn.rng)
+        self._rate_limits = DirectoryRateLimits(self.turn, self.signer.peer)
 
     def _text(self, peer: str) -> str:
         entry = self.entries[peer]
@@ -92,17 +92,17 @@ class Membership:
     @property
     def living(self) -> int:
         """The number of other live peers."""
-        return self.where.living
+        return self.live_peers.living
 
     def is_local(self, host: str) -> bool:
         """Return whether `host` is this machine, or shares our address because it is behind the same NAT."""
-        return is_this_machine(host) or host == self._home
+        return is_this_machine(host) or host == self._own_host
 
     def departed(self) -> list[Record]:
         """Return the records of all peers that have left or failed."""
         return [self.entries[peer].record for peer in self._departed]
 
-    def is_ahead(self, time: int) -> bool:
+    def is_far_future(self, time: int) -> bool:
         """Return whether `time`, in ms since 1970, is so far ahead of our clock that a clock must be wrong."""
         return time > (self.turn.date + self.turn.config.clock_ahead) * 1000
 
@@ -123,7 +123,7 @@ class Membership:
         changed, self.changed = self.changed, {}
         return changed
 
-    def kept(self, peer: str) -> tuple[bytes, bytes | None, float] | None:
+    def stored_entry(self, peer: str) -> tuple[bytes, bytes | None, float] | None:
         """Return the peer's entry as stored in the log, or None if it has no entry."""
         entry = self.entries.get(peer)
         if entry is None:
@@ -140,19 +140,21 @@ class Membership:
         for record, claim, since in peers:
             entry = PeerEntry(_decode_record(record), None if claim is None else _decode_claim(claim), since)
             if entry.record.peer == self.signer.peer:
-                incarnation, self.standing = entry.record.incarnation, standing_of(entry.record.more)
-            elif not self.is_ahead(entry.record.incarnation):
+                incarnation, self.reachability = entry.record.incarnation, parse_reachability(entry.record.more)
+            elif not self.is_far_future(entry.record.incarnation):
                 self._store(entry)
         self.changed.clear()
         if self.is_sample:
-            spare = [*self._departed, *(record.peer for record in self.where.anybody())]
+            spare = [*self._departed, *(record.peer for record in self.live_peers.draw_all())]
             for peer in spare[: max(0, len(self.entries) - self.turn.config.max_known)]:
                 self._forget(peer)
         for entry in self.entries.values():
-            self._tell(None, entry)
+            self._notify_change(None, entry)
         return incarnation
 
-    def give_up(self, peers: Iterable[tuple[bytes, bytes | None, float]]) -> tuple[int, dict[str, tuple[str, int]]]:
+    def discard_persisted(
+        self, peers: Iterable[tuple[bytes, bytes | None, float]]
+    ) -> tuple[int, dict[str, tuple[str, int]]]:
         """Discard the persisted entries. Return our last incarnation (or 0), and the addresses of the live peers."""
         incarnation, addresses = 0, dict[str, tuple[str, int]]()
         for kept, claim, _ in peers:
@@ -166,14 +168,14 @@ class Membership:
 
     # --- our own record
 
-    def introduce(self, host: str, port: int, state: str = ALIVE, above: int = 0) -> None:
+    def sign_own_record(self, host: str, port: int, state: str = ALIVE, above: int = 0) -> None:
         """Create and sign our record. Its incarnation is the time in ms, raised if necessary to exceed `above`.
 
         An incarnation from a clock that was far ahead need not be exceeded, because no peer accepts it.
         """
-        self._home, self.where.home = host, host if is_public(host) else self.standing.at
+        self._own_host, self.live_peers.public_ip = host, host if is_public(host) else self.reachability.public_ip
         peer, incarnation, more = self.signer.peer, int(self.turn.date * 1000), self._more
-        if not self.is_ahead(above):
+        if not self.is_far_future(above):
             incarnation = max(incarnation, above + 1)
         sig = self.signer.sign(wire.record_bytes(self.network, peer, incarnation, state, host, port, more))
         self.own = Record(peer, incarnation, "left" if state == LEFT else "alive", host, port, sig, more)
@@ -182,61 +184,61 @@ class Membership:
 
     @property
     def _more(self) -> str:
-        return "&".join(filter(None, (more_of(self.standing), self.about)))
+        return "&".join(filter(None, (encode_reachability(self.reachability), self.about)))
 
     def describe(self, about: str) -> None:
         """Set the application's metadata for the next record, which `publish_metadata` can create."""
         self.about = about
 
-    def say_about(self) -> bool:
+    def publish_metadata(self) -> bool:
         """Publish a new record if the metadata has changed, and return whether it has."""
         is_news = self.own.more != self._more and self.own.state != LEFT
         if is_news:
-            self.introduce(self.own.ip_addr, self.own.port, above=self.own.incarnation)
+            self.sign_own_record(self.own.ip_addr, self.own.port, above=self.own.incarnation)
         return is_news
 
-    def stand(self, standing: Standing, address: tuple[str, int]) -> None:
+    def set_reachability(self, reachability: Reachability, address: tuple[str, int]) -> None:
         """Publish a new record with this reachability and address."""
         if self.own.state != LEFT:
-            self.standing = standing
-            self.introduce(*address, above=self.own.incarnation)
+            self.reachability = reachability
+            self.sign_own_record(*address, above=self.own.incarnation)
 
     def renew(self) -> None:
         """Replace our record if it was created while the clock was far ahead, because no peer accepts it."""
-        if self.is_ahead(self.own.incarnation):
-            self.introduce(self.own.ip_addr, self.own.port, self.own.state)
+        if self.is_far_future(self.own.incarnation):
+            self.sign_own_record(self.own.ip_addr, self.own.port, self.own.state)
 
     def enter(self) -> None:
         """Add our record to the directory, and queue it for flooding."""
         self._store(PeerEntry(self.own))
-        self._news.append(self.own)
+        self._pending_updates.append(self.own)
 
     def withdraw(self) -> None:
         """Remove our record from the directory, because we are about to join another network."""
         if self.signer.peer in self.entries:
             self._forget(self.signer.peer)
-        self._news = [fact for fact in self._news if fact.peer != self.signer.peer]
+        self._pending_updates = [update for update in self._pending_updates if update.peer != self.signer.peer]
 
     def leave(self) -> None:
         """Publish a record with the state "left"."""
-        self.introduce(self.own.ip_addr, self.own.port, LEFT, above=self.own.incarnation)
+        self.sign_own_record(self.own.ip_addr, self.own.port, LEFT, above=self.own.incarnation)
 
     def begin_incarnation(self) -> None:
         """Publish our record again, unchanged except for a higher incarnation."""
         own = self.own
-        self.introduce(own.ip_addr, own.port, own.state, above=own.incarnation)
+        self.sign_own_record(own.ip_addr, own.port, own.state, above=own.incarnation)
 
     def _refute(self, incarnation: int) -> None:
         """Refute a wrong update about us at `incarnation` by publishing our record with a higher incarnation."""
         self.turn.counts["refuted"] += 1
         own = self.own
-        self.introduce(own.ip_addr, own.port, own.state, above=max(incarnation, own.incarnation))
+        self.sign_own_record(own.ip_addr, own.port, own.state, above=max(incarnation, own.incarnation))
 
     # --- merging
 
-    def take_news(self) -> list[Fact]:
+    def take_updates(self) -> list[MembershipUpdate]:
         """Return the updates that have changed the directory since the last call, for flooding."""
-        news, self._news = self._news, []
+        news, self._pending_updates = self._pending_updates, []
         return news
 
     def merge(self, records: Iterable[Record] = (), claims: Iterable[Claim] = (), source: str = "") -> bool:
@@ -272,15 +274,15 @@ class Membership:
         may never detect the failure themselves, because only its relays monitor a peer behind NAT.
         """
         entry = self.entries.get(peer)
-        if entry is not None and entry.claim is not None and self.is_ahead(entry.claim.time):
+        if entry is not None and entry.claim is not None and self.is_far_future(entry.claim.time):
             self.accuse(peer)
 
-    def _merge_pair(self, record: Record, claim: Claim | None, beside: Container[str], source: str) -> bool:
+    def _merge_pair(self, record: Record, claim: Claim | None, accompanying: Container[str], source: str) -> bool:
         now, entry = self.turn.now, self.entries.get(record.peer)
-        buckets, key = self._rations.of(record, entry is not None, source)
-        if entry is not None and self._stands(entry.record, record):
+        buckets, key = self._rate_limits.bucket_for(record, entry is not None, source)
+        if entry is not None and self._takes_precedence(entry.record, record):
             record = entry.record
-        elif self.is_ahead(record.incarnation):
+        elif self.is_far_future(record.incarnation):
             self.turn.counts["records_from_the_future"] += 1
             if entry is None:
                 return True
@@ -296,15 +298,15 @@ class Membership:
             if key:
                 buckets.take(key, now)
             return True
-        if claim is not None and not self._is_news(claim, record, entry, beside):
+        if claim is not None and not self._accepts_claim(claim, record, entry, accompanying):
             claim = None
         if claim is not None and not self.verifier.verify(claim.accuser, claim.signed_bytes(self.network), claim.sig):
             if not self._is_disputed(claim, claim.accuser, source):
                 return False
-            self._rations.accused(claim)
+            self._rate_limits.charge_claim(claim)
             claim = None
         if claim is not None and entry is not None:
-            self._rations.accused(claim)
+            self._rate_limits.charge_claim(claim)
         if record.peer == self.signer.peer:
             self._merge_own(record, claim)
         elif entry is None or claim is not None or record is not entry.record:
@@ -313,35 +315,37 @@ class Membership:
                 buckets.take(key, now)
         return True
 
-    def _is_disputed(self, fact: Record | Claim, signer: str, source: str) -> bool:
+    def _is_disputed(self, update: Record | Claim, signer: str, source: str) -> bool:
         """Return whether a bad signature is valid under laxer rules. The update is then ignored without penalty."""
-        if signer == source or not self.verifier.is_disputed(signer, fact.signed_bytes(self.network), fact.sig):
+        if signer == source or not self.verifier.is_disputed(signer, update.signed_bytes(self.network), update.sig):
             return False
         self.turn.counts["facts_disputed"] += 1
         return True
 
-    def _stands(self, held: Record, record: Record) -> bool:
+    def _takes_precedence(self, held: Record, record: Record) -> bool:
         """Return whether the `held` record takes precedence over `record`.
 
         A record accepted while our clock was far ahead loses, because neither other peers nor its author still use it.
         """
-        if self.is_ahead(held.incarnation) and not self.is_ahead(record.incarnation):
+        if self.is_far_future(held.incarnation) and not self.is_far_future(record.incarnation):
             return False
         return record_order(record) <= record_order(held)
 
     def _merge_own(self, record: Record, claim: Claim | None) -> None:
         """Refute a verified update about us if necessary. Refuting a duplicate identity's records is rate-limited."""
-        is_made_by_twin = record_order(record) > record_order(self.own)
-        if is_made_by_twin:
-            self.on_twin()
+        is_from_duplicate = record_order(record) > record_order(self.own)
+        if is_from_duplicate:
+            self.on_duplicate_identity()
         elif claim is None:
             return
-        if claim is None and record.state != LEFT and not self._rations.may_answer_twin():
+        if claim is None and record.state != LEFT and not self._rate_limits.may_refute_duplicate():
             self.turn.counts["own_records_over_rate"] += 1
             return
         self._refute(record.incarnation)
 
-    def _is_news(self, claim: Claim, record: Record, entry: PeerEntry | None, beside: Container[str]) -> bool:
+    def _accepts_claim(
+        self, claim: Claim, record: Record, entry: PeerEntry | None, accompanying: Container[str]
+    ) -> bool:
         """Return whether the claim would be accepted, apart from its signature.
 
         A claim about a previously unknown peer causes no event, and is not rate-limited.
@@ -351,18 +355,18 @@ class Membership:
         """
         if claim.incarnation != record.incarnation or record.state == LEFT:
             return False
-        if self.is_ahead(claim.time):
+        if self.is_far_future(claim.time):
             # Peers that join later would reject this entry, so directories would differ until it expires.
             self.turn.counts["claims_from_the_future"] += 1
             return False
-        if claim.accuser not in self.entries and claim.accuser not in beside:
+        if claim.accuser not in self.entries and claim.accuser not in accompanying:
             self.turn.counts["claim_by_unknown"] += 1
             return False
         held = entry.claim if entry is not None and entry.record is record else None
         # Other peers reject a claim that we accepted or made while our clock was far ahead.
-        if held is not None and claim_order(claim) <= claim_order(held) and not self.is_ahead(held.time):
+        if held is not None and claim_order(claim) <= claim_order(held) and not self.is_far_future(held.time):
             return False
-        if entry is not None and not self._rations.may_accuse(claim):
+        if entry is not None and not self._rate_limits.may_accuse(claim):
             self.turn.counts["claims_over_rate"] += 1
             return False
         return True
@@ -373,17 +377,17 @@ class Membership:
         new = PeerEntry(record, claim)
         if claim is None and entry is not None and entry.record.incarnation == record.incarnation:
             new.claim = entry.claim if record.state != LEFT else None
-        said = new.said - self.turn.ahead
+        said = new.departed_at - self.turn.ahead
         is_ahead = said > now + config.departed_keep
         # No member learns of a departure this late, so the reporter's clock was wrong.
         is_behind = said < now - config.departed_keep - 2 * config.retention_age
         new.since = now if is_ahead or is_behind else said
-        if self.is_sample and standing_of(record.more).is_hidden and not self.is_kept(record.peer):
+        if self.is_sample and parse_reachability(record.more).is_hidden and not self.is_pinned(record.peer):
             # A sample serves to find neighbours, and this peer cannot be dialled.
             self.turn.counts["hidden_left_out"] += 1
             if entry is not None:
                 self._forget(record.peer)
-                self.turn.tell(Changed(Kind.FORGOTTEN, record.peer))
+                self.turn.notify(Changed(Kind.FORGOTTEN, record.peer))
             return True
         if entry is None:
             if new.status != ALIVE and (is_ahead or said < now - config.departed_keep):
@@ -393,12 +397,12 @@ class Membership:
                 self.turn.counts["directory_full"] += 1
                 return True
         if not self.is_sample:
-            self._news += [record] if entry is None or entry.record is not record else []
-            self._news += [claim] if claim is not None else []
-        was_diverse = self.where.ranges.is_diverse
+            self._pending_updates += [record] if entry is None or entry.record is not record else []
+            self._pending_updates += [claim] if claim is not None else []
+        was_diverse = self.live_peers.ranges.is_diverse
         self._store(new)
-        self._tell(entry, new)
-        if self.where.ranges.is_diverse and not was_diverse:
+        self._notify_change(entry, new)
+        if self.live_peers.ranges.is_diverse and not was_diverse:
             self.on_diverse()
         return True
 
@@ -409,61 +413,61 @@ class Membership:
         if self._departed:
             self._forget(next(iter(self._departed)))
             return True
-        gone = self._spare() if self.is_sample else self.where.last(entry.record)
+        gone = self._choose_sample_eviction() if self.is_sample else self.live_peers.choose_eviction(entry.record)
         if gone is None:
             return False
         self._forget(gone)
-        self.turn.tell(Changed(Kind.FORGOTTEN, gone))
+        self.turn.notify(Changed(Kind.FORGOTTEN, gone))
         return True
 
-    def _spare(self) -> str | None:
+    def _choose_sample_eviction(self) -> str | None:
         """Return the peer to evict from a full sample, preferring an address range that holds more than half of it.
 
         If there are several ranges, peers in `tried` are protected while they make up at most a quarter of the sample.
         """
-        config, rng, where = self.turn.config, self.turn.rng, self.where
-        anybody = (record.peer for record in where.anybody())
+        config, rng, where = self.turn.config, self.turn.rng, self.live_peers
+        anybody = (record.peer for record in where.draw_all())
         if not (config.active_drawn and where.ranges.is_diverse):
-            return next((peer for peer in anybody if not self.is_kept(peer)), None)
-        crowd = where.ranges.crowd(config.max_known // 2)
+            return next((peer for peer in anybody if not self.is_pinned(peer)), None)
+        crowd = where.ranges.oversized_group(config.max_known // 2)
         pool = rng.sample(crowd, len(crowd)) if crowd else anybody
-        spare = [peer for peer in pool if not self.is_kept(peer)]
+        spare = [peer for peer in pool if not self.is_pinned(peer)]
         is_full = len(where.tried) > config.max_known // 4
         new = spare if is_full else [peer for peer in spare if peer not in where.tried]
         return next(iter(new or spare), None)
 
-    def _tell(self, old: PeerEntry | None, new: PeerEntry) -> None:
+    def _notify_change(self, old: PeerEntry | None, new: PeerEntry) -> None:
         """Notify the application of a change in a peer's status or address."""
         record = new.record
         before, after = old.status if old else None, new.status
         moved = old is not None and (old.record.ip_addr, old.record.port) != (record.ip_addr, record.port)
         if after == ALIVE:
             if before != ALIVE or moved:
-                self.turn.tell(Changed(Kind.JOINED, record.peer, record.ip_addr, record.port))
+                self.turn.notify(Changed(Kind.JOINED, record.peer, record.ip_addr, record.port))
         elif before == ALIVE:
-            self.turn.tell(Changed(Kind.LEFT if after == LEFT else Kind.FAILED, record.peer))
+            self.turn.notify(Changed(Kind.LEFT if after == LEFT else Kind.FAILED, record.peer))
 
     def _store(self, entry: PeerEntry) -> None:
         peer = entry.record.peer
         self.changed[peer] = None
-        self.where.discard(peer)
+        self.live_peers.discard(peer)
         held = self.entries.get(peer)
         if held is None or entry.status != ALIVE or held.record.ip_addr != entry.record.ip_addr:
-            self.where.moved(peer)
+            self.live_peers.clear_dial_results(peer)
         self.entries[peer] = entry
         self.digest.touch(bucket_of(peer), peer)
         if peer == self.signer.peer:
             return
         if entry.status == ALIVE:
             self._departed.pop(peer, None)
-            self.where.add(entry.record)
+            self.live_peers.add(entry.record)
         else:
             self._departed[peer] = None
 
     def _forget(self, peer: str) -> None:
         self.changed[peer] = None
-        self.where.discard(peer)
-        self.where.moved(peer)
+        self.live_peers.discard(peer)
+        self.live_peers.clear_dial_results(peer)
         del self.entries[peer]
         self._departed.pop(peer, None)
         self.digest.drop(bucket_of(peer), peer)
@@ -473,7 +477,7 @@ class Membership:
         entry = self.entries.get(peer)
         if self.is_sample and entry is not None and entry.claim is not None:
             self._store(PeerEntry(entry.record))
-            self._tell(entry, self.entries[peer])
+            self._notify_change(entry, self.entries[peer])
 
     def accuse(self, peer: str) -> None:
         """Claim that the peer has failed, at its known incarnation."""
@@ -491,7 +495,7 @@ class Membership:
         now, keep, gone = self.turn.now, self.turn.config.departed_keep, dict[str, float]()
         for peer in self._departed:
             entry = self.entries[peer]
-            due, said = entry.since + keep, entry.said - self.turn.ahead
+            due, said = entry.since + keep, entry.departed_at - self.turn.ahead
             if due < now or said < entry.since - keep:
                 gone[peer] = min(due, now)
         dropped = self.former_accusers | {peer: self.entries[peer] for peer in gone}
@@ -500,5 +504,5 @@ class Membership:
         claims = (self.entries[peer].claim for peer in self._departed) if dropped else ()
         accusers = (claim.accuser for claim in claims if claim is not None and claim.accuser not in self.entries)
         self.former_accusers = {peer: dropped[peer] for peer in accusers if peer in dropped}
-        self._rations.expire()
+        self._rate_limits.expire()
         return gone

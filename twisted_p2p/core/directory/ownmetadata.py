@@ -8,28 +8,30 @@ import attrs
 
 from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.timers import Timer
-from twisted_p2p.core.turn import Turn
+from twisted_p2p.core.turn import TurnContext
 
-_PAUSE = 10.0
+_PUBLISH_INTERVAL = 10.0
 """The minimum interval between changes, in seconds, because each change is flooded to all peers."""
 
 
 @attrs.define(eq=False, repr=False)
-class Introduction:
+class MetadataPublisher:
     """Publishes the first change immediately, and coalesces the changes that follow shortly afterwards."""
 
-    turn: Turn
+    turn: TurnContext
     membership: Membership
-    _told: float = -inf
-    _next: Timer | None = None
+    _published_at: float = -inf
+    _timer: Timer | None = None
 
     def describe(self, about: str) -> None:
         """Set the metadata, and schedule its publication."""
         self.membership.describe(about)
-        if self._next is None:
-            self._next = self.turn.timers.after(max(0.0, self._told + _PAUSE - self.turn.now), self._tell)
+        if self._timer is None:
+            self._timer = self.turn.timers.after(
+                max(0.0, self._published_at + _PUBLISH_INTERVAL - self.turn.now), self._publish
+            )
 
-    def _tell(self) -> None:
-        self._next = None
-        if self.membership.say_about():
-            self._told = self.turn.now
+    def _publish(self) -> None:
+        self._timer = None
+        if self.membership.publish_metadata():
+            self._published_at = self.turn.now

@@ -14,22 +14,22 @@ import attrs
 
 from twisted_p2p.core.groups import is_public
 
-PROTOCOL_ROOM = 128
+PROTOCOL_FIELDS_LENGTH = 128
 """The characters of `more` that are reserved for the protocol. The rest are for application metadata."""
-DOORS = 3
+MAX_NAMED_RELAYS = 3
 """The maximum number of relays that a record names."""
-_DIGITS = 16
+_RELAY_NAME_LENGTH = 16
 """The length of the id prefix that names a relay. Forging a matching key is impractical and gains nothing."""
-_DOOR = re.compile(rf"[0-9a-f]{{{_DIGITS}}}\Z")
-_DOORS, _AT, _LEVEL = "p2p-doors", "p2p-at", "p2p"
-TALKS, PUNCHES = 2, 3
+_RELAY_NAME = re.compile(rf"[0-9a-f]{{{_RELAY_NAME_LENGTH}}}\Z")
+_RELAYS_KEY, _PUBLIC_IP_KEY, _LEVEL_KEY = "p2p-doors", "p2p-at", "p2p"
+DIRECT_LEVEL, PUNCH_LEVEL = 2, 3
 """The levels that introduce the frames for requests, relayed messages, waves and pieces; and `#PUNCH`."""
-LEVEL = PUNCHES
+LEVEL = PUNCH_LEVEL
 """Our protocol level. An older peer closes a link on which it receives many unknown frames."""
 
 
 @attrs.frozen
-class Standing:
+class Reachability:
     """How a peer can be reached.
 
     Attributes:
@@ -38,64 +38,64 @@ class Standing:
         public_ip: The peer's public address as observed by its relays; "" if they observe none.
     """
 
-    doors: tuple[str, ...] | None = None
-    at: str = ""
+    relays: tuple[str, ...] | None = None
+    public_ip: str = ""
 
     @property
     def is_hidden(self) -> bool:
         """Whether the peer is not publicly reachable."""
-        return self.doors is not None
+        return self.relays is not None
 
-    def names(self, peer: str) -> bool:
+    def has_relay(self, peer: str) -> bool:
         """Return whether `peer` is one of the relays."""
-        return door_name(peer) in (self.doors or ())
+        return relay_name(peer) in (self.relays or ())
 
 
-OPEN = Standing()
+REACHABLE = Reachability()
 """The reachability of a peer that can be dialled."""
 
 
-def door_name(peer: str) -> str:
+def relay_name(peer: str) -> str:
     """Return the id prefix by which records name a relay."""
-    return peer[:_DIGITS]
+    return peer[:_RELAY_NAME_LENGTH]
 
 
-def hidden(doors: Iterable[str] = (), at: str = "") -> Standing:
+def behind_nat(relays: Iterable[str] = (), public_ip: str = "") -> Reachability:
     """Return the reachability of a peer that cannot be dialled, naming the first few of the ids in `relays`."""
-    return Standing(tuple(map(door_name, doors))[:DOORS], at if is_public(at) else "")
+    return Reachability(tuple(map(relay_name, relays))[:MAX_NAMED_RELAYS], public_ip if is_public(public_ip) else "")
 
 
 def _pairs(more: str) -> dict[str, str]:
     """Return the first value of each key, without URL-decoding it."""
-    said = dict[str, str]()
+    fields = dict[str, str]()
     for pair in more.split("&"):
         name, _, value = pair.partition("=")
-        said.setdefault(name, value)
-    return said
+        fields.setdefault(name, value)
+    return fields
 
 
 @lru_cache(maxsize=4096)
 def level_of(more: str) -> int:
     """Return the protocol level advertised in `more`, or 1 if there is none."""
-    level = _pairs(more).get(_LEVEL, "")
+    level = _pairs(more).get(_LEVEL_KEY, "")
     return int(level) if re.fullmatch("[1-9][0-9]{0,3}", level) else 1
 
 
 @lru_cache(maxsize=4096)
-def standing_of(more: str) -> Standing:
+def parse_reachability(more: str) -> Reachability:
     """Parse the reachability in `more`, ignoring malformed values."""
-    said = _pairs(more)
-    if _DOORS not in said:
-        return OPEN
-    doors = dict.fromkeys(filter(_DOOR.match, said[_DOORS].split(".")))
-    at = said.get(_AT, "")
-    return Standing(tuple(doors)[:DOORS], at if is_public(at) else "")
+    fields = _pairs(more)
+    if _RELAYS_KEY not in fields:
+        return REACHABLE
+    relays = dict.fromkeys(filter(_RELAY_NAME.match, fields[_RELAYS_KEY].split(".")))
+    public_ip = fields.get(_PUBLIC_IP_KEY, "")
+    return Reachability(tuple(relays)[:MAX_NAMED_RELAYS], public_ip if is_public(public_ip) else "")
 
 
-def more_of(standing: Standing) -> str:
+def encode_reachability(reachability: Reachability) -> str:
     """Encode the protocol's part of `more`."""
-    pairs = [(_LEVEL, str(LEVEL))]
-    if standing.doors is not None:
-        pairs.append((_DOORS, ".".join(standing.doors)))
-        pairs += [(_AT, standing.at)] if standing.at else []
+    pairs = [(_LEVEL_KEY, str(LEVEL))]
+    if reachability.relays is not None:
+        pairs.append((_RELAYS_KEY, ".".join(reachability.relays)))
+        pairs += [(_PUBLIC_IP_KEY, reachability.public_ip)] if reachability.public_ip else []
     return "&".join(f"{name}={value}" for name, value in pairs)

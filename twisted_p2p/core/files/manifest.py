@@ -9,28 +9,28 @@ import hashlib
 
 import attrs
 
-PIECE = 2**18
+MIN_PIECE_SIZE = 2**18
 """The piece size in bytes, for files of up to `TARGET_PIECE_COUNT` pieces."""
-PIECES = 8_192
+TARGET_PIECE_COUNT = 8_192
 """The piece size is doubled, up to `MAX_PIECE_SIZE`, until a file has at most this many pieces."""
-PIECE_MAX = 2**24
+MAX_PIECE_SIZE = 2**24
 """The maximum piece size in bytes. A piece stays in memory until it is complete and verified."""
-PIECES_MAX = 2**20
+MAX_PIECE_COUNT = 2**20
 """The number of pieces in the largest file."""
-FILE_MAX = PIECES_MAX * PIECE_MAX
+FILE_MAX = MAX_PIECE_COUNT * MAX_PIECE_SIZE
 """The maximum file size in bytes. The list of hashes of such a file takes 32 MiB."""
-HASH = 32
+HASH_SIZE = 32
 
 
 def piece_size(size: int) -> int:
     """Return the piece size in bytes for a file of `size` bytes. The last piece may be shorter."""
-    length = PIECE
-    while length * PIECES < size and length < PIECE_MAX:
+    length = MIN_PIECE_SIZE
+    while length * TARGET_PIECE_COUNT < size and length < MAX_PIECE_SIZE:
         length *= 2
     return length
 
 
-def count_of(size: int) -> int:
+def piece_count(size: int) -> int:
     """Return the number of pieces in a file of `size` bytes."""
     return -(-size // piece_size(size))
 
@@ -50,7 +50,7 @@ class Manifest:
         head = f"p2p file\n{self.size}\n".encode()
         object.__setattr__(self, "id", hashlib.sha256(head + self.hashes).hexdigest())
         object.__setattr__(self, "piece", piece_size(self.size))
-        object.__setattr__(self, "count", count_of(self.size))
+        object.__setattr__(self, "count", piece_count(self.size))
 
     @property
     def all(self) -> int:
@@ -68,7 +68,7 @@ class Manifest:
 
     def hash_of(self, number: int) -> bytes:
         """Return the SHA-256 hash of a piece."""
-        return self.hashes[HASH * number : HASH * number + HASH]
+        return self.hashes[HASH_SIZE * number : HASH_SIZE * number + HASH_SIZE]
 
 
 def bits_to_bytes(bits: int, count: int) -> bytes:

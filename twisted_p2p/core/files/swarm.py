@@ -11,14 +11,14 @@ import random
 
 import attrs
 
-LIES = 3
+MAX_BAD_PIECES = 3
 """The number of pieces with a wrong hash after which a holder is rejected."""
-SLOW = 5.0
+SLOW_PIECE_TIMEOUT = 5.0
 """Seconds after which an outstanding piece may also be requested from another holder."""
 
 
 @attrs.define(eq=False, repr=False)
-class Swarm:
+class PieceSelector:
     """Tracks the holders of one file and the missing pieces. Sets of pieces are integer bitsets.
 
     Attributes:
@@ -33,8 +33,8 @@ class Swarm:
     holders: dict[str, int] = attrs.field(factory=dict)
     _awaited: dict[int, dict[str, float]] = attrs.field(factory=dict)
     """For each outstanding piece: the holders from which it was requested, and when."""
-    _under_way: int = 0
-    _lies: dict[str, int] = attrs.field(factory=dict)
+    _in_flight: int = 0
+    _bad_pieces: dict[str, int] = attrs.field(factory=dict)
 
     @property
     def all(self) -> int:
@@ -46,19 +46,19 @@ class Swarm:
         """Whether this peer has all pieces."""
         return self.held == self.all
 
-    def is_liar(self, peer: str) -> bool:
+    def is_rejected(self, peer: str) -> bool:
         """Return whether a holder has sent too many pieces with a wrong hash."""
-        return self._lies.get(peer, 0) >= LIES
+        return self._bad_pieces.get(peer, 0) >= MAX_BAD_PIECES
 
-    def has(self, peer: str, pieces: int) -> None:
+    def set_holder(self, peer: str, pieces: int) -> None:
         """Record the pieces that a holder has announced."""
         self.holders[peer] = pieces & self.all
 
-    def gone(self, peer: str) -> None:
+    def remove_holder(self, peer: str) -> None:
         """Remove a holder. Its outstanding pieces can then be requested from other holders."""
         self.holders.pop(peer, None)
-        self._lies.pop(peer, None)
-        for number in [number for number, asked in self._awaited.items() if peer in asked]:
+        self._bad_pieces.pop(peer, None)
+        for number in [number for number, requests in self._awaited.items() if peer in requests]:
             self._release(peer, number)
 
     def choose(self, peer: str, now: float, proposal: int | None = None) -> int | None:
@@ -68,7 +68,7 @@ class Swarm:
             proposal: The piece that the holder proposes.
         """
         wanted = self.holders.get(peer, 0) & ~self.held
-        free = wanted & ~self._under_way
+        free = wanted & ~self._in_flight
         if free:
             others = 0
             for other, pieces in self.holders.items():
@@ -76,49 +76,49 @@ class Swarm:
                     others |= pieces
             fresh = free & ~others or free
             is_fresh = proposal is not None and fresh >> proposal & 1
-            number = proposal if proposal is not None and is_fresh else self._draw(fresh)
+            number = proposal if proposal is not None and is_fresh else self._pick_random(fresh)
         else:
             late = (
                 number
-                for number, asked in self._awaited.items()
-                if wanted >> number & 1 and self._may(peer, asked, now)
+                for number, requests in self._awaited.items()
+                if wanted >> number & 1 and self._may_duplicate(peer, requests, now)
             )
             number = next(late, -1)
             if number < 0:
                 return None
         self._awaited.setdefault(number, {})[peer] = now
-        self._under_way |= 1 << number
+        self._in_flight |= 1 << number
         return number
 
-    def _may(self, peer: str, asked: dict[str, float], now: float) -> bool:
+    def _may_duplicate(self, peer: str, requests: dict[str, float], now: float) -> bool:
         """Return whether a piece may also be requested from `peer`, because the earlier requests are slow."""
-        return peer not in asked and now - max(asked.values()) >= SLOW
+        return peer not in requests and now - max(requests.values()) >= SLOW_PIECE_TIMEOUT
 
-    def _draw(self, pieces: int) -> int:
+    def _pick_random(self, pieces: int) -> int:
         start = self.rng.randrange(pieces.bit_length())
         rest = pieces >> start << start
         return (rest & -rest).bit_length() - 1
 
-    def came(self, peer: str, number: int, is_good: bool) -> bool:
+    def on_piece(self, peer: str, number: int, is_good: bool) -> bool:
         """Record a piece received from a holder. Return whether it is valid and was missing."""
         self._release(peer, number)
         if not is_good:
-            self._lies[peer] = self._lies.get(peer, 0) + 1
+            self._bad_pieces[peer] = self._bad_pieces.get(peer, 0) + 1
             return False
         is_new = not self.held >> number & 1
         self.held |= 1 << number
         return is_new
 
     def _release(self, peer: str, number: int) -> None:
-        asked = self._awaited.get(number, {})
-        asked.pop(peer, None)
-        if not asked:
+        requests = self._awaited.get(number, {})
+        requests.pop(peer, None)
+        if not requests:
             self._awaited.pop(number, None)
-            self._under_way &= ~(1 << number)
+            self._in_flight &= ~(1 << number)
 
 
 @attrs.define(eq=False, repr=False)
-class Proposals:
+class PieceProposer:
     """Chooses the pieces that a seeder proposes to downloaders, in round-robin order."""
 
     count: int

@@ -13,8 +13,8 @@ from collections.abc import Iterable
 
 import attrs
 
-from twisted_p2p.core.actions import Objection
-from twisted_p2p.core.groups import address_in
+from twisted_p2p.core.actions import RefusalReason
+from twisted_p2p.core.groups import parse_ip_address
 
 KEYS_MAX = 8
 """The maximum number of simultaneous network keys. Each incoming proof is checked against all of them."""
@@ -34,7 +34,7 @@ def derive_key(secret: bytes, network: str) -> bytes:
     return hmac.digest(secret, f"p2p network key\n{network}".encode(), "sha256")
 
 
-def admission(key: bytes, role: Role, prover: str, judge: str, binding: str) -> str:
+def admission_proof(key: bytes, role: Role, prover: str, verifier: str, binding: str) -> str:
     """Return the proof, valid for one connection, that `prover` has the network key, as 64 hex digits.
 
     Args:
@@ -42,7 +42,7 @@ def admission(key: bytes, role: Role, prover: str, judge: str, binding: str) -> 
         role: The prover's role.
         binding: The connection's channel binding.
     """
-    text = "\n".join(("p2p admission", role.value, prover, judge, binding))
+    text = "\n".join(("p2p admission", role.value, prover, verifier, binding))
     return hmac.digest(key, text.encode(), "sha256").hex()
 
 
@@ -76,11 +76,11 @@ class PeerList:
         """Return the number of peer ids and address ranges."""
         return len(self.peers) + sum(map(len, self._ranges.values()))
 
-    def names(self, peer: str, host: str) -> bool:
+    def matches(self, peer: str, host: str) -> bool:
         """Return whether `peer` or `host` is on the list. Empty strings and host names never match."""
         if peer in self.peers:
             return True
-        address = address_in(host) if self._ranges else None
+        address = parse_ip_address(host) if self._ranges else None
         if address is None:
             return False
         number, bits = int(address), address.max_prefixlen
@@ -92,7 +92,7 @@ class PeerList:
 
 
 @attrs.frozen(eq=False)
-class Access:
+class AccessRules:
     """A peer's admission rules.
 
     Attributes:
@@ -107,7 +107,7 @@ class Access:
     deny: PeerList = attrs.field(factory=PeerList)
 
     @property
-    def is_listed(self) -> bool:
+    def has_lists(self) -> bool:
         """Whether an allow or deny list is in effect."""
         return self.allow is not None or bool(self.deny.peers) or self.deny.has_ranges
 
@@ -118,36 +118,36 @@ class Access:
             peer: The expected peer id; "" for any.
             host: An IP address, or a name that has not been resolved yet.
         """
-        if self.deny.names(peer, host):
+        if self.deny.matches(peer, host):
             return False
-        if self.allow is None or self.allow.names(peer, host):
+        if self.allow is None or self.allow.matches(peer, host):
             return True
-        return (not peer and bool(self.allow.peers)) or (self.allow.has_ranges and address_in(host) is None)
+        return (not peer and bool(self.allow.peers)) or (self.allow.has_ranges and parse_ip_address(host) is None)
 
-    def listed_against(self, peer: str, host: str) -> Objection | None:
+    def list_refusal(self, peer: str, host: str) -> RefusalReason | None:
         """Return why the lists refuse `peer` at the remote address `host`, or None if they admit it."""
-        if self.deny.names(peer, host):
-            return Objection.DENIED
-        if self.allow is not None and not self.allow.names(peer, host):
-            return Objection.NOT_ALLOWED
+        if self.deny.matches(peer, host):
+            return RefusalReason.DENIED
+        if self.allow is not None and not self.allow.matches(peer, host):
+            return RefusalReason.NOT_ALLOWED
         return None
 
-    def admits_letters(self, peer: str) -> bool:
+    def admits_relayed(self, peer: str) -> bool:
         """Return whether to accept relayed messages from `peer`. These prove its id, but not its address."""
-        return self.listed_against(peer, "") is None
+        return self.list_refusal(peer, "") is None
 
-    def proven_key(self, proof: str, role: Role, prover: str, judge: str, binding: str) -> bytes | Objection:
+    def proven_key(self, proof: str, role: Role, prover: str, verifier: str, binding: str) -> bytes | RefusalReason:
         """Return the key that matches `proof`, b"" if no key is needed or offered, or else the reason for refusal.
 
         Args:
             role: The role of the prover, which is the remote end.
         """
         if not self.keys:
-            return Objection.KEY_UNWANTED if proof else b""
+            return RefusalReason.KEY_UNWANTED if proof else b""
         for key in self.keys:
-            if hmac.compare_digest(admission(key, role, prover, judge, binding), proof):
+            if hmac.compare_digest(admission_proof(key, role, prover, verifier, binding), proof):
                 return key
-        return Objection.WRONG_KEY if proof else Objection.NO_KEY
+        return RefusalReason.WRONG_KEY if proof else RefusalReason.NO_KEY
 
     def accepts_key(self, key: bytes) -> bool:
         """Return whether a link whose remote end has proven `key` may stay open."""

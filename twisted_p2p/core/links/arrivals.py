@@ -15,46 +15,46 @@ import attrs
 from twisted_p2p.core.buckets import TokenBuckets
 from twisted_p2p.core.groups import group_of
 from twisted_p2p.core.links.link import Link
-from twisted_p2p.core.turn import Turn
+from twisted_p2p.core.turn import TurnContext
 
 
 @attrs.define(eq=False, repr=False)
-class _Crowds:
+class _LinkGroups:
     """Inbound links grouped by a function of their host, oldest first within each group."""
 
     name_of: Callable[[str], str]
-    crowds: dict[str, dict[int, Link]] = attrs.field(factory=dict)
+    groups: dict[str, dict[int, Link]] = attrs.field(factory=dict)
 
     def add(self, link: Link) -> dict[int, Link]:
         """Add a link to its group, and return that group."""
-        crowd = self.crowds.setdefault(self.name_of(link.host), {})
-        crowd[link.id] = link
-        return crowd
+        members = self.groups.setdefault(self.name_of(link.host), {})
+        members[link.id] = link
+        return members
 
     def discard(self, link: Link) -> None:
         name = self.name_of(link.host)
-        crowd = self.crowds.get(name, {})
-        crowd.pop(link.id, None)
-        if not crowd:
-            self.crowds.pop(name, None)
+        members = self.groups.get(name, {})
+        members.pop(link.id, None)
+        if not members:
+            self.groups.pop(name, None)
 
     def largest(self) -> Iterable[Link]:
         """Return the links of the largest group."""
-        return max(self.crowds.values(), key=len, default={}).values()
+        return max(self.groups.values(), key=len, default={}).values()
 
 
 @attrs.define(eq=False, repr=False)
-class Arrivals:
+class InboundLimiter:
     """Tracks inbound connections, and selects those to evict."""
 
-    turn: Turn
+    turn: TurnContext
     is_local: Callable[[str], bool]
     """Returns whether a host is this machine or shares our public address. Such hosts have no individual limit."""
-    _hosts: _Crowds = attrs.field(factory=lambda: _Crowds(str))
-    _groups: _Crowds = attrs.field(factory=lambda: _Crowds(group_of))
-    _shaking: _Crowds = attrs.field(factory=lambda: _Crowds(group_of))
+    _hosts: _LinkGroups = attrs.field(factory=lambda: _LinkGroups(str))
+    _groups: _LinkGroups = attrs.field(factory=lambda: _LinkGroups(group_of))
+    _handshake_groups: _LinkGroups = attrs.field(factory=lambda: _LinkGroups(group_of))
     """The links whose remote end has not proven its key yet."""
-    _inside: dict[int, Link] = attrs.field(factory=dict)
+    _links: dict[int, Link] = attrs.field(factory=dict)
     _handshakes: dict[int, Link] = attrs.field(factory=dict)
     _rate: TokenBuckets = attrs.field(init=False)
     """The connection rate limit for each host."""
@@ -63,38 +63,38 @@ class Arrivals:
         config = self.turn.config
         self._rate = TokenBuckets(config.arrivals_burst, config.arrivals_interval)
 
-    def is_too_often(self, host: str) -> bool:
+    def exceeds_rate(self, host: str) -> bool:
         """Count a connection, and return whether the host exceeds its rate limit. Local hosts are exempt."""
         return not (self.is_local(host) or self._rate.try_take(host, self.turn.now))
 
-    def came(self, link: Link) -> Link | None:
+    def register(self, link: Link) -> Link | None:
         """Register a new connection. Return the link to evict, which may be the new link, or None."""
         config = self.turn.config
-        self._inside[link.id] = self._handshakes[link.id] = link
+        self._links[link.id] = self._handshakes[link.id] = link
         host, group = self._hosts.add(link), self._groups.add(link)
-        self._shaking.add(link)
+        self._handshake_groups.add(link)
         is_ours = self.is_local(link.host)
         if len(host) > config.max_links_host and not is_ours:
-            return _least(link, host.values())
+            return _least_valuable(link, host.values())
         if len(group) > config.max_links_group and not is_ours:
-            return _least(link, group.values())
+            return _least_valuable(link, group.values())
         if len(self._handshakes) > config.max_handshakes:
-            return next(iter(self._shaking.largest()), link)
+            return next(iter(self._handshake_groups.largest()), link)
         return None
 
-    def make_room(self, link: Link) -> Link:
+    def choose_eviction(self, link: Link) -> Link:
         """Return the link to evict when `max_links` is exceeded. The new `link` is chosen only as a last resort."""
-        return _least(link, self._groups.largest())
+        return _least_valuable(link, self._groups.largest())
 
-    def opened(self, link: Link) -> None:
+    def on_opened(self, link: Link) -> None:
         """Stop counting a link as a pending handshake."""
         self._handshakes.pop(link.id, None)
-        self._shaking.discard(link)
+        self._handshake_groups.discard(link)
 
-    def gone(self, link: Link) -> None:
+    def on_closed(self, link: Link) -> None:
         """Stop tracking a closed link."""
-        if self._inside.pop(link.id, None) is not None:
-            self.opened(link)
+        if self._links.pop(link.id, None) is not None:
+            self.on_opened(link)
             self._hosts.discard(link)
             self._groups.discard(link)
 
@@ -103,13 +103,13 @@ class Arrivals:
         self._rate.expire(self.turn.now)
 
 
-def _least(newcomer: Link, crowd: Iterable[Link]) -> Link:
+def _least_valuable(newcomer: Link, members: Iterable[Link]) -> Link:
     """Return the oldest link still in its handshake, else the oldest non-neighbour, else the new link."""
-    links = [link for link in crowd if not link.is_neighbour and link is not newcomer]
+    links = [link for link in members if not link.is_neighbour and link is not newcomer]
     return next(chain((link for link in links if not link.is_open), links), newcomer)
 
 
-def of_largest(newcomer: Link, links: Iterable[Link]) -> Link | None:
+def oldest_of_largest_group(newcomer: Link, links: Iterable[Link]) -> Link | None:
     """Return the oldest link of the address range with the most links, or else of the host with the most.
 
     Returns:

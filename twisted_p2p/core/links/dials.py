@@ -12,68 +12,68 @@ import attrs
 
 from twisted_p2p.core.buckets import TokenBuckets
 from twisted_p2p.core.directory.ranges import range_of
-from twisted_p2p.core.groups import is_address, is_nobodys, is_public, is_this_machine
-from twisted_p2p.core.links.link import Address, Attempt
-from twisted_p2p.core.turn import Turn
+from twisted_p2p.core.groups import is_address, is_public, is_this_machine, is_unusable_address
+from twisted_p2p.core.links.link import Address, DialAttempt
+from twisted_p2p.core.turn import TurnContext
 from twisted_p2p.core.wire import Record
 
 
 @attrs.define(eq=False, repr=False)
-class Ration:
+class FailedDialLimiter:
     """Rate-limits dials that fail or reach an unexpected peer. Successful dials are free.
 
     Dials to our own range and to this machine are exempt, because a whole network may be located there.
     """
 
-    turn: Turn
+    turn: TurnContext
     own_host: Callable[[], str]
-    _of_range: TokenBuckets = attrs.field(init=False)
-    _in_all: TokenBuckets = attrs.field(init=False)
+    _per_range: TokenBuckets = attrs.field(init=False)
+    _total: TokenBuckets = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
         config = self.turn.config
-        self._of_range = TokenBuckets(config.vain_dials_burst, config.vain_dials_interval)
-        self._in_all = TokenBuckets(config.vain_dials_total_burst, config.vain_dials_total_interval)
+        self._per_range = TokenBuckets(config.vain_dials_burst, config.vain_dials_interval)
+        self._total = TokenBuckets(config.vain_dials_total_burst, config.vain_dials_total_interval)
 
-    def is_sensible(self, host: str) -> bool:
+    def is_plausible(self, host: str) -> bool:
         """Return whether a member could be at `host`. A peer with a public address expects none at private addresses.
 
         This prevents other peers from making us scan the network behind our firewall.
         """
         is_within = is_address(host) and not is_public(host) and is_public(self.own_host())
-        return not (is_nobodys(host) or is_within)
+        return not (is_unusable_address(host) or is_within)
 
-    def may_any(self) -> bool:
+    def allows_any(self) -> bool:
         """Return whether the total limit on failed dials allows another dial."""
-        return self._in_all.has("", self.turn.now)
+        return self._total.has("", self.turn.now)
 
-    def may(self, host: str) -> bool:
+    def allows(self, host: str) -> bool:
         """Return whether the total limit and the limit of the host's range allow another dial."""
         now = self.turn.now
-        return self._is_near(host) or (self.may_any() and self._of_range.has(range_of(host)[1], now))
+        return self._is_exempt(host) or (self.allows_any() and self._per_range.has(range_of(host)[1], now))
 
-    def begun(self, host: str) -> None:
+    def charge(self, host: str) -> None:
         """Charge a dial as failed until it reaches the expected peer."""
-        if not self._is_near(host):
-            self._of_range.take(range_of(host)[1], self.turn.now)
-            self._in_all.take("", self.turn.now)
+        if not self._is_exempt(host):
+            self._per_range.take(range_of(host)[1], self.turn.now)
+            self._total.take("", self.turn.now)
 
-    def found(self, host: str) -> None:
+    def refund(self, host: str) -> None:
         """Refund a dial that has reached the expected peer."""
-        if not self._is_near(host):
-            self._of_range.give_back(range_of(host)[1])
-            self._in_all.give_back("")
+        if not self._is_exempt(host):
+            self._per_range.refund(range_of(host)[1])
+            self._total.refund("")
 
     def expire(self) -> None:
         """Drop the state of ranges whose allowance has fully recovered."""
-        self._of_range.expire(self.turn.now)
+        self._per_range.expire(self.turn.now)
 
-    def _is_near(self, host: str) -> bool:
+    def _is_exempt(self, host: str) -> bool:
         return is_this_machine(host) or range_of(host) == range_of(self.own_host())
 
 
 @attrs.frozen
-class _Pause:
+class _DialBackoff:
     """The backoff for an address at which the expected peer was not found, or admission failed.
 
     Attributes:
@@ -89,77 +89,79 @@ class _Pause:
 
 
 @attrs.define(eq=False, repr=False)
-class Dials:
+class DialTracker:
     """Tracks dials in progress and backoffs for the addresses in other peers' records."""
 
-    turn: Turn
-    ration: Ration
-    _under_way: dict[Address, str] = attrs.field(factory=dict)
+    turn: TurnContext
+    limiter: FailedDialLimiter
+    _in_progress: dict[Address, str] = attrs.field(factory=dict)
     """The expected peer at each address that is being dialled."""
-    _pauses: dict[Address, _Pause] = attrs.field(factory=dict)
+    _backoffs: dict[Address, _DialBackoff] = attrs.field(factory=dict)
 
-    def may(self, address: Address) -> bool:
+    def allows(self, address: Address) -> bool:
         """Return whether `address` may be dialled: no dial is in progress, and no backoff or rate limit applies.
 
         The expected peer is irrelevant, so that forged records cannot cause repeated dials to one address or range.
         """
-        pause = self._pauses.get(address)
-        is_free = address not in self._under_way and (pause is None or pause.until <= self.turn.now)
-        return is_free and self.ration.may(address[0])
+        backoff = self._backoffs.get(address)
+        is_free = address not in self._in_progress and (backoff is None or backoff.until <= self.turn.now)
+        return is_free and self.limiter.allows(address[0])
 
-    def may_any(self) -> bool:
+    def allows_any(self) -> bool:
         """Return whether the total limit on failed dials allows another dial."""
-        return self.ration.may_any()
+        return self.limiter.allows_any()
 
-    def was_in_vain(self, record: Record) -> bool:
+    def failed_recently(self, record: Record) -> bool:
         """Return whether the record's address is in backoff after a failure other than refused admission."""
-        pause = self._pauses.get((record.ip_addr, record.port))
-        return pause is not None and pause.until > self.turn.now and not pause.has_answered
+        backoff = self._backoffs.get((record.ip_addr, record.port))
+        return backoff is not None and backoff.until > self.turn.now and not backoff.has_answered
 
     def is_dialling(self, record: Record) -> bool:
         """Return whether a dial for this peer to its record's address is in progress."""
-        return self._under_way.get((record.ip_addr, record.port)) == record.peer
+        return self._in_progress.get((record.ip_addr, record.port)) == record.peer
 
     def is_dialling_any(self) -> bool:
-        return bool(self._under_way)
+        return bool(self._in_progress)
 
-    def begin(self, attempt: Attempt) -> bool:
+    def begin(self, attempt: DialAttempt) -> bool:
         """Register a dial, and return whether its address is plausible."""
-        self._under_way[attempt.address] = attempt.peer
-        self.ration.begun(attempt.address[0])
-        return self.ration.is_sensible(attempt.address[0])
+        self._in_progress[attempt.address] = attempt.peer
+        self.limiter.charge(attempt.address[0])
+        return self.limiter.is_plausible(attempt.address[0])
 
-    def end(self, attempt: Attempt, found: bool, has_answered: bool = False) -> None:
+    def end(self, attempt: DialAttempt, found: bool, has_answered: bool = False) -> None:
         """Record the outcome of a dial.
 
         The backoff doubles while an address keeps failing. An address that is no longer tried is forgotten.
         """
         if not attempt.address[0]:
             return  # a relay circuit involves no dialled address
-        self._under_way.pop(attempt.address, None)
+        self._in_progress.pop(attempt.address, None)
         if found or has_answered:
-            self.ration.found(attempt.address[0])
+            self.limiter.refund(attempt.address[0])
         now, config = self.turn.now, self.turn.config
-        kept = {address: pause for address, pause in self._pauses.items() if now < pause.until + config.redial_max}
+        kept = {
+            address: backoff for address, backoff in self._backoffs.items() if now < backoff.until + config.redial_max
+        }
         before = kept.pop(attempt.address, None)
         # A failure that overlaps a local stall is no evidence.
-        if not (found or self.turn.health.stood_still_since(attempt.began)):
+        if not (found or self.turn.health.has_stalled_since(attempt.started_at)):
             seconds = min(2 * before.seconds if before else config.redial_first, config.redial_max)
-            kept[attempt.address] = _Pause(now + seconds, seconds, has_answered, now)
-        self._pauses = kept
+            kept[attempt.address] = _DialBackoff(now + seconds, seconds, has_answered, now)
+        self._backoffs = kept
 
-    def shorten_pause(self, record: Record) -> None:
+    def shorten_backoff(self, record: Record) -> None:
         """Reduce the backoff for an unreachable address to its first step. The next failure continues the doubling."""
         address = record.ip_addr, record.port
-        pause = self._pauses.get(address)
-        if pause is not None and not pause.has_answered:
-            until = pause.failed_at + self.turn.config.redial_first
-            self._pauses[address] = attrs.evolve(pause, until=min(pause.until, until))
+        backoff = self._backoffs.get(address)
+        if backoff is not None and not backoff.has_answered:
+            until = backoff.failed_at + self.turn.config.redial_first
+            self._backoffs[address] = attrs.evolve(backoff, until=min(backoff.until, until))
 
-    def forgive(self) -> None:
+    def clear_backoffs(self) -> None:
         """Clear all backoffs, because the admission rules have changed."""
-        self._pauses = {}
+        self._backoffs = {}
 
     def expire(self) -> None:
         """Drop expired rate limit state."""
-        self.ration.expire()
+        self.limiter.expire()

@@ -7,14 +7,14 @@ import enum
 import attrs
 
 from twisted_p2p.core.actions import Reason
-from twisted_p2p.core.links.throttle import Pace
+from twisted_p2p.core.links.throttle import LinkThrottle
 from twisted_p2p.core.timers import Timer
 from twisted_p2p.core.wire import Record
 
 Address = tuple[str, int]
 
 
-class Purpose(enum.Enum):
+class LinkPurpose(enum.Enum):
     """Why a link was opened."""
 
     INBOUND = enum.auto()
@@ -30,13 +30,13 @@ class Purpose(enum.Enum):
 
 
 _REFUSALS = (Reason.NOT_ADMITTED, Reason.FOREIGN_LAN, Reason.UNVERIFIED_KEY)
-FOR_PIECES = (Purpose.PIECES, Purpose.GIVE)
-APART = (*FOR_PIECES, Purpose.DOOR)
+PIECE_PURPOSES = (LinkPurpose.PIECES, LinkPurpose.GIVE)
+DEDICATED_PURPOSES = (*PIECE_PURPOSES, LinkPurpose.DOOR)
 """Outbound links with these purposes carry no other traffic."""
 
 
 @attrs.define(eq=False, repr=False)
-class Attempt:
+class DialAttempt:
     """The purpose and progress of a dial.
 
     Attributes:
@@ -52,13 +52,13 @@ class Attempt:
         is_known_only: Whether, in an open network, the link is closed unless a known peer answers.
     """
 
-    purpose: Purpose
+    purpose: LinkPurpose
     address: Address
     peer: str = ""
-    began: float = 0.0
-    vain: dict[str, Reason] = attrs.field(factory=dict)
-    leads_on: bool = False
-    is_over: bool = False
+    started_at: float = 0.0
+    failed_hosts: dict[str, Reason] = attrs.field(factory=dict)
+    tries_next_host: bool = False
+    is_withdrawn: bool = False
     call: str = ""
     source: int | None = None
     is_arranged: bool = False
@@ -89,7 +89,7 @@ class Handshake:
 
 
 @attrs.define(eq=False, repr=False)
-class Timing:
+class LinkTiming:
     """A link's ping measurements, and the backlog that may delay its next PONG. Maintained by `core.links`.
 
     Attributes:
@@ -102,12 +102,12 @@ class Timing:
     """
 
     answered_at: float = float("-inf")
-    trip: float = float("inf")
+    rtt: float = float("inf")
     ahead: float | None = None
     payload: int = 0
     unread: int = 0
 
-    def has_read_all(self) -> None:
+    def reset_backlog(self) -> None:
         """Reset the backlog, because the remote end has processed everything written to it."""
         self.unread = self.payload = 0
 
@@ -117,7 +117,7 @@ class Link:
     """One connection. `peer` is the remote id claimed in HELLO, and is proven once `is_open` is true."""
 
     id: int
-    attempt: Attempt
+    attempt: DialAttempt
     host: str = ""
     """The remote address; "" if the shell does not know it."""
     ports: tuple[int, int] = (0, 0)
@@ -132,7 +132,7 @@ class Link:
     record: Record | None = None
     baseline: bool = False
     """Whether the remote end can provide a baseline of stream positions."""
-    seen: str = ""
+    observed_host: str = ""
     """Our address as observed by the remote end."""
     is_open: bool = False
     is_neighbour: bool = False
@@ -144,47 +144,47 @@ class Link:
     congested: bool = False
     end: Reason | None = None
     """Why the link is closing, set as soon as either end decides to close it; None while it is in use."""
-    pace: Pace | None = None
+    throttle: LinkThrottle | None = None
     """The rate limits for incoming data; None until data has arrived."""
-    talks: int = 0
+    pending_requests: int = 0
     """The number of pending requests on the link, in both directions. The link stays open while there are any."""
     kept_until: float = 0.0
     """The link stays open at least until this time, for further requests."""
-    rests_until: float = 0.0
+    paused_until: float = 0.0
     """Reading is paused until this time, because the remote end has exceeded a rate limit."""
     linger: Timer | None = None
     """The timer that closes the link if it is idle."""
     handshake: Handshake = attrs.field(factory=Handshake)
-    timing: Timing = attrs.field(factory=Timing)
+    timing: LinkTiming = attrs.field(factory=LinkTiming)
 
-    def wrote(self, size: int) -> None:
+    def count_payload(self, size: int) -> None:
         """Count `size` bytes of payload sent or received on the link."""
         self.timing.payload += size
 
-    def begin_talk(self) -> None:
+    def begin_request(self) -> None:
         """Count a pending request on the link."""
-        self.talks += 1
+        self.pending_requests += 1
 
-    def end_talk(self, kept_until: float) -> None:
+    def end_request(self, kept_until: float) -> None:
         """Count a request as finished, and keep the link open until `kept_until` for further requests."""
-        self.talks -= 1
+        self.pending_requests -= 1
         self.kept_until = kept_until
 
-    def keep(self, until: float) -> None:
+    def keep_open(self, until: float) -> None:
         """Keep the link open until `until` without a pending request, because it relays other peers' requests."""
         self.kept_until = until
 
-    def has_baseline(self) -> None:
+    def mark_baseline(self) -> None:
         """Record that the remote end can now provide a baseline."""
         self.baseline = True
 
     @property
     def binding(self) -> str:
         """The channel binding as text."""
-        return self.handshake.binding(self.purpose is Purpose.INBOUND)
+        return self.handshake.binding(self.purpose is LinkPurpose.INBOUND)
 
     @property
-    def purpose(self) -> Purpose:
+    def purpose(self) -> LinkPurpose:
         return self.attempt.purpose
 
     def has_answered(self, reason: Reason) -> bool:

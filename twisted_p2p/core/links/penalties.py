@@ -12,11 +12,11 @@ import attrs
 
 from twisted_p2p.core.actions import Banned, Reason
 from twisted_p2p.core.directory.membership import Membership
-from twisted_p2p.core.directory.reachability import standing_of
-from twisted_p2p.core.links.link import Link, Purpose
-from twisted_p2p.core.turn import Turn
+from twisted_p2p.core.directory.reachability import parse_reachability
+from twisted_p2p.core.links.link import Link, LinkPurpose
+from twisted_p2p.core.turn import TurnContext
 
-OFFENCES = {
+PENALTY_POINTS = {
     Reason.BAD_FRAME: 40.0,
     Reason.BAD_SIGNATURE: 40.0,
     Reason.LINE_TOO_LONG: 40.0,
@@ -30,22 +30,22 @@ OFFENCES = {
 
 A peer is banned at 100 points, usually at its third violation within a few minutes.
 """
-_ENOUGH = 100.0
-_OF_ADDRESS = 10
+_BAN_THRESHOLD = 100.0
+_ADDRESS_DIVISOR = 10
 """An address needs this many times more violations than a peer to be banned, because many peers can share it."""
 
 
 @attrs.define(eq=False, repr=False)
-class Conduct:
+class PenaltyTracker:
     """Tracks penalty points and bans by peer id or IP address."""
 
-    turn: Turn
+    turn: TurnContext
     membership: Membership
     banned: dict[str, float] = attrs.field(factory=dict)
     """When each ban ends, in monotonic time, so that setting the wall clock does not affect it."""
     _points: dict[str, tuple[float, float]] = attrs.field(factory=dict)
     """Each subject's penalty points and when they were computed, oldest entry first."""
-    _terms: dict[str, tuple[float, float]] = attrs.field(factory=dict)
+    _last_bans: dict[str, tuple[float, float]] = attrs.field(factory=dict)
     """The duration and end of each subject's last ban, oldest entry first. The next ban lasts twice as long."""
 
     def is_banned(self, subject: str) -> bool:
@@ -58,56 +58,56 @@ class Conduct:
         halvings = max(0.0, self.turn.now - at) / self.turn.config.penalty_half_life
         return points * float(0.5**halvings)
 
-    def held(self) -> Iterator[str]:
+    def penalised(self) -> Iterator[str]:
         """Yield all peers and addresses that have penalty points."""
         yield from self._points
 
-    def ended(self, link: Link, reason: Reason) -> None:
+    def on_link_closed(self, link: Link, reason: Reason) -> None:
         """Charge the penalty for a link that we closed for `reason`.
 
         An outbound link incurs no penalty before it is open, because any peer could have given us the address of an
         unrelated server.
         """
-        is_inbound = link.purpose is Purpose.INBOUND and not link.attempt.is_arranged
-        points = OFFENCES.get(reason, 0.0)
+        is_inbound = link.purpose is LinkPurpose.INBOUND and not link.attempt.is_arranged
+        points = PENALTY_POINTS.get(reason, 0.0)
         if not points or not (link.is_open or is_inbound):
             return
         peer = link.peer if link.is_open else link.proven
         if peer:
             self._add(peer, points, reason)
         if is_inbound and not self.membership.is_local(link.host):
-            self._add(link.host, points / _OF_ADDRESS, reason)
+            self._add(link.host, points / _ADDRESS_DIVISOR, reason)
 
     def _add(self, subject: str, points: float, reason: Reason) -> None:
         total = self.points(subject) + points
         self._points.pop(subject, None)
-        if total < _ENOUGH or self._is_known(subject):
+        if total < _BAN_THRESHOLD or self._has_innocent_member(subject):
             if len(self._points) >= self.turn.config.penalties_max:
                 del self._points[next(iter(self._points))]
-            self._points[subject] = min(total, _ENOUGH), self.turn.now
+            self._points[subject] = min(total, _BAN_THRESHOLD), self.turn.now
         else:
             self._ban(subject, reason)
 
-    def _is_known(self, host: str) -> bool:
+    def _has_innocent_member(self, host: str) -> bool:
         """Return whether a member without penalties or bans advertises `host`."""
-        blamed = {*self.held(), *self.banned}
+        blamed = {*self.penalised(), *self.banned}
         others = (record for record in self.membership.others() if record.peer not in blamed)
-        return any(host in (record.ip_addr, standing_of(record.more).at) for record in others)
+        return any(host in (record.ip_addr, parse_reachability(record.more).public_ip) for record in others)
 
     def _ban(self, subject: str, reason: Reason) -> None:
         now, config = self.turn.now, self.turn.config
-        last, until = self._terms.get(subject, (0.0, 0.0))
+        last, until = self._last_bans.get(subject, (0.0, 0.0))
         is_again = now < until + config.ban_max
         term = min(2 * last, config.ban_max) if is_again else config.ban_time
         if len(self.banned) >= config.bans_max and subject not in self.banned:
             del self.banned[min(self.banned, key=self.banned.__getitem__)]
-        self._terms.pop(subject, None)
-        if len(self._terms) >= config.penalties_max:
-            del self._terms[next(iter(self._terms))]
-        self._terms[subject] = term, now + term
+        self._last_bans.pop(subject, None)
+        if len(self._last_bans) >= config.penalties_max:
+            del self._last_bans[next(iter(self._last_bans))]
+        self._last_bans[subject] = term, now + term
         self.banned[subject] = now + term
         self.turn.counts["bans"] += 1
-        self.turn.tell(Banned(subject, self.turn.date + term, reason.value))
+        self.turn.notify(Banned(subject, self.turn.date + term, reason.value))
 
     def set_bans(self, bans: Mapping[str, float]) -> None:
         """Replace all bans with `bans`, which gives the wall-clock end of each.
@@ -116,12 +116,12 @@ class Conduct:
         """
         for subject in [subject for subject in self.banned if subject not in bans]:
             self._points.pop(subject, None)
-            self._terms.pop(subject, None)
+            self._last_bans.pop(subject, None)
         self.banned = {subject: until - self.turn.ahead for subject, until in bans.items()}
 
     def expire(self) -> None:
         """Drop decayed penalties and expired bans."""
         now, config = self.turn.now, self.turn.config
         self.banned = {subject: until for subject, until in self.banned.items() if until > now}
-        self._terms = {subject: term for subject, term in self._terms.items() if now < term[1] + config.ban_max}
+        self._last_bans = {subject: term for subject, term in self._last_bans.items() if now < term[1] + config.ban_max}
         self._points = {subject: held for subject, held in self._points.items() if self.points(subject) >= 1.0}

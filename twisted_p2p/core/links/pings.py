@@ -14,29 +14,29 @@ import attrs
 from twisted_p2p.core.actions import Reason
 from twisted_p2p.core.links.link import Link
 from twisted_p2p.core.timers import Timer
-from twisted_p2p.core.turn import Turn
+from twisted_p2p.core.turn import TurnContext
 from twisted_p2p.core.wire import Frame, Ping, Pong
 
-_ROUND = 4
+_IDLE_PING_INTERVALS = 4
 """An idle link is pinged once in this many intervals, which keeps the PING rate low for any number of neighbours.
 
 A silent peer is still detected quickly, because its neighbours ping it at different times.
 """
-_LITTLE = 4_096
+_IDLE_BYTES = 4_096
 """A link is idle if it has carried at most this many bytes since its last PONG."""
-_THEIR_PINGS_SUFFICE = 2
+_PASSIVE_ROUNDS = 2
 """For this many rounds after the last PONG, incoming PINGs replace ours on an idle link.
 
 We then ping again, to detect a peer that keeps sending PINGs but never responds.
 """
-_DATED = 8
+_PONGS_PER_TIMESTAMP = 8
 """One in this many PONGs carries the time. Clocks rarely change, and pings are most of an idle link's traffic."""
-_SLOWER = 1 / 8
+_RTT_INCREASE_WEIGHT = 1 / 8
 """The weight of a sample above the current RTT. It is low because the PING may have been queued behind bundles."""
 
 
 @attrs.define(eq=False, repr=False)
-class _Watch:
+class _PingState:
     """The ping state of one link.
 
     Attributes:
@@ -55,31 +55,31 @@ class _Watch:
     sent: int = 0
     sent_at: float = 0.0
     answered: int = 0
-    then: dict[int, Callable[[], None]] = attrs.field(factory=dict)
+    callbacks: dict[int, Callable[[], None]] = attrs.field(factory=dict)
     deadline: Timer | None = None
     seen_at: float = float("-inf")
     is_late: bool = False
-    has_spoken: bool = False
+    has_received: bool = False
     was_congested: bool = False
 
 
 @attrs.define(eq=False, repr=False)
-class Pings:
+class PingMonitor:
     """Monitors all open links with one shared timer, so that an idle peer rarely wakes up."""
 
-    turn: Turn
+    turn: TurnContext
     send: Callable[[Link, Frame], None]
     hang_up: Callable[[Link, Reason], None]
     on_late: Callable[[Link], None]
     """Called when a PONG takes longer than `probe_timeout` and no other data has arrived."""
-    _watches: dict[int, _Watch] = attrs.field(factory=dict)
+    _watches: dict[int, _PingState] = attrs.field(factory=dict)
     _timer: Timer | None = None
 
     def watch(self, link: Link) -> None:
         """Start pinging a link that has opened."""
-        self._watches[link.id] = _Watch(link)
+        self._watches[link.id] = _PingState(link)
         if self._timer is None:
-            self._look_later()
+            self._schedule_round()
 
     def forget(self, link: Link) -> None:
         """Stop pinging a link that has closed."""
@@ -90,13 +90,13 @@ class Pings:
             self._timer.cancel()
             self._timer = None
 
-    def heard(self, link: Link) -> None:
+    def on_data(self, link: Link) -> None:
         """Record that data has arrived on the link."""
         watch = self._watches.get(link.id)
         if watch is not None:
-            watch.has_spoken = True
+            watch.has_received = True
 
-    def congested(self, link: Link) -> None:
+    def on_congested(self, link: Link) -> None:
         """Record that the remote end is reading slowly."""
         watch = self._watches.get(link.id)
         if watch is not None:
@@ -104,69 +104,69 @@ class Pings:
 
     # --- sending pings
 
-    def _look_later(self) -> None:
-        self._timer = self.turn.now_and_then(self.turn.config.ping_interval, self._look)
+    def _schedule_round(self) -> None:
+        self._timer = self.turn.after_about(self.turn.config.ping_interval, self._run_round)
 
-    def _look(self) -> None:
+    def _run_round(self) -> None:
         """Ping all busy links and a share of the idle links, least recently checked first."""
-        self._look_later()
-        idle: list[_Watch] = []
+        self._schedule_round()
+        idle: list[_PingState] = []
         for watch in [*self._watches.values()]:
             timing = watch.link.timing
             if watch.deadline is not None:
-                self._look_for_pong(watch)
-            elif watch.sent and timing.unread + timing.payload <= _LITTLE:
+                self._check_overdue(watch)
+            elif watch.sent and timing.unread + timing.payload <= _IDLE_BYTES:
                 idle.append(watch)
             else:
-                self.ask(watch.link)
+                self.ping(watch.link)
         idle.sort(key=attrgetter("seen_at"))
         due = self.turn.now - self.turn.config.ping_interval / 2
-        for watch in idle[: ceil(len(self._watches) / _ROUND)]:
+        for watch in idle[: ceil(len(self._watches) / _IDLE_PING_INTERVALS)]:
             if watch.seen_at < due:
-                self.ask(watch.link)
+                self.ping(watch.link)
 
-    def _look_for_pong(self, watch: _Watch) -> None:
+    def _check_overdue(self, watch: _PingState) -> None:
         """Report an overdue PONG, unless a local delay or queued traffic explains it."""
         health, timing, now = self.turn.health, watch.link.timing, self.turn.now
-        patience = self.turn.config.probe_timeout * health.factor + health.lag(now)
-        is_busy = watch.has_spoken or watch.was_congested or timing.unread + timing.payload > _LITTLE
-        is_ours = health.stood_still_since(watch.sent_at) or watch.link.rests_until > watch.sent_at
-        if not (watch.is_late or is_busy or is_ours) and now - watch.sent_at > patience:
+        timeout = self.turn.config.probe_timeout * health.factor + health.lag(now)
+        is_busy = watch.has_received or watch.was_congested or timing.unread + timing.payload > _IDLE_BYTES
+        is_ours = health.has_stalled_since(watch.sent_at) or watch.link.paused_until > watch.sent_at
+        if not (watch.is_late or is_busy or is_ours) and now - watch.sent_at > timeout:
             watch.is_late = True
             self.on_late(watch.link)
 
-    def ask(self, link: Link, then: Callable[[], None] | None = None) -> None:
+    def ping(self, link: Link, then: Callable[[], None] | None = None) -> None:
         """Send a PING. `then` is called once the remote end has processed everything written before it."""
         watch = self._watches.get(link.id)
         if watch is None:
             return
         if then is not None:
-            watch.then[watch.sent + 1] = then
+            watch.callbacks[watch.sent + 1] = then
         self._send_next(link, watch)
         if watch.deadline is None:
-            watch.has_spoken, watch.was_congested = False, link.congested
+            watch.has_received, watch.was_congested = False, link.congested
             self._await_pong(link, watch, self.turn.config.ping_timeout)
 
-    def _send_next(self, link: Link, watch: _Watch) -> None:
+    def _send_next(self, link: Link, watch: _PingState) -> None:
         watch.sent, watch.sent_at = watch.sent + 1, self.turn.now
         self.send(link, Ping(watch.sent))
 
-    def _await_pong(self, link: Link, watch: _Watch, waited: float) -> None:
-        def judge() -> None:
+    def _await_pong(self, link: Link, watch: _PingState, waited: float) -> None:
+        def on_timeout() -> None:
             """Close the link, unless the peer is merely slow: it still sends, and our PING is behind a backlog."""
-            if link.rests_until + self.turn.config.ping_timeout > self.turn.now:
+            if link.paused_until + self.turn.config.ping_timeout > self.turn.now:
                 # Reading was paused recently, so the PONG may be waiting in the receive buffer.
                 self._await_pong(link, watch, waited)
                 return
             is_busy = watch.was_congested or link.timing.payload > self.turn.config.burst
-            if is_busy and watch.has_spoken and waited < self.turn.config.paused_timeout:
-                watch.has_spoken = False
+            if is_busy and watch.has_received and waited < self.turn.config.paused_timeout:
+                watch.has_received = False
                 self._send_next(link, watch)
                 self._await_pong(link, watch, waited + self.turn.config.ping_timeout)
             else:
                 self.hang_up(link, Reason.STUCK if is_busy else Reason.PING_TIMEOUT)
 
-        watch.deadline = self.turn.timers.after(self.turn.config.ping_timeout, judge, judges=True)
+        watch.deadline = self.turn.timers.after(self.turn.config.ping_timeout, on_timeout, detects_failure=True)
 
     def on_pong(self, link: Link, frame: Pong) -> None:
         """Handle a PONG. An unsolicited PONG is only counted."""
@@ -175,25 +175,25 @@ class Pings:
             self.turn.counts["pong_unasked"] += 1
             return
         for n in range(watch.answered + 1, frame.n + 1):
-            call = watch.then.pop(n, None)
+            call = watch.callbacks.pop(n, None)
             if call is not None:
                 call()
         if frame.n == watch.sent:
             took = self.turn.now - watch.sent_at
-            timing.trip = took if took < timing.trip else timing.trip + (took - timing.trip) * _SLOWER
+            timing.rtt = took if took < timing.rtt else timing.rtt + (took - timing.rtt) * _RTT_INCREASE_WEIGHT
             if frame.date is not None:
-                timing.ahead = self._ahead_of(frame.date / 1000, took)
+                timing.ahead = self._clock_offset(frame.date / 1000, took)
         watch.answered, timing.answered_at, watch.seen_at = frame.n, self.turn.now, self.turn.now
         watch.is_late = False
         if link.end is not None:
             # A callback has closed the link.
             return
-        timing.has_read_all()
+        timing.reset_backlog()
         if watch.deadline is not None:
             watch.deadline.cancel()
             watch.deadline = None
 
-    def _ahead_of(self, date: float, took: float) -> float:
+    def _clock_offset(self, date: float, took: float) -> float:
         """Return the smallest clock offset consistent with a remote `date` read within the last `took` seconds."""
         least, most = self.turn.date - took - date, self.turn.date - date
         return least if least > 0 else min(most, 0.0)
@@ -202,8 +202,10 @@ class Pings:
 
     def on_ping(self, link: Link, frame: Ping) -> None:
         """Answer a PING. It also serves as a keepalive, so only one end of an idle link needs to ping."""
-        self.send(link, Pong(frame.n, max(0, int(self.turn.date * 1000)) if frame.n % _DATED == 1 else None))
+        self.send(
+            link, Pong(frame.n, max(0, int(self.turn.date * 1000)) if frame.n % _PONGS_PER_TIMESTAMP == 1 else None)
+        )
         watch, now = self._watches.get(link.id), self.turn.now
-        round_ = self.turn.config.ping_interval * min(_ROUND, len(self._watches))
-        if watch is not None and now - link.timing.answered_at <= _THEIR_PINGS_SUFFICE * round_:
+        round_ = self.turn.config.ping_interval * min(_IDLE_PING_INTERVALS, len(self._watches))
+        if watch is not None and now - link.timing.answered_at <= _PASSIVE_ROUNDS * round_:
             watch.seen_at = now

@@ -14,7 +14,7 @@ import attrs
 from twisted_p2p.core.actions import Reason
 from twisted_p2p.core.groups import is_address, is_public, is_this_machine
 from twisted_p2p.core.invitation import Invitation, member_prefix
-from twisted_p2p.core.links.link import Address, Link, Purpose
+from twisted_p2p.core.links.link import Address, Link, LinkPurpose
 
 MAX_MET = 256
 
@@ -92,7 +92,7 @@ class Screening:
             return None
         if key in self.unverified_keys:
             return Reason.UNVERIFIED_KEY
-        if key or attempt.peer == peer or (is_wanted and link.purpose is Purpose.INBOUND):
+        if key or attempt.peer == peer or (is_wanted and link.purpose is LinkPurpose.INBOUND):
             return None
         if any(prefix in invitation.members for invitation in self._invited.values()):
             return None

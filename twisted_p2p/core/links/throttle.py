@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import attrs
 
-from twisted_p2p.core.buckets import Bucket
+from twisted_p2p.core.buckets import OverdraftBucket
 from twisted_p2p.core.config import Config
 from twisted_p2p.core.wire import (
     AskNodesToConnect,
@@ -20,7 +20,7 @@ from twisted_p2p.core.wire import (
     Shuffle,
 )
 
-_LOCAL = frozenset(
+_UNSOLICITED_FRAMES = frozenset(
     [
         AskNodesToConnect,
         AskRandomNode,
@@ -42,18 +42,18 @@ The rate of flooded frames and responses depends on other peers.
 
 
 @attrs.define(eq=False, repr=False)
-class Pace:
+class LinkThrottle:
     """The token buckets of one link. The caller weights lines from a non-neighbour more heavily."""
 
-    _lines: Bucket
-    _bytes: Bucket
-    _control: Bucket
-    _control_bytes: Bucket
-    _local: Bucket
-    _talk: Bucket
+    _lines: OverdraftBucket
+    _bytes: OverdraftBucket
+    _control: OverdraftBucket
+    _control_bytes: OverdraftBucket
+    _unsolicited: OverdraftBucket
+    _direct: OverdraftBucket
 
     @classmethod
-    def of(cls, config: Config, now: float) -> Pace:
+    def of(cls, config: Config, now: float) -> LinkThrottle:
         """Create the throttle for a new link."""
         settings = (
             (config.lines_burst, config.lines_rate),
@@ -63,23 +63,23 @@ class Pace:
             (config.requests_burst, config.requests_rate),
             (config.control_burst, config.control_rate),
         )
-        return cls(*(Bucket(burst, rate) for burst, rate in settings))
+        return cls(*(OverdraftBucket(burst, rate) for burst, rate in settings))
 
-    def read(self, lines: int, size: int, now: float) -> float:
+    def count_lines(self, lines: int, size: int, now: float) -> float:
         """Count received lines and their bytes, and return the seconds for which to pause reading."""
         return max(self._lines.spend(lines, now), self._bytes.spend(size, now))
 
-    def control(self, lines: int, size: int, now: float) -> float:
+    def count_control(self, lines: int, size: int, now: float) -> float:
         """Count received control lines and their bytes, and return the seconds for which to pause reading."""
         return max(self._control.spend(lines, now), self._control_bytes.spend(size, now))
 
-    def talk(self, lines: int, now: float) -> float:
+    def count_direct(self, lines: int, now: float) -> float:
         """Count received direct-message lines, and return the seconds for which to pause reading.
 
         Non-neighbours have the same allowance as neighbours.
         """
-        return self._talk.spend(lines, now)
+        return self._direct.spend(lines, now)
 
     def is_flooding(self, frame: Frame | None, now: float) -> bool:
         """Count a frame if it is unsolicited, and return whether the sender exceeds the limit for such frames."""
-        return type(frame) in _LOCAL and self._local.spend(1, now) > 0
+        return type(frame) in _UNSOLICITED_FRAMES and self._unsolicited.spend(1, now) > 0

@@ -6,31 +6,33 @@ from collections.abc import Sequence
 
 import attrs
 
-from twisted_p2p.core.directory.entry import LEFT, Fact
+from twisted_p2p.core.directory.entry import LEFT, MembershipUpdate
 from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.links.link import Link
-from twisted_p2p.core.links.links import Links
+from twisted_p2p.core.links.links import LinkManager
 from twisted_p2p.core.overlay.overlay import Overlay
 from twisted_p2p.core.wire import Disconnect, FailedInNetwork, Frame, JoinedInNetwork, NodesInNetwork, Record
 
 
 @attrs.define(eq=False, repr=False)
-class Flood:
+class MembershipFlood:
     """Sends each update that changed the directory to every neighbour except its source."""
 
     membership: Membership
-    links: Links
+    links: LinkManager
     overlay: Overlay
     page: int
 
-    def pass_on(self, source: Link | None) -> None:
+    def forward(self, source: Link | None) -> None:
         """Flood the pending updates. The local peer's own record also goes to `source`, as a response."""
-        news = self.membership.take_news()
-        if not news:
+        pending = self.membership.take_updates()
+        if not pending:
             return
-        own = [fact for fact in news if fact.peer == self.membership.signer.peer and isinstance(fact, Record)]
+        own = [
+            update for update in pending if update.peer == self.membership.signer.peer and isinstance(update, Record)
+        ]
         for link in list(self.overlay.active.values()):
-            self._send(link, own if link is source else news)
+            self._send(link, own if link is source else pending)
         if source is not None and source.end is None and source.is_open and not source.is_neighbour:
             self._send(source, own)
 
@@ -39,21 +41,21 @@ class Flood:
         if self.membership.is_sample and self.membership.signer.peer in self.membership.entries:
             self.links.send(link, _frame(self.membership.own))
 
-    def _send(self, link: Link, facts: Sequence[Fact]) -> None:
-        if len(facts) <= 3:
-            for fact in facts:
-                self.links.send(link, _frame(fact))
+    def _send(self, link: Link, updates: Sequence[MembershipUpdate]) -> None:
+        if len(updates) <= 3:
+            for update in updates:
+                self.links.send(link, _frame(update))
             return
-        for begin in range(0, len(facts), self.page):
-            part = facts[begin : begin + self.page]
-            records = [fact for fact in part if isinstance(fact, Record)]
-            claims = [fact for fact in part if not isinstance(fact, Record)]
+        for begin in range(0, len(updates), self.page):
+            part = updates[begin : begin + self.page]
+            records = [update for update in part if isinstance(update, Record)]
+            claims = [update for update in part if not isinstance(update, Record)]
             self.links.send(link, NodesInNetwork(records, claims))
 
 
-def _frame(fact: Fact) -> Frame:
-    if not isinstance(fact, Record):
-        return FailedInNetwork(fact)
-    if fact.state == LEFT:
-        return Disconnect(fact)
-    return JoinedInNetwork(fact, fact.ip_addr, fact.port)
+def _frame(update: MembershipUpdate) -> Frame:
+    if not isinstance(update, Record):
+        return FailedInNetwork(update)
+    if update.state == LEFT:
+        return Disconnect(update)
+    return JoinedInNetwork(update, update.ip_addr, update.port)

@@ -18,11 +18,11 @@ import attrs
 
 from twisted_p2p.core.actions import Changed, Kind, Reason
 from twisted_p2p.core.interfaces import IVerifier
-from twisted_p2p.core.links.link import Address, Attempt, Link, Purpose
-from twisted_p2p.core.links.links import Links
+from twisted_p2p.core.links.link import Address, DialAttempt, Link, LinkPurpose
+from twisted_p2p.core.links.links import LinkManager
 from twisted_p2p.core.overlay.overlay import Overlay
 from twisted_p2p.core.timers import Timer
-from twisted_p2p.core.turn import Turn
+from twisted_p2p.core.turn import TurnContext
 from twisted_p2p.core.wire import (
     AskNodesToConnect,
     AskRandomNode,
@@ -33,13 +33,13 @@ from twisted_p2p.core.wire import (
 
 
 @attrs.define(eq=False, repr=False)
-class Join:
+class JoinProcedure:
     """Runs the join protocol, retrying until it succeeds."""
 
-    turn: Turn
+    turn: TurnContext
     network: str
     verifier: IVerifier
-    links: Links
+    links: LinkManager
     overlay: Overlay
     on_alone: Callable[[bool], None]
     """Called when there is no network to join, so that this peer creates one. The argument is True if that is intended.
@@ -54,10 +54,10 @@ class Join:
     """Whether every address dialled in this round led to the local peer."""
     _newcomers: dict[str, None] = attrs.field(factory=dict)
     """The peers at our genesis addresses that have not joined a network yet."""
-    _begins: bool = False
+    _creates_network: bool = False
     """Whether we create the network, because one of `_newcomers` is joining through us and has a higher id."""
     _genesis: Link | None = None
-    _asked: dict[int, None] = attrs.field(factory=dict)
+    _awaiting_response: dict[int, None] = attrs.field(factory=dict)
     """The links with an outstanding join request. Each link has at most one."""
     _timer: Timer | None = None
 
@@ -65,7 +65,7 @@ class Join:
         """Join through any of these genesis addresses."""
         self.joining, self._rounds = True, 0
         self._addresses, self._untried = addresses, []
-        self._newcomers, self._begins = {}, False
+        self._newcomers, self._creates_network = {}, False
         self._try_next()
 
     def withdraw(self, address: Address) -> None:
@@ -74,13 +74,13 @@ class Join:
             [other for other in addresses if other != address] for addresses in (self._addresses, self._untried)
         )
         if self.joining and not self._addresses:
-            self.done()
+            self.finish()
 
     def stop(self) -> None:
         """Stop joining, because the peer is leaving."""
         self.joining = False
 
-    def done(self) -> None:
+    def finish(self) -> None:
         """End the join, whether it succeeded or was cancelled."""
         self.joining = False
         if self._timer is not None:
@@ -90,7 +90,7 @@ class Join:
             self.on_done(genesis)
 
     @property
-    def is_let_in(self) -> bool:
+    def is_being_admitted(self) -> bool:
         """Whether a member of a network is about to admit us."""
         return self._genesis is not None or any(link.baseline for link in self.overlay.active.values())
 
@@ -102,9 +102,9 @@ class Join:
         if not self._untried:
             self._rounds += 1
             self._only_us = True
-            self._untried = [a for a in self._addresses if a not in self.links.hints.own] or [*self._addresses]
+            self._untried = [a for a in self._addresses if a not in self.links.seeds.own] or [*self._addresses]
             self.turn.rng.shuffle(self._untried)
-        self.links.dial(Purpose.GENESIS, self._untried.pop())
+        self.links.dial(LinkPurpose.GENESIS, self._untried.pop())
 
     def _retry(self, address: Address, reason: str) -> None:
         """Try the next address immediately or, after the last one, all addresses again after a backoff."""
@@ -116,7 +116,7 @@ class Join:
         self._only_us &= reason == Reason.OWN_ADDRESS.value
         if self._only_us and not self._untried:
             self.on_alone(False)
-        if self._begins and not (self._untried or self.is_let_in):
+        if self._creates_network and not (self._untried or self.is_being_admitted):
             self.on_alone(True)
             return
         delay = 0.0
@@ -124,7 +124,7 @@ class Join:
             config = self.turn.config
             delay = min(config.retry_max, config.retry_first * 2 ** min(self._rounds - 1, 30))
             delay *= self.turn.rng.uniform(0.5, 1.5)
-        self.turn.tell(Changed(Kind.RETRY, "", *address, reason, delay))
+        self.turn.notify(Changed(Kind.RETRY, "", *address, reason, delay))
         self._wait(delay)
 
     def _wait(self, delay: float) -> None:
@@ -132,22 +132,22 @@ class Join:
             self._timer.cancel()
         self._timer = self.turn.timers.after(delay, self._try_next)
 
-    def dial_failed(self, attempt: Attempt, reason: str) -> None:
+    def on_dial_failed(self, attempt: DialAttempt, reason: str) -> None:
         """Handle a failed dial to a genesis or to the contact that it named."""
-        if attempt.purpose is Purpose.GENESIS:
+        if attempt.purpose is LinkPurpose.GENESIS:
             self._retry(attempt.address, reason)
-        elif attempt.purpose is Purpose.CONTACT and self.joining:
+        elif attempt.purpose is LinkPurpose.CONTACT and self.joining:
             self._stay_with_genesis()
 
-    def lost(self, link: Link, reason: Reason) -> None:
+    def on_link_lost(self, link: Link, reason: Reason) -> None:
         """Handle a closed link of the join."""
-        self._asked.pop(link.id, None)
+        self._awaiting_response.pop(link.id, None)
         if reason is Reason.NOT_READY and self.joining:
             self._not_ready(link)
         is_needed = link is not self._genesis or not self.overlay.active
-        if link.purpose is Purpose.GENESIS and self.joining and is_needed and not link.attempt.leads_on:
+        if link.purpose is LinkPurpose.GENESIS and self.joining and is_needed and not link.attempt.tries_next_host:
             self._retry(link.attempt.address, reason.value)
-        elif link.purpose is Purpose.CONTACT and not link.is_open and self.joining:
+        elif link.purpose is LinkPurpose.CONTACT and not link.is_open and self.joining:
             self._stay_with_genesis()
         if link is self._genesis:
             self._genesis = None
@@ -157,56 +157,56 @@ class Join:
 
         That peer first tries all its addresses, because a network may already exist.
         """
-        if link.purpose is Purpose.GENESIS:
+        if link.purpose is LinkPurpose.GENESIS:
             self._newcomers[link.peer] = None
         elif link.peer in self._newcomers and self.overlay.own < link.peer:
-            self._begins = True
+            self._creates_network = True
 
     # --- steps 2 to 4
 
-    def opened(self, link: Link) -> None:
+    def on_link_opened(self, link: Link) -> None:
         """Send the request for which a join link was opened."""
         if not self.joining:
             self.links.hang_up(link, Reason.DONE)
-        elif link.purpose is Purpose.CONTACT:
-            self._asked[link.id] = None
+        elif link.purpose is LinkPurpose.CONTACT:
+            self._awaiting_response[link.id] = None
             self.links.send(link, AskNodesToConnect())
         elif not link.baseline:
             self.links.hang_up(link, Reason.NOT_READY)
         else:
-            self._genesis, self._begins = link, False
+            self._genesis, self._creates_network = link, False
             self._wait(2 * self.turn.config.handshake_timeout)
             if self._rounds > 1:
                 self._stay_with_genesis()
-            self._asked[link.id] = None
+            self._awaiting_response[link.id] = None
             self.links.send(link, AskRandomNode())
 
     def on_response_random_node(self, link: Link, frame: ResponseRandomNode) -> None:
         """Handle the response to step 2: dial the contact, or stay with the genesis if there is none."""
-        if not self.joining or link is not self._genesis or not self._is_answer(link):
+        if not self.joining or link is not self._genesis or not self._take_pending_request(link):
             return
         node = frame.node
         is_other = node is not None and node.peer not in (link.peer, self.overlay.own) and self._is_signed(node)
         if node is None or not is_other or not self.links.may_dial(node):
             self._stay_with_genesis()
         else:
-            self.links.dial(Purpose.CONTACT, (node.ip_addr, node.port), node.peer)
+            self.links.dial(LinkPurpose.CONTACT, (node.ip_addr, node.port), node.peer)
 
     def on_connectable_nodes(self, link: Link, frame: ConnectableNodes) -> None:
         """Handle the response to step 3: send neighbour requests to the contact and to the peers that it named."""
-        if self.joining and link.purpose is Purpose.CONTACT and self._is_answer(link):
-            self.overlay.ask(link)
+        if self.joining and link.purpose is LinkPurpose.CONTACT and self._take_pending_request(link):
+            self.overlay.request_neighbour(link)
             self.overlay.offer(node for node in frame.nodes if self._is_signed(node))
 
-    def _is_answer(self, link: Link) -> bool:
-        was_asked = link.id in self._asked
-        self._asked.pop(link.id, None)
+    def _take_pending_request(self, link: Link) -> bool:
+        was_asked = link.id in self._awaiting_response
+        self._awaiting_response.pop(link.id, None)
         return was_asked
 
     def _stay_with_genesis(self) -> None:
         """Send the genesis a neighbour request, because there is no contact or it is unreachable."""
         if self._genesis is not None:
-            self.overlay.ask(self._genesis)
+            self.overlay.request_neighbour(self._genesis)
 
     def _is_signed(self, record: Record) -> bool:
         """Return whether a record's signature is valid. Only addresses signed by their own peer are dialled."""

@@ -10,19 +10,19 @@ from collections.abc import Callable
 import attrs
 
 from twisted_p2p.core.actions import Changed, Kind
-from twisted_p2p.core.links.link import Address, Attempt, Link, Purpose
-from twisted_p2p.core.links.links import Links
+from twisted_p2p.core.links.link import Address, DialAttempt, Link, LinkPurpose
+from twisted_p2p.core.links.links import LinkManager
 from twisted_p2p.core.overlay.overlay import Overlay
 from twisted_p2p.core.timers import Timer
-from twisted_p2p.core.turn import Turn
+from twisted_p2p.core.turn import TurnContext
 
 
 @attrs.define(eq=False, repr=False)
-class Meeting:
+class NetworkMerge:
     """Dials seed addresses until one responds, or until the peer has neighbours anyway."""
 
-    turn: Turn
-    links: Links
+    turn: TurnContext
+    links: LinkManager
     overlay: Overlay
     on_done: Callable[[], None]
     _addresses: list[Address] = attrs.field(factory=list)
@@ -38,7 +38,7 @@ class Meeting:
         if addresses:
             self._dial()
         else:
-            self.done()
+            self.finish()
 
     def withdraw(self, address: Address) -> None:
         """Stop dialling `address`."""
@@ -46,32 +46,32 @@ class Meeting:
         if address in self._addresses:
             self._addresses = [other for other in self._addresses if other != address]
             if not self._pending:
-                self._none_met()
+                self._on_round_failed()
 
-    def done(self) -> None:
+    def finish(self) -> None:
         """End the merge, because a seed responded or the peer has neighbours."""
         self._stop()
         self.on_done()
 
-    def joined(self) -> None:
+    def on_neighbour_up(self) -> None:
         """End the merge on gaining any neighbour, unless a new network key is still unverified."""
         if self._addresses and not self.links.screening.unverified_keys:
-            self.done()
+            self.finish()
 
-    def opened(self, link: Link) -> None:
+    def on_link_opened(self, link: Link) -> None:
         """End the merge if this link reached a seed address."""
-        if link.purpose is Purpose.PROBE and link.attempt.address in self._pending:
-            self.done()
+        if link.purpose is LinkPurpose.PROBE and link.attempt.address in self._pending:
+            self.finish()
 
-    def failed(self, attempt: Attempt, reason: str) -> None:
+    def on_dial_failed(self, attempt: DialAttempt, reason: str) -> None:
         """Handle a failed dial, or a link that closed before it opened."""
-        if attempt.purpose is not Purpose.PROBE or attempt.address not in self._pending or attempt.leads_on:
+        if attempt.purpose is not LinkPurpose.PROBE or attempt.address not in self._pending or attempt.tries_next_host:
             return
         del self._pending[attempt.address]
         if not self._is_connected:
-            self.turn.tell(Changed(Kind.RETRY, "", *attempt.address, reason, self._pause()))
+            self.turn.notify(Changed(Kind.RETRY, "", *attempt.address, reason, self._retry_delay()))
         if not self._pending:
-            self._none_met()
+            self._on_round_failed()
 
     @property
     def _is_connected(self) -> bool:
@@ -82,18 +82,18 @@ class Meeting:
         self._rounds += 1
         self._pending = dict.fromkeys(self._addresses)
         for address in self._addresses:
-            self.links.dial(Purpose.PROBE, address)
+            self.links.dial(LinkPurpose.PROBE, address)
 
-    def _none_met(self) -> None:
+    def _on_round_failed(self) -> None:
         """Handle a round in which no seed responded: finish if there are neighbours, and otherwise retry."""
         if not self._addresses:
             self._stop()
         elif self._is_connected:
-            self.done()
+            self.finish()
         else:
-            self._timer = self.turn.timers.after(self.turn.jitter(self._pause()), self._dial)
+            self._timer = self.turn.timers.after(self.turn.jitter(self._retry_delay()), self._dial)
 
-    def _pause(self) -> float:
+    def _retry_delay(self) -> float:
         config = self.turn.config
         return min(config.retry_max, config.retry_first * 2.0 ** min(self._rounds - 1, 30))
 

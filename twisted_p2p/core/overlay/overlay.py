@@ -18,11 +18,11 @@ from twisted_p2p.core.actions import Changed, Kind, Reason
 from twisted_p2p.core.buckets import TokenBuckets
 from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.directory.ranges import range_of
-from twisted_p2p.core.links.link import Link, Purpose
-from twisted_p2p.core.links.links import Links
-from twisted_p2p.core.overlay.relayslots import Guests
+from twisted_p2p.core.links.link import Link, LinkPurpose
+from twisted_p2p.core.links.links import LinkManager
+from twisted_p2p.core.overlay.relayslots import RelaySlots
 from twisted_p2p.core.timers import Timer
-from twisted_p2p.core.turn import Turn
+from twisted_p2p.core.turn import TurnContext
 from twisted_p2p.core.wire import NodeConnAddr, NodeConnAnswer, Record
 
 _FAULTS = (Reason.BAD_FRAME, Reason.BAD_SIGNATURE, Reason.LINE_TOO_LONG, Reason.BROKEN_PROMISE, Reason.ASKS_AGAIN)
@@ -31,24 +31,24 @@ of them detected the fault.
 """
 
 
-_IDLE = 60
+_IDLE_REFILL_INTERVALS = 60
 """The refill intervals between checks of a full view (the network may have grown), and at most between two requests."""
-_ANCHORS = 8
+_MAX_ANCHORS = 8
 """The number of recent neighbours that are remembered across a restart."""
-_ALL = 10
+_REFUSALS_MEANING_ALL = 10
 """After this many consecutive refusals, assume that all peers refuse us, even if we know more peers."""
-_MATES = 2
+_LAN_NEIGHBOURS_TARGET = 2
 """The number of neighbours that a peer seeks behind its own NAT, so that their traffic need not cross the Internet."""
-_MATES_PAUSE = 10
+_LAN_SEARCH_INTERVALS = 10
 """The refill intervals between searches for neighbours behind our own NAT. Separate LANs can look like one when they
 share a public address.
 """
-_LEAST = 3
+_MIN_NEIGHBOURS = 3
 """A peer with fewer neighbours sends urgent requests once all peers have refused it."""
 
 
 @attrs.define(eq=False, repr=False)
-class _Request:
+class _NeighbourRequest:
     """A pending neighbour request.
 
     Attributes:
@@ -65,10 +65,10 @@ class _Request:
 class Overlay:
     """Maintains the active view."""
 
-    turn: Turn
+    turn: TurnContext
     own: str
     membership: Membership
-    links: Links
+    links: LinkManager
     on_up: Callable[[Link], None]
     on_down: Callable[[Link, Reason], None]
     active: dict[str, Link] = attrs.field(factory=dict)
@@ -77,7 +77,7 @@ class Overlay:
     _insisting: bool = False
     """Whether the next request is urgent, because we have too few neighbours and all or many known peers have refused.
     """
-    _requests: dict[str, _Request] = attrs.field(factory=dict)
+    _requests: dict[str, _NeighbourRequest] = attrs.field(factory=dict)
     _refused: dict[str, float] = attrs.field(factory=dict)
     _refusals: int = 0
     """The number of consecutive refusals, which drives the exponential backoff between requests."""
@@ -93,9 +93,9 @@ class Overlay:
     _displacements: TokenBuckets = attrs.field(init=False)
     """The rate limit, per wide address group, on urgent requests that displace a neighbour of the same group."""
     _timer: Timer | None = None
-    _mates_due: float = 0.0
+    _lan_search_due: float = 0.0
     """When the next search for neighbours behind our own NAT is due."""
-    _guests: Guests = attrs.field(init=False)
+    _relay_slots: RelaySlots = attrs.field(init=False)
     _bridges: TokenBuckets = attrs.field(init=False)
     """The rate limit on our own neighbour requests across a network partition."""
 
@@ -103,7 +103,7 @@ class Overlay:
         config = self.turn.config
         self._displacements = TokenBuckets(config.displacements_burst, config.displacements_interval)
         self._bridges = TokenBuckets(config.bridges_burst, config.bridges_interval)
-        self._guests = Guests(self.turn, self.membership)
+        self._relay_slots = RelaySlots(self.turn, self.membership)
 
     def start(
         self, at_once: bool = False, former: Iterable[Record] = (), anchors: dict[str, None] | None = None
@@ -118,7 +118,7 @@ class Overlay:
         self._former, self.anchors = list(former), anchors or {}
         self._refill_in(0.0 if at_once else self.turn.jitter(self.turn.config.refill_interval))
 
-    def stand_still(self, is_leaving: bool) -> None:
+    def set_leaving(self, is_leaving: bool) -> None:
         """Stop seeking and accepting neighbours while leaving, or resume if there is no neighbour to notify."""
         self.leaving = is_leaving
 
@@ -131,23 +131,23 @@ class Overlay:
     @property
     def view(self) -> list[Link]:
         """The publicly reachable neighbours. For a peer behind NAT, these are its relays."""
-        return [link for link in self.active.values() if not self.is_guest(link)]
+        return [link for link in self.active.values() if not self.is_nat_neighbour(link)]
 
     @property
-    def guests(self) -> list[Link]:
+    def nat_neighbours(self) -> list[Link]:
         """The neighbours that are not publicly reachable."""
-        return [link for link in self.active.values() if self.is_guest(link)]
+        return [link for link in self.active.values() if self.is_nat_neighbour(link)]
 
-    def is_guest(self, link: Link) -> bool:
+    def is_nat_neighbour(self, link: Link) -> bool:
         """Return whether the peer on `link` is not publicly reachable."""
         entry = self.membership.entries.get(link.peer)
         record = link.record if entry is None else entry.record
-        return record is not None and self.membership.where.is_hidden(record)
+        return record is not None and self.membership.live_peers.is_hidden(record)
 
     @property
     def _is_hidden(self) -> bool:
         """Whether the local peer is not publicly reachable."""
-        return self.membership.standing.is_hidden
+        return self.membership.reachability.is_hidden
 
     @property
     def _is_alone(self) -> bool:
@@ -172,36 +172,38 @@ class Overlay:
         self._displacements.expire(self.turn.now)
         missing = max(self.target - len(view) - len(self._requests), undrawn)
         interval = self.turn.config.refill_interval
-        self._refill_in(self.turn.jitter(max(interval, self._patience()) if missing > 0 else _IDLE * interval))
+        self._refill_in(
+            self.turn.jitter(max(interval, self._request_delay()) if missing > 0 else _IDLE_REFILL_INTERVALS * interval)
+        )
         if self.leaving:
             return
-        is_small = len(view) < min(_LEAST, self.target) and not self._is_hidden
-        self._insisting = is_small and self._refusals >= max(1, self._others())
-        if len(view) > self.room:
+        is_small = len(view) < min(_MIN_NEIGHBOURS, self.target) and not self._is_hidden
+        self._insisting = is_small and self._refusals >= max(1, self._count_candidates())
+        if len(view) > self.capacity:
             # The view is too large, because the network has shrunk tenfold or its size was overestimated.
             self.links.hang_up(self.turn.rng.choice(view), Reason.DISPLACED)
-        self._ask_mates()
+        self._seek_lan_neighbours()
         if missing <= 0:
             self._offered, self._former = [], []
             return
-        if not self.links.dials.may_any():
+        if not self.links.dials.allows_any():
             undrawn = min(undrawn, len(self._former))
-        drawn = chain(self._former, self.membership.where.drawn_by_range())
+        drawn = chain(self._former, self.membership.live_peers.draw_by_range())
         for record in islice(filter(self._may_ask, drawn), undrawn):
             self._request(record, drawn=True)
             missing -= 1
         for record in islice(self._candidates(), missing):
             self._request(record)
 
-    def _ask_mates(self) -> None:
+    def _seek_lan_neighbours(self) -> None:
         """Seek neighbours behind the same NAT if we have too few, so that they stay connected if their uplink fails."""
-        if self._is_alone or self._mates_due <= self.turn.now:
-            mates = filter(self._may_ask, self.membership.where.mates())
-            for record in islice(mates, max(0, _MATES - len(self.guests))):
-                self._mates_due = self.turn.now + _MATES_PAUSE * self.turn.config.refill_interval
+        if self._is_alone or self._lan_search_due <= self.turn.now:
+            lan_peers = filter(self._may_ask, self.membership.live_peers.same_nat_peers())
+            for record in islice(lan_peers, max(0, _LAN_NEIGHBOURS_TARGET - len(self.nat_neighbours))):
+                self._lan_search_due = self.turn.now + _LAN_SEARCH_INTERVALS * self.turn.config.refill_interval
                 self._request(record)
 
-    def look_soon(self) -> None:
+    def refill_soon(self) -> None:
         """Schedule an early refill, because a peer in a new address range is known."""
         if self._timer is not None:
             self._refill_in(self.turn.jitter(self.turn.config.refill_interval / 5))
@@ -209,21 +211,21 @@ class Overlay:
     @property
     def _is_diverse(self) -> bool:
         """Whether the address ranges of neighbours are taken into account."""
-        return bool(self.turn.config.active_drawn) and self.membership.where.ranges.is_diverse
+        return bool(self.turn.config.active_drawn) and self.membership.live_peers.ranges.is_diverse
 
     def _undrawn(self) -> int:
         """Return how many neighbours remain to be drawn by address range, or 0 if only one range is known."""
         if not self._is_diverse:
             return 0
-        wanted = min(self.turn.config.active_drawn + self._tenfolds, self.target - 1)
-        return max(0, wanted - len(self._choices()) - sum(request.drawn for request in self._requests.values()))
+        wanted = min(self.turn.config.active_drawn + self._size_increment, self.target - 1)
+        return max(0, wanted - len(self._chosen_links()) - sum(request.drawn for request in self._requests.values()))
 
-    def _others(self) -> int:
+    def _count_candidates(self) -> int:
         """Return the number of possible neighbours, counted up to a limit."""
-        if not self.links.access.is_listed:
-            return min(self.membership.where.dialable - len(self.view), _ALL)
-        others = (record for record in self.membership.where.drawn() if record.peer not in self.active)
-        return sum(1 for _ in islice(filter(self.links.may_connect, others), _ALL))
+        if not self.links.access.has_lists:
+            return min(self.membership.live_peers.dialable - len(self.view), _REFUSALS_MEANING_ALL)
+        others = (record for record in self.membership.live_peers.draw_reachable() if record.peer not in self.active)
+        return sum(1 for _ in islice(filter(self.links.may_connect, others), _REFUSALS_MEANING_ALL))
 
     def search(self) -> bool:
         """Seek a neighbour now unless a request is pending. Return whether any attempt is in progress."""
@@ -232,25 +234,25 @@ class Overlay:
         return bool(self._requests) or self.links.dials.is_dialling_any()
 
     def _request(self, record: Record, urgent: bool = False, drawn: bool = False) -> None:
-        self._requests[record.peer] = _Request(urgent=urgent, drawn=drawn)
-        self.links.dial(Purpose.NEIGHBOUR, (record.ip_addr, record.port), record.peer)
+        self._requests[record.peer] = _NeighbourRequest(urgent=urgent, drawn=drawn)
+        self.links.dial(LinkPurpose.NEIGHBOUR, (record.ip_addr, record.port), record.peer)
 
     @property
-    def _tenfolds(self) -> int:
+    def _size_increment(self) -> int:
         """By how many powers of ten the network is larger than 1,000 peers, rounded up."""
-        return max(0, ceil(log10(self.membership.where.living + 1)) - 3)
+        return max(0, ceil(log10(self.membership.live_peers.living + 1)) - 3)
 
     @property
     def target(self) -> int:
         """The number of neighbours to seek."""
         if self._is_hidden:
             return self.turn.config.doors_target
-        return self.turn.config.active_target + self._tenfolds
+        return self.turn.config.active_target + self._size_increment
 
     @property
-    def room(self) -> int:
+    def capacity(self) -> int:
         """The maximum number of neighbours to accept."""
-        return self.turn.config.active_max + 2 * self._tenfolds
+        return self.turn.config.active_max + 2 * self._size_increment
 
     def _refill_in(self, delay: float) -> None:
         if self._timer is not None:
@@ -264,14 +266,14 @@ class Overlay:
         offered, self._offered = self._offered, []
         now = self.turn.now
         self._refused = {peer: until for peer, until in self._refused.items() if until > now}
-        return filter(self._may_ask, chain(self._former, offered, self.membership.where.drawn()))
+        return filter(self._may_ask, chain(self._former, offered, self.membership.live_peers.draw_reachable()))
 
     def _may_ask(self, record: Record) -> bool:
         peer = record.peer
         is_out = peer == self.own or peer in self.active or peer in self._requests or peer in self._refused
         return not (is_out or self._is_faulty(peer)) and self.links.may_dial(record)
 
-    def ask(self, link: Link, urgent: bool = False) -> None:
+    def request_neighbour(self, link: Link, urgent: bool = False) -> None:
         """Send a neighbour request on an open link that we dialled. An isolated peer's request is always urgent.
 
         Unlike in HyParView, so is the request of a peer with few neighbours once all known peers have refused. In a
@@ -281,7 +283,7 @@ class Overlay:
             return
         wanted = self._requests.get(link.peer)
         urgent |= self._insisting or self._is_alone or (wanted is not None and wanted.urgent)
-        self._requests[link.peer] = _Request(link, urgent, wanted is not None and wanted.drawn)
+        self._requests[link.peer] = _NeighbourRequest(link, urgent, wanted is not None and wanted.drawn)
         link.is_asked = True
         self.links.send(link, NodeConnAddr(urgent))
 
@@ -296,12 +298,12 @@ class Overlay:
         if not self._bridges.try_take("", self.turn.now):
             self.turn.counts["bridges_over_rate"] += 1
             return
-        self.ask(link, urgent=True)
+        self.request_neighbour(link, urgent=True)
 
     def _is_faulty(self, peer: str) -> bool:
-        return self._faulty.get(peer, 0.0) > self.turn.now or self.links.conduct.is_banned(peer)
+        return self._faulty.get(peer, 0.0) > self.turn.now or self.links.penalties.is_banned(peer)
 
-    def opened(self, link: Link) -> None:
+    def on_link_opened(self, link: Link) -> None:
         """Send the neighbour request for which this link was dialled."""
         if link.peer != link.attempt.peer:
             self._give_up(link.attempt.peer)
@@ -309,7 +311,7 @@ class Overlay:
         if link.peer in self.active or self.leaving or (wanted is not None and wanted.link is not None):
             self.links.hang_up(link, Reason.DONE)
         else:
-            self.ask(link)
+            self.request_neighbour(link)
 
     def on_node_conn_answer(self, link: Link, frame: NodeConnAnswer) -> None:
         """Handle the response to our neighbour request, even if we abandoned it because the peer's request crossed it.
@@ -331,25 +333,25 @@ class Overlay:
             if link.attempt.is_arranged:
                 return  # This peer cannot be dialled after a restart.
             before = [peer for peer in self.anchors if peer != link.peer]
-            self.anchors = dict.fromkeys([*before[1 - _ANCHORS :], link.peer])
+            self.anchors = dict.fromkeys([*before[1 - _MAX_ANCHORS :], link.peer])
             return
-        if link.purpose is Purpose.NEIGHBOUR:
+        if link.purpose is LinkPurpose.NEIGHBOUR:
             self.links.hang_up(link, Reason.DONE)
-        self._refill_in(self.turn.jitter(self._patience()))
+        self._refill_in(self.turn.jitter(self._request_delay()))
 
-    def _patience(self) -> float:
+    def _request_delay(self) -> float:
         """Return the seconds before the next request. With enough neighbours, back off while all views are full."""
         interval = self.turn.config.refill_interval
-        is_in_need = self._is_alone if self._is_hidden else len(self.view) < _LEAST
-        most = interval if is_in_need else _IDLE * interval
-        return min(interval / 5 * 2.0 ** min(max(0, self._refusals - _ALL), 30), most)
+        is_in_need = self._is_alone if self._is_hidden else len(self.view) < _MIN_NEIGHBOURS
+        max_delay = interval if is_in_need else _IDLE_REFILL_INTERVALS * interval
+        return min(interval / 5 * 2.0 ** min(max(0, self._refusals - _REFUSALS_MEANING_ALL), 30), max_delay)
 
     def _give_up(self, peer: str) -> None:
         if self._requests.pop(peer, None) is not None:
             self._refused[peer] = self.turn.now + self.turn.config.refused_pause
             self._refill_in(self.turn.jitter(self.turn.config.refill_interval / 5))
 
-    def dial_failed(self, peer: str) -> None:
+    def on_dial_failed(self, peer: str) -> None:
         """Abandon the neighbour request to an unreachable peer."""
         request = self._requests.get(peer)
         if request is not None and request.link is None:
@@ -366,7 +368,7 @@ class Overlay:
         self.links.send(link, NodeConnAnswer(accepted))
         if accepted:
             self._add(link)
-        elif frame.urgent and self.is_guest(link):
+        elif frame.urgent and self.is_nat_neighbour(link):
             # The client has no other relay. This reason lets it tell its user that no slot is free.
             self.links.hang_up(link, Reason.TOO_MANY)
 
@@ -385,15 +387,15 @@ class Overlay:
             del self._requests[peer]
         if peer in self.active:
             return True
-        if self.is_guest(link):
-            return self._guests.takes(self.guests, link, urgent)
-        if len(self.view) < self.room:
+        if self.is_nat_neighbour(link):
+            return self._relay_slots.accepts(self.nat_neighbours, link, urgent)
+        if len(self.view) < self.capacity:
             return True
         return self._is_crowded(link) or (urgent and self._may_displace(link))
 
     # --- address ranges
 
-    def _choices(self) -> dict[int, None]:
+    def _chosen_links(self) -> dict[int, None]:
         """Return the link ids of the neighbours that we chose: drawn by range, or requested and alone in their range.
 
         A neighbour in a range that holds a large share of all peers counts only if it was drawn, because that range is
@@ -401,18 +403,18 @@ class Overlay:
         """
         view = self.view
         found = {link.id: range_of(link.host)[0] for link in view if link.is_drawn}
-        ranges = self.membership.where.ranges
+        ranges = self.membership.live_peers.ranges
         for link in view:
-            is_rare = ranges.beside(link.host) * self.target <= len(ranges)
+            is_rare = ranges.count_in_wide_group(link.host) * self.target <= len(ranges)
             if link.is_asked and is_rare and range_of(link.host)[0] not in found.values():
                 found[link.id] = range_of(link.host)[0]
         return dict.fromkeys(found)
 
-    def _counted(self, newcomer: Link) -> Counter[str]:
+    def _count_by_range(self, newcomer: Link) -> Counter[str]:
         """Count the neighbours in each wide and near address group, including `newcomer`."""
         return Counter(chain.from_iterable(set(range_of(link.host)) for link in (*self.view, newcomer)))
 
-    def _crowd(self, newcomer: Link) -> list[Link]:
+    def _eviction_candidates(self, newcomer: Link) -> list[Link]:
         """Return the neighbours that may be evicted for `newcomer`: those in the fullest address range.
 
         If there is more than one range, the neighbours that we chose ourselves are exempt.
@@ -420,7 +422,7 @@ class Overlay:
         links = self.view
         if not self._is_diverse:
             return links
-        counts, choices = self._counted(newcomer), self._choices()
+        counts, choices = self._count_by_range(newcomer), self._chosen_links()
         links = [link for link in links if link.id not in choices] or links
         sizes = {link.id: [counts[group] for group in range_of(link.host)] for link in links}
         fullest = max(sizes.values())
@@ -430,8 +432,8 @@ class Overlay:
         """Return whether some range has more neighbours than the newcomer's would, so that it should give up a slot."""
         if not self._is_diverse:
             return False
-        counts, own = self._counted(newcomer), range_of(newcomer.host)
-        fullest = range_of(self._crowd(newcomer)[0].host)
+        counts, own = self._count_by_range(newcomer), range_of(newcomer.host)
+        fullest = range_of(self._eviction_candidates(newcomer)[0].host)
         level = int(fullest[0] == own[0])
         return counts[fullest[level]] > counts[own[level]]
 
@@ -442,7 +444,7 @@ class Overlay:
         sync.
         """
         own = range_of(newcomer.host)
-        is_among_them = any(range_of(link.host)[0] == own[0] for link in self._crowd(newcomer))
+        is_among_them = any(range_of(link.host)[0] == own[0] for link in self._eviction_candidates(newcomer))
         if not (self._is_diverse and is_among_them) or own == range_of(self.membership.own.ip_addr):
             return True
         may = self._displacements.try_take(own[0], self.turn.now)
@@ -470,27 +472,29 @@ class Overlay:
         elif (moving := self._moving.pop(link.peer, None)) is not None:
             moving.cancel()
         else:
-            self.turn.tell(Changed(Kind.LINK_UP, link.peer))
+            self.turn.notify(Changed(Kind.LINK_UP, link.peer))
         self.on_up(link)
 
     def _make_room(self, newcomer: Link) -> None:
         """Evict a neighbour for `newcomer` if all slots of its kind (dialable or NATed) are taken."""
-        guests, gone = self.guests, None
-        if not self.is_guest(newcomer):
-            gone = self.turn.rng.choice(self._crowd(newcomer)) if len(self.view) >= self.room else None
-        elif len(guests) >= self.turn.config.guests_max:
-            gone = self._guests.gives_way(guests, newcomer)
-        if gone is not None:
-            self.links.hang_up(gone, Reason.DISPLACED)
+        nat_neighbours, evicted = self.nat_neighbours, None
+        if not self.is_nat_neighbour(newcomer):
+            evicted = (
+                self.turn.rng.choice(self._eviction_candidates(newcomer)) if len(self.view) >= self.capacity else None
+            )
+        elif len(nat_neighbours) >= self.turn.config.guests_max:
+            evicted = self._relay_slots.choose_eviction(nat_neighbours, newcomer)
+        if evicted is not None:
+            self.links.hang_up(evicted, Reason.DISPLACED)
 
-    def lost(self, link: Link, reason: Reason) -> None:
+    def on_link_lost(self, link: Link, reason: Reason) -> None:
         """Remove a closed link from the view and from the pending requests."""
         if link.is_open and reason in _FAULTS:
             now = self.turn.now
             self._faulty = {peer: until for peer, until in self._faulty.items() if until > now}
             self._faulty[link.peer] = now + self.turn.config.fault_pause
-        if link.purpose is Purpose.NEIGHBOUR:
-            self.dial_failed(link.attempt.peer)
+        if link.purpose is LinkPurpose.NEIGHBOUR:
+            self.on_dial_failed(link.attempt.peer)
         request = self._requests.get(link.peer)
         if request is not None and request.link is link:
             self._give_up(link.peer)
@@ -501,19 +505,21 @@ class Overlay:
         del self.active[link.peer]
         self.on_down(link, reason)
         if reason is Reason.REPLACED:
-            self._move(link.peer)
+            self._await_replacement(link.peer)
         else:
-            self.turn.tell(Changed(Kind.LINK_DOWN, link.peer, reason=reason.value))
+            self.turn.notify(Changed(Kind.LINK_DOWN, link.peer, reason=reason.value))
         self._refill_in(self.turn.jitter(self.turn.config.refill_interval / 5))
 
-    def _move(self, peer: str) -> None:
+    def _await_replacement(self, peer: str) -> None:
         """Wait for a neighbour that is switching links. Report it as lost only if the new link does not come up."""
 
-        def judge() -> None:
+        def report_lost() -> None:
             del self._moving[peer]
-            self.turn.tell(Changed(Kind.LINK_DOWN, peer, reason=Reason.REPLACED.value))
+            self.turn.notify(Changed(Kind.LINK_DOWN, peer, reason=Reason.REPLACED.value))
 
         before = self._moving.pop(peer, None)
         if before is not None:
             before.cancel()
-        self._moving[peer] = self.turn.timers.after(self.turn.config.handshake_timeout, judge, judges=True)
+        self._moving[peer] = self.turn.timers.after(
+            self.turn.config.handshake_timeout, report_lost, detects_failure=True
+        )

@@ -15,128 +15,133 @@ import attrs
 from twisted_p2p.core.actions import Changed, Kind, Reason
 from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.directory.ranges import range_of
-from twisted_p2p.core.directory.reachability import DOORS, OPEN, door_name, hidden
+from twisted_p2p.core.directory.reachability import MAX_NAMED_RELAYS, REACHABLE, behind_nat, relay_name
 from twisted_p2p.core.groups import is_address, is_public, is_this_machine
-from twisted_p2p.core.links.link import Address, Attempt, Link, Purpose
-from twisted_p2p.core.links.links import NOT_TRIED, Links
+from twisted_p2p.core.links.link import Address, DialAttempt, Link, LinkPurpose
+from twisted_p2p.core.links.links import LOCAL_FAILURE_REASONS, LinkManager
 from twisted_p2p.core.overlay.overlay import Overlay
 from twisted_p2p.core.timers import Timer
-from twisted_p2p.core.turn import Turn
+from twisted_p2p.core.turn import TurnContext
 from twisted_p2p.core.wire import NotReached
 
-_RENEW = 1.0
+_RENEW_DELAY = 1.0
 """The seconds to wait before publishing a change of relays, because changes tend to come in groups."""
-_RENEW_PAUSE = 3.0
+_RENEW_INTERVAL = 3.0
 """The minimum seconds between records that update our relays. Every record is flooded to all peers."""
-_IN_VAIN = 8
+_MAX_FAILED_DIALLERS = 8
 """The maximum number of neighbours with failed dial-backs that are reported to the user."""
-_PATIENCE = 5.0
+_NOTIFY_DELAY = 5.0
 """The seconds of unreachability before the user is notified, because a dial-back from a busy relay can fail spuriously.
 """
-_BACK_FIRST = 5.0
+_DIAL_BACK_DELAY = 5.0
 """The initial seconds between dial-backs to a relay client. The delay doubles up to `back_interval`."""
 
 
 @attrs.define(eq=False, repr=False)
-class _Back:
+class _DialBack:
     """The dial-back state of a neighbour: the next due time, the current delay and the last address tried."""
 
     due: float
-    pause: float = _BACK_FIRST
+    pause: float = _DIAL_BACK_DELAY
     address: Address | None = None
 
 
 @attrs.define(eq=False, repr=False)
-class Reach:
+class ReachabilityMonitor:
     """Determines the local peer's reachability, and tests that of its neighbours by dialling them back."""
 
-    turn: Turn
+    turn: TurnContext
     membership: Membership
-    links: Links
+    links: LinkManager
     overlay: Overlay
     on_hidden: Callable[[], None]
     """Called when the peer turns out to be unreachable, and at start-up if the previous run found that."""
-    in_vain: dict[str, None] = attrs.field(factory=dict)
+    failed_diallers: dict[str, None] = attrs.field(factory=dict)
     """Some of the neighbours that have failed to dial us since the last successful inbound connection."""
-    _inner: Address = ("", 0)
+    _listen_address: Address = ("", 0)
     """The listen address, as configured by the user."""
-    _outer: Address | None = None
+    _mapped_address: Address | None = None
     """The public address of the port mapping that the router reports."""
-    _seen: str = ""
+    _observed_host: str = ""
     """Our public address, as observed by the peers that we dialled."""
-    _met_public: bool = False
-    _met_others: bool = False
+    _reached_public: bool = False
+    _reached_other: bool = False
     """Whether we have reached a peer on the Internet (`_reached_public`), or in any other address range
     (`_reached_other`).
     """
-    _from_outside: float = -inf
+    _last_external_inbound: float = -inf
     """When a peer outside our own network last connected to us."""
-    _backs: dict[str, _Back] = attrs.field(factory=dict)
+    _dial_backs: dict[str, _DialBack] = attrs.field(factory=dict)
     """The dial-back state of each neighbour that dialled us."""
     _renewal: Timer | None = None
     _renewed: float = -inf
-    _is_told: bool = False
+    _is_reported: bool = False
     """Whether the user has been notified that the peer is not publicly reachable."""
 
     def start(self, address: Address) -> None:
         """Start the periodic dial-backs, and report unreachability that is already known."""
-        self._inner = address
-        if self.membership.standing.is_hidden:
-            self._tell_soon()
+        self._listen_address = address
+        if self.membership.reachability.is_hidden:
+            self._report_soon()
             self.on_hidden()
-        self._look()
+        self._run_dial_backs()
 
     # --- local reachability
 
-    def dialled(self, host: str) -> None:
+    def on_dialled(self, host: str) -> None:
         """Handle a successful dial. A peer with a private address that reaches a public host is behind NAT.
 
         This is known before we send anything, so no peer mistakes us for dialable.
         """
         own = self.membership.own.ip_addr
-        self._met_others |= is_address(host) and is_address(own) and range_of(host)[0] != range_of(own)[0]
-        self._met_public |= is_public(host)
+        self._reached_other |= is_address(host) and is_address(own) and range_of(host)[0] != range_of(own)[0]
+        self._reached_public |= is_public(host)
         if is_public(host) and is_address(own) and not is_public(own):
-            self._hide()
+            self._mark_unreachable()
 
-    def opened(self, link: Link) -> None:
+    def on_link_opened(self, link: Link) -> None:
         """Learn from a new link: an outbound link reveals our observed address, and an inbound one may prove
         reachability.
         """
-        if link.purpose is not Purpose.INBOUND:
-            self._seen = link.seen if is_public(link.seen) else self._seen
-            if link.purpose is Purpose.BACK:
+        if link.purpose is not LinkPurpose.INBOUND:
+            self._observed_host = link.observed_host if is_public(link.observed_host) else self._observed_host
+            if link.purpose is LinkPurpose.BACK:
                 self.links.hang_up(link, Reason.DONE)
         elif self._is_from_outside(link):
-            self._from_outside = self.turn.now
-            if self.membership.standing.is_hidden:
-                self._show(link)
+            self._last_external_inbound = self.turn.now
+            if self.membership.reachability.is_hidden:
+                self._mark_reachable(link)
 
     def on_not_reached(self, link: Link, frame: NotReached) -> None:
         """Handle a neighbour's failed dial-back, unless another peer has recently reached us from outside."""
-        is_asked = link.is_neighbour and link.purpose is not Purpose.INBOUND
-        if is_asked and self.turn.now - self._from_outside > self.turn.config.outside_keep:
-            if len(self.in_vain) < _IN_VAIN:
-                self.in_vain[link.peer] = None
-            self._hide()
+        is_asked = link.is_neighbour and link.purpose is not LinkPurpose.INBOUND
+        if is_asked and self.turn.now - self._last_external_inbound > self.turn.config.outside_keep:
+            if len(self.failed_diallers) < _MAX_FAILED_DIALLERS:
+                self.failed_diallers[link.peer] = None
+            self._mark_unreachable()
 
-    def mapped(self, address: Address | None) -> None:
+    def on_port_mapping(self, address: Address | None) -> None:
         """Handle a new or removed port mapping. Dial-backs will show whether it works."""
-        self._outer = address
-        if self.membership.standing.is_hidden:
-            self._say_hidden()
-        elif address is None and self.membership.own.ip_addr != self._inner[0]:
-            self._hide()
+        self._mapped_address = address
+        if self.membership.reachability.is_hidden:
+            self._publish_unreachable()
+        elif address is None and self.membership.own.ip_addr != self._listen_address[0]:
+            self._mark_unreachable()
 
-    def moved(self, address: Address) -> None:
+    def on_address_changed(self, address: Address) -> None:
         """Handle a new local address. The host has moved to another network, so discard earlier observations."""
-        self._inner = address
-        self._seen, self._met_public, self._met_others, self._from_outside = "", False, False, -inf
-        self.links.hints.own.clear()
-        if self.membership.standing.is_hidden:
-            self._say_hidden()
+        self._listen_address = address
+        self._observed_host, self._reached_public, self._reached_other, self._last_external_inbound = (
+            "",
+            False,
+            False,
+            -inf,
+        )
+        self.links.seeds.own.clear()
+        if self.membership.reachability.is_hidden:
+            self._publish_unreachable()
         else:
-            self.membership.stand(OPEN, address)
+            self.membership.set_reachability(REACHABLE, address)
 
     def _is_from_outside(self, link: Link) -> bool:
         """Return whether an inbound link comes from outside our private network.
@@ -145,131 +150,135 @@ class Reach:
         where it is.
         """
         known = self.overlay.active.get(link.peer)
-        hosts = [link.host, *([known.host] if known is not None and known.purpose is not Purpose.INBOUND else [])]
-        if self._met_public:
+        hosts = [link.host, *([known.host] if known is not None and known.purpose is not LinkPurpose.INBOUND else [])]
+        if self._reached_public:
             return any(map(is_public, hosts))
         own = range_of(self.membership.own.ip_addr)[0]
-        return not self._met_others or any(range_of(host)[0] != own for host in hosts)
+        return not self._reached_other or any(range_of(host)[0] != own for host in hosts)
 
-    def _hide(self) -> None:
-        if not self.membership.standing.is_hidden:
-            self._say_hidden()
-            self._tell_soon()
+    def _mark_unreachable(self) -> None:
+        if not self.membership.reachability.is_hidden:
+            self._publish_unreachable()
+            self._report_soon()
             self.on_hidden()
 
-    def _show(self, link: Link) -> None:
+    def _mark_reachable(self, link: Link) -> None:
         """Publish that we are reachable, at our known address or that of our router."""
-        host, port = self._outer or self._inner
-        if is_address(host) and not is_public(host) and self._met_public:
-            host = link.seen
+        host, port = self._mapped_address or self._listen_address
+        if is_address(host) and not is_public(host) and self._reached_public:
+            host = link.observed_host
             if not is_public(host):
                 return
-        self.membership.stand(OPEN, (host, port))
-        self.in_vain.clear()
-        if self._is_told:
-            self._is_told = False
-            self.turn.tell(Changed(Kind.REACHABLE, self.membership.own.peer, host, port))
+        self.membership.set_reachability(REACHABLE, (host, port))
+        self.failed_diallers.clear()
+        if self._is_reported:
+            self._is_reported = False
+            self.turn.notify(Changed(Kind.REACHABLE, self.membership.own.peer, host, port))
 
-    def _tell_soon(self) -> None:
+    def _report_soon(self) -> None:
         """Notify the user after a delay, once we have a neighbour and are still unreachable."""
 
-        def tell() -> None:
-            if not self.membership.standing.is_hidden or self._is_told:
+        def report() -> None:
+            if not self.membership.reachability.is_hidden or self._is_reported:
                 return
             if self.overlay.active:
-                self._is_told = True
-                at, port = self.membership.standing.at, self.membership.own.port
-                self.turn.tell(Changed(Kind.HIDDEN, self.membership.own.peer, at, port))
+                self._is_reported = True
+                at, port = self.membership.reachability.public_ip, self.membership.own.port
+                self.turn.notify(Changed(Kind.HIDDEN, self.membership.own.peer, at, port))
             else:
-                self._tell_soon()
+                self._report_soon()
 
-        self.turn.timers.after(_PATIENCE, tell)
+        self.turn.timers.after(_NOTIFY_DELAY, report)
 
     # --- publishing our relays
 
-    def neighbour_up(self, link: Link) -> None:
+    def on_neighbour_up(self, link: Link) -> None:
         """Schedule a dial-back to an inbound neighbour, and update our list of relays."""
-        if link.purpose is Purpose.INBOUND:
+        if link.purpose is LinkPurpose.INBOUND:
             # On a LAN, peers are usually dialable, and many neighbours of a new peer stay only briefly.
-            is_urgent = is_public(link.host) or self.overlay.is_guest(link)
-            back = self._backs[link.peer] = _Back(self.turn.now + (0.0 if is_urgent else _BACK_FIRST))
+            is_urgent = is_public(link.host) or self.overlay.is_nat_neighbour(link)
+            back = self._dial_backs[link.peer] = _DialBack(self.turn.now + (0.0 if is_urgent else _DIAL_BACK_DELAY))
             self._dial_back(link, back)
         self._renew_soon()
 
-    def neighbour_down(self, link: Link) -> None:
+    def on_neighbour_down(self, link: Link) -> None:
         """Cancel a lost neighbour's dial-backs, and update our list of relays."""
         self._forget(link.peer)
         self._renew_soon()
 
     def _forget(self, peer: str) -> None:
-        self._backs.pop(peer, None)
+        self._dial_backs.pop(peer, None)
         if peer not in self.membership.entries:
-            self.membership.where.forgive(peer)
+            self.membership.live_peers.clear_unreached(peer)
 
     def renew(self) -> None:
         """Publish a new record if the current one lists outdated relays."""
         self._renewal = None
-        if self.membership.standing.is_hidden and self._is_outdated():
+        if self.membership.reachability.is_hidden and self._is_outdated():
             self._renewed = self.turn.now
-            self._say_hidden()
+            self._publish_unreachable()
 
     def _renew_soon(self) -> None:
-        if self._renewal is None and self.membership.standing.is_hidden and self._is_outdated():
-            delay = max(_RENEW, self._renewed + _RENEW_PAUSE - self.turn.now)
+        if self._renewal is None and self.membership.reachability.is_hidden and self._is_outdated():
+            delay = max(_RENEW_DELAY, self._renewed + _RENEW_INTERVAL - self.turn.now)
             self._renewal = self.turn.timers.after(delay, self.renew)
 
-    def _doors(self) -> list[str]:
+    def _relays(self) -> list[str]:
         """Return the dialable neighbours, or else the NATed ones, with those already in our record first."""
-        links = self.overlay.view or self.overlay.guests
-        return sorted((link.peer for link in links), key=lambda peer: not self.membership.standing.names(peer))
+        links = self.overlay.view or self.overlay.nat_neighbours
+        return sorted((link.peer for link in links), key=lambda peer: not self.membership.reachability.has_relay(peer))
 
     def _is_outdated(self) -> bool:
         """Return whether our record needs an update. Without any link, no peer would receive it."""
-        standing, doors = self.membership.standing, [door_name(peer) for peer in self._doors()]
-        named = standing.doors or ()
-        is_gone = any(name not in doors for name in named)
-        return bool(doors) and (is_gone or len(named) < min(DOORS, len(doors)) or standing.at != self._seen)
+        reachability, relays = self.membership.reachability, [relay_name(peer) for peer in self._relays()]
+        named = reachability.relays or ()
+        is_gone = any(name not in relays for name in named)
+        return bool(relays) and (
+            is_gone or len(named) < min(MAX_NAMED_RELAYS, len(relays)) or reachability.public_ip != self._observed_host
+        )
 
-    def _say_hidden(self) -> None:
-        self.membership.stand(hidden(self._doors(), self._seen), self._outer or self._inner)
+    def _publish_unreachable(self) -> None:
+        self.membership.set_reachability(
+            behind_nat(self._relays(), self._observed_host), self._mapped_address or self._listen_address
+        )
 
     # --- dialling neighbours back
 
-    def _look(self) -> None:
+    def _run_dial_backs(self) -> None:
         """Dial back untested neighbours, and periodically retry relay clients, whose port may be open by now."""
-        self.turn.timers.after(self.turn.jitter(_BACK_FIRST), self._look)
-        for peer, back in list(self._backs.items()):
+        self.turn.timers.after(self.turn.jitter(_DIAL_BACK_DELAY), self._run_dial_backs)
+        for peer, back in list(self._dial_backs.items()):
             link = self.overlay.active.get(peer)
             if link is None:
                 # The neighbour switched to another link, which did not come up.
                 self._forget(peer)
-            elif back.address is None or self.overlay.is_guest(link):
+            elif back.address is None or self.overlay.is_nat_neighbour(link):
                 self._dial_back(link, back)
 
-    def _dial_back(self, link: Link, back: _Back) -> None:
+    def _dial_back(self, link: Link, back: _DialBack) -> None:
         """Test whether a neighbour is dialable, unless that is known. A dial from behind the same NAT would prove
         nothing.
         """
-        entry, where = self.membership.entries.get(link.peer), self.membership.where
+        entry, where = self.membership.entries.get(link.peer), self.membership.live_peers
         record = link.record if entry is None else entry.record
         is_known = link.peer in where.tried or not link.host or is_this_machine(link.host)
-        if record is None or is_known or self.membership.standing.is_hidden:
+        if record is None or is_known or self.membership.reachability.is_hidden:
             return
         host = record.ip_addr
         if is_address(host) and not is_public(host) and is_public(link.host):
             host = link.host  # Its router may forward the port.
         address = host, record.port
         is_due = back.due <= self.turn.now or back.address not in (None, address)
-        if is_due and self.links.dials.may(address):
+        if is_due and self.links.dials.allows(address):
             back.address, back.due = address, self.turn.now + back.pause
             back.pause = min(2 * back.pause, self.turn.config.back_interval)
-            self.links.dial(Purpose.BACK, address, link.peer)
+            self.links.dial(LinkPurpose.BACK, address, link.peer)
 
-    def back_failed(self, attempt: Attempt, reason: Reason) -> None:
+    def on_dial_back_failed(self, attempt: DialAttempt, reason: Reason) -> None:
         """Mark a neighbour whose dial-back failed as a relay client, and notify it. This raises no suspicion."""
         link = self.overlay.active.get(attempt.peer)
-        is_ours = reason in NOT_TRIED or self.turn.health.stood_still_since(attempt.began)
-        if link is None or is_ours or self.overlay.is_guest(link):
+        is_ours = reason in LOCAL_FAILURE_REASONS or self.turn.health.has_stalled_since(attempt.started_at)
+        if link is None or is_ours or self.overlay.is_nat_neighbour(link):
             return
-        self.membership.where.not_found(link.peer)
+        self.membership.live_peers.mark_unreached(link.peer)
         self.links.send(link, NotReached())

@@ -12,30 +12,30 @@ from collections.abc import Callable
 
 import attrs
 
-from twisted_p2p.core.actions import Reason, Relay
+from twisted_p2p.core.actions import JoinCircuit, Reason
 from twisted_p2p.core.buckets import TokenBuckets
-from twisted_p2p.core.directory.reachability import PUNCHES, level_of
-from twisted_p2p.core.links.arrivals import of_largest
+from twisted_p2p.core.directory.reachability import PUNCH_LEVEL, level_of
+from twisted_p2p.core.links.arrivals import oldest_of_largest_group
 from twisted_p2p.core.links.link import Link
-from twisted_p2p.core.links.links import Links
+from twisted_p2p.core.links.links import LinkManager
 from twisted_p2p.core.overlay.overlay import Overlay
-from twisted_p2p.core.turn import Turn
+from twisted_p2p.core.turn import TurnContext
 from twisted_p2p.core.wire import Punch
 
-PATIENCE = 12.0
+PUNCH_TIMEOUT = 12.0
 """The seconds that two peers have to connect through a relay, counted from the first request."""
-CALLS = 64
+MAX_RENDEZVOUS = 64
 """The maximum number of attempts that a relay coordinates at once."""
-ASKED_BURST, ASKED_INTERVAL = 10, 2.0
+PUNCH_REQUEST_BURST, PUNCH_REQUEST_INTERVAL = 10, 2.0
 """The rate limit on punch requests from one host to a relay, and from one relay to a client: the burst size, and the
 seconds between further requests. Keys are free to create (Sybil attack), so a relay counts hosts.
 """
-RELAYS, RELAYS_OF = 64, 4
+MAX_CIRCUITS, MAX_CIRCUITS_PER_PEER = 64, 4
 """The maximum number of relay circuits, in total and per peer."""
 
 
 @attrs.define(eq=False, repr=False)
-class _Call:
+class _Rendezvous:
     """An attempt in progress: the peer on `first` has asked for `peer`, whose link is `second` once it has dialled.
 
     Attributes:
@@ -49,46 +49,48 @@ class _Call:
 
 
 @attrs.define(eq=False, repr=False)
-class Doorkeeper:
+class RelayServer:
     """Connects relay clients to other peers, by coordinating a hole punch or by carrying their traffic.
 
     Attributes:
         is_supported: Whether the shell can join two connections into a circuit.
     """
 
-    turn: Turn
-    links: Links
+    turn: TurnContext
+    links: LinkManager
     overlay: Overlay
-    on_over: Callable[[Link], None]
+    on_dedicated: Callable[[Link], None]
     """Called with a link that is now dedicated to an attempt. Requests that were using it need another link."""
-    is_able: bool = False
-    _calls: dict[str, _Call] = attrs.field(factory=dict)
+    is_supported: bool = False
+    _rendezvous: dict[str, _Rendezvous] = attrs.field(factory=dict)
     """The attempts in progress, by the id that the initiator chose."""
-    _joined: dict[int, Link] = attrs.field(factory=dict)
+    _circuit_ends: dict[int, Link] = attrs.field(factory=dict)
     """For each link in a circuit, by id, the other link of that circuit. The oldest circuit comes first."""
-    _asked: TokenBuckets = attrs.field(factory=lambda: TokenBuckets(ASKED_BURST, ASKED_INTERVAL))
+    _request_rate_limit: TokenBuckets = attrs.field(
+        factory=lambda: TokenBuckets(PUNCH_REQUEST_BURST, PUNCH_REQUEST_INTERVAL)
+    )
 
     @property
-    def relays(self) -> int:
+    def circuit_count(self) -> int:
         """The number of open relay circuits."""
-        return len(self._joined) // 2
+        return len(self._circuit_ends) // 2
 
-    def asked(self, link: Link, frame: Punch) -> None:
+    def on_punch_request(self, link: Link, frame: Punch) -> None:
         """Handle a PUNCH from a peer that dialled us, as either the initiator or the target of an attempt."""
-        self.on_over(link)
+        self.on_dedicated(link)
         self.links.pings.forget(link)
-        link.keep(self.turn.now + PATIENCE)
-        call = self._calls.get(frame.n)
-        if call is None:
+        link.keep_open(self.turn.now + PUNCH_TIMEOUT)
+        rendezvous = self._rendezvous.get(frame.n)
+        if rendezvous is None:
             self._begin(link, frame)
-        elif link is call.first and frame.relay and call.second is not None:
-            self._join(frame.n, call, call.second)
-        elif call.second is None and (call.peer, call.first.peer) == (link.peer, frame.peer):
-            call.second = link
-            if call.relay or frame.relay:
-                self._join(frame.n, call, link)
+        elif link is rendezvous.first and frame.relay and rendezvous.second is not None:
+            self._open_circuit(frame.n, rendezvous, rendezvous.second)
+        elif rendezvous.second is None and (rendezvous.peer, rendezvous.first.peer) == (link.peer, frame.peer):
+            rendezvous.second = link
+            if rendezvous.relay or frame.relay:
+                self._open_circuit(frame.n, rendezvous, link)
             else:
-                self._give_the_word(frame.n, call.first, link)
+                self._send_addresses(frame.n, rendezvous.first, link)
         else:
             self._refuse(link, frame)
 
@@ -98,38 +100,38 @@ class Doorkeeper:
 
     def _begin(self, link: Link, frame: Punch) -> None:
         """Forward a new request to the relay client that it names."""
-        guest = self._guest(frame.peer)
+        client = self._client_link(frame.peer)
         if (
-            guest is None
+            client is None
             or frame.peer == link.peer
-            or len(self._calls) >= CALLS
-            or not self._asked.try_take(link.host or link.peer, self.turn.now)
+            or len(self._rendezvous) >= MAX_RENDEZVOUS
+            or not self._request_rate_limit.try_take(link.host or link.peer, self.turn.now)
         ):
             self._refuse(link, frame)
             return
-        self._calls[frame.n] = _Call(link, frame.peer, frame.relay)
-        self.turn.timers.after(PATIENCE, lambda: self._give_up(frame.n))
-        self.links.send(guest, Punch(frame.n, link.peer, frame.relay, frame.neighbour))
+        self._rendezvous[frame.n] = _Rendezvous(link, frame.peer, frame.relay)
+        self.turn.timers.after(PUNCH_TIMEOUT, lambda: self._give_up(frame.n))
+        self.links.send(client, Punch(frame.n, link.peer, frame.relay, frame.neighbour))
 
-    def _guest(self, peer: str) -> Link | None:
+    def _client_link(self, peer: str) -> Link | None:
         """Return our link to a relay client, or None if there is none or its release lacks hole punching."""
-        guest, entry = self.overlay.active.get(peer), self.overlay.membership.entries.get(peer)
-        if not self.is_able or guest is None or entry is None or level_of(entry.record.more) < PUNCHES:
+        client, entry = self.overlay.active.get(peer), self.overlay.membership.entries.get(peer)
+        if not self.is_supported or client is None or entry is None or level_of(entry.record.more) < PUNCH_LEVEL:
             return None
-        return guest if self.overlay.is_guest(guest) else None
+        return client if self.overlay.is_nat_neighbour(client) else None
 
     def _give_up(self, n: str) -> None:
         """Forget an attempt that has timed out."""
-        self._calls.pop(n, None)
+        self._rendezvous.pop(n, None)
 
-    def declined(self, link: Link, frame: Punch) -> None:
+    def on_declined(self, link: Link, frame: Punch) -> None:
         """Notify the initiator that the client has declined its request."""
-        call = self._calls.get(frame.n)
-        if call is not None and call.second is None and call.peer == link.peer:
-            del self._calls[frame.n]
-            self._refuse(call.first, Punch(frame.n, link.peer))
+        rendezvous = self._rendezvous.get(frame.n)
+        if rendezvous is not None and rendezvous.second is None and rendezvous.peer == link.peer:
+            del self._rendezvous[frame.n]
+            self._refuse(rendezvous.first, Punch(frame.n, link.peer))
 
-    def _give_the_word(self, n: str, first: Link, second: Link) -> None:
+    def _send_addresses(self, n: str, first: Link, second: Link) -> None:
         """Send both peers each other's observed address at the same time.
 
         The path through the relay is never shorter than the direct one, so each peer dials before the other's SYN
@@ -138,45 +140,47 @@ class Doorkeeper:
         self.links.send(first, Punch(n, second.peer, host=second.host, port=second.ports[1]))
         self.links.send(second, Punch(n, first.peer, host=first.host, port=first.ports[1]))
 
-    def _join(self, n: str, call: _Call, second: Link) -> None:
+    def _open_circuit(self, n: str, rendezvous: _Rendezvous, second: Link) -> None:
         """Join the links of the two peers into a relay circuit."""
-        first = call.first
-        del self._calls[n]
-        are_free = all(link.end is None and link.id not in self._joined for link in (first, second))
-        if not (are_free and self._has_room(first, second)):
+        first = rendezvous.first
+        del self._rendezvous[n]
+        are_free = all(link.end is None and link.id not in self._circuit_ends for link in (first, second))
+        if not (are_free and self._make_room(first, second)):
             for link, other in ((first, second), (second, first)):
-                if link.id not in self._joined:
+                if link.id not in self._circuit_ends:
                     self._refuse(link, Punch(n, other.peer))
             return
         for link, other in ((first, second), (second, first)):
-            link.begin_talk()
-            self._joined[link.id] = other
+            link.begin_request()
+            self._circuit_ends[link.id] = other
         self.turn.counts["relays"] += 1
         # Notify only the target, which notifies the initiator, so that no data arrives before both have switched.
         self.links.send(second, Punch(n, first.peer, relay=True))
-        self.turn.connect(Relay(first.id, second.id))
+        self.turn.connect(JoinCircuit(first.id, second.id))
 
-    def _has_room(self, first: Link, second: Link) -> bool:
+    def _make_room(self, first: Link, second: Link) -> bool:
         """Return whether another circuit fits. If all slots are taken, a circuit of the host with the most may be
         closed.
         """
-        joined = [*self._joined.values()]
-        if any(sum(link.peer == newcomer.peer for link in joined) >= RELAYS_OF for newcomer in (first, second)):
+        joined = [*self._circuit_ends.values()]
+        if any(
+            sum(link.peer == newcomer.peer for link in joined) >= MAX_CIRCUITS_PER_PEER for newcomer in (first, second)
+        ):
             return False
-        if self.relays < RELAYS:
+        if self.circuit_count < MAX_CIRCUITS:
             return True
-        eldest = of_largest(first, joined)
-        if eldest is not None:
-            self.links.hang_up(eldest, Reason.TOO_MANY)
-        return eldest is not None
+        oldest = oldest_of_largest_group(first, joined)
+        if oldest is not None:
+            self.links.hang_up(oldest, Reason.TOO_MANY)
+        return oldest is not None
 
-    def lost(self, link: Link) -> None:
+    def on_link_lost(self, link: Link) -> None:
         """Close the other half of a circuit whose link has closed."""
-        other = self._joined.pop(link.id, None)
+        other = self._circuit_ends.pop(link.id, None)
         if other is not None:
-            self._joined.pop(other.id, None)
+            self._circuit_ends.pop(other.id, None)
             self.links.hang_up(other, Reason.CLOSED)
 
     def expire(self) -> None:
         """Drop the rate-limit state of idle hosts."""
-        self._asked.expire(self.turn.now)
+        self._request_rate_limit.expire(self.turn.now)

@@ -13,52 +13,52 @@ import attrs
 
 from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.directory.ranges import range_of
-from twisted_p2p.core.directory.reachability import standing_of
+from twisted_p2p.core.directory.reachability import parse_reachability
 from twisted_p2p.core.links.link import Link
-from twisted_p2p.core.turn import Turn
+from twisted_p2p.core.turn import TurnContext
 
-_SPARE = 8
+_SPARE_SLOTS = 8
 """The number of clients that a relay accepts beyond twice the average."""
 
 
 @attrs.define(eq=False, repr=False)
-class Guests:
+class RelaySlots:
     """Decides which relay clients get a slot, and which are evicted."""
 
-    turn: Turn
+    turn: TurnContext
     membership: Membership
 
-    def takes(self, guests: Sequence[Link], newcomer: Link, urgent: bool) -> bool:
+    def accepts(self, clients: Sequence[Link], newcomer: Link, urgent: bool) -> bool:
         """Return whether to accept another client. A client that has another relay is accepted only up to `share`.
 
         Args:
             urgent: The client has no relay at all.
         """
-        if len(guests) >= self.turn.config.guests_max:
-            return urgent and self.gives_way(guests, newcomer) is not None
-        return urgent or len(guests) < self.share
+        if len(clients) >= self.turn.config.guests_max:
+            return urgent and self.choose_eviction(clients, newcomer) is not None
+        return urgent or len(clients) < self.share
 
     @property
     def share(self) -> int:
         """The number of non-urgent clients to accept: twice the average per relay, plus `_SPARE_SLOTS`."""
-        where, config = self.membership.where, self.turn.config
-        return _SPARE + 2 * config.doors_target * len(where.hidden) // (where.dialable + 1)
+        where, config = self.membership.live_peers, self.turn.config
+        return _SPARE_SLOTS + 2 * config.doors_target * len(where.hidden) // (where.dialable + 1)
 
-    def gives_way(self, guests: Sequence[Link], newcomer: Link) -> Link | None:
+    def choose_eviction(self, clients: Sequence[Link], newcomer: Link) -> Link | None:
         """Return the client to evict for a newcomer without a relay, or None.
 
         Prefer a client that has another relay, then a client from a fuller address range. No client loses its last link
         to a peer that is no worse off, so evictions cannot cycle.
         """
-        spare = [link for link in guests if self._has_another(link)]
+        spare = [link for link in clients if self._has_other_relay(link)]
         if spare:
             return self.turn.rng.choice(spare)
-        counts = Counter(range_of(link.host) for link in (*guests, newcomer))
-        fullest = max(guests, key=lambda link: counts[range_of(link.host)])
+        counts = Counter(range_of(link.host) for link in (*clients, newcomer))
+        fullest = max(clients, key=lambda link: counts[range_of(link.host)])
         if counts[range_of(fullest.host)] <= counts[range_of(newcomer.host)]:
             return None
-        return self.turn.rng.choice([link for link in guests if range_of(link.host) == range_of(fullest.host)])
+        return self.turn.rng.choice([link for link in clients if range_of(link.host) == range_of(fullest.host)])
 
-    def _has_another(self, link: Link) -> bool:
+    def _has_other_relay(self, link: Link) -> bool:
         entry = self.membership.entries.get(link.peer)
-        return entry is not None and bool(self.membership.where.doors(standing_of(entry.record.more)))
+        return entry is not None and bool(self.membership.live_peers.relays_of(parse_reachability(entry.record.more)))

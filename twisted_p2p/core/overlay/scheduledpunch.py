@@ -13,26 +13,26 @@ from collections.abc import Iterable
 import attrs
 
 from twisted_p2p.core.directory.membership import Membership
-from twisted_p2p.core.directory.reachability import PUNCHES, level_of, standing_of
-from twisted_p2p.core.links.link import Purpose
-from twisted_p2p.core.links.links import Links
-from twisted_p2p.core.overlay.directlinks import TARGET, BetweenHomes
+from twisted_p2p.core.directory.reachability import PUNCH_LEVEL, level_of, parse_reachability
+from twisted_p2p.core.links.link import LinkPurpose
+from twisted_p2p.core.links.links import LinkManager
+from twisted_p2p.core.overlay.directlinks import DIRECT_LINKS_TARGET, DirectLinks
 from twisted_p2p.core.timers import Timer
-from twisted_p2p.core.turn import Turn
+from twisted_p2p.core.turn import TurnContext
 from twisted_p2p.core.wire import Record
 
-SLOT = 20
+SLOT_SECONDS = 20
 """The seconds between scheduled attempts."""
-FEW, MOST = 4, 12
+MEAN_PARTNERS, MAX_PARTNERS = 4, 12
 """The average number of peers dialled per slot in a large network, and the maximum."""
-_FIRST_PORT, _PORTS = 16_384, 16_384
+_FIRST_PORT, _PORT_COUNT = 16_384, 16_384
 """The port range, which lies below the ephemeral ports of operating systems."""
 
 _WORD, _FACTOR = 2**64, 0x9E3779B97F4A7C15
 """Fibonacci hashing takes a tenth of the time of a stronger hash, and there may be 20,000 candidates."""
 
 
-def dates(own: str, others: Iterable[str], slot: int, everyone: int) -> list[str]:
+def choose_partners(own: str, others: Iterable[str], slot: int, population: int) -> list[str]:
     """Return the peers to dial in a time slot. The choice is mutual.
 
     Two peers are paired if the leading bits of a hash of both ids and the slot are 0. A peer that knows more peers
@@ -41,60 +41,60 @@ def dates(own: str, others: Iterable[str], slot: int, everyone: int) -> list[str
     Args:
         population: The total number of peers to choose from, including those that are not wanted now.
     """
-    bits = max(0, (everyone // FEW).bit_length() - 1)
-    said = int.from_bytes(hashlib.sha256(f"p2p slot {slot}".encode()).digest()[:8], "big") ^ int(own[:16], 16)
-    hashes = {peer: (said ^ int(peer[:16], 16)) * _FACTOR % _WORD for peer in others}
+    bits = max(0, (population // MEAN_PARTNERS).bit_length() - 1)
+    seed = int.from_bytes(hashlib.sha256(f"p2p slot {slot}".encode()).digest()[:8], "big") ^ int(own[:16], 16)
+    hashes = {peer: (seed ^ int(peer[:16], 16)) * _FACTOR % _WORD for peer in others}
     chosen = [peer for peer, value in hashes.items() if value < _WORD >> bits]
-    return sorted(chosen, key=hashes.__getitem__)[:MOST]
+    return sorted(chosen, key=hashes.__getitem__)[:MAX_PARTNERS]
 
 
-def port_of(network: str, one: str, other: str, slot: int) -> int:
+def punch_port(network: str, one: str, other: str, slot: int) -> int:
     """Return the port that both peers use as source and destination in a slot."""
     text = f"p2p date\n{network}\n{min(one, other)}\n{max(one, other)}\n{slot}"
-    return _FIRST_PORT + int.from_bytes(hashlib.sha256(text.encode()).digest()[:4], "big") % _PORTS
+    return _FIRST_PORT + int.from_bytes(hashlib.sha256(text.encode()).digest()[:4], "big") % _PORT_COUNT
 
 
 @attrs.define(eq=False, repr=False)
-class Appointments:
+class PunchScheduler:
     """Runs scheduled hole punches while the peer is behind NAT and has no relay. Otherwise it runs no timer."""
 
-    turn: Turn
+    turn: TurnContext
     membership: Membership
-    links: Links
-    between_homes: BetweenHomes
+    links: LinkManager
+    direct_links: DirectLinks
     _timer: Timer | None = None
 
-    def begin(self) -> None:
+    def schedule(self) -> None:
         """Schedule the next slot if there is no relay. Call this on becoming unreachable or losing a neighbour."""
         if self._timer is None and self._is_needed:
-            self._timer = self.turn.timers.after(SLOT - self.turn.date % SLOT, self._keep)
+            self._timer = self.turn.timers.after(SLOT_SECONDS - self.turn.date % SLOT_SECONDS, self._punch)
 
     @property
     def _is_needed(self) -> bool:
-        overlay, is_hidden = self.between_homes.overlay, self.membership.standing.is_hidden
-        return self.between_homes.punching.is_able and is_hidden and not (overlay.leaving or overlay.view)
+        overlay, is_hidden = self.direct_links.overlay, self.membership.reachability.is_hidden
+        return self.direct_links.punching.is_supported and is_hidden and not (overlay.leaving or overlay.view)
 
-    def _keep(self) -> None:
+    def _punch(self) -> None:
         """Dial this slot's departed partners, and also its live partners while there are too few direct links."""
         self._timer = None
         if not self._is_needed:
             return
-        self.begin()
-        own, slot = self.membership.own.peer, round(self.turn.date / SLOT)
+        self.schedule()
+        own, slot = self.membership.own.peer, round(self.turn.date / SLOT_SECONDS)
         gone = {record.peer: record for record in self.membership.departed()}
-        there = {record.peer: record for record in self.membership.where.drawn_hidden()}
-        wanted = gone | there if self.between_homes.direct < TARGET else gone
-        active = self.between_homes.overlay.active
+        live = {record.peer: record for record in self.membership.live_peers.draw_hidden()}
+        wanted = gone | live if self.direct_links.link_count < DIRECT_LINKS_TARGET else gone
+        active = self.direct_links.overlay.active
         others = [peer for peer in wanted if peer not in active]
-        for peer in dates(own, others, slot, len(gone) + len(there)):
-            port = port_of(self.membership.network, own, peer, slot)
-            address = standing_of(wanted[peer].more).at, port
-            if self._is_elsewhere(wanted[peer]) and self.links.dials.may(address):
-                purpose = Purpose.NEIGHBOUR if own < peer else Purpose.INBOUND
-                self.links.dial_at_once(purpose, address, peer, port)
+        for peer in choose_partners(own, others, slot, len(gone) + len(live)):
+            port = punch_port(self.membership.network, own, peer, slot)
+            address = parse_reachability(wanted[peer].more).public_ip, port
+            if self._is_punchable(wanted[peer]) and self.links.dials.allows(address):
+                purpose = LinkPurpose.NEIGHBOUR if own < peer else LinkPurpose.INBOUND
+                self.links.dial_simultaneously(purpose, address, peer, port)
 
-    def _is_elsewhere(self, record: Record) -> bool:
+    def _is_punchable(self, record: Record) -> bool:
         """Return whether a peer is behind another NAT with a known address, and supports scheduled hole punching."""
-        at = standing_of(record.more).at
-        is_able = level_of(record.more) >= PUNCHES and self.links.may_connect(record)
-        return is_able and at not in ("", self.membership.where.home)
+        at = parse_reachability(record.more).public_ip
+        is_able = level_of(record.more) >= PUNCH_LEVEL and self.links.may_connect(record)
+        return is_able and at not in ("", self.membership.live_peers.public_ip)

@@ -14,9 +14,9 @@ import attrs
 from twisted_p2p.core.buckets import TokenBuckets
 from twisted_p2p.core.directory.membership import Membership
 from twisted_p2p.core.links.link import Link
-from twisted_p2p.core.links.links import Links
+from twisted_p2p.core.links.links import LinkManager
 from twisted_p2p.core.overlay.overlay import Overlay
-from twisted_p2p.core.turn import Turn
+from twisted_p2p.core.turn import TurnContext
 from twisted_p2p.core.wire import Record, Shuffle, Shuffled
 
 _WALKS_MAX = 1_000
@@ -24,7 +24,7 @@ _WALKS_MAX = 1_000
 
 
 @attrs.frozen
-class _Walk:
+class _RandomWalk:
     """A random walk that started at or passed through this peer.
 
     Attributes:
@@ -41,20 +41,20 @@ class _Walk:
 
 
 @attrs.define(eq=False, repr=False)
-class Shuffles:
+class Shuffler:
     """Starts random walks, forwards those of other peers, and responds to the walks that end here."""
 
-    turn: Turn
+    turn: TurnContext
     membership: Membership
-    links: Links
+    links: LinkManager
     overlay: Overlay
-    _walks: dict[str, _Walk] = attrs.field(factory=dict)
-    _ration: TokenBuckets = attrs.field(init=False)
+    _walks: dict[str, _RandomWalk] = attrs.field(factory=dict)
+    _rate_limit: TokenBuckets = attrs.field(init=False)
     """The rate limit on walks from each neighbour."""
 
     def __attrs_post_init__(self) -> None:
         config = self.turn.config
-        self._ration = TokenBuckets(config.walks_burst, config.walks_interval)
+        self._rate_limit = TokenBuckets(config.walks_burst, config.walks_interval)
 
     def start(self) -> None:
         """Schedule the next shuffle, unless the directory is complete."""
@@ -63,7 +63,7 @@ class Shuffles:
 
     def _shuffle(self) -> None:
         self.start()
-        self._ration.expire(self.turn.now)
+        self._rate_limit.expire(self.turn.now)
         config, active = self.turn.config, self.overlay.view
         if not active:
             return
@@ -71,26 +71,32 @@ class Shuffles:
         near = [link.record for link in active if link is not to and link.record is not None]
         near = self.turn.rng.sample(near, min(config.shuffle_active, len(near)))
         nodes = [self.membership.own, *near, *self._passive(config.shuffle_passive)]
-        self._go(self._new(), None, to, config.shuffle_hops, nodes)
+        self._send_walk(self._new_walk_id(), None, to, config.shuffle_hops, nodes)
 
-    def enter(self) -> None:
+    def start_join_walks(self) -> None:
         """After joining, start walks that find neighbours and spread our record along their paths."""
         active = self.overlay.view
         if self.membership.is_sample and active:
             for _ in range(self.overlay.target):
                 to = self.turn.rng.choice(active)
-                self._go(self._new(), None, to, self.turn.config.shuffle_hops, [self.membership.own], enters=True)
+                self._send_walk(
+                    self._new_walk_id(), None, to, self.turn.config.shuffle_hops, [self.membership.own], enters=True
+                )
 
-    def _new(self) -> str:
+    def _new_walk_id(self) -> str:
         return f"{self.turn.rng.getrandbits(128):032x}"
 
     def _passive(self, number: int) -> list[Record]:
         """Return up to `number` random records of non-neighbours."""
-        passive = (record for record in self.membership.where.drawn() if record.peer not in self.overlay.active)
+        passive = (
+            record for record in self.membership.live_peers.draw_reachable() if record.peer not in self.overlay.active
+        )
         return list(islice(passive, number))
 
-    def _go(self, walk: str, back: Link | None, to: Link, hops: int, nodes: list[Record], enters: bool = False) -> None:
-        self._walks[walk] = _Walk(back, to, len(nodes), enters)
+    def _send_walk(
+        self, walk: str, back: Link | None, to: Link, hops: int, nodes: list[Record], enters: bool = False
+    ) -> None:
+        self._walks[walk] = _RandomWalk(back, to, len(nodes), enters)
         if len(self._walks) > _WALKS_MAX:
             del self._walks[next(iter(self._walks))]
         self.links.send(to, Shuffle(walk, hops, nodes))
@@ -98,18 +104,18 @@ class Shuffles:
     def on_shuffle(self, link: Link, frame: Shuffle) -> None:
         """Forward a walk, or end it here if its hops are used up, it has no other link, or it has looped."""
         now = self.turn.now
-        if not (link.is_neighbour and self.membership.is_sample and self._ration.try_take(link.peer, now)):
+        if not (link.is_neighbour and self.membership.is_sample and self._rate_limit.try_take(link.peer, now)):
             self.turn.counts["walks_refused"] += 1
             return
         others = [other for other in self.overlay.view if other is not link]
         hops = min(frame.hops, self.turn.config.shuffle_hops)
         if hops > 1 and others and frame.walk not in self._walks:
-            self._go(frame.walk, link, self.turn.rng.choice(others), hops - 1, frame.nodes)
+            self._send_walk(frame.walk, link, self.turn.rng.choice(others), hops - 1, frame.nodes)
             if hops == self.turn.config.shuffle_hops // 2:
-                self._take_in(link, frame.nodes[:1])
+                self._merge(link, frame.nodes[:1])
         else:
             self.links.send(link, Shuffled(frame.walk, [self.membership.own, *self._passive(len(frame.nodes))]))
-            self._take_in(link, frame.nodes)
+            self._merge(link, frame.nodes)
 
     def on_shuffled(self, link: Link, frame: Shuffled) -> None:
         """Handle the response to a walk, or forward it towards the initiator."""
@@ -119,7 +125,7 @@ class Shuffles:
             return
         del self._walks[frame.walk]
         if walk.back is None:
-            self._take_in(link, frame.nodes[: walk.size + 1])
+            self._merge(link, frame.nodes[: walk.size + 1])
             if walk.enters:
                 end = self.membership.entries.get(frame.nodes[0].peer) if frame.nodes else None
                 if end is not None:
@@ -127,7 +133,7 @@ class Shuffles:
         else:
             self.links.send(walk.back, frame)
 
-    def _take_in(self, link: Link, nodes: list[Record]) -> None:
+    def _merge(self, link: Link, nodes: list[Record]) -> None:
         """Merge records. The neighbour only forwarded them, so it is not penalised for bad signatures."""
         for record in nodes:
             if not self.membership.merge([record], source=link.peer):

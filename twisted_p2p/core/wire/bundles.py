@@ -10,11 +10,11 @@ import msgspec
 from msgspec import Meta, Struct
 
 from twisted_p2p.core.interfaces import Stream
-from twisted_p2p.core.wire.depth import DEPTH, is_deep
+from twisted_p2p.core.wire.depth import BUNDLE_DEPTH, exceeds_depth
 from twisted_p2p.core.wire.fields import TOPIC_MAX, MessageId, Number, PeerId, Seq, Signature
 
 _BODY = b'"messages":'
-BUNDLE = b'{"title":"#BROADCAST",'
+BUNDLE_PREFIX = b'{"title":"#BROADCAST",'
 """The prefix of every bundle."""
 GROUP_ID = slice(7, 71)
 """The position of the id in an encoded group."""
@@ -26,8 +26,8 @@ _END = ord("}")
 _NOTHING = msgspec.Raw(b"null")
 _raw = msgspec.json.Decoder(msgspec.Raw).decode
 _split = msgspec.json.Decoder(list[msgspec.Raw]).decode
-_head = re.compile(
-    BUNDLE
+_match_header = re.compile(
+    BUNDLE_PREFIX
     + rb'"origin":"([0-9a-f]{64})","epoch":(0|[1-9][0-9]{0,15}),"seq":([1-9][0-9]{0,15}),"sig":"([0-9a-f]{128})",'
     + _BODY
 ).match
@@ -89,7 +89,7 @@ def read_bundle(line: bytes) -> Broadcast:
 
 def signature_of(line: bytes) -> str:
     """Return the signature of a previously verified bundle."""
-    head = _head(line)
+    head = _match_header(line)
     return "" if head is None else head.group(4).decode()
 
 
@@ -100,7 +100,7 @@ def groups_of(line: bytes) -> list[bytes]:
 
 def decode_bundle(line: bytes) -> Broadcast:
     """Decode a bundle. A regular expression reads the header: it is faster than JSON, and enforces canonical form."""
-    head = _head(line)
+    head = _match_header(line)
     if head is None or line[-1] != _END:
         raise BadFrame("the bundle is not canonically encoded")
     origin, epoch, seq, sig = head.groups()
@@ -109,7 +109,9 @@ def decode_bundle(line: bytes) -> Broadcast:
         raise BadFrame("the bundle's epoch or sequence number is too large")
     body = memoryview(line)[head.end() : -1]  # zero-copy: delivered messages share the bytes that the log keeps
     try:
-        messages = _checked(body) if len(line) <= 2 * DEPTH or not is_deep(line, DEPTH) else _NOTHING
+        messages = (
+            _validate_json(body) if len(line) <= 2 * BUNDLE_DEPTH or not exceeds_depth(line, BUNDLE_DEPTH) else _NOTHING
+        )
     except msgspec.DecodeError:
         messages = _NOTHING
     if messages is _NOTHING or len(messages) != len(body):
@@ -117,7 +119,7 @@ def decode_bundle(line: bytes) -> Broadcast:
     return Broadcast(origin.decode(), stream_epoch, number, sig.decode(), messages)
 
 
-def _checked(body: memoryview) -> msgspec.Raw:
+def _validate_json(body: memoryview) -> msgspec.Raw:
     """Validate and return the JSON text with which `body` starts. This takes 33 bytes of stack per nesting level.
 
     Raises:
@@ -128,7 +130,7 @@ def _checked(body: memoryview) -> msgspec.Raw:
     except RecursionError:
         # Python up to 3.11 applies the low recursion limit here. All Python versions must accept the same bundles.
         limit = sys.getrecursionlimit()
-        sys.setrecursionlimit(limit + DEPTH)
+        sys.setrecursionlimit(limit + BUNDLE_DEPTH)
         try:
             return _raw(body)
         finally:

@@ -8,20 +8,20 @@ from typing import Any
 import msgspec
 from msgspec import Struct
 
-from twisted_p2p.core.wire.bundles import BUNDLE, BadFrame, Broadcast, decode_bundle
-from twisted_p2p.core.wire.depth import FRAME_DEPTH, is_deep
+from twisted_p2p.core.wire.bundles import BUNDLE_PREFIX, BadFrame, Broadcast, decode_bundle
+from twisted_p2p.core.wire.depth import FRAME_DEPTH, exceeds_depth
 from twisted_p2p.core.wire.frames import Frame
 
 
-class _Titled(Struct, frozen=True):
+class _TitleOnly(Struct, frozen=True):
     title: str
 
 
-TALK = b'{"title":"#ASK",', b'{"title":"#ANSWER",', b'{"title":"#CANCEL",'
+DIRECT_PREFIXES = b'{"title":"#ASK",', b'{"title":"#ANSWER",', b'{"title":"#CANCEL",'
 """The prefixes of the direct message frames, as our encoder writes them."""
 _encoder = msgspec.json.Encoder()
 _decoder: msgspec.json.Decoder[Frame] = msgspec.json.Decoder(Frame)
-_titled = msgspec.json.Decoder(_Titled)
+_titled = msgspec.json.Decoder(_TitleOnly)
 _UNREADABLE = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
 TITLES = frozenset(str(kind.__struct_config__.tag) for kind in Frame.__args__)
 
@@ -38,9 +38,9 @@ def decode(line: bytes) -> Frame | None:
         BadFrame: The line is not a JSON object with a title, does not match its title's schema, has a duplicate key, or
             is nested too deeply.
     """
-    if line.startswith(BUNDLE):
+    if line.startswith(BUNDLE_PREFIX):
         return decode_bundle(line)
-    if is_deep(line, FRAME_DEPTH):
+    if exceeds_depth(line, FRAME_DEPTH):
         raise BadFrame("the frame is nested too deeply")
     frame: Frame | None
     try:
@@ -56,25 +56,25 @@ def decode(line: bytes) -> Frame | None:
     if isinstance(frame, Broadcast):
         raise BadFrame("the bundle is not canonically encoded")
     if _encoder.encode(frame) != line:
-        _check_names(line)
+        _check_duplicate_keys(line)
     return frame
 
 
-def _check_names(line: bytes) -> None:
+def _check_duplicate_keys(line: bytes) -> None:
     """Reject duplicate keys, because decoders disagree on which of the two values counts.
 
     This costs about as much as decoding. It is skipped for lines that equal our encoder's output, which has no
     duplicates, and for bundles, whose encoding is checked anyway.
     """
     try:
-        _names.decode(line.decode())
+        _key_checker.decode(line.decode())
     except ValueError as error:
         raise BadFrame(str(error)) from None
 
 
-def _distinct(pairs: list[tuple[str, Any]]) -> None:
+def _reject_duplicates(pairs: list[tuple[str, Any]]) -> None:
     if len({name for name, _ in pairs}) < len(pairs):
         raise ValueError("an object has a duplicate key")
 
 
-_names = json.JSONDecoder(object_pairs_hook=_distinct, parse_int=str, parse_float=str)
+_key_checker = json.JSONDecoder(object_pairs_hook=_reject_duplicates, parse_int=str, parse_float=str)

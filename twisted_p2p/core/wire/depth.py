@@ -4,38 +4,38 @@ from __future__ import annotations
 
 from itertools import accumulate
 
-FRAME_DEPTH, DEPTH = 500, 1_500
+FRAME_DEPTH, BUNDLE_DEPTH = 500, 1_500
 """The maximum nesting depth of arrays and objects in a frame, and in a bundle.
 
 Python 3.12 and 3.13 decode 9,999 levels, at up to 470 bytes of stack each, so 2,200 levels crash a thread with a 1 MiB
 stack. A lower limit would require more bundles to be scanned.
 """
-_FEW = 8
-_BRACKETS, _ALL_ELSE = bytes.maketrans(b"{}", b"[]"), bytes({*range(256)} - {*b'[]{}"'})
+_SHALLOW_DEPTH = 8
+_BRACKETS, _OTHER_BYTES = bytes.maketrans(b"{}", b"[]"), bytes({*range(256)} - {*b'[]{}"'})
 _STEPS = {ord("["): 1, ord("]"): -1}
 
 
-def is_deep(text: bytes, most: int) -> bool:
+def exceeds_depth(text: bytes, max_depth: int) -> bool:
     """Return whether arrays and objects are nested deeper than `max_depth`, up to the point where the JSON is invalid.
 
     Most lines have few brackets, or none outside their strings. Those cases are detected at almost no cost.
     """
-    if len(text) <= 2 * most or not (_has_many(text, b"[") or _has_many(text, b"{")):
+    if len(text) <= 2 * max_depth or not (_has_many(text, b"[") or _has_many(text, b"{")):
         return False
-    if text.count(b"[") + text.count(b"{") <= most:
+    if text.count(b"[") + text.count(b"{") <= max_depth:
         return False
     if b"\\" in text:
         text = text.replace(b"\\\\", b"").replace(b'\\"', b"")
-    brackets = b"".join(text.translate(_BRACKETS, _ALL_ELSE).replace(b'""', b"").split(b'"')[::2])
-    for _ in range(_FEW):
+    brackets = b"".join(text.translate(_BRACKETS, _OTHER_BYTES).replace(b'""', b"").split(b'"')[::2])
+    for _ in range(_SHALLOW_DEPTH):
         brackets = brackets.replace(b"[]", b"")
-    return max(accumulate(map(_STEPS.__getitem__, brackets)), default=0) + _FEW > most
+    return max(accumulate(map(_STEPS.__getitem__, brackets)), default=0) + _SHALLOW_DEPTH > max_depth
 
 
 def _has_many(text: bytes, mark: bytes) -> bool:
-    place = -1
-    for _ in range(_FEW):
-        place = text.find(mark, place + 1)
-        if place < 0:
+    offset = -1
+    for _ in range(_SHALLOW_DEPTH):
+        offset = text.find(mark, offset + 1)
+        if offset < 0:
             return False
     return True

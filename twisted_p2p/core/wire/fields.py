@@ -19,16 +19,16 @@ Seq = Annotated[int, Meta(ge=1, lt=2**52)]
 Count = Annotated[int, Meta(ge=1, le=2**52)]
 Port = Annotated[int, Meta(ge=1, le=PORT_MAX)]
 Host = Annotated[str, Meta(pattern=HOST_PATTERN)]
-Word = Annotated[str, Meta(pattern=r"^[a-z0-9-]{1,40}\Z")]
+ReasonCode = Annotated[str, Meta(pattern=r"^[a-z0-9-]{1,40}\Z")]
 Hash = Annotated[str, Meta(pattern=r"^[0-9a-f]{16}\Z")]
-Admission = Annotated[str, Meta(pattern=r"^(?:[0-9a-f]{64})?\Z")]
+AdmissionProof = Annotated[str, Meta(pattern=r"^(?:[0-9a-f]{64})?\Z")]
 """Proof that the sender has a network key (see `links.access`); "" if it has none."""
-Seen = Annotated[str, Meta(pattern=r"^[0-9A-Za-z._:%-]{0,253}\Z")]
+ObservedHost = Annotated[str, Meta(pattern=r"^[0-9A-Za-z._:%-]{0,253}\Z")]
 """The receiver's address as the sender observes it; "" if unknown."""
 MORE_MAX = 512
 """The maximum length of a record's `more` field (its metadata), in characters."""
 NetworkName = Annotated[str, Meta(pattern=r"^[!-~]{1,64}\Z")]
-Bucket = Annotated[int, Meta(ge=0, lt=256)]
+BucketIndex = Annotated[int, Meta(ge=0, lt=256)]
 Position = tuple[PeerId, Number, Count]
 """A position in a stream: (origin, epoch, the next expected seq)."""
 TOPIC_MAX = 64

@@ -12,19 +12,19 @@ from twisted_p2p.core.hosts import PORT_MAX
 from twisted_p2p.core.wire.bundles import Broadcast
 from twisted_p2p.core.wire.fields import (
     TOPIC_MAX,
-    Admission,
-    Bucket,
+    AdmissionProof,
+    BucketIndex,
     Count,
     Hash,
     NetworkName,
     Nonce,
     Number,
+    ObservedHost,
     PeerId,
     Position,
-    Seen,
+    ReasonCode,
     Seq,
     Signature,
-    Word,
 )
 from twisted_p2p.core.wire.signed import Claim, Record
 
@@ -40,8 +40,8 @@ class Hello(Struct, frozen=True, tag_field="title", tag="#HELLO"):
     nonce: Nonce
     baseline: bool = False
     sample: bool = False
-    admission: Admission = ""
-    seen: Seen = ""
+    admission: AdmissionProof = ""
+    seen: ObservedHost = ""
     intended: bool | msgspec.UnsetType = msgspec.UNSET
 
 
@@ -49,13 +49,13 @@ class Proof(Struct, frozen=True, tag_field="title", tag="#PROOF"):
     """The second frame in each direction: the signature of `proof_bytes`."""
 
     sig: Signature
-    admission: Admission = ""
+    admission: AdmissionProof = ""
 
 
 class Bye(Struct, frozen=True, tag_field="title", tag="#BYE"):
     """Gives the reason why the sender is closing the link."""
 
-    reason: Word
+    reason: ReasonCode
 
 
 class Ping(Struct, frozen=True, tag_field="title", tag="#PING"):
@@ -91,7 +91,7 @@ class Punch(Struct, frozen=True, omit_defaults=True, tag_field="title", tag="#PU
     peer: PeerId
     relay: bool = False
     neighbour: bool = False
-    host: Seen = ""
+    host: ObservedHost = ""
     port: Annotated[int, Meta(ge=0, le=PORT_MAX)] = 0
 
 
@@ -247,7 +247,7 @@ class Positions(Struct, frozen=True, tag_field="title", tag="#POSITIONS"):
     """
 
     streams: Annotated[list[Position], Meta(max_length=4000)]
-    buckets: Annotated[list[Bucket], Meta(max_length=256)] = []
+    buckets: Annotated[list[BucketIndex], Meta(max_length=256)] = []
     more: bool = False
 
 
@@ -318,17 +318,17 @@ class Cancel(Struct, frozen=True, tag_field="title", tag="#CANCEL"):
 
 # --- waves: receipts and scatter-gather requests
 
-MARK = 8
+SIGNATURE_PREFIX_LENGTH = 8
 """The number of signature digits that distinguish two bundles with the same seq, which occur only in a fork."""
-Place = tuple[PeerId, Number, Seq, Annotated[str, Meta(pattern=rf"^[0-9a-f]{{{MARK}}}\Z")]]
+BundleRef = tuple[PeerId, Number, Seq, Annotated[str, Meta(pattern=rf"^[0-9a-f]{{{SIGNATURE_PREFIX_LENGTH}}}\Z")]]
 """Identifies a bundle: (origin, epoch, seq, the first digits of its signature)."""
 NAMES_MAX = 400_000
 """The maximum length of a list of short peer ids in one frame, in characters."""
-Names = Annotated[str, Meta(pattern=r"^[0-9A-Za-z_-]*\Z", max_length=NAMES_MAX)]
+ShortPeerIds = Annotated[str, Meta(pattern=r"^[0-9A-Za-z_-]*\Z", max_length=NAMES_MAX)]
 """A list of peers, each as the first 48 bits of its id, encoded in 8 characters."""
 
 
-QUESTION_MAX, REPLY_MAX = 16 * 1024, 4 * 1024
+INQUIRY_MAX, REPLY_MAX = 16 * 1024, 4 * 1024
 """The maximum JSON size in bytes of a scatter-gather request, and of each response."""
 Reply = tuple[PeerId, msgspec.Raw, Signature]
 """A response to a scatter-gather request. The responder signs `reply_bytes`."""
@@ -356,7 +356,7 @@ class Wave(Struct, frozen=True, omit_defaults=True, tag_field="title", tag="#WAV
 
     wave: Hash
     wait: Annotated[float, Meta(ge=0, le=60)]
-    has: Place | None = None
+    has: BundleRef | None = None
     all: bool = False
     question: Inquiry | None = None
     repeats: Hash | None = None
@@ -374,8 +374,8 @@ class Echo(Struct, frozen=True, omit_defaults=True, tag_field="title", tag="#ECH
     """
 
     wave: Hash
-    peers: Names = ""
-    lost: Names = ""
+    peers: ShortPeerIds = ""
+    lost: ShortPeerIds = ""
     more: bool = False
     answers: Annotated[list[Reply], Meta(max_length=20_000)] = []
     cut: bool = False
@@ -396,7 +396,7 @@ class Returned(Struct, frozen=True, omit_defaults=True, tag_field="title", tag="
     """
 
     to: PeerId
-    reason: Word | None = None
+    reason: ReasonCode | None = None
 
 
 Frame = (

@@ -54,9 +54,9 @@ def claim_bytes(network: str, peer: str, incarnation: int, accuser: str, time: i
     return _text("p2p claim", network, peer, incarnation, accuser, time)
 
 
-def proof_bytes(network: str, prover: str, judge: str, judges_nonce: str, provers_nonce: str) -> bytes:
+def proof_bytes(network: str, prover: str, verifier: str, verifier_nonce: str, prover_nonce: str) -> bytes:
     """Return the bytes that `prover` signs to prove possession of its key to `verifier`, on one link."""
-    return _text("p2p proof", network, prover, judge, judges_nonce, provers_nonce)
+    return _text("p2p proof", network, prover, verifier, verifier_nonce, prover_nonce)
 
 
 def inquiry_bytes(network: str, peer: str, wave: str, topic: str, value: bytes) -> bytes:
@@ -78,14 +78,14 @@ def bundle_bytes(network: str, origin: str, epoch: int, seq: int, messages: byte
     return _text("p2p bundle", network, origin, epoch, seq, sha256(messages).hexdigest())
 
 
-def letter_head(network: str, life: int, own_life: int) -> bytes:
+def relayed_header(network: str, recipient_run_id: int, sender_run_id: int) -> bytes:
     """Return the inner header of a relayed message, which binds it to one run of its recipient and of its sender."""
-    return _text("p2p letter", network, life, own_life, "")
+    return _text("p2p letter", network, recipient_run_id, sender_run_id, "")
 
 
-def read_letter(network: str, text: bytes) -> tuple[int, int, bytes]:
+def parse_relayed(network: str, text: bytes) -> tuple[int, int, bytes]:
     """Return the recipient's run id, the sender's run id and the line of a relayed message. Raises ValueError."""
-    kind, name, life, own_life, line = text.split(b"\n", 4)
+    kind, name, recipient_run_id, sender_run_id, line = text.split(b"\n", 4)
     if (kind, name) != (b"p2p letter", network.encode()):
         raise ValueError("the relayed message belongs to another network")
-    return int(life), int(own_life), line
+    return int(recipient_run_id), int(sender_run_id), line

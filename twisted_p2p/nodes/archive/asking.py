@@ -16,16 +16,23 @@ from twisted_p2p.nodes.archive.pages import (
     RANGES_MAX,
     ROLES,
     TOPIC,
-    Answer,
-    Held,
-    read_answer,
-    read_held,
+    InventoryReply,
+    PageBlock,
+    read_block,
+    read_inventory,
     unpack,
 )
-from twisted_p2p.nodes.archive.ranges import HELD_BUNDLES, HELD_RANGES, Place, Range, are_within, split
-from twisted_p2p.nodes.files.waiting import in_steps, pause
-from twisted_p2p.nodes.pull.failures import BadReply, Unavailable, Unsupported
-from twisted_p2p.nodes.pull.job import Job
+from twisted_p2p.nodes.archive.ranges import (
+    MAX_INVENTORY_BUNDLES,
+    MAX_INVENTORY_RANGES,
+    BundlePosition,
+    BundleRange,
+    are_within,
+    split,
+)
+from twisted_p2p.nodes.files.waiting import pause, run_in_steps
+from twisted_p2p.nodes.pull.failures import BadReply, Unavailable, UnsupportedRequest
+from twisted_p2p.nodes.pull.job import PullJob
 from twisted_p2p.nodes.pull.source import Source
 from twisted_p2p.nodes.pull.sources import PAGE_MAX
 from twisted_p2p.nodes.wireerrors import ARCHIVE_BAD_REQUEST
@@ -33,7 +40,7 @@ from twisted_p2p.nodes.wireerrors import ARCHIVE_BAD_REQUEST
 if TYPE_CHECKING:
     from twisted_p2p.nodes.node import Node
 
-JOB = Job(ARCHIVE, "history", TOPIC, refusals={ARCHIVE_BAD_REQUEST: Unsupported}, is_serial=True, hedge=4.0)
+JOB = PullJob(ARCHIVE, "history", TOPIC, refusals={ARCHIVE_BAD_REQUEST: UnsupportedRequest}, is_serial=True, hedge=4.0)
 """Hedging waits for twice the time that a page should take, because another archive has to start at its first page."""
 RANGE_BYTES = 100
 """The size of one range in an inventory, roughly."""
@@ -42,23 +49,23 @@ CHANGES_MAX = 3
 _STEP = 50
 """The number of signatures that are verified in one turn of the event loop."""
 
-Signed = tuple[bytes, Bundle]
+SignedBundle = tuple[bytes, Bundle]
 """The signed line of a bundle, and the decoded bundle."""
 
 
-def place_of(signed: Signed) -> Place:
+def position_of(signed: SignedBundle) -> BundlePosition:
     """Return the origin, epoch and seq of a bundle, which order it among all streams."""
     bundle = signed[1]
     return bundle.origin, bundle.epoch, bundle.seq
 
 
-def size_of(bundles: Sequence[Signed]) -> int:
+def size_of(bundles: Sequence[SignedBundle]) -> int:
     """Return the total size of the signed lines, in bytes."""
     return sum(len(line) for line, _ in bundles)
 
 
 @attrs.define(eq=False, repr=False)
-class Asker:
+class ArchiveClient:
     """The client side of the archive protocol, for the work functions of the puller. Requests raise SourceError."""
 
     node: Node
@@ -71,7 +78,7 @@ class Asker:
         peers = [record.peer for record in self.node.shell.core.membership.others() if ARCHIVE in record.more]
         return [peer for peer in peers if ARCHIVE in self.node.about(peer).get(ROLES, "").split(",")]
 
-    async def page(self, source: Source, after: int) -> tuple[list[Signed], Answer]:
+    async def page(self, source: Source, after: int) -> tuple[list[SignedBundle], PageBlock]:
         """Fetch a page of the bundles after number `after`, in the order in which the archive stored them."""
         count = self._page_count(source)
         bundles, answer = await self._bundles(source, {"after": after} | ({"until": after + count} if count else {}))
@@ -84,7 +91,7 @@ class Asker:
             raise BadReply("a page that does not advance")
         return bundles, answer
 
-    async def part(self, source: Source, ranges: Sequence[Range]) -> tuple[list[Signed], list[Range]]:
+    async def part(self, source: Source, ranges: Sequence[BundleRange]) -> tuple[list[SignedBundle], list[BundleRange]]:
         """Fetch a page of bundles from `ranges`. Return them in order, with the ranges that remain to be requested."""
         count = self._page_count(source)
         if count:
@@ -95,30 +102,32 @@ class Asker:
             # Small steps through a long range that the archive lacks would never end.
         return await self._part(source, ranges)
 
-    async def _part(self, source: Source, ranges: Sequence[Range]) -> tuple[list[Signed], list[Range]]:
+    async def _part(
+        self, source: Source, ranges: Sequence[BundleRange]
+    ) -> tuple[list[SignedBundle], list[BundleRange]]:
         asked, rest = ranges[:RANGES_MAX], list(ranges[RANGES_MAX:])
         bundles, answer = await self._bundles(source, {"ranges": msgspec.to_builtins(asked)})
-        places = [place_of(each) for each in bundles]
+        positions = [position_of(each) for each in bundles]
         left = list(asked[answer.last :])
         # The page may include bundles of the first unfinished range, but of no later range.
-        if not are_within(places, asked[: answer.last + 1]) or (left and not places):
+        if not are_within(positions, asked[: answer.last + 1]) or (left and not positions):
             raise BadReply("other bundles than the requested ones")
-        if left and places[-1] >= left[0][:3]:
-            left[0] = left[0]._replace(first=places[-1][2] + 1)
+        if left and positions[-1] >= left[0][:3]:
+            left[0] = left[0]._replace(first=positions[-1][2] + 1)
         return bundles, [each for each in left if each.size > 0] + rest
 
-    async def held(self, source: Source) -> AsyncIterator[list[Range]]:
+    async def inventory(self, source: Source) -> AsyncIterator[list[BundleRange]]:
         """Yield the archive's inventory as ordered batches of ranges. Raises UnsupportedRequest for the oldest
         archives.
         """
         behind, is_end = ("", 0, 0), False
         while not is_end:
             try:
-                held = read_held(await source.ask({"behind": behind}, Held), behind)
+                held = read_inventory(await source.ask({"behind": behind}, InventoryReply), behind)
             except ValueError as error:
                 raise BadReply(str(error)) from None
             # Only a full batch has a successor, so an archive cannot prolong the listing with small batches.
-            is_end = len(held) < HELD_RANGES and sum(each.size for each in held) < HELD_BUNDLES
+            is_end = len(held) < MAX_INVENTORY_RANGES and sum(each.size for each in held) < MAX_INVENTORY_BUNDLES
             if held:
                 yield held
                 behind = held[-1].origin, held[-1].epoch, held[-1].last
@@ -127,46 +136,46 @@ class Asker:
         """Return the number of bundles to request; 0 leaves the page size to the archive."""
         return 0 if source.page_size >= PAGE_MAX else max(1, int(source.page_size / self._bundle_bytes))
 
-    async def _bundles(self, source: Source, question: dict[str, Any]) -> tuple[list[Signed], Answer]:
+    async def _bundles(self, source: Source, request: dict[str, Any]) -> tuple[list[SignedBundle], PageBlock]:
         """Fetch a page, which may take several responses, and verify the signature of each bundle."""
         changes = 0
         # The work function is not restarted, because it would report the same progress again.
-        while (page := await self._try_bundles(source, question, changes < CHANGES_MAX)) is None:
+        while (page := await self._try_bundles(source, request, changes < CHANGES_MAX)) is None:
             changes += 1
             source.on_failure(Unavailable("the page changed during the transfer"))
             await pause(self.node.shell.clock, source.next_retry_delay())
         return page
 
     async def _try_bundles(
-        self, source: Source, question: dict[str, Any], counts_blocks: bool
-    ) -> tuple[list[Signed], Answer] | None:
+        self, source: Source, request: dict[str, Any], counts_blocks: bool
+    ) -> tuple[list[SignedBundle], PageBlock] | None:
         """Transfer a page once. Return None if it has changed meanwhile."""
         try:
-            answer, data = read_answer(await source.ask(question, Answer))
+            answer, data = read_block(await source.ask(request, PageBlock))
             packed = bytearray(data)
-            if "after" in question:
-                question = question | {"until": answer.last}
+            if "after" in request:
+                request = request | {"until": answer.last}
             while len(packed) < answer.size:
                 if counts_blocks and len(data) >= BLOCK:
                     # A block can't be verified alone. This keeps a slow link from timing out within a long page, and
                     # is too little to postpone hedging.
                     source.progress(1)
-                more, data = read_answer(await source.ask(question | {"begin": len(packed)}, Answer))
+                more, data = read_block(await source.ask(request | {"begin": len(packed)}, PageBlock))
                 if more.size != answer.size:
                     return None
                 if not data:
                     raise ValueError("a truncated page")
                 packed += data
-            bundles: list[Signed] = await in_steps(self.node.shell.clock, self._checked(unpack(bytes(packed))))
+            bundles: list[SignedBundle] = await run_in_steps(self.node.shell.clock, self._verify(unpack(bytes(packed))))
         except (BadFrame, ValueError) as error:
             raise BadReply(str(error)) from None
         if bundles:
             self._bundle_bytes = len(packed) * 4 / 3 / len(bundles)  # in Base64
         return bundles, answer
 
-    def _checked(self, lines: Sequence[bytes]) -> Generator[None, None, list[Signed]]:
+    def _verify(self, lines: Sequence[bytes]) -> Generator[None, None, list[SignedBundle]]:
         """Decode the lines and verify their signatures, yielding between batches. Raises ValueError, BadFrame."""
-        spread, found = self.node.shell.core.spread, list[Signed]()
+        spread, found = self.node.shell.core.eager_push, list[SignedBundle]()
         for number, line in enumerate(lines, 1):
             frame = decode_bundle(line)
             data = bundle_bytes(spread.network, *frame.stream, frame.seq, frame.messages)

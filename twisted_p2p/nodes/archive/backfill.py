@@ -12,13 +12,13 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from twisted_p2p.errors import P2PError
-from twisted_p2p.nodes.archive.asking import JOB, RANGE_BYTES, Asker, Signed, size_of
-from twisted_p2p.nodes.archive.database import Database
-from twisted_p2p.nodes.archive.worker import Call
+from twisted_p2p.nodes.archive.asking import JOB, RANGE_BYTES, ArchiveClient, SignedBundle, size_of
+from twisted_p2p.nodes.archive.database import ArchiveDatabase
+from twisted_p2p.nodes.archive.worker import BlockingCall
 from twisted_p2p.nodes.messages import Message
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.pull.failures import BadReply
-from twisted_p2p.nodes.pull.job import Job, Obtained, Unknown
+from twisted_p2p.nodes.pull.job import Obtained, PullJob, Unknown
 from twisted_p2p.nodes.pull.source import Source
 
 START_DELAY = 60.0
@@ -39,7 +39,7 @@ _log = Logger(namespace="p2p")
 
 
 @attrs.define(eq=False)
-class Mender:
+class ArchiveBackfill:
     """Compares this archive with each other archive, periodically and independently, so that none blocks the rest.
 
     Args:
@@ -47,16 +47,16 @@ class Mender:
     """
 
     node: Node
-    database: Database
-    call: Call
-    _asker: Asker = attrs.field(init=False)
+    database: ArchiveDatabase
+    call: BlockingCall
+    _asker: ArchiveClient = attrs.field(init=False)
     _due: dict[str, float] = attrs.field(factory=dict, init=False)
     """When each archive is compared next. An archive that is not listed is due."""
     _running: dict[str, Deferred[Any]] = attrs.field(factory=dict, init=False)
     _timer: IDelayedCall | None = attrs.field(default=None, init=False)
 
     def __attrs_post_init__(self) -> None:
-        self._asker = Asker(self.node)
+        self._asker = ArchiveClient(self.node)
 
     def start(self, delay: float = START_DELAY) -> None:
         """Start the periodic checks after `delay` seconds."""
@@ -115,7 +115,7 @@ class Mender:
     async def _compare(self, source: Source) -> int:
         """Store the bundles that the source has and this archive lacks, and return their number."""
         count = 0
-        async for held in self._asker.held(source):
+        async for held in self._asker.inventory(source):
             left = await self.call(partial(self.database.lacking, held))
             if left != held:
                 # The inventory advances through bundles that are stored here, so this kind of progress is finite.
@@ -132,11 +132,11 @@ class Mender:
         return count
 
 
-def _job_for(archive: str) -> Job:
+def _job_for(archive: str) -> PullJob:
     return attrs.evolve(JOB, name=f"repair from {archive[:8]}")
 
 
-def _as_line(signed: Signed) -> Message:
+def _as_line(signed: SignedBundle) -> Message:
     """Convert a bundle to the form that `Node.lines` returns."""
     line, bundle = signed
     return Message(line, 0.0, bundle.origin, bundle.epoch, bundle.seq, "", replayed=True)

@@ -12,15 +12,35 @@ import msgspec
 
 from twisted_p2p.core.actions import Gap
 from twisted_p2p.errors import P2PError
-from twisted_p2p.nodes.archive.drivers import DatabaseAway, Driver, WrongDatabase, driver_of, sqlite_driver
-from twisted_p2p.nodes.archive.ranges import HELD_BUNDLES, HELD_RANGES, Place, Range, subtract
+from twisted_p2p.nodes.archive.drivers import (
+    DatabaseDriver,
+    DatabaseUnavailable,
+    WrongDatabase,
+    driver_of,
+    sqlite_driver,
+)
+from twisted_p2p.nodes.archive.ranges import (
+    MAX_INVENTORY_BUNDLES,
+    MAX_INVENTORY_RANGES,
+    BundlePosition,
+    BundleRange,
+    subtract,
+)
 from twisted_p2p.nodes.archive.rows import rows_of
 from twisted_p2p.nodes.archive.schema import SQLITE
 from twisted_p2p.nodes.messages import Message
 
-__all__ = ["Database", "DatabaseAway", "OtherCopy", "Page", "WrongDatabase", "open_database", "open_sqlite"]
+__all__ = [
+    "ArchiveDatabase",
+    "CursorMismatch",
+    "DatabaseUnavailable",
+    "StoredPage",
+    "WrongDatabase",
+    "open_database",
+    "open_sqlite",
+]
 
-_SLICE = 2_000
+_MAX_PAGE_BUNDLES = 2_000
 """The maximum number of bundles in a page."""
 _HOLES = """
 SELECT before, seq FROM (
@@ -42,11 +62,11 @@ SELECT origin, epoch, min(seq), max(seq) FROM (
 """Selects the runs of consecutive bundles after a position. Within a run, seq minus row number is constant."""
 
 
-class OtherCopy(P2PError):
+class CursorMismatch(P2PError):
     __doc__ = "The archive's database has changed unexpectedly: a backup was restored, or a replica is lagging."
 
 
-class Page(NamedTuple):
+class StoredPage(NamedTuple):
     """A page of bundles, in the order in which they were archived.
 
     Attributes:
@@ -61,7 +81,7 @@ class Page(NamedTuple):
 
 
 @attrs.define(eq=False)
-class Database:
+class ArchiveDatabase:
     """An archive's database. It connects on first use, and reconnects after each failure.
 
     All calls raise DatabaseUnavailable for a temporary failure, and WrongDatabase if retrying cannot help. Only one
@@ -71,7 +91,7 @@ class Database:
         network: the network whose messages it stores.
     """
 
-    _driver: Driver
+    _driver: DatabaseDriver
     network: str
     _connection: Any = None
 
@@ -86,13 +106,13 @@ class Database:
             return self._cursor_of(peer)
 
     def _cursor_of(self, peer: str) -> int:
-        found = self._ask("SELECT cursor FROM p2p_cursors WHERE peer = %s", peer)
+        found = self._execute("SELECT cursor FROM p2p_cursors WHERE peer = %s", peer)
         return int(found[0][0]) if found else 0
 
     def is_new(self) -> bool:
         """Return whether no peer's log has been archived in this database yet."""
         with self._reading():
-            return not self._ask("SELECT count(*) FROM p2p_cursors WHERE cursor > 0")[0][0]
+            return not self._execute("SELECT count(*) FROM p2p_cursors WHERE cursor > 0")[0][0]
 
     def write(self, peer: str, items: Sequence[Message | Gap], cursor: int, since: int | None = None) -> int:
         """Atomically store the next items of a peer's log and advance its cursor. Stored bundles stay unchanged.
@@ -112,10 +132,10 @@ class Database:
         with self._writing():
             # The stored cursor equals `cursor` if an earlier attempt committed but its acknowledgement was lost.
             if since is not None and self._cursor_of(peer) not in (since, cursor):
-                raise OtherCopy()
+                raise CursorMismatch()
             self._insert(bundles)
             lost = self._add_gaps(gaps) + self._add_gaps(self._holes_before(bundles))
-            self._ask(
+            self._execute(
                 "INSERT INTO p2p_cursors (peer, cursor) VALUES (%s, %s) "
                 "ON CONFLICT (peer) DO UPDATE SET cursor = excluded.cursor",
                 peer,
@@ -129,9 +149,9 @@ class Database:
         with self._writing():
             first = self._insert(bundles)
             self._add_gaps([*gaps, *self._holes_before(bundles)])
-            return int(self._ask("SELECT count(*) FROM p2p_bundles WHERE number >= %s", first)[0][0])
+            return int(self._execute("SELECT count(*) FROM p2p_bundles WHERE number >= %s", first)[0][0])
 
-    def know(self, peers: Mapping[str, Mapping[str, str]]) -> None:
+    def store_metadata(self, peers: Mapping[str, Mapping[str, str]]) -> None:
         """Store the metadata of peers, given by peer id, replacing any earlier metadata."""
         rows = [
             # PostgreSQL text cannot contain NUL.
@@ -139,13 +159,13 @@ class Database:
             for peer, about in peers.items()
         ]
         with self._writing():
-            self._add(self._driver.dialect.add_peer, rows)
+            self._execute_many(self._driver.dialect.add_peer, rows)
 
     def _insert(self, bundles: Sequence[Message]) -> int:
         """Insert the bundles that are not stored yet, and return the first number that was allocated."""
-        self._ask("UPDATE p2p_archive SET last = last + %s", len(bundles))
-        first = int(self._ask("SELECT last FROM p2p_archive")[0][0]) - len(bundles) + 1
-        self._add(
+        self._execute("UPDATE p2p_archive SET last = last + %s", len(bundles))
+        first = int(self._execute("SELECT last FROM p2p_archive")[0][0]) - len(bundles) + 1
+        self._execute_many(
             "INSERT INTO p2p_bundles (number, origin, epoch, seq, line) VALUES (%s, %s, %s, %s, %s) "
             "ON CONFLICT DO NOTHING",
             [
@@ -154,108 +174,115 @@ class Database:
             ],
         )
         rows = [(*row, number) for number, bundle in enumerate(bundles, first) for row in rows_of(bundle.message)]
-        self._add(self._driver.dialect.add_message, rows)
+        self._execute_many(self._driver.dialect.add_message, rows)
         self._fill_gaps(bundles)
         return first
 
     def _fill_gaps(self, bundles: Sequence[Message]) -> None:
         """Remove these bundles from the table of gaps. Bundles may arrive late, for example from another archive."""
-        if not self._ask("SELECT EXISTS (SELECT 1 FROM p2p_gaps)")[0][0]:
+        if not self._execute("SELECT EXISTS (SELECT 1 FROM p2p_gaps)")[0][0]:
             return
         extents = dict[tuple[str, int], tuple[int, int]]()
         for bundle in bundles:
             first, last = extents.get((bundle.origin, bundle.epoch), (bundle.seq, bundle.seq))
             extents[bundle.origin, bundle.epoch] = min(first, bundle.seq), max(last, bundle.seq)
         for stream, (first, last) in extents.items():
-            meeting = "FROM p2p_gaps WHERE origin = %s AND epoch = %s AND first <= %s AND last >= %s"
-            found = self._ask(f"SELECT first, last {meeting}", *stream, last, first)
+            overlapping = "FROM p2p_gaps WHERE origin = %s AND epoch = %s AND first <= %s AND last >= %s"
+            found = self._execute(f"SELECT first, last {overlapping}", *stream, last, first)
             if found:
-                self._ask(f"DELETE {meeting}", *stream, last, first)
-                self._add_gaps([Range(*stream, *gap) for gap in found])
+                self._execute(f"DELETE {overlapping}", *stream, last, first)
+                self._add_gaps([BundleRange(*stream, *gap) for gap in found])
 
-    def _holes_before(self, bundles: Sequence[Message]) -> list[Range]:
+    def _holes_before(self, bundles: Sequence[Message]) -> list[BundleRange]:
         """Return the missing bundles directly before each of these stored ones.
 
         The log reports no gap if the peer has rejoined as a newcomer, so the stored sequence numbers have to show it.
         """
-        places = {(bundle.origin, bundle.epoch, bundle.seq) for bundle in bundles}
-        ends = [(origin, epoch, seq - 1) for origin, epoch, seq in sorted(places) if seq > 1]
-        holes = [self._behind_last(Range(end[0], end[1], 0, end[2])) for end in ends if end not in places]
+        positions = {(bundle.origin, bundle.epoch, bundle.seq) for bundle in bundles}
+        ends = [(origin, epoch, seq - 1) for origin, epoch, seq in sorted(positions) if seq > 1]
+        holes = [
+            self._start_after_stored(BundleRange(end[0], end[1], 0, end[2])) for end in ends if end not in positions
+        ]
         return [hole for hole in holes if hole.size > 0]
 
-    def _add_gaps(self, gaps: Sequence[Range]) -> int:
+    def _add_gaps(self, gaps: Sequence[BundleRange]) -> int:
         """List the bundles of these gaps that are neither stored nor listed yet, and return their number."""
         listed = (
             "SELECT first, last FROM p2p_gaps WHERE origin = %s AND epoch = %s AND last >= %s AND first <= %s "
             "ORDER BY first"
         )
         add = "INSERT INTO p2p_gaps (origin, epoch, first, last) VALUES (%s, %s, %s, %s)"
-        ranges, count = [gap if gap.first else self._behind_last(gap) for gap in gaps], 0
+        ranges, count = [gap if gap.first else self._start_after_stored(gap) for gap in gaps], 0
         for hole in self._lacking([each for each in ranges if each.size > 0]):
-            for new in subtract(hole, self._ask(listed, *hole)):
-                self._ask(add, *new)
+            for new in subtract(hole, self._execute(listed, *hole)):
+                self._execute(add, *new)
                 count += new.size
         return count
 
-    def _behind_last(self, gap: Range) -> Range:
+    def _start_after_stored(self, gap: BundleRange) -> BundleRange:
         there = "SELECT max(seq) FROM p2p_bundles WHERE origin = %s AND epoch = %s AND seq <= %s"
-        return gap._replace(first=(self._ask(there, gap.origin, gap.epoch, gap.last)[0][0] or 0) + 1)
+        return gap._replace(first=(self._execute(there, gap.origin, gap.epoch, gap.last)[0][0] or 0) + 1)
 
-    def page(self, after: int, room: int, until: int | None = None) -> Page:
+    def page(self, after: int, max_bytes: int, until: int | None = None) -> StoredPage:
         """Return the bundles after number `after` that fit in `max_bytes`, but at least one.
 
         Args:
             until: the number of the last bundle to include.
         """
         with self._reading():
-            total = int(self._ask("SELECT last FROM p2p_archive")[0][0])
-            end = self._end_of(after, room)
+            total = int(self._execute("SELECT last FROM p2p_archive")[0][0])
+            end = self._end_of(after, max_bytes)
             until = end if until is None else min(until, end)
             wanted = "SELECT line FROM p2p_bundles WHERE number > %s AND number <= %s ORDER BY number LIMIT %s"
-            lines = [bytes(line) for (line,) in self._ask(wanted, after, until, _SLICE)]
-        return Page(lines, until if lines else max(after, total), total)
+            lines = [bytes(line) for (line,) in self._execute(wanted, after, until, _MAX_PAGE_BUNDLES)]
+        return StoredPage(lines, until if lines else max(after, total), total)
 
-    def _end_of(self, after: int, room: int) -> int:
+    def _end_of(self, after: int, max_bytes: int) -> int:
         """Return the number of the last bundle that fits in a page.
 
         Only the lengths are selected, because the database would otherwise load and send all candidate lines.
         """
         wanted = "SELECT number, length(line) FROM p2p_bundles WHERE number > %s ORDER BY number LIMIT %s"
-        found = self._ask(wanted, after, _SLICE)
-        count = _fitting([length for _, length in found], room)
+        found = self._execute(wanted, after, _MAX_PAGE_BUNDLES)
+        count = _fitting([length for _, length in found], max_bytes)
         return int(found[max(1, count) - 1][0]) if found else after
 
-    def part(self, ranges: Sequence[Range], room: int) -> tuple[list[bytes], int]:
+    def part(self, ranges: Sequence[BundleRange], max_bytes: int) -> tuple[list[bytes], int]:
         """Return the lines in `ranges` that fit in `max_bytes` (at least one), and the number of finished ranges."""
         lines = list[bytes]()
         among = "FROM p2p_bundles WHERE origin = %s AND epoch = %s AND seq >= %s AND seq <= %s ORDER BY seq LIMIT %s"
         with self._reading():
             for number, wanted in enumerate(ranges):
-                lengths = [length for (length,) in self._ask(f"SELECT length(line) {among}", *wanted, _SLICE)]
-                count = _fitting(lengths, room)
+                lengths = [
+                    length for (length,) in self._execute(f"SELECT length(line) {among}", *wanted, _MAX_PAGE_BUNDLES)
+                ]
+                count = _fitting(lengths, max_bytes)
                 if lengths and not lines:
                     count = max(1, count)
-                room -= sum(lengths[:count])
-                lines += [bytes(line) for (line,) in self._ask(f"SELECT line {among}", *wanted, count)]
-                if count < len(lengths) or count == _SLICE:
+                max_bytes -= sum(lengths[:count])
+                lines += [bytes(line) for (line,) in self._execute(f"SELECT line {among}", *wanted, count)]
+                if count < len(lengths) or count == _MAX_PAGE_BUNDLES:
                     return lines, number
         return lines, len(ranges)
 
-    def held(self, behind: Place) -> list[Range]:
+    def inventory(self, behind: BundlePosition) -> list[BundleRange]:
         """Return the next stored ranges, ordered by origin, epoch and seq. An empty list marks the end."""
         with self._reading():
-            return [Range(*found) for found in self._ask(_HELD, *behind, HELD_BUNDLES, HELD_RANGES)]
+            return [
+                BundleRange(*found)
+                for found in self._execute(_HELD, *behind, MAX_INVENTORY_BUNDLES, MAX_INVENTORY_RANGES)
+            ]
 
-    def lacking(self, ranges: Sequence[Range]) -> list[Range]:
+    def lacking(self, ranges: Sequence[BundleRange]) -> list[BundleRange]:
         """Return the parts of `ranges` that are not stored."""
         with self._reading():
             return self._lacking(ranges)
 
-    def _lacking(self, ranges: Sequence[Range]) -> list[Range]:
+    def _lacking(self, ranges: Sequence[BundleRange]) -> list[BundleRange]:
         return [
-            Range(origin, epoch, int(before) + 1, int(seq) - 1)
+            BundleRange(origin, epoch, int(before) + 1, int(seq) - 1)
             for origin, epoch, first, last in ranges
-            for before, seq in self._ask(_HOLES, first - 1, origin, epoch, first, last, last + 1)
+            for before, seq in self._execute(_HOLES, first - 1, origin, epoch, first, last, last + 1)
         ]
 
     def close(self) -> None:
@@ -277,15 +304,15 @@ class Database:
     def _transaction(self, begin: Sequence[str]) -> Iterator[None]:
         """Run the enclosed statements in one transaction, connecting if necessary and converting driver errors."""
         try:
-            if self._connection is not None and not self._driver.is_there():
+            if self._connection is not None and not self._driver.is_same_file():
                 raise WrongDatabase(f"{self.name} was moved away or replaced while it was open. Restart the archive.")
             with contextlib.ExitStack() as transaction:
                 if not self._reuse_connection(transaction, begin):
                     self._connection = self._driver.connect()
                     self._migrate()
-                    transaction.enter_context(self._whole(begin))
+                    transaction.enter_context(self._atomic(begin))
                 yield
-        except (DatabaseAway, WrongDatabase):
+        except (DatabaseUnavailable, WrongDatabase):
             self.close()
             raise
         except self._driver.errors as error:
@@ -300,7 +327,7 @@ class Database:
         if self._connection is None:
             return False
         try:
-            transaction.enter_context(self._whole(begin))
+            transaction.enter_context(self._atomic(begin))
         except self._driver.errors:
             if not self._driver.is_closed(self._connection):
                 raise
@@ -309,38 +336,38 @@ class Database:
         return True
 
     @contextlib.contextmanager
-    def _whole(self, begin: Sequence[str]) -> Iterator[None]:
+    def _atomic(self, begin: Sequence[str]) -> Iterator[None]:
         try:
             for statement in begin:
-                self._ask(statement)
+                self._execute(statement)
             yield
         except BaseException:
             with contextlib.suppress(*self._driver.errors):
-                self._ask("ROLLBACK")
+                self._execute("ROLLBACK")
             raise
-        self._ask("COMMIT")
+        self._execute("COMMIT")
 
     def _migrate(self) -> None:
         """Create the tables or migrate them to the current schema. An up-to-date database need not be writable."""
         steps = self._driver.dialect.steps
-        with self._whole(self._driver.dialect.read):
+        with self._atomic(self._driver.dialect.read):
             if self._version() == len(steps):
                 return
-        with self._whole(self._driver.dialect.write):
+        with self._atomic(self._driver.dialect.write):
             version = self._version()
             for step in steps[version:]:
                 for statement in step:
-                    self._ask(statement)
+                    self._execute(statement)
             if version == 0:
-                self._ask("INSERT INTO p2p_archive VALUES (%s, %s, 0)", len(steps), self.network)
+                self._execute("INSERT INTO p2p_archive VALUES (%s, %s, 0)", len(steps), self.network)
             else:
-                self._ask("UPDATE p2p_archive SET version = %s", len(steps))
+                self._execute("UPDATE p2p_archive SET version = %s", len(steps))
 
     def _version(self) -> int:
         """Return the number of migration steps that have been applied. Raises WrongDatabase."""
-        if not self._ask(self._driver.dialect.has_tables)[0][0]:
+        if not self._execute(self._driver.dialect.has_tables)[0][0]:
             return 0
-        ((version, network),) = self._ask("SELECT version, network FROM p2p_archive")
+        ((version, network),) = self._execute("SELECT version, network FROM p2p_archive")
         if network != self.network:
             raise WrongDatabase(f"{self.name} contains the archive of the network {network}. Use another database.")
         if version > len(self._driver.dialect.steps):
@@ -349,34 +376,34 @@ class Database:
             )
         return int(version)
 
-    def _ask(self, statement: str, *values: object) -> list[Any]:
-        found = self._connection.execute(self._written(statement), values)
+    def _execute(self, statement: str, *values: object) -> list[Any]:
+        found = self._connection.execute(self._adapt_placeholders(statement), values)
         return list(found.fetchall()) if found.description else []
 
-    def _add(self, statement: str, rows: Sequence[tuple[object, ...]]) -> None:
+    def _execute_many(self, statement: str, rows: Sequence[tuple[object, ...]]) -> None:
         if rows:
-            self._connection.cursor().executemany(self._written(statement), rows)
+            self._connection.cursor().executemany(self._adapt_placeholders(statement), rows)
 
-    def _written(self, statement: str) -> str:
+    def _adapt_placeholders(self, statement: str) -> str:
         """Convert the placeholders to the driver's style: %s for psycopg, ? for sqlite3."""
         return statement.replace("%s", "?") if self._driver.dialect is SQLITE else statement
 
 
-def _bundles_and_gaps(items: Sequence[Message | Gap]) -> tuple[list[Message], list[Range]]:
-    gaps = [Range(gap.origin, gap.epoch, gap.first, gap.last) for gap in items if isinstance(gap, Gap)]
+def _bundles_and_gaps(items: Sequence[Message | Gap]) -> tuple[list[Message], list[BundleRange]]:
+    gaps = [BundleRange(gap.origin, gap.epoch, gap.first, gap.last) for gap in items if isinstance(gap, Gap)]
     return [item for item in items if isinstance(item, Message)], gaps
 
 
-def _fitting(lengths: Sequence[int], room: int) -> int:
+def _fitting(lengths: Sequence[int], max_bytes: int) -> int:
     """Return how many of the leading `lengths` fit in `max_bytes` together."""
-    return sum(1 for end in accumulate(lengths) if end <= room)
+    return sum(1 for end in accumulate(lengths) if end <= max_bytes)
 
 
-def open_sqlite(path: str, network: str) -> Database:
+def open_sqlite(path: str, network: str) -> ArchiveDatabase:
     """Return the archive in an SQLite file, which is created on first use."""
-    return Database(sqlite_driver(path), network)
+    return ArchiveDatabase(sqlite_driver(path), network)
 
 
-def open_database(address: str, network: str) -> Database:
+def open_database(address: str, network: str) -> ArchiveDatabase:
     """Return the archive at sqlite:///FILE or postgresql://..., without connecting. Raises WrongDatabase."""
-    return Database(driver_of(address), network)
+    return ArchiveDatabase(driver_of(address), network)

@@ -11,11 +11,11 @@ from urllib.parse import unquote
 import attrs
 
 from twisted_p2p.errors import P2PError
-from twisted_p2p.nodes.archive.schema import PATIENCE, POSTGRESQL, SQLITE, Dialect
+from twisted_p2p.nodes.archive.schema import DATABASE_TIMEOUT, POSTGRESQL, SQLITE, SqlDialect
 from twisted_p2p.store.paths import full_path
 
 
-class DatabaseAway(P2PError):
+class DatabaseUnavailable(P2PError):
     __doc__ = "The archive's database is unavailable."
 
 
@@ -24,7 +24,7 @@ class WrongDatabase(P2PError):
 
 
 @attrs.frozen
-class Driver:
+class DatabaseDriver:
     """Connects to one database.
 
     Attributes:
@@ -36,34 +36,34 @@ class Driver:
     """
 
     name: str
-    dialect: Dialect
+    dialect: SqlDialect
     connect: Callable[[], Any]
     errors: tuple[type[Exception], ...]
-    is_there: Callable[[], bool] = lambda: True
+    is_same_file: Callable[[], bool] = lambda: True
     is_closed: Callable[[Any], bool] = lambda connection: False
 
     def explain(self, error: Exception) -> P2PError:
         """Convert a driver error to DatabaseUnavailable, or to WrongDatabase if retrying cannot help."""
-        for words, text in self.dialect.hopeless:
+        for words, text in self.dialect.fatal_errors:
             if words in str(error):
                 return WrongDatabase(f"{self.name} {text}")
-        for words, text in self.dialect.passing:
+        for words, text in self.dialect.transient_errors:
             if words in str(error):
-                return DatabaseAway(text)
-        return DatabaseAway(_reason(error))
+                return DatabaseUnavailable(text)
+        return DatabaseUnavailable(_reason(error))
 
 
 def _reason(error: Exception) -> str:
     """Return a driver's error message as one line, without the statement that PostgreSQL appends."""
-    said = getattr(getattr(error, "diag", None), "message_primary", None) or str(error)
-    return " ".join(said.split()) or type(error).__name__
+    message = getattr(getattr(error, "diag", None), "message_primary", None) or str(error)
+    return " ".join(message.split()) or type(error).__name__
 
 
-def sqlite_driver(path: str) -> Driver:
+def sqlite_driver(path: str) -> DatabaseDriver:
     """Return the driver for an SQLite file, which is created on first use."""
     opened = list[int]()
 
-    def file_now() -> list[int]:
+    def file_identity() -> list[int]:
         """Return the device and inode of the file at `path`, or an empty list if there is none."""
         try:
             found = os.stat(path)
@@ -73,17 +73,17 @@ def sqlite_driver(path: str) -> Driver:
 
     def connect() -> sqlite3.Connection:
         if not os.path.isdir(os.path.dirname(path) or "."):
-            raise DatabaseAway(f"the folder {os.path.dirname(path)} does not exist")
-        connection = sqlite3.connect(path, timeout=PATIENCE, isolation_level=None, check_same_thread=False)
+            raise DatabaseUnavailable(f"the folder {os.path.dirname(path)} does not exist")
+        connection = sqlite3.connect(path, timeout=DATABASE_TIMEOUT, isolation_level=None, check_same_thread=False)
         connection.execute("PRAGMA journal_mode = WAL")
         connection.execute("PRAGMA synchronous = NORMAL")
-        opened[:] = file_now()
+        opened[:] = file_identity()
         return connection
 
-    return Driver(path, SQLITE, connect, (sqlite3.Error, OSError), lambda: file_now() == opened)
+    return DatabaseDriver(path, SQLITE, connect, (sqlite3.Error, OSError), lambda: file_identity() == opened)
 
 
-def postgresql_driver(address: str) -> Driver:
+def postgresql_driver(address: str) -> DatabaseDriver:
     """Return the driver for a PostgreSQL URL. Raises WrongDatabase if psycopg is missing or the URL is invalid."""
     try:
         import psycopg
@@ -104,10 +104,10 @@ def postgresql_driver(address: str) -> Driver:
             raise WrongDatabase(f"{name} does not use UTF-8. Create the database with createdb --encoding=UTF8.")
         return connection
 
-    return Driver(name, POSTGRESQL, connect, (psycopg.Error,), is_closed=lambda connection: connection.closed)
+    return DatabaseDriver(name, POSTGRESQL, connect, (psycopg.Error,), is_closed=lambda connection: connection.closed)
 
 
-def driver_of(address: str) -> Driver:
+def driver_of(address: str) -> DatabaseDriver:
     """Return the driver for sqlite:///FILE or postgresql://..., without connecting. Raises WrongDatabase."""
     scheme, found, rest = address.partition("://")
     scheme = scheme.lower()

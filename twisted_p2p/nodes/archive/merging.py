@@ -9,8 +9,8 @@ from functools import partial
 import attrs
 
 from twisted_p2p.core.interfaces import Stream
-from twisted_p2p.nodes.archive.asking import Signed, place_of, size_of
-from twisted_p2p.nodes.archive.ranges import Place, Range, without
+from twisted_p2p.nodes.archive.asking import SignedBundle, position_of, size_of
+from twisted_p2p.nodes.archive.ranges import BundlePosition, BundleRange, without
 from twisted_p2p.nodes.archive.selection import ArchiveSelection
 from twisted_p2p.nodes.pull.source import Source
 
@@ -19,7 +19,7 @@ _END = ("~", 0, 0)
 
 
 @attrs.define(eq=False, repr=False)
-class Merger:
+class ArchiveMerger:
     """Reads several archives as one, and yields non-empty lists of bundles.
 
     The bundles of each stream are yielded in seq order, even if an archive received some late and has them on a later
@@ -28,31 +28,35 @@ class Merger:
 
     _archives: ArchiveSelection
 
-    async def complete(self, page: Sequence[Signed], have: Mapping[Stream, int]) -> AsyncIterator[list[Signed]]:
+    async def complete(
+        self, page: Sequence[SignedBundle], have: Mapping[Stream, int]
+    ) -> AsyncIterator[list[SignedBundle]]:
         """Yield the bundles of a page, each preceded by the missing bundles of its stream that any archive has.
 
         Args:
             have: the last seq that the caller already has, by stream.
         """
-        ends, holes = dict[Stream, int](), list[Range]()
-        whole, broken = list[Signed](), list[Signed]()
+        ends, holes = dict[Stream, int](), list[BundleRange]()
+        whole, broken = list[SignedBundle](), list[SignedBundle]()
         streams_with_holes = set[Stream]()
         for signed in page:
-            origin, epoch, seq = place_of(signed)
+            origin, epoch, seq = position_of(signed)
             stream = origin, epoch
             last = ends.get(stream, have.get(stream, 0))
             if seq > last + 1:
-                holes.append(Range(origin, epoch, last + 1, seq - 1))
+                holes.append(BundleRange(origin, epoch, last + 1, seq - 1))
                 streams_with_holes.add(stream)
             (broken if stream in streams_with_holes else whole).append(signed)
             ends[stream] = max(last, seq)
         if whole:
             yield whole
         if broken:
-            async for part in self._merged(sorted(broken, key=place_of), self.fetch(sorted(holes))):
+            async for part in self._merged(sorted(broken, key=position_of), self.fetch(sorted(holes))):
                 yield part
 
-    async def fetch(self, ranges: Sequence[Range], denied: frozenset[str] = frozenset()) -> AsyncIterator[list[Signed]]:
+    async def fetch(
+        self, ranges: Sequence[BundleRange], denied: frozenset[str] = frozenset()
+    ) -> AsyncIterator[list[SignedBundle]]:
         """Yield the bundles of `ranges` in order, from all archives combined. Omitted bundles are gaps.
 
         Args:
@@ -67,11 +71,13 @@ class Merger:
             found, left = obtained.value
             # This archive lacks the bundles that it omitted before the position at which it will continue.
             end = left[0][:3] if left else _END
-            lacking = [each for each in without(asked, map(place_of, found)) if each[:3] < end]
+            lacking = [each for each in without(asked, map(position_of, found)) if each[:3] < end]
             async for part in self._merged(found, self.fetch(_before(lacking, end), denied | {obtained.peer})):
                 yield part
 
-    async def _part(self, ranges: Sequence[Range], source: Source) -> tuple[list[Signed], list[Range]]:
+    async def _part(
+        self, ranges: Sequence[BundleRange], source: Source
+    ) -> tuple[list[SignedBundle], list[BundleRange]]:
         clock = self._archives.asker.node.shell.clock
         began = clock.seconds()
         found, left = await self._archives.asker.part(source, ranges)
@@ -81,18 +87,18 @@ class Merger:
         return found, left
 
     async def _merged(
-        self, found: Sequence[Signed], others: AsyncIterator[list[Signed]]
-    ) -> AsyncIterator[list[Signed]]:
+        self, found: Sequence[SignedBundle], others: AsyncIterator[list[SignedBundle]]
+    ) -> AsyncIterator[list[SignedBundle]]:
         """Merge the sorted bundles in `found` with the sorted batches that `others` yields."""
         begin = 0
         async for part in others:
-            end = bisect_right(found, place_of(part[-1]), key=place_of)
-            yield sorted([*found[begin:end], *part], key=place_of)
+            end = bisect_right(found, position_of(part[-1]), key=position_of)
+            yield sorted([*found[begin:end], *part], key=position_of)
             begin = end
         if found[begin:]:
             yield list(found[begin:])
 
 
-def _before(ranges: Sequence[Range], end: Place) -> list[Range]:
+def _before(ranges: Sequence[BundleRange], end: BundlePosition) -> list[BundleRange]:
     """Cut off the part of the last range that lies at or after `end`."""
     return [each._replace(last=min(each.last, end[2] - 1)) if each[:2] == end[:2] else each for each in ranges]

@@ -15,17 +15,17 @@ from twisted.logger import Logger
 from twisted_p2p.core.actions import Bundle, Gap
 from twisted_p2p.core.interfaces import Stream
 from twisted_p2p.errors import NoAnswer, P2PError
-from twisted_p2p.nodes.archive.asking import RANGE_BYTES, Asker, Signed, size_of
-from twisted_p2p.nodes.archive.merging import Merger
-from twisted_p2p.nodes.archive.pages import Answer
-from twisted_p2p.nodes.archive.ranges import Range
+from twisted_p2p.nodes.archive.asking import RANGE_BYTES, ArchiveClient, SignedBundle, size_of
+from twisted_p2p.nodes.archive.merging import ArchiveMerger
+from twisted_p2p.nodes.archive.pages import PageBlock
+from twisted_p2p.nodes.archive.ranges import BundleRange
 from twisted_p2p.nodes.archive.selection import BACKFILL, TIMEOUT, ArchiveSelection, BadArchive, NoArchive
 from twisted_p2p.nodes.files.waiting import pause
 from twisted_p2p.nodes.messages import Message, decode, visible
-from twisted_p2p.nodes.pull.failures import BadReply, Unsupported
+from twisted_p2p.nodes.pull.failures import BadReply, UnsupportedRequest
 from twisted_p2p.nodes.pull.job import Absent, Obtained, Unknown
 from twisted_p2p.nodes.pull.source import Source
-from twisted_p2p.nodes.wording import is_same
+from twisted_p2p.nodes.wording import is_same_name
 
 if TYPE_CHECKING:
     from twisted_p2p.nodes.node import Node
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
 __all__ = ["BadArchive", "HistoryProgress", "HistoryReader", "NoArchive"]
 
-LATE = 5.0
+MAX_ARCHIVE_LAG = 5.0
 """Seconds that an archive may take to store a message, such as one sent just before this peer joined."""
 LATE_INTERVAL = 0.5
 """Seconds between two requests for such a message."""
@@ -43,7 +43,7 @@ LATE_BUNDLES_MAX = 100_000
 """The maximum number of bundles within reported gaps that an archive may still send."""
 STREAMS_MAX = 1_000_000
 """The maximum number of streams in an archive, because the reader stores a seq for each."""
-_EVER = 1e12
+_UNLIMITED_AGE = 1e12
 """An age in seconds that exceeds that of any message in a log."""
 
 
@@ -57,12 +57,12 @@ class HistoryProgress(msgspec.Struct, frozen=True):
         return f"{self.done:,} of {self.total:,} ({self.done / max(1, self.total):.0%})"
 
 
-def before_log(node: Node) -> list[Range]:
+def before_log(node: Node) -> list[BundleRange]:
     """Return, for each stream that the node knows, the range of bundles that precedes its log."""
     core = node.shell.core
-    begins = core.log.history(0.0, _EVER, None)
+    begins = core.log.history(0.0, _UNLIMITED_AGE, None)
     return [
-        Range(stream[0], stream[1], 1, begins.get(stream, core.positions.of(stream)) - 1)
+        BundleRange(stream[0], stream[1], 1, begins.get(stream, core.positions.of(stream)) - 1)
         for stream in sorted(core.positions.streams())
     ]
 
@@ -86,12 +86,12 @@ class HistoryReader:
     """Whether to return each bundle as one message with its signed line, like `Node.lines`. Used by a new archive."""
     _have: dict[Stream, int] = attrs.field(factory=dict, init=False)
     """By stream, the last seq that was delivered or reported as a gap."""
-    _given: int = attrs.field(default=0, init=False)
+    _delivered_count: int = attrs.field(default=0, init=False)
     """The number of new bundles that were received from archives."""
     _gap_bundles: int = attrs.field(default=0, init=False)
     """The number of bundles that were reported as gaps between the received bundles."""
     _archives: ArchiveSelection = attrs.field(init=False)
-    _merger: Merger = attrs.field(init=False)
+    _merger: ArchiveMerger = attrs.field(init=False)
     _after: dict[str, int] = attrs.field(factory=dict, init=False)
     """The number of the last bundle that was read in each archive."""
     _repeated: Counter[str] = attrs.field(factory=Counter, init=False)
@@ -102,7 +102,7 @@ class HistoryReader:
     """The last archive that was read to its end."""
     _deadline: float = attrs.field(default=math.inf, init=False)
     """Until when the reader waits for messages that the archives have not stored yet."""
-    _confirmed: list[list[Range]] = attrs.field(factory=list, init=False)
+    _confirmed: list[list[BundleRange]] = attrs.field(factory=list, init=False)
     """The bundles before the log that were still missing, each time after all archives were asked for them."""
     _parts: AsyncIterator[list[Item]] | None = attrs.field(default=None, init=False)
     """The iterator from `_history`; None before the first read and after a failure."""
@@ -112,10 +112,10 @@ class HistoryReader:
     _closed: bool = attrs.field(default=False, init=False)
 
     def __attrs_post_init__(self) -> None:
-        asker = Asker(self._node)
+        asker = ArchiveClient(self._node)
         # A new archive need not wait long before it records a gap: the periodic repair closes it later.
         self._archives = ArchiveSelection(asker, BACKFILL, TIMEOUT) if self._as_lines else ArchiveSelection(asker)
-        self._merger = Merger(self._archives)
+        self._merger = ArchiveMerger(self._archives)
 
     @property
     def cursor(self) -> int:
@@ -167,7 +167,7 @@ class HistoryReader:
                 found = await self._live.next_batch(timeout)
                 if not found:
                     break
-                items = [item for each in found for item in self._not_given(each)]
+                items = [item for each in found for item in self._deduplicate(each)]
             if items:
                 return items
         return []
@@ -197,7 +197,7 @@ class HistoryReader:
         while not self._closed:
             async for part in self._read_archives():
                 yield self._take_all(part)
-            self._deadline = min(self._deadline, clock.seconds() + LATE)
+            self._deadline = min(self._deadline, clock.seconds() + MAX_ARCHIVE_LAG)
             lacking = self._lacking()
             if lacking and clock.seconds() < self._deadline:
                 await pause(clock, LATE_INTERVAL)
@@ -205,31 +205,31 @@ class HistoryReader:
                 async for part in self._merger.fetch(lacking):
                     yield self._take_all(part)
                     # The log has advanced meanwhile, so the archive may be lagging again.
-                    self._deadline = clock.seconds() + LATE
-                self._confirmed.append(self._not_had(lacking))
+                    self._deadline = clock.seconds() + MAX_ARCHIVE_LAG
+                self._confirmed.append(self._undelivered(lacking))
             else:
                 # The event loop has not run since the last response, so no bundle can be missed: all later bundles are
                 # in the log.
                 yield self._go_live(lacking)
                 return
 
-    def _go_live(self, lacking: Sequence[Range]) -> list[Item]:
+    def _go_live(self, lacking: Sequence[BundleRange]) -> list[Item]:
         """Switch to reading the log, and return the gaps that precede it."""
         node = self._node
         self._live = node.lines(0) if self._as_lines else node.messages(after=0, own=self._own, topic=self._topic)
         self._have.update({(origin, epoch): last for origin, epoch, _, last in lacking})
         return [Gap(*each) for each in lacking if self._is_wanted(each.origin)]
 
-    def _lacking(self) -> list[Range]:
+    def _lacking(self) -> list[BundleRange]:
         """Return the ranges that precede the local log and that no archive has delivered."""
-        return self._not_had(before_log(self._node))
+        return self._undelivered(before_log(self._node))
 
-    def _not_had(self, ranges: Sequence[Range]) -> list[Range]:
+    def _undelivered(self, ranges: Sequence[BundleRange]) -> list[BundleRange]:
         """Return the parts of `ranges` that follow the delivered bundles."""
         found = [each._replace(first=max(each.first, self._have.get(each[:2], 0) + 1)) for each in ranges]
         return [each for each in found if each.size > 0]
 
-    async def _read_archives(self) -> AsyncIterator[list[Signed]]:
+    async def _read_archives(self) -> AsyncIterator[list[SignedBundle]]:
         """Read one archive to its end, and then the additional bundles of each other archive."""
         archives = self._archives
         while True:
@@ -251,7 +251,7 @@ class HistoryReader:
             async for part in self._compare_next():
                 yield part
 
-    async def _next_page(self) -> tuple[list[Signed], Answer] | None:
+    async def _next_page(self) -> tuple[list[SignedBundle], PageBlock] | None:
         """Return the next page of the best archive; None if all unread archives were skipped. Raises P2PError."""
         archives, clock = self._archives, self._node.shell.clock
         is_optional = bool(self._exhausted) and archives.current not in self._finished
@@ -274,12 +274,12 @@ class HistoryReader:
         self._progress(HistoryProgress(answer.last, max(answer.last, answer.total)))
         return bundles, answer
 
-    async def _page(self, source: Source) -> tuple[list[Signed], Answer]:
+    async def _page(self, source: Source) -> tuple[list[SignedBundle], PageBlock]:
         bundles, answer = await self._archives.asker.page(source, self._after.get(source.peer, 0))
         if len(self._have) > STREAMS_MAX:
             raise BadReply(f"more than {STREAMS_MAX:,} streams")
         # A second archive repeats what the first has delivered, but each bundle only once.
-        repeats_max = self._given + min(self._gap_bundles, LATE_BUNDLES_MAX)
+        repeats_max = self._delivered_count + min(self._gap_bundles, LATE_BUNDLES_MAX)
         if self._repeated[source.peer] + self._count_repeated(bundles) > repeats_max:
             # Its database may have been replaced, so a later attempt starts at its first page.
             del self._repeated[source.peer]
@@ -288,7 +288,7 @@ class HistoryReader:
         source.progress(size_of(bundles))
         return bundles, answer
 
-    def _count_repeated(self, bundles: Sequence[Signed]) -> int:
+    def _count_repeated(self, bundles: Sequence[SignedBundle]) -> int:
         return sum(bundle.seq <= self._have.get((bundle.origin, bundle.epoch), 0) for _, bundle in bundles)
 
     def _error_for(self, outcome: Absent | Unknown) -> P2PError:
@@ -303,14 +303,14 @@ class HistoryReader:
     @property
     def _skip_timeout(self) -> float:
         """Seconds to wait for further archives. An empty archive is no evidence that there is no history."""
-        return TIMEOUT if self._given else self._archives.grace
+        return TIMEOUT if self._delivered_count else self._archives.grace
 
     def _give_up_on(self, outcome: Absent | Unknown) -> None:
         self._finished.update(self._archives.candidates())
         if isinstance(outcome, Unknown):
-            self._archives.skip(outcome, is_away=not self._given)
+            self._archives.skip(outcome, is_away=not self._delivered_count)
 
-    async def _compare_next(self) -> AsyncIterator[list[Signed]]:
+    async def _compare_next(self) -> AsyncIterator[list[SignedBundle]]:
         """Yield the undelivered bundles of one more archive."""
         outcome = await self._archives.first(self._inventory, self._finished, self._skip_timeout)
         if not isinstance(outcome, Obtained):
@@ -322,22 +322,22 @@ class HistoryReader:
                 yield part
             self._finished.add(outcome.peer)
 
-    async def _inventory(self, source: Source) -> list[Range] | None:
+    async def _inventory(self, source: Source) -> list[BundleRange] | None:
         """Return the source's undelivered ranges, or None if the source has to be read page by page."""
-        lacking, size = list[Range](), 0
+        lacking, size = list[BundleRange](), 0
         try:
-            async for held in self._archives.asker.held(source):
-                new = self._not_had(held)
+            async for held in self._archives.asker.inventory(source):
+                new = self._undelivered(held)
                 lacking += new
                 size += sum(each.size for each in new)
-                if size > self._given:
+                if size > self._delivered_count:
                     # The archives read so far have less than half of all messages. Pages deliver the rest in order of
                     # arrival, whereas ranges do not.
                     return None
                 if new != held:
                     # The inventory advances through delivered bundles, so this kind of progress is finite.
                     source.progress(RANGE_BYTES)
-        except Unsupported:
+        except UnsupportedRequest:
             return None
         return lacking
 
@@ -346,7 +346,7 @@ class HistoryReader:
     def _is_wanted(self, origin: str) -> bool:
         return self._own or origin != self._node.peer
 
-    def _take_all(self, bundles: Sequence[Signed]) -> list[Item]:
+    def _take_all(self, bundles: Sequence[SignedBundle]) -> list[Item]:
         return [item for line, bundle in bundles for item in self._take(line, bundle)]
 
     def _take(self, line: bytes, bundle: Bundle) -> list[Item]:
@@ -355,7 +355,7 @@ class HistoryReader:
         last, self._have[stream] = self._have.get(stream, 0), max(self._have.get(stream, 0), bundle.seq)
         if bundle.seq <= last:
             return []
-        self._given += 1
+        self._delivered_count += 1
         self._gap_bundles += bundle.seq - last - 1
         if not self._is_wanted(bundle.origin):
             return []
@@ -364,11 +364,11 @@ class HistoryReader:
             return [*items, Message(line, 0.0, *stream, bundle.seq, "", replayed=True)]
         messages = decode(bundle)
         for message in visible(messages) if self._topic is None else messages:
-            if self._topic is None or is_same(message.topic, self._topic):
+            if self._topic is None or is_same_name(message.topic, self._topic):
                 items.append(msgspec.structs.replace(message, cursor=0))
         return items
 
-    def _not_given(self, item: Item) -> list[Item]:
+    def _deduplicate(self, item: Item) -> list[Item]:
         """Return the part of a log item that no archive has already delivered."""
         last = self._have.get((item.origin, item.epoch), 0)
         if isinstance(item, Message):

@@ -14,9 +14,9 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from twisted_p2p.errors import AskError
-from twisted_p2p.nodes.archive.database import Database, DatabaseAway, WrongDatabase
-from twisted_p2p.nodes.archive.ranges import Place, Range
-from twisted_p2p.nodes.archive.worker import Call
+from twisted_p2p.nodes.archive.database import ArchiveDatabase, DatabaseUnavailable, WrongDatabase
+from twisted_p2p.nodes.archive.ranges import BundlePosition, BundleRange
+from twisted_p2p.nodes.archive.worker import BlockingCall
 from twisted_p2p.nodes.direct import Direct
 from twisted_p2p.nodes.pull.replies import Count, PeerId
 from twisted_p2p.nodes.wireerrors import ARCHIVE_BAD_REQUEST, ARCHIVE_FILLING
@@ -29,7 +29,7 @@ PAGE_BYTES = 524_288
 """The maximum total size of a page's lines, in bytes. A longer line gets a page of its own."""
 BLOCK = 180_000
 """The bytes of a compressed page per response. In Base64 these are 240,000 bytes, which fit in a response."""
-AT_ONCE = 8
+MAX_CONCURRENT_PEERS = 8
 """The number of peers that are served concurrently. Each may have one open request."""
 RANGES_MAX = 100
 """The maximum number of ranges in one request."""
@@ -44,7 +44,7 @@ Number = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
 """An integer in a request: any that the database can compare. Replies have the narrower `Count`."""
 
 
-class PageQuestion(msgspec.Struct):
+class PageRequest(msgspec.Struct):
     """A request for a page of bundles in archive order.
 
     Attributes:
@@ -58,20 +58,20 @@ class PageQuestion(msgspec.Struct):
     begin: Number = 0
 
 
-class RangesQuestion(msgspec.Struct):
+class RangesRequest(msgspec.Struct):
     """A request for ranges of bundles. `begin` is the byte offset in the compressed page."""
 
     ranges: Annotated[list[tuple[PeerId, Number, Number, Number]], msgspec.Meta(max_length=RANGES_MAX)]
     begin: Number = 0
 
 
-class HeldQuestion(msgspec.Struct):
+class InventoryRequest(msgspec.Struct):
     """A request for the ranges that are stored after a position, ordered by origin, epoch and seq."""
 
     behind: tuple[Annotated[str, msgspec.Meta(pattern="^([0-9a-f]{64})?\\Z")], Number, Number]
 
 
-class Answer(msgspec.Struct):
+class PageBlock(msgspec.Struct):
     """One block of a compressed page.
 
     Attributes:
@@ -87,7 +87,7 @@ class Answer(msgspec.Struct):
     data: str
 
 
-class Held(msgspec.Struct):
+class InventoryReply(msgspec.Struct):
     """The ranges that an archive has, each as origin, epoch, first seq and last seq."""
 
     held: list[tuple[PeerId, Count, Count, Count]]
@@ -112,10 +112,10 @@ def unpack(packed: bytes) -> list[bytes]:
     return data.split(b"\n") if data else []
 
 
-def read_answer(value: Any) -> tuple[Answer, bytes]:
+def read_block(value: Any) -> tuple[PageBlock, bytes]:
     """Validate a response, and return it with its decoded block. Raises ValueError."""
     try:
-        answer = msgspec.convert(value, Answer)
+        answer = msgspec.convert(value, PageBlock)
         data = base64.b64decode(answer.data, validate=True)
     except (msgspec.ValidationError, binascii.Error) as error:
         raise ValueError(f"an invalid page: {error}") from None
@@ -124,10 +124,10 @@ def read_answer(value: Any) -> tuple[Answer, bytes]:
     return answer, data
 
 
-def read_held(value: Any, behind: Place) -> list[Range]:
+def read_inventory(value: Any, behind: BundlePosition) -> list[BundleRange]:
     """Validate an inventory of the ranges after a position, and return the ranges. Raises ValueError."""
     try:
-        held = [Range(*each) for each in msgspec.convert(value, Held).held]
+        held = [BundleRange(*each) for each in msgspec.convert(value, InventoryReply).held]
     except msgspec.ValidationError as error:
         raise ValueError(f"an invalid inventory: {error}") from None
     end = behind
@@ -147,48 +147,48 @@ class PageServer:
         is_filling: returns whether this archive is new and still copying the history.
     """
 
-    database: Database
-    call: Call
+    database: ArchiveDatabase
+    call: BlockingCall
     is_filling: Callable[[], bool] = lambda: False
-    _asking: set[str] = attrs.field(factory=set)
+    _active_peers: set[str] = attrs.field(factory=set)
 
     def answer(self, direct: Direct) -> Deferred[dict[str, Any]]:
         """Respond with a block of a page, or with an inventory. Raises AskError."""
         try:
             # Older versions ignore unknown fields, so a new kind of request must not have the field `after`.
-            kinds = {"ranges": RangesQuestion, "behind": HeldQuestion}
+            kinds = {"ranges": RangesRequest, "behind": InventoryRequest}
             asked = direct.message if isinstance(direct.message, dict) else {}
-            question = msgspec.convert(asked, next((kinds[name] for name in kinds if name in asked), PageQuestion))
+            request = msgspec.convert(asked, next((kinds[name] for name in kinds if name in asked), PageRequest))
         except msgspec.ValidationError:
             raise AskError(ARCHIVE_BAD_REQUEST) from None
         if self.is_filling():
             raise AskError(ARCHIVE_FILLING)
-        if direct.origin in self._asking or len(self._asking) >= AT_ONCE:
+        if direct.origin in self._active_peers or len(self._active_peers) >= MAX_CONCURRENT_PEERS:
             raise AskError(_BUSY)
-        self._asking.add(direct.origin)
+        self._active_peers.add(direct.origin)
         answered: Deferred[dict[str, Any]] = Deferred()
 
         def done(result: dict[str, Any] | Failure) -> None:
             # A cancelled request also occupies its peer's slot until the database has finished with it.
-            self._asking.discard(direct.origin)
+            self._active_peers.discard(direct.origin)
             if answered.called:
                 return
-            if isinstance(result, Failure) and result.check(DatabaseAway, WrongDatabase):
+            if isinstance(result, Failure) and result.check(DatabaseUnavailable, WrongDatabase):
                 result = Failure(AskError("The archive's database is unavailable."))
             answered.callback(result)
 
-        self.call(lambda: self._find(question)).addBoth(done)
+        self.call(lambda: self._find(request)).addBoth(done)
         return answered
 
-    def _find(self, question: PageQuestion | RangesQuestion | HeldQuestion) -> dict[str, Any]:
-        if isinstance(question, HeldQuestion):
-            return {"held": self.database.held(question.behind)}
-        if isinstance(question, RangesQuestion):
-            ranges = [Range(*each) for each in question.ranges]
+    def _find(self, request: PageRequest | RangesRequest | InventoryRequest) -> dict[str, Any]:
+        if isinstance(request, InventoryRequest):
+            return {"held": self.database.inventory(request.behind)}
+        if isinstance(request, RangesRequest):
+            ranges = [BundleRange(*each) for each in request.ranges]
             lines, last = self.database.part(ranges, PAGE_BYTES)
             total = len(ranges)
         else:
-            lines, last, total = self.database.page(question.after, PAGE_BYTES, question.until)
+            lines, last, total = self.database.page(request.after, PAGE_BYTES, request.until)
         packed = pack(lines)
-        data = base64.b64encode(packed[question.begin : question.begin + BLOCK]).decode()
+        data = base64.b64encode(packed[request.begin : request.begin + BLOCK]).decode()
         return {"last": last, "total": total, "size": len(packed), "data": data}

@@ -9,16 +9,16 @@ from twisted.python.failure import Failure
 
 from twisted_p2p.core.directory.entry import ALIVE
 from twisted_p2p.errors import P2PError
-from twisted_p2p.nodes.archive.database import Database
-from twisted_p2p.nodes.archive.worker import Call
+from twisted_p2p.nodes.archive.database import ArchiveDatabase
+from twisted_p2p.nodes.archive.worker import BlockingCall
 from twisted_p2p.nodes.node import Node
 
-EVERY = 10.0
+SCAN_INTERVAL = 10.0
 """Seconds between two scans of the directory."""
 
 
 @attrs.define(eq=False)
-class Census:
+class PeerTableWriter:
     """Writes the metadata of live peers to the database whenever it changes.
 
     Args:
@@ -26,38 +26,38 @@ class Census:
     """
 
     node: Node
-    database: Database
-    call: Call
+    database: ArchiveDatabase
+    call: BlockingCall
     _known: dict[str, str] = attrs.field(factory=dict, init=False)
     """The last stored metadata of each live peer, in its wire encoding."""
-    _looking: LoopingCall = attrs.field(init=False)
+    _scan_loop: LoopingCall = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
-        self._looking = LoopingCall(self._look)
-        self._looking.clock = self.node.shell.clock
+        self._scan_loop = LoopingCall(self._scan)
+        self._scan_loop.clock = self.node.shell.clock
 
     def start(self) -> None:
         """Scan the directory now, and then periodically."""
-        self._looking.start(EVERY)
+        self._scan_loop.start(SCAN_INTERVAL)
 
     def stop(self) -> None:
         """Stop scanning."""
-        if self._looking.running:
-            self._looking.stop()
+        if self._scan_loop.running:
+            self._scan_loop.stop()
 
-    def _look(self) -> Deferred[None] | None:
+    def _scan(self) -> Deferred[None] | None:
         membership = self.node.shell.core.membership
-        here = {peer: entry.record.more for peer, entry in membership.entries.items() if entry.status == ALIVE}
-        here[self.node.peer] = membership.about
-        news = {peer: self.node.about(peer) for peer, more in here.items() if self._known.get(peer) != more}
-        if not news:
-            self._known = here
+        live = {peer: entry.record.more for peer, entry in membership.entries.items() if entry.status == ALIVE}
+        live[self.node.peer] = membership.about
+        changed = {peer: self.node.about(peer) for peer, more in live.items() if self._known.get(peer) != more}
+        if not changed:
+            self._known = live
             return None
 
         def written(result: object) -> None:
             if not isinstance(result, Failure):
-                self._known = here
+                self._known = live
             else:
                 result.trap(P2PError)  # the writer reports database outages
 
-        return self.call(lambda: self.database.know(news)).addBoth(written)
+        return self.call(lambda: self.database.store_metadata(changed)).addBoth(written)

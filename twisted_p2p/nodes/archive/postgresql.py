@@ -13,7 +13,7 @@ from typing import Any
 import psycopg
 from psycopg.conninfo import conninfo_to_dict
 
-from twisted_p2p.nodes.archive.schema import PATIENCE
+from twisted_p2p.nodes.archive.schema import DATABASE_TIMEOUT
 
 _URL = re.compile(r"\w+://(?:(?P<user>[^@/]*)@)?(?P<location>[^?]*)")
 """Splits a URL as libpq does. Unlike in urllib, the user part ends at the first @, and may contain ? and #."""
@@ -65,7 +65,7 @@ def connect(parameters: dict[str, Any]) -> psycopg.Connection[Any]:
     """Open a connection in autocommit mode. The URL's `parameters` override the defaults. Raises psycopg.Error."""
     settings: dict[str, Any] = {**_DEFAULTS, **parameters, "client_encoding": "UTF8"}
     if "PGCONNECT_TIMEOUT" not in os.environ:
-        settings.setdefault("connect_timeout", PATIENCE)
+        settings.setdefault("connect_timeout", DATABASE_TIMEOUT)
     with _credential_copy(parameters.get("passfile") or os.environ.get("PGPASSFILE")) as copy:
         if copy is not None:
             settings["passfile"] = copy

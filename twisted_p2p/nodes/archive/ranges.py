@@ -9,16 +9,16 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import pairwise
 from typing import NamedTuple
 
-HELD_RANGES = 1_000
+MAX_INVENTORY_RANGES = 1_000
 """The maximum number of ranges in one inventory response."""
-HELD_BUNDLES = 20_000
+MAX_INVENTORY_BUNDLES = 20_000
 """The maximum number of bundles that one inventory query scans, so that it takes only milliseconds."""
 
-Place = tuple[str, int, int]
+BundlePosition = tuple[str, int, int]
 """Origin, epoch and seq of a bundle."""
 
 
-class Range(NamedTuple):
+class BundleRange(NamedTuple):
     """The bundles `first` to `last` of one stream, inclusive.
 
     Lists of ranges are sorted by position, and their ranges do not overlap.
@@ -35,9 +35,9 @@ class Range(NamedTuple):
         return self.last - self.first + 1
 
 
-def without(ranges: Iterable[Range], places: Iterable[Place]) -> Iterator[Range]:
+def without(ranges: Iterable[BundleRange], positions: Iterable[BundlePosition]) -> Iterator[BundleRange]:
     """Yield `ranges` without the bundles at `positions`. Both arguments must be sorted."""
-    taken = deque(places)
+    taken = deque(positions)
     for each in ranges:
         first = each.first
         while taken and taken[0] <= (each.origin, each.epoch, each.last):
@@ -49,16 +49,16 @@ def without(ranges: Iterable[Range], places: Iterable[Place]) -> Iterator[Range]
             yield each._replace(first=first)
 
 
-def are_within(places: Sequence[Place], ranges: Sequence[Range]) -> bool:
+def are_within(positions: Sequence[BundlePosition], ranges: Sequence[BundleRange]) -> bool:
     """Return whether `positions` are strictly ascending and all lie within `ranges`."""
-    for place in places:
-        number = bisect(ranges, (*place, math.inf)) - 1
-        if number < 0 or not ranges[number][:3] <= place <= (*ranges[number][:2], ranges[number].last):
+    for position in positions:
+        number = bisect(ranges, (*position, math.inf)) - 1
+        if number < 0 or not ranges[number][:3] <= position <= (*ranges[number][:2], ranges[number].last):
             return False
-    return all(one < other for one, other in pairwise(places))
+    return all(one < other for one, other in pairwise(positions))
 
 
-def split(ranges: Sequence[Range], count: int) -> tuple[list[Range], list[Range]]:
+def split(ranges: Sequence[BundleRange], count: int) -> tuple[list[BundleRange], list[BundleRange]]:
     """Split ranges into their first `count` bundles and the rest. `count` is at least 1."""
     for number, each in enumerate(ranges):
         if each.size >= count:
@@ -68,7 +68,7 @@ def split(ranges: Sequence[Range], count: int) -> tuple[list[Range], list[Range]
     return list(ranges), []
 
 
-def subtract(whole: Range, parts: Iterable[tuple[int, int]]) -> Iterator[Range]:
+def subtract(whole: BundleRange, parts: Iterable[tuple[int, int]]) -> Iterator[BundleRange]:
     """Yield what is left of a range without some parts of it, each given by its first and last seq, in order."""
     first = whole.first
     for begin, end in parts:

@@ -13,7 +13,7 @@ from twisted_p2p.nodes.messages import Message, decode
 _encode = msgspec.json.Encoder().encode
 
 
-class Row(NamedTuple):
+class MessageRow(NamedTuple):
     """One message in the table `p2p_messages`.
 
     Attributes:
@@ -33,13 +33,13 @@ def messages_in(line: bytes) -> list[Message]:
     return decode(Bundle(bundle.origin, bundle.epoch, bundle.seq, bundle.messages, replayed=True))
 
 
-def rows_of(line: bytes) -> list[Row]:
+def rows_of(line: bytes) -> list[MessageRow]:
     """Return the rows of the table `p2p_messages` for a bundle.
 
     NUL characters are removed from topics, because PostgreSQL text cannot contain them. Only other implementations send
     such topics.
     """
     return [
-        Row(place, message.topic.replace("\0", ""), message.time, _encode(message.message).decode())
+        MessageRow(place, message.topic.replace("\0", ""), message.time, _encode(message.message).decode())
         for place, message in enumerate(messages_in(line))
     ]

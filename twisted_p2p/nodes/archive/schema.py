@@ -9,12 +9,12 @@ import attrs
 
 from twisted_p2p.nodes.archive.sheet import POSTGRESQL_SHEET, SQLITE_SHEET
 
-PATIENCE = 10
+DATABASE_TIMEOUT = 10
 """Seconds to wait for a database connection, and for locks that other programs hold."""
 
 
 @attrs.frozen
-class Dialect:
+class SqlDialect:
     """The SQL that differs between the two databases. All placeholders are written `%s`.
 
     Attributes:
@@ -34,8 +34,8 @@ class Dialect:
     steps: tuple[tuple[str, ...], ...]
     add_peer: str
     add_message: str
-    hopeless: tuple[tuple[str, str], ...] = ()
-    passing: tuple[tuple[str, str], ...] = ()
+    fatal_errors: tuple[tuple[str, str], ...] = ()
+    transient_errors: tuple[tuple[str, str], ...] = ()
 
 
 _COMMON = (
@@ -55,7 +55,7 @@ _ADD_PEER = (
     "ON CONFLICT (peer) DO UPDATE SET nick = excluded.nick, about = excluded.about"
 )
 
-SQLITE = Dialect(
+SQLITE = SqlDialect(
     read=("BEGIN",),
     write=("BEGIN IMMEDIATE",),
     has_tables="SELECT count(*) FROM sqlite_master WHERE name = 'p2p_archive'",
@@ -77,21 +77,21 @@ SQLITE = Dialect(
         "SELECT number, %s, %s, %s, (SELECT CASE WHEN json_valid(text) THEN text END FROM (SELECT %s AS text)), "
         "origin, epoch, seq FROM p2p_bundles WHERE number = %s"
     ),
-    hopeless=(
+    fatal_errors=(
         ("not a database", "is not an SQLite database, and was left unchanged. Use another file."),
         ("malformed", "is damaged. Restore it from a backup, or move it away to start with an empty archive."),
     ),
-    passing=(("database is locked", "another program is writing to it and has not committed"),),
+    transient_errors=(("database is locked", "another program is writing to it and has not committed"),),
 )
 
 # By default, PostgreSQL waits for locks forever. The setting is local to the transaction, because a pooler shares the
 # server connection with other programs.
-_PATIENT = f"SET LOCAL lock_timeout = '{PATIENCE}s'"
+_SET_LOCK_TIMEOUT = f"SET LOCAL lock_timeout = '{DATABASE_TIMEOUT}s'"
 
-POSTGRESQL = Dialect(
-    read=("BEGIN READ ONLY", _PATIENT),
+POSTGRESQL = SqlDialect(
+    read=("BEGIN READ ONLY", _SET_LOCK_TIMEOUT),
     # The number identifies the advisory lock. All archives in one database must use the same number.
-    write=("BEGIN", _PATIENT, "SELECT pg_advisory_xact_lock(8101115112)"),
+    write=("BEGIN", _SET_LOCK_TIMEOUT, "SELECT pg_advisory_xact_lock(8101115112)"),
     has_tables="SELECT count(*) FROM (SELECT to_regclass('p2p_archive') AS name) AS found WHERE name IS NOT NULL",
     steps=(
         (
@@ -113,7 +113,7 @@ POSTGRESQL = Dialect(
         "INSERT INTO p2p_messages (bundle, place, topic, time, value, origin, epoch, seq) "
         "SELECT number, %s, %s, %s, p2p_value(%s), origin, epoch, seq FROM p2p_bundles WHERE number = %s"
     ),
-    passing=(
+    transient_errors=(
         (
             "lock timeout",
             "another program has locked its tables and has not committed. SELECT * FROM pg_stat_activity shows which",

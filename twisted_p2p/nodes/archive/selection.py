@@ -9,10 +9,10 @@ import attrs
 from twisted.internet.defer import CancelledError, Deferred
 
 from twisted_p2p.errors import P2PError, PeerAway
-from twisted_p2p.nodes.archive.asking import JOB, Asker
+from twisted_p2p.nodes.archive.asking import JOB, ArchiveClient
 from twisted_p2p.nodes.archive.pages import ARCHIVE
 from twisted_p2p.nodes.pull.failures import NotHeld
-from twisted_p2p.nodes.pull.job import Absent, Job, Obtained, Unknown
+from twisted_p2p.nodes.pull.job import Absent, Obtained, PullJob, Unknown
 from twisted_p2p.nodes.pull.source import HEDGE_RATE, Source
 from twisted_p2p.nodes.wireerrors import ARCHIVE_FILLING
 
@@ -44,8 +44,8 @@ class ArchiveSelection:
         skipped: the archives that the reader has stopped waiting for, with the reason.
     """
 
-    asker: Asker
-    job: Job = JOB
+    asker: ArchiveClient
+    job: PullJob = JOB
     grace: float = GRACE
     current: str = ""
     skipped: dict[str, str] = attrs.field(factory=dict)

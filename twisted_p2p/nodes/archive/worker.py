@@ -12,11 +12,11 @@ from twisted.python.failure import Failure
 
 T = TypeVar("T")
 
-Call = Callable[[Callable[[], Any]], Deferred[Any]]
+BlockingCall = Callable[[Callable[[], Any]], Deferred[Any]]
 """Runs a blocking database function, and returns a Deferred of its result or exception."""
 
 
-class Worker:
+class DatabaseWorker:
     """Calls functions in a dedicated thread.
 
     The thread is never joined: the process must be able to exit even if the database never responds.
@@ -26,7 +26,7 @@ class Worker:
         self._reactor = reactor
         self._calls: queue.SimpleQueue[tuple[Callable[[], Any], Deferred[Any]] | None] = queue.SimpleQueue()
         self._lock = threading.Lock()
-        self._is_over = False
+        self._is_stopped = False
         threading.Thread(target=self._work, name="p2p archive", daemon=True).start()
 
     def call(self, function: Callable[[], T]) -> Deferred[T]:
@@ -38,11 +38,11 @@ class Worker:
     def stop(self) -> None:
         """Discard the queued calls, and the result of the running call."""
         with self._lock:
-            self._is_over = True
+            self._is_stopped = True
         self._calls.put(None)
 
     def _work(self) -> None:
-        while not self._is_over and (call := self._calls.get()) is not None:
+        while not self._is_stopped and (call := self._calls.get()) is not None:
             function, called = call
             try:
                 result = function()
@@ -51,5 +51,5 @@ class Worker:
             # After `stop`, the reactor may be gone. Waking it would write to a file descriptor that may have been
             # reused.
             with self._lock:
-                if not self._is_over:
+                if not self._is_stopped:
                     self._reactor.callFromThread(called.callback, result)

@@ -11,29 +11,29 @@ from twisted.internet.task import LoopingCall
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from twisted_p2p.core.actions import CURSOR_BITS, Changed, Gap, Kind, cursor_behind
+from twisted_p2p.core.actions import CURSOR_BITS, Changed, Gap, Kind, cursor_after
 from twisted_p2p.core.interfaces import IMessageLog
 from twisted_p2p.errors import LogDamaged, NotRunning, P2PError
-from twisted_p2p.net.boundedlog import Budget
-from twisted_p2p.nodes.archive.backfill import CHECK_INTERVAL, START_DELAY, Mender
-from twisted_p2p.nodes.archive.database import Database, DatabaseAway, OtherCopy, WrongDatabase
+from twisted_p2p.net.boundedlog import LogBudget
+from twisted_p2p.nodes.archive.backfill import CHECK_INTERVAL, START_DELAY, ArchiveBackfill
+from twisted_p2p.nodes.archive.database import ArchiveDatabase, CursorMismatch, DatabaseUnavailable, WrongDatabase
 from twisted_p2p.nodes.archive.newcomer import HistoryProgress, HistoryReader, NoArchive, before_log
-from twisted_p2p.nodes.archive.peertable import Census
-from twisted_p2p.nodes.archive.worker import Call
-from twisted_p2p.nodes.files.waiting import Bell, pause
+from twisted_p2p.nodes.archive.peertable import PeerTableWriter
+from twisted_p2p.nodes.archive.worker import BlockingCall
+from twisted_p2p.nodes.files.waiting import WakeupEvent, pause
 from twisted_p2p.nodes.node import Node
 from twisted_p2p.nodes.reader import Item, MessageReader
 
-SOONEST, LATEST = 1.0, 30.0
+MIN_RETRY_DELAY, MAX_RETRY_DELAY = 1.0, 30.0
 """The initial and maximum delay, in seconds, before an unavailable database is retried."""
-SLOW = 20.0
+SLOW_CALL_TIMEOUT = 20.0
 """Seconds without a response after which the database is reported as unavailable."""
-IDLE = 30.0
+IDLE_INTERVAL = 30.0
 """Seconds without a message after which the archive checks whether a backup was restored."""
-TOLD_AGAIN = 600.0
+OUTAGE_LOG_INTERVAL = 600.0
 """Seconds between two warnings that the database is unavailable."""
 
-FILL_TOLD = 30.0
+PROGRESS_LOG_INTERVAL = 30.0
 """Seconds between two log lines about the progress of a new archive's backfill."""
 HEAD_START = 30.0
 """Seconds for which a new archive stores only older bundles, so that a short backfill keeps the order of arrival."""
@@ -44,7 +44,7 @@ _log = Logger(namespace="p2p")
 
 
 @attrs.define(eq=False)
-class Writer:
+class ArchiveWriter:
     """Follows one node's log, and archives each bundle once.
 
     The database also stores the cursor up to which the log is archived, in the same transaction as the bundles. After a
@@ -58,12 +58,12 @@ class Writer:
     """
 
     node: Node
-    database: Database
+    database: ArchiveDatabase
     clock: Any
-    call: Call
+    call: BlockingCall
     give_up: Callable[[str], object]
-    _mender: Mender = attrs.field(init=False)
-    _census: Census = attrs.field(init=False)
+    _backfill: ArchiveBackfill = attrs.field(init=False)
+    _peer_table: PeerTableWriter = attrs.field(init=False)
     _following: Deferred[None] | None = None
     _filling: Deferred[None] | None = None
     _has_joined: bool = True
@@ -74,18 +74,18 @@ class Writer:
     """The number of the last entry that is archived."""
     is_filling: bool = True
     """Whether this archive is new and still copying the history from another archive."""
-    away: str = ""
+    outage_reason: str = ""
     """Why the database is unavailable, or "" if it is available."""
-    _told: float = 0.0
+    _outage_logged_at: float = 0.0
     """When the outage was last logged."""
-    _fill_told: float = 0.0
-    _gap_lines: Budget = attrs.field(factory=lambda: Budget("{n} further gaps were not logged: see p2p_gaps."))
+    _progress_logged_at: float = 0.0
+    _gap_lines: LogBudget = attrs.field(factory=lambda: LogBudget("{n} further gaps were not logged: see p2p_gaps."))
     _is_dropping: bool = False
     """Whether the loss of messages during the current outage has been logged."""
 
     def __attrs_post_init__(self) -> None:
-        self._mender = Mender(self.node, self.database, self.call)
-        self._census = Census(self.node, self.database, self.call)
+        self._backfill = ArchiveBackfill(self.node, self.database, self.call)
+        self._peer_table = PeerTableWriter(self.node, self.database, self.call)
 
     def start(self) -> None:
         """Start archiving as soon as the node is listening."""
@@ -98,43 +98,43 @@ class Writer:
         for running in (self._following, self._filling):
             if running is not None:
                 running.cancel()
-        self._mender.stop()
-        self._census.stop()
+        self._backfill.stop()
+        self._peer_table.stop()
 
     def _on_change(self, changed: Changed) -> None:
         # A peer that rejoins as a newcomer skips bundles without a gap in its log.
         if changed.kind is Kind.READY:
             self._has_joined = True
-            self._mender.compare_again()
+            self._backfill.compare_again()
 
     async def _follow(self) -> None:
         await self.node.when_listening()
         # A new archive starts with the oldest message that the log has now. If the log drops that message before the
         # database first becomes available, a gap is recorded.
-        oldest = cursor_behind(max(0, self._log_kept.first - 1))
-        self._read = self._archived = self._log_kept.last
-        if await self._insist(self.database.is_new):
-            filled = Bell(self.clock)
-            self._filling = Deferred.fromCoroutine(self._fill()).addCallbacks(lambda _: filled.ring(), self._failed)
+        oldest = cursor_after(max(0, self._message_log.first - 1))
+        self._read = self._archived = self._message_log.last
+        if await self._call_with_retries(self.database.is_new):
+            filled = WakeupEvent(self.clock)
+            self._filling = Deferred.fromCoroutine(self._fill()).addCallbacks(lambda _: filled.notify(), self._failed)
             if self.is_filling:
                 await filled.wait(HEAD_START)
         else:
             self.is_filling = False
-            self._mender.start()
-        self._census.start()
+            self._backfill.start()
+        self._peer_table.start()
         while True:
             try:
                 await self._copy_log(oldest)
                 return
-            except OtherCopy:
+            except CursorMismatch:
                 _log.warn(
                     "The archive's database {name} has reverted to an older state. Archiving the missing messages "
                     "again, as far as the log still has them.",
                     name=self.database.name,
                 )
-                self._mender.compare_again()
+                self._backfill.compare_again()
                 # Avoid a busy loop if two archives overwrite each other's cursor, as with copied data directories.
-                await pause(self.clock, SOONEST)
+                await pause(self.clock, MIN_RETRY_DELAY)
 
     async def _copy_log(self, oldest: int) -> None:
         """Archive the log from the stored cursor until the node stops. Raises CursorMismatch.
@@ -142,7 +142,7 @@ class Writer:
         Args:
             oldest: the cursor at which to start if the database has none for this log.
         """
-        archived = await self._insist(lambda: self.database.cursor_of(self.node.peer))
+        archived = await self._call_with_retries(lambda: self.database.cursor_of(self.node.peer))
         reader = self.node.lines(archived or oldest)
         if reader.cursor < archived:
             # The log was restored from a backup or is new. Archived bundles stay unchanged.
@@ -157,14 +157,14 @@ class Writer:
             items = await self._next(reader)
             if items:
                 self._read = items[-1].cursor >> CURSOR_BITS
-                await self._write(self._named(items), items[-1].cursor, archived)
+                await self._write(self._with_exact_gaps(items), items[-1].cursor, archived)
                 archived, self._archived = items[-1].cursor, self._read
-            elif self.clock.seconds() - began < IDLE / 2:
+            elif self.clock.seconds() - began < IDLE_INTERVAL / 2:
                 return  # The node has stopped.
-            elif await self._insist(lambda: self.database.cursor_of(self.node.peer)) != archived:
-                raise OtherCopy()
+            elif await self._call_with_retries(lambda: self.database.cursor_of(self.node.peer)) != archived:
+                raise CursorMismatch()
 
-    def _named(self, items: Sequence[Item]) -> list[Item]:
+    def _with_exact_gaps(self, items: Sequence[Item]) -> list[Item]:
         """Return `items`, with exact gaps in place of those that do not identify the bundles that the log dropped."""
         named = [item for item in items if item.origin]
         if len(named) < len(items):
@@ -177,7 +177,7 @@ class Writer:
 
     async def _fill(self) -> None:
         """Copy the history from the other archives with a HistoryReader, and then start the periodic repair."""
-        reader = HistoryReader(self.node, True, None, self._tell_filling, as_lines=True)
+        reader = HistoryReader(self.node, True, None, self._log_progress, as_lines=True)
         delay = START_DELAY
         try:
             while not reader.is_live:
@@ -191,66 +191,66 @@ class Writer:
         finally:
             reader.close()
         self.is_filling = False
-        self._mender.start(delay)
+        self._backfill.start(delay)
 
-    def _tell_filling(self, progress: HistoryProgress) -> None:
+    def _log_progress(self, progress: HistoryProgress) -> None:
         now = self.clock.seconds()
-        if now - self._fill_told >= FILL_TOLD:
-            self._fill_told = now
+        if now - self._progress_logged_at >= PROGRESS_LOG_INTERVAL:
+            self._progress_logged_at = now
             _log.info("Copying the history from another archive: {progress}.", progress=progress)
 
     async def _next(self, reader: MessageReader) -> list[Item]:
         """Return the next log items, or an empty list after `IDLE_INTERVAL` or when the node has stopped."""
         while True:
             try:
-                return await reader.next_batch(IDLE)
+                return await reader.next_batch(IDLE_INTERVAL)
             except LogDamaged as error:
                 _log.error("{error} The archive is also missing the damaged part.", error=error)
 
     async def _add(self, items: Sequence[Item]) -> None:
         """Store items that do not come from the node's log."""
         if items:
-            await self._insist(lambda: self.database.add(items))
+            await self._call_with_retries(lambda: self.database.add(items))
 
     async def _write(self, items: Sequence[Item], cursor: int, since: int) -> None:
         """Store items of the log, and log the number of lost bundles. Raises CursorMismatch."""
         peer = self.node.peer
-        lost = await self._insist(lambda: self.database.write(peer, items, cursor, since))
+        lost = await self._call_with_retries(lambda: self.database.write(peer, items, cursor, since))
         if lost and not self.is_filling:
             if self._gap_lines.take(self.clock.seconds()):
                 _log.warn("{n} bundles are no longer available and are missing from the archive: see p2p_gaps.", n=lost)
-            self._mender.compare_again()
+            self._backfill.compare_again()
 
-    async def _insist(self, function: Callable[[], T]) -> T:
+    async def _call_with_retries(self, function: Callable[[], T]) -> T:
         """Call a database function, retrying with exponential backoff until the database is available."""
-        wait = SOONEST
+        wait = MIN_RETRY_DELAY
         while True:
             try:
                 result = await self._call(function)
-            except DatabaseAway as error:
-                self._is_away(str(error))
+            except DatabaseUnavailable as error:
+                self._on_unavailable(str(error))
                 await pause(self.clock, wait)
-                wait = min(2 * wait, LATEST)
+                wait = min(2 * wait, MAX_RETRY_DELAY)
             else:
-                self._is_back()
+                self._on_available()
                 return result
 
     async def _call(self, function: Callable[[], T]) -> T:
         """Call a database function once, and report an outage if it does not return within `SLOW_CALL_TIMEOUT`."""
-        late = LoopingCall(self._is_away, "it does not respond")
+        late = LoopingCall(self._on_unavailable, "it does not respond")
         late.clock = self.clock
-        late.start(SLOW, now=False)
+        late.start(SLOW_CALL_TIMEOUT, now=False)
         try:
             result: T = await self.call(function)
             return result
         finally:
             late.stop()
 
-    def _is_away(self, why: str) -> None:
+    def _on_unavailable(self, why: str) -> None:
         """Record an outage. Log it immediately, and then every `OUTAGE_LOG_INTERVAL` seconds."""
         now = self.clock.seconds()
-        if not self.away or now - self._told >= TOLD_AGAIN:
-            self._told = now
+        if not self.outage_reason or now - self._outage_logged_at >= OUTAGE_LOG_INTERVAL:
+            self._outage_logged_at = now
             _log.warn(
                 "The archive's database {name} is unavailable: {why}. Retrying; the log buffers new messages "
                 "(bundles so far: {n}).",
@@ -258,17 +258,17 @@ class Writer:
                 why=why.rstrip(".?"),
                 n=self.waiting,
             )
-        self.away = why
-        self._tell_dropped()
+        self.outage_reason = why
+        self._log_dropped()
 
-    def _is_back(self) -> None:
-        if self.away:
+    def _on_available(self) -> None:
+        if self.outage_reason:
             _log.info("The archive's database is available again.")
-        self.away, self._is_dropping = "", False
+        self.outage_reason, self._is_dropping = "", False
 
-    def _tell_dropped(self) -> None:
+    def _log_dropped(self) -> None:
         """Log an error as soon as the log's retention limit drops messages that are not archived."""
-        if self._log_kept.first > self._read + 1 and not self._is_dropping:
+        if self._message_log.first > self._read + 1 and not self._is_dropping:
             self._is_dropping = True
             _log.error(
                 "The log is full and is dropping messages that are not archived yet. Make the database available again."
@@ -277,13 +277,13 @@ class Writer:
     @property
     def waiting(self) -> int:
         """The number of log entries that are not archived yet."""
-        log, archived = self._log_kept, self._archived
+        log, archived = self._message_log, self._archived
         return log.last - archived - sum(max(0, after - max(before, archived)) for before, after in log.jumps)
 
     @property
-    def _log_kept(self) -> IMessageLog:
-        kept: IMessageLog = self.node.shell.core.log
-        return kept
+    def _message_log(self) -> IMessageLog:
+        log: IMessageLog = self.node.shell.core.log
+        return log
 
     def _failed(self, failure: Failure) -> None:
         if failure.check(WrongDatabase):

@@ -7,26 +7,26 @@ from typing import Any
 
 import attrs
 
-from twisted_p2p.core.buckets import Bucket
+from twisted_p2p.core.buckets import OverdraftBucket
 from twisted_p2p.errors import AskError
 from twisted_p2p.nodes.dictionary.entries import PARTS
-from twisted_p2p.nodes.dictionary.pages import PAGE_MAX, Packer, unpack
+from twisted_p2p.nodes.dictionary.pages import PAGE_MAX, PageBuilder, unpack
 from twisted_p2p.nodes.dictionary.replica import Replica
 from twisted_p2p.nodes.direct import Direct
 from twisted_p2p.nodes.files.waiting import pause
 from twisted_p2p.nodes.wireerrors import DICTIONARY_BUSY, DICTIONARY_FULL
 
-AT_ONCE = 8
+MAX_CONCURRENT_PEERS = 8
 """The number of peers that are served concurrently. Each may have one open request."""
 BURST, RATE = 8_000_000, 8_000_000
 """The token bucket for pages: its burst in bytes, and its rate in bytes/s. This rate takes a third of a CPU core."""
-_SMALL, _PAGE_MIN, _PAGE = 10_000, 65_536, 180_000
+_HASH_REQUEST_COST, _MIN_PAGE_COST, _MAX_PAGE_COST = 10_000, 65_536, 180_000
 """Costs in bytes: of a request for hashes, and the minimum and maximum of a request for a page."""
-_WRONG = "Invalid dictionary request."
+_INVALID_REQUEST = "Invalid dictionary request."
 
 
 @attrs.define(eq=False, repr=False)
-class Answering:
+class DictionaryServer:
     """The server side of the dictionary protocol, for one replica.
 
     Attributes:
@@ -35,8 +35,8 @@ class Answering:
 
     replica: Replica
     is_complete: bool = False
-    _asking: set[str] = attrs.field(factory=set)
-    _work: Bucket = attrs.field(factory=lambda: Bucket(BURST, RATE))
+    _active_peers: set[str] = attrs.field(factory=set)
+    _work: OverdraftBucket = attrs.field(factory=lambda: OverdraftBucket(BURST, RATE))
 
     @property
     def _is_complete_holder(self) -> bool:
@@ -44,44 +44,44 @@ class Answering:
 
     async def answer(self, direct: Direct) -> Any:
         """Return the response to a request. Raises AskError."""
-        question, peer = direct.message, direct.origin
+        request, peer = direct.message, direct.origin
         if self.replica.is_unread:
             raise AskError(DICTIONARY_BUSY)  # the requester would mistake the entries in memory for the whole replica
-        if question == "who":
-            await self._take_turn(_SMALL)
+        if request == "who":
+            await self._throttle(_HASH_REQUEST_COST)
             return [self._is_complete_holder, self.replica.entries.root()]
-        if peer in self._asking or len(self._asking) >= AT_ONCE:
+        if peer in self._active_peers or len(self._active_peers) >= MAX_CONCURRENT_PEERS:
             raise AskError(DICTIONARY_BUSY)
-        self._asking.add(peer)
+        self._active_peers.add(peer)
         try:
-            return await self._answer(question)
+            return await self._answer(request)
         finally:
-            self._asking.discard(peer)
+            self._active_peers.discard(peer)
 
-    async def _answer(self, question: Any) -> Any:
+    async def _answer(self, request: Any) -> Any:
         entries = self.replica.entries
-        match question:
+        match request:
             case ["sums", str(root), *more]:
-                await self._take_turn(_SMALL)
-                sums = "" if root == entries.root() else base64.b64encode(entries.sums()).decode()
+                await self._throttle(_HASH_REQUEST_COST)
+                sums = "" if root == entries.root() else base64.b64encode(entries.part_hashes()).decode()
                 # Releases up to 1.1.0 send no third field, and reject a reply that has one.
                 return [self._is_complete_holder, sums, True] if more else [self._is_complete_holder, sums]
             case ["give", [*parts], str(after), *more] if _are_parts(parts):
                 limit = min(more[0], PAGE_MAX) if more and type(more[0]) is int else PAGE_MAX
-                await self._take_turn(max(limit, _PAGE_MIN))
+                await self._throttle(max(limit, _MIN_PAGE_COST))
                 return self._page(parts, after, limit)
             case ["take", page, *_]:
-                await self._take_turn(2 * _PAGE)
+                await self._throttle(2 * _MAX_PAGE_COST)
                 if self.replica.is_full:
                     raise AskError(DICTIONARY_FULL)
                 try:
-                    self.replica.learn(unpack(page))
+                    self.replica.merge(unpack(page))
                 except ValueError:
                     raise AskError("Invalid dictionary page.") from None
                 return None
-        raise AskError(_WRONG)
+        raise AskError(_INVALID_REQUEST)
 
-    async def _take_turn(self, size: int) -> None:
+    async def _throttle(self, size: int) -> None:
         """Wait until the rate limit allows `size` bytes. Raises NotRunning if the replica is closed meanwhile."""
         clock = self.replica.clock
         wait = self._work.spend(size, clock.seconds())
@@ -91,7 +91,7 @@ class Answering:
 
     def _page(self, parts: list[int], after: str, limit: int) -> list[Any]:
         """Return a page, the number of parts that it completes, and its last key in the next part."""
-        page = Packer(limit)
+        page = PageBuilder(limit)
         for done, number in enumerate(parts):
             part = self.replica.entries.parts[number].copy()
             for key in sorted(key for key in part if key > after):

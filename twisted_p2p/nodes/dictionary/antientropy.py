@@ -12,18 +12,18 @@ import msgspec
 
 from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.errors import AskError
-from twisted_p2p.nodes.dictionary.exchange import FEATURE, Exchange, job_for
-from twisted_p2p.nodes.messages import DICTIONARY
+from twisted_p2p.nodes.dictionary.exchange import FEATURE, ReplicaExchange, job_for
+from twisted_p2p.nodes.messages import DICTIONARY_TOPIC_PREFIX
 from twisted_p2p.nodes.pull.failures import BadReply
-from twisted_p2p.nodes.pull.job import Absent, Job, Obtained, Unknown
+from twisted_p2p.nodes.pull.job import Absent, Obtained, PullJob, Unknown
 from twisted_p2p.nodes.pull.puller import Puller
 from twisted_p2p.nodes.pull.source import Source
 from twisted_p2p.nodes.summaries import ask_summary
 
 if TYPE_CHECKING:
-    from twisted_p2p.nodes.dictionary.opened import Opened
+    from twisted_p2p.nodes.dictionary.opened import LoadedDictionary
 
-STALL = 60.0
+STALL_TIMEOUT = 60.0
 """Seconds without new data after which an exchange fails."""
 NAMES_MAX = 100
 """The maximum number of names in one request for root hashes."""
@@ -50,7 +50,7 @@ def answer_catalogue(catalogue: Mapping[str, str], request: Any) -> Any:
     raise AskError(f'Invalid request: expected "digest", or "roots" with up to {NAMES_MAX} names.')
 
 
-class AntiEntropy:
+class DictionaryAntiEntropy:
     """Compares the open dictionaries with one member per turn.
 
     Turns alternate between all members and the known holders, each in the order of their ids. So every pair of members
@@ -65,7 +65,7 @@ class AntiEntropy:
         self,
         shell: IPeerShell,
         puller: Puller,
-        get_open: Callable[[], list[Opened]],
+        get_open: Callable[[], list[LoadedDictionary]],
         get_catalogue: Callable[[], Mapping[str, str]],
     ) -> None:
         self._shell, peer = shell, shell.peer
@@ -77,7 +77,7 @@ class AntiEntropy:
         self._reconciled: dict[str, tuple[str, str]] = {}
         """By member, the two digests of the latest successful turn. Peers with different dictionaries never have equal
         digests, but need no comparison while neither changes."""
-        self._failed: dict[tuple[str, str], Job] = {}
+        self._failed: dict[tuple[str, str], PullJob] = {}
         """By member and name, the jobs whose latest run has failed."""
 
     async def run_turn(self) -> None:
@@ -85,21 +85,21 @@ class AntiEntropy:
         self._turns += 1
         members, copies = {*self._puller.members()}, self._get_open()
         self._reconciled = {peer: digests for peer, digests in self._reconciled.items() if peer in members}
-        incomplete = [each for each in copies if not each.comparing.is_current]
+        incomplete = [each for each in copies if not each.rounds.is_current]
         if incomplete and self._turns % RETRY_TURNS == 0:
-            self._random.choice(incomplete).comparing.complete_in_background()
+            self._random.choice(incomplete).rounds.complete_in_background()
         self._forget_failures(lambda peer: peer not in members)
         if not (members and copies):
             return
-        holders = {peer for each in copies for peer in each.comparing.holders if peer in members}
+        holders = {peer for each in copies for peer in each.rounds.holders if peer in members}
         side = self._turns % 2 if holders and holders != members else 0
         candidates = sorted(holders if side else members)
         peer = self._previous[side] = next((each for each in candidates if each > self._previous[side]), candidates[0])
         await self._compare(peer, copies)
 
-    async def _compare(self, peer: str, copies: list[Opened]) -> None:
+    async def _compare(self, peer: str, copies: list[LoadedDictionary]) -> None:
         ours = digest_of(self._get_catalogue())
-        job = Job(FEATURE, f"anti-entropy with {peer[:8]}", DICTIONARY, is_lookup=True, retries=False)
+        job = PullJob(FEATURE, f"anti-entropy with {peer[:8]}", DICTIONARY_TOPIC_PREFIX, is_lookup=True, retries=False)
         outcome = await self._run(job, peer, partial(self._find_differing, ours, copies))
         if isinstance(outcome, Unknown):
             return
@@ -115,9 +115,9 @@ class AntiEntropy:
             self._forget_failures(lambda other: other == peer)
 
     async def _run(
-        self, job: Job, peer: str, work: Callable[[Source], Awaitable[Any]]
+        self, job: PullJob, peer: str, work: Callable[[Source], Awaitable[Any]]
     ) -> Obtained[Any] | Absent | Unknown:
-        outcome = await self._puller.first(job, work, lambda: [peer], STALL)
+        outcome = await self._puller.first(job, work, lambda: [peer], STALL_TIMEOUT)
         if isinstance(outcome, Unknown):
             self._failed[peer, job.name] = job
         return outcome
@@ -126,12 +126,14 @@ class AntiEntropy:
         for key in [key for key in self._failed if is_resolved(key[0])]:
             self._puller.health.clear(self._failed.pop(key))
 
-    async def _find_differing(self, ours: str, copies: list[Opened], source: Source) -> tuple[str, list[Opened]]:
+    async def _find_differing(
+        self, ours: str, copies: list[LoadedDictionary], source: Source
+    ) -> tuple[str, list[LoadedDictionary]]:
         """Return the source's digest, and the dictionaries whose state differs from the source's."""
         theirs: str = await ask_summary(
             self._shell, source, "digest", Annotated[_Hash, msgspec.Meta(min_length=1)], 1_024
         )
-        differing: list[Opened] = []
+        differing: list[LoadedDictionary] = []
         if theirs in (ours, digest_of({})) or self._reconciled.get(source.peer) == (ours, theirs):
             return theirs, differing
         for begin in range(0, len(copies), NAMES_MAX):
@@ -141,11 +143,11 @@ class AntiEntropy:
                 raise BadReply(f"invalid reply: {len(roots)} roots for {len(asked)} names")
             for opened, root in zip(asked, roots, strict=True):
                 if root is not None:
-                    opened.comparing.know(source.peer)
+                    opened.rounds.add_holder(source.peer)
                     differing += [opened] if root != opened.replica.entries.root() else []
         return theirs, differing
 
-    async def _exchange(self, opened: Opened, source: Source) -> None:
-        exchange = Exchange(opened.replica, source)
+    async def _exchange(self, opened: LoadedDictionary, source: Source) -> None:
+        exchange = ReplicaExchange(opened.replica, source)
         await exchange.pull()
         await exchange.push()

@@ -12,7 +12,7 @@ from twisted.logger import Logger
 from twisted_p2p.net.boundedlog import RateLimitedLog
 from twisted_p2p.nodes.callbacks import call
 
-AT_ONCE = 100
+CHANGES_PER_TURN = 100
 """The number of changes that a callback receives before control returns to the event loop."""
 
 
@@ -32,7 +32,7 @@ class Change(NamedTuple):
     is_deleted: bool = False
 
 
-class Changes:
+class ChangeQueue:
     """The undelivered changes for one callback, coalesced so that it receives only the latest change of each key.
 
     A slow callback therefore costs no more memory than the keys.
@@ -63,18 +63,18 @@ class Changes:
     def add(self, key: str) -> None:
         """Queue a changed key for delivery."""
         self._keys[key] = None
-        self._tell_later()
+        self._schedule_delivery()
 
-    def _tell_later(self) -> None:
+    def _schedule_delivery(self) -> None:
         if not self._is_due:
             self._is_due = True
-            self._later(self._tell)
+            self._later(self._deliver)
 
-    def _tell(self) -> Awaitable[None] | None:
+    def _deliver(self) -> Awaitable[None] | None:
         """Deliver queued changes. Return a coroutine to await if the callback is asynchronous."""
         # Another thread adds keys. Clear the flag first, so that any later key schedules a new delivery.
         self._is_due = False
-        for _ in range(AT_ONCE):
+        for _ in range(CHANGES_PER_TURN):
             change = self._next()
             if change is None:
                 return None
@@ -84,7 +84,7 @@ class Changes:
                 return self._wait(self._result)
             if self.is_paused():
                 break
-        self._tell_later()
+        self._schedule_delivery()
         return None
 
     def _call(self, change: Change) -> None:
@@ -94,7 +94,7 @@ class Changes:
         try:
             await result
         finally:
-            self._tell_later()
+            self._schedule_delivery()
 
     def _next(self) -> Change | None:
         """Return the next change that is of interest to the callback, or None."""

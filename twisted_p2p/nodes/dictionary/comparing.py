@@ -16,9 +16,9 @@ from twisted.python.failure import Failure
 from twisted_p2p.core.actions import PollState
 from twisted_p2p.errors import NotRunning
 from twisted_p2p.nodes.completion import Completion
-from twisted_p2p.nodes.dictionary.answering import Answering
-from twisted_p2p.nodes.dictionary.entries import Entries
-from twisted_p2p.nodes.dictionary.exchange import Exchange, job_for
+from twisted_p2p.nodes.dictionary.answering import DictionaryServer
+from twisted_p2p.nodes.dictionary.entries import LwwMap
+from twisted_p2p.nodes.dictionary.exchange import ReplicaExchange, job_for
 from twisted_p2p.nodes.dictionary.replica import Replica
 from twisted_p2p.nodes.pull.failures import NotHeld
 from twisted_p2p.nodes.pull.round import Round
@@ -26,7 +26,7 @@ from twisted_p2p.nodes.pull.source import Source
 from twisted_p2p.nodes.summaries import ask_summary
 
 if TYPE_CHECKING:
-    from twisted_p2p.nodes.parts import Parts
+    from twisted_p2p.nodes.parts import NodeComponents
 
 BACKGROUND_STALL = 30.0
 """Seconds without progress after which a round that no caller waits for is abandoned. Anti-entropy retries it."""
@@ -34,12 +34,12 @@ HOLDERS_MAX = 100
 """The maximum number of known holders that are remembered for anti-entropy."""
 LANES = 8
 """Concurrent exchanges after the first one. While a dictionary is being written, most members have different roots."""
-NO_ROOM = "the local copy is full"
+REPLICA_FULL = "the local copy is full"
 NOT_SAMPLED = "it holds the dictionary, but is not among the peers that max_known lets this peer know"
 _WHO_BYTES = 1_024
 
 
-class Who(msgspec.Struct, array_like=True):
+class HolderStatus(msgspec.Struct, array_like=True):
     """The reply of a holder to "who". A peer without the dictionary replies `false`."""
 
     is_complete: bool
@@ -58,12 +58,12 @@ class _RoundState:
     included: set[str] = attrs.field(factory=set)
     has_bulk: bool = False
 
-    def includes(self, root: str, entries: Entries) -> bool:
+    def includes(self, root: str, entries: LwwMap) -> bool:
         self.included.add(entries.root())
         return root in self.included
 
 
-class Comparing:
+class DictionaryRounds:
     """Completes one copy: on request, and in the background after it is opened, after a join and after a gap.
 
     Attributes:
@@ -71,7 +71,7 @@ class Comparing:
         skipped: the members that the latest successful round did not merge, with the reason.
     """
 
-    def __init__(self, replica: Replica, answering: Answering, parts: Parts) -> None:
+    def __init__(self, replica: Replica, answering: DictionaryServer, parts: NodeComponents) -> None:
         self._replica, self._answering, self._puller = replica, answering, parts.puller
         self._job = job_for(replica, replica.name)
         self._completion = Completion(parts, parts.catching_up.neighbours, self._start_round, self._find_unsampled)
@@ -114,7 +114,7 @@ class Comparing:
             call.cancel()
         self._puller.health.clear(self._job)
 
-    def know(self, peer: str) -> None:
+    def add_holder(self, peer: str) -> None:
         """Remember that a peer has the dictionary."""
         self.holders[peer] = self.holders.pop(peer, None)
         if len(self.holders) > HOLDERS_MAX:
@@ -147,11 +147,13 @@ class Comparing:
         if result is None:
             self.complete_in_background()  # there may have been another gap meanwhile
         elif not result.check(CancelledError, NotRunning):
-            self._replica.failed(result)
+            self._replica.log_failure(result)
 
     def _start_round(self) -> Round:
         self._unmerged = {}
-        return self._puller.round(self._job, partial(self._merge_member, _RoundState()), poll=("who", Who | bool))
+        return self._puller.round(
+            self._job, partial(self._merge_member, _RoundState()), poll=("who", HolderStatus | bool)
+        )
 
     async def _merge_member(self, state: _RoundState, source: Source) -> bool:
         """Merge the copy of one member, and return whether it is a complete holder."""
@@ -159,32 +161,32 @@ class Comparing:
         state.included.add(entries.root())
         who = source.poll_reply
         if who is None:
-            who = await ask_summary(self._replica.node.shell, source, "who", Who | bool, _WHO_BYTES)
-        if not isinstance(who, Who):
+            who = await ask_summary(self._replica.node.shell, source, "who", HolderStatus | bool, _WHO_BYTES)
+        if not isinstance(who, HolderStatus):
             raise NotHeld()
-        self.know(source.peer)
+        self.add_holder(source.peer)
         if not state.includes(who.root, entries) and not state.has_bulk:
             await source.wait_turn()
         if not state.includes(who.root, entries) and state.has_bulk:
             await source.wait_turn(zlib.crc32(who.root.encode()) % LANES)
         if state.includes(who.root, entries):
             return who.is_complete
-        exchange = Exchange(self._replica, source)
+        exchange = ReplicaExchange(self._replica, source)
         await exchange.pull()
         state.has_bulk |= exchange.is_complete
         if exchange.verified_root is not None:
             state.included.add(exchange.verified_root)
         elif self._replica.is_full:
-            self._unmerged[source.peer] = NO_ROOM
+            self._unmerged[source.peer] = REPLICA_FULL
         await exchange.push()
         return exchange.is_complete
 
     async def _find_unsampled(self) -> Mapping[str, str]:
         """With `max_known`, return the holders of other states. A later sample of members may include one of them."""
         while not self._replica.node.knows_all:
-            result = await self._puller.poll(self._job, "who", Who | bool)
+            result = await self._puller.poll(self._job, "who", HolderStatus | bool)
             if result.state is not PollState.NOT_SENT:
                 root = self._replica.entries.root()
-                holders = {peer: who for peer, who in result.replies.items() if isinstance(who, Who)}
+                holders = {peer: who for peer, who in result.replies.items() if isinstance(who, HolderStatus)}
                 return {peer: NOT_SAMPLED for peer, who in holders.items() if who.is_complete and who.root != root}
         return {}

@@ -8,12 +8,12 @@ from typing import Annotated
 
 import msgspec
 
-from twisted_p2p.nodes.dictionary.entries import PARTS, part_of, root_of, sum_of
-from twisted_p2p.nodes.dictionary.pages import KEY_MAX, Packer, Rows, unpack
+from twisted_p2p.nodes.dictionary.entries import PARTS, entry_hash, part_of, root_of
+from twisted_p2p.nodes.dictionary.pages import KEY_MAX, PageBuilder, Rows, unpack
 from twisted_p2p.nodes.dictionary.replica import Replica
-from twisted_p2p.nodes.files.waiting import in_steps
+from twisted_p2p.nodes.files.waiting import run_in_steps
 from twisted_p2p.nodes.pull.failures import BadReply, Busy, NotHeld, SourceError
-from twisted_p2p.nodes.pull.job import Job
+from twisted_p2p.nodes.pull.job import PullJob
 from twisted_p2p.nodes.pull.source import Source
 from twisted_p2p.nodes.wireerrors import DICTIONARY_BUSY, DICTIONARY_FULL
 
@@ -25,7 +25,7 @@ _STEP = 500
 _WIDTH_GROWTH = 4
 
 
-class Sums(msgspec.Struct, array_like=True):
+class HashesReply(msgspec.Struct, array_like=True):
     """The reply to "sums". `sums` is empty if the roots are equal; `has_page_limit` is False up to release 1.1.0."""
 
     is_complete: bool
@@ -33,7 +33,7 @@ class Sums(msgspec.Struct, array_like=True):
     has_page_limit: bool = False
 
 
-class Page(msgspec.Struct, array_like=True):
+class PageReply(msgspec.Struct, array_like=True):
     """The reply to "give"."""
 
     packed: str
@@ -41,15 +41,15 @@ class Page(msgspec.Struct, array_like=True):
     last: Annotated[str, msgspec.Meta(max_length=KEY_MAX)]
 
 
-def job_for(replica: Replica, name: str) -> Job:
+def job_for(replica: Replica, name: str) -> PullJob:
     """Return the job for exchanges of one dictionary. `name` identifies it in warnings."""
     # After a failure the whole exchange restarts, because a repeated request would not use the reduced page size.
-    return Job(
+    return PullJob(
         FEATURE, name, replica.topic, {DICTIONARY_BUSY: Busy, DICTIONARY_FULL: NotHeld}, is_serial=True, retries=False
     )
 
 
-class Exchange:
+class ReplicaExchange:
     """One exchange between the local copy and one source.
 
     Attributes:
@@ -98,7 +98,7 @@ class Exchange:
         """
         keys, clock = self._lacking if self.is_complete else [], self._replica.clock
         while keys:
-            page, began = Packer(self._source.page_size), clock.seconds()
+            page, began = PageBuilder(self._source.page_size), clock.seconds()
             while keys and ((entry := self._entries.get(keys[-1])) is None or page.add(keys[-1], entry)):
                 keys.pop()
             try:
@@ -107,14 +107,14 @@ class Exchange:
                 return
             self._source.postpone(min(clock.seconds() - began, 1.0))
 
-    async def _ask_sums(self, root: str) -> tuple[Sums, tuple[int, ...] | None]:
-        reply: Sums = await self._source.ask(["sums", root, True], Sums, _SUMS_BYTES)
+    async def _ask_sums(self, root: str) -> tuple[HashesReply, tuple[int, ...] | None]:
+        reply: HashesReply = await self._source.ask(["sums", root, True], HashesReply, _SUMS_BYTES)
         if len(reply.sums) not in (0, _SUMS.size):
             raise BadReply(f"invalid reply: {len(reply.sums):,} bytes of checksums instead of {_SUMS.size:,}")
         return reply, _SUMS.unpack(reply.sums) if reply.sums else None
 
     def _differing(self, theirs: tuple[int, ...], parts: list[int]) -> list[int]:
-        ours = _SUMS.unpack(self._entries.sums())
+        ours = _SUMS.unpack(self._entries.part_hashes())
         return [number for number in parts if ours[number] != theirs[number]]
 
     async def _fetch(self, theirs: tuple[int, ...], left: list[int], has_page_limit: bool) -> list[int]:
@@ -122,14 +122,14 @@ class Exchange:
         fetched, after, width = list[int](), "", PARTS if has_page_limit else 1
         while left and not self._replica.is_full:
             asked = left[:width]
-            page: Page = await self._source.ask(["give", asked, after, self._source.page_size], Page)
+            page: PageReply = await self._source.ask(["give", asked, after, self._source.page_size], PageReply)
             try:
                 rows = unpack(page.packed)
                 check_progress(rows, asked, page.done, after, page.last)
             except ValueError as error:
                 raise BadReply(f"invalid page: {error}") from None
             self._note_lacking(rows, asked[: page.done + 1], after, page)
-            await in_steps(self._replica.clock, self._merge(rows))
+            await run_in_steps(self._replica.clock, self._merge(rows))
             fetched += asked[: page.done]
             left, after = left[page.done :], page.last
             started = left[:1] if after else []
@@ -145,16 +145,16 @@ class Exchange:
             self._replica.check_open()
             step = rows[begin : begin + _STEP]
             for key, entry in step:
-                self._received[part_of(key)] ^= sum_of(key, entry)
-            self._source.progress(self._replica.learn(step))
+                self._received[part_of(key)] ^= entry_hash(key, entry)
+            self._source.progress(self._replica.merge(step))
             yield
 
-    def _note_lacking(self, rows: Rows, reached: list[int], after: str, page: Page) -> None:
+    def _note_lacking(self, rows: Rows, reached: list[int], after: str, page: PageReply) -> None:
         """Compare the range of keys that a page covers with the local entries."""
         theirs = dict(rows)
-        for place, number in enumerate(reached):
+        for position, number in enumerate(reached):
             for key, entry in self._entries.parts[number].copy().items():
-                is_covered = (place > 0 or key > after) and (place < page.done or key <= page.last)
+                is_covered = (position > 0 or key > after) and (position < page.done or key <= page.last)
                 if is_covered and (key not in theirs or theirs[key] < entry):
                     self._lacking.append(key)
 
@@ -163,13 +163,13 @@ def check_progress(rows: Rows, left: list[int], done: object, after: str, last: 
     """Check that a page advances, so that a peer cannot prolong a transfer forever. Raises ValueError."""
     if type(done) is not int or not 0 <= done <= len(left) or type(last) is not str:
         raise ValueError("The page has an invalid end position.")
-    places = {number: place for place, number in enumerate(left[: done + 1])}
+    positions = {number: position for position, number in enumerate(left[: done + 1])}
     before = 0, after
     for key, _ in rows:
-        place = places.get(part_of(key), -1), key
-        if place <= before:
+        position = positions.get(part_of(key), -1), key
+        if position <= before:
             raise ValueError("The page's keys are out of order.")
-        before = place
+        before = position
     if last and before != (done, last):
         raise ValueError("The page does not end at its declared last key.")
     if not (done or rows):

@@ -9,23 +9,23 @@ import attrs
 from twisted.internet.interfaces import IDelayedCall
 from twisted.logger import Logger
 
-from twisted_p2p.core.actions import CURSOR_BITS, Bundle, cursor_behind
+from twisted_p2p.core.actions import CURSOR_BITS, Bundle, cursor_after
 from twisted_p2p.core.interfaces import IMessageLog
 from twisted_p2p.core.wire import read_bundle
 from twisted_p2p.errors import LogError
-from twisted_p2p.nodes.messages import DICTIONARY, Message, decode
-from twisted_p2p.nodes.reader import AGAIN, BATCH, LogWaiters
-from twisted_p2p.nodes.wording import composed
+from twisted_p2p.nodes.messages import DICTIONARY_TOPIC_PREFIX, Message, decode
+from twisted_p2p.nodes.reader import BATCH_BYTES, READ_RETRY_DELAY, LogWaiters
+from twisted_p2p.nodes.wording import normalise_name
 
 if TYPE_CHECKING:
     from twisted_p2p.nodes.dictionary.replica import Replica
 
-_MARKER = DICTIONARY.encode()
+_MARKER = DICTIONARY_TOPIC_PREFIX.encode()
 """A bundle without these bytes is not decoded."""
 
 
 @attrs.frozen
-class Batch:
+class WriteBatch:
     """The dictionary writes in a range of log entries.
 
     Attributes:
@@ -39,9 +39,9 @@ class Batch:
     writes: dict[str, list[Message]]
 
 
-def read_batch(log: IMessageLog, after: int) -> Batch:
+def read_batch(log: IMessageLog, after: int) -> WriteBatch:
     """Read a batch of the log entries after number `after`. Raises LogError."""
-    entries, writes = log.entries(after, BATCH), dict[str, list[Message]]()
+    entries, writes = log.entries(after, BATCH_BYTES), dict[str, list[Message]]()
     has_gap = after < log.first - 1
     for entry in entries:
         if entry.line is None:
@@ -52,8 +52,8 @@ def read_batch(log: IMessageLog, after: int) -> Batch:
                 writes.setdefault(message.topic, []).append(message)
     by_topic = dict[str, list[Message]]()
     for topic, messages in writes.items():
-        by_topic.setdefault(composed(topic), []).extend(messages)
-    return Batch(entries[-1].number if entries else log.last, has_gap, by_topic)
+        by_topic.setdefault(normalise_name(topic), []).extend(messages)
+    return WriteBatch(entries[-1].number if entries else log.last, has_gap, by_topic)
 
 
 class LogFollower:
@@ -82,7 +82,7 @@ class LogFollower:
             except LogError:
                 break  # `_read` continues at this entry, and retries
             last = batch.last
-            replica.apply(batch.writes.get(replica.topic, []), cursor_behind(last))
+            replica.apply(batch.writes.get(replica.topic, []), cursor_after(last))
             if last < self._waiters.log.last:
                 yield
         if not replica.is_ended():
@@ -93,7 +93,7 @@ class LogFollower:
     def remove(self, replica: Replica) -> None:
         """Stop applying writes to a dictionary."""
         if self._replicas.get(replica.topic) is replica:
-            replica.cursor = max(replica.cursor, cursor_behind(self._last))
+            replica.cursor = max(replica.cursor, cursor_after(self._last))
             del self._replicas[replica.topic]
         if not self._replicas and self._timer is not None:
             self._timer.cancel()
@@ -102,14 +102,14 @@ class LogFollower:
     def save_cursors(self) -> None:
         """Store how far the log was read, so that the next start skips the entries of other topics."""
         for replica in self._replicas.values():
-            replica.apply([], cursor_behind(self._last))
+            replica.apply([], cursor_after(self._last))
             replica.save()
 
     def _continue(self) -> None:
         if not self._replicas or self._timer is not None:
             return
         if self._last < self._waiters.log.last:
-            self._timer = self._clock.callLater(AGAIN if self._is_failing else 0, self._on_timer)
+            self._timer = self._clock.callLater(READ_RETRY_DELAY if self._is_failing else 0, self._on_timer)
         elif not self._is_waiting:
             self._is_waiting = True
             woken = self._waiters.wait().addCallback(self._on_wake)
@@ -136,10 +136,10 @@ class LogFollower:
                 self._apply(batch)
         self._continue()
 
-    def _apply(self, batch: Batch) -> None:
+    def _apply(self, batch: WriteBatch) -> None:
         for topic, messages in batch.writes.items():
             if topic in self._replicas:
-                self._replicas[topic].apply(messages, cursor_behind(batch.last))
+                self._replicas[topic].apply(messages, cursor_after(batch.last))
         if batch.has_gap:
             for replica in [*self._replicas.values()]:
                 replica.on_gap()

@@ -18,7 +18,7 @@ from twisted_p2p.nodes.dictionary.replica import Replica
 from twisted_p2p.nodes.messages import Prepared
 
 if TYPE_CHECKING:
-    from twisted_p2p.nodes.dictionary.opened import Opened
+    from twisted_p2p.nodes.dictionary.opened import LoadedDictionary
 
 _MISSING = object()
 _REFUSALS = LogError, NotRunning
@@ -100,7 +100,7 @@ class SharedMapping(MutableMapping[str, Any]):
 
     def remove_callback(self, callback: Callable[[Change], Any]) -> bool:
         """Unregister `callback`, and return whether it was registered."""
-        return self._replica.forget(callback)
+        return self._replica.remove_listener(callback)
 
     def _write(
         self, key: object, value: Any, is_deleted: bool = False, only: bool | None = None
@@ -133,12 +133,12 @@ class NodeDictionary(SharedMapping):
     In all other respects it behaves like a `Dictionary`.
     """
 
-    def __init__(self, opened: Opened) -> None:
+    def __init__(self, opened: LoadedDictionary) -> None:
         super().__init__(opened.replica, self._put)
         self._opened = opened
 
     def _put(self, message: Prepared) -> Deferred[None]:
-        return self._replica.node.broadcast_prepared([message]).addErrback(self._replica.failed)
+        return self._replica.node.broadcast_prepared([message]).addErrback(self._replica.log_failure)
 
     def set(self, key: str, value: Any) -> Deferred[str]:
         """Set a key. Return a Deferred that fires with the message id once the message has been sent.
@@ -164,7 +164,7 @@ class NodeDictionary(SharedMapping):
     @property
     def skipped(self) -> dict[str, str]:
         """The members that the latest successful round skipped: the reason, by peer id."""
-        return {**self._opened.comparing.skipped}
+        return {**self._opened.rounds.skipped}
 
     def close(self) -> None:
         """Store the dictionary and release its memory: see `Dictionary.close`."""
@@ -183,4 +183,4 @@ class NodeDictionary(SharedMapping):
         """Call `callback` with each Change that another peer makes: see `Dictionary.on_change`."""
         check_callback("on_change", callback)
         clock = self._replica.clock
-        self._replica.listen(callback, lambda tell: clock.callLater(0, tell))
+        self._replica.listen(callback, lambda deliver: clock.callLater(0, deliver))

@@ -7,19 +7,19 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from twisted.internet.defer import Deferred
 
-from twisted_p2p.nodes.dictionary.answering import Answering
-from twisted_p2p.nodes.dictionary.comparing import Comparing
+from twisted_p2p.nodes.dictionary.answering import DictionaryServer
+from twisted_p2p.nodes.dictionary.comparing import DictionaryRounds
 from twisted_p2p.nodes.dictionary.following import LogFollower
 from twisted_p2p.nodes.dictionary.replica import Replica
 from twisted_p2p.nodes.files.waiting import pause
 
 if TYPE_CHECKING:
-    from twisted_p2p.nodes.parts import Parts
+    from twisted_p2p.nodes.parts import NodeComponents
 
 T = TypeVar("T")
 
 
-class Opened:
+class LoadedDictionary:
     """A dictionary in memory.
 
     Attributes:
@@ -29,25 +29,25 @@ class Opened:
         was_borrowed: whether a request has used it since the latest turn of anti-entropy.
     """
 
-    def __init__(self, replica: Replica, parts: Parts, follower: LogFollower) -> None:
-        self.replica, self.answering, self._follower = replica, Answering(replica), follower
-        self.comparing = Comparing(replica, self.answering, parts)
-        self.is_kept = self.is_loaded = self.was_borrowed = False
+    def __init__(self, replica: Replica, parts: NodeComponents, follower: LogFollower) -> None:
+        self.replica, self.server, self._follower = replica, DictionaryServer(replica), follower
+        self.rounds = DictionaryRounds(replica, self.server, parts)
+        self.is_pinned = self.is_loaded = self.was_borrowed = False
         self.borrowers = 0
-        self._faces: dict[type, Any] = {}
+        self._facades: dict[type, Any] = {}
         self._loading = self._load()
         replica.on_gap = self.on_missed_writes
 
     @property
-    def has_faces(self) -> bool:
+    def has_facades(self) -> bool:
         """Whether the application has opened the dictionary."""
-        return bool(self._faces)
+        return bool(self._facades)
 
-    def face(self, kind: type[T], make: Callable[[], T]) -> T:
+    def facade(self, kind: type[T], make: Callable[[], T]) -> T:
         """Return this dictionary's only facade of class `kind`, creating it with `make` on first use."""
-        if kind not in self._faces:
-            self._faces[kind] = make()
-        found: T = self._faces[kind]
+        if kind not in self._facades:
+            self._facades[kind] = make()
+        found: T = self._facades[kind]
         return found
 
     def _load(self) -> Generator[None, None, None]:
@@ -66,26 +66,26 @@ class Opened:
             await pause(self.replica.clock, 0)
         self.replica.check_open()
 
-    def keep(self) -> None:
+    def pin(self) -> None:
         """Keep the loaded copy in memory and up to date, and store its name."""
-        if not self.is_kept:
-            self.is_kept = True
+        if not self.is_pinned:
+            self.is_pinned = True
             self.replica.register()
-            self.comparing.complete_in_background()
+            self.rounds.complete_in_background()
 
     def on_missed_writes(self) -> None:
         """Compare with all members, because the log may lack writes."""
-        self.comparing.invalidate()
-        if self.is_kept:
-            self.comparing.complete_in_background()
+        self.rounds.invalidate()
+        if self.is_pinned:
+            self.rounds.complete_in_background()
 
     def when_complete(self, timeout: float | None) -> Deferred[None]:
         """Run a round: see `NodeDictionary.when_complete`."""
-        return self.comparing.when_complete(timeout)
+        return self.rounds.when_complete(timeout)
 
     def close(self, reason: str, save: bool = True) -> None:
         """Stop all work. Later writes raise NotRunning with the text `reason`."""
         self._loading.close()
         self._follower.remove(self.replica)
         self.replica.close(reason, save)
-        self.comparing.end()
+        self.rounds.end()

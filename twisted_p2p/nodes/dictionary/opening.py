@@ -15,24 +15,24 @@ from twisted.python.failure import Failure
 from twisted_p2p.core.actions import Changed, Kind
 from twisted_p2p.core.wire import TOPIC_MAX
 from twisted_p2p.errors import AskError, DataDirError, NotRunning
-from twisted_p2p.nodes.dictionary.antientropy import AntiEntropy, answer_catalogue
+from twisted_p2p.nodes.dictionary.antientropy import DictionaryAntiEntropy, answer_catalogue
 from twisted_p2p.nodes.dictionary.following import LogFollower
-from twisted_p2p.nodes.dictionary.opened import Opened
+from twisted_p2p.nodes.dictionary.opened import LoadedDictionary
 from twisted_p2p.nodes.dictionary.replica import CLOSED, STOPPED, Replica
-from twisted_p2p.nodes.messages import DICTIONARY
+from twisted_p2p.nodes.messages import DICTIONARY_TOPIC_PREFIX
 from twisted_p2p.nodes.wireerrors import DICTIONARY_BUSY, NO_HANDLER
-from twisted_p2p.nodes.wording import composed
+from twisted_p2p.nodes.wording import normalise_name
 
 if TYPE_CHECKING:
     from twisted_p2p.nodes.direct import Direct
     from twisted_p2p.nodes.node import Node
-    from twisted_p2p.nodes.parts import Parts
+    from twisted_p2p.nodes.parts import NodeComponents
 
-PERIOD = 60.0
+ANTI_ENTROPY_INTERVAL = 60.0
 """Seconds between two turns of anti-entropy, on average."""
 BLANK_MAX = 128
 """The maximum number of empty dictionaries that a node retains for HTTP clients. Each takes about 100 kB."""
-NAME_MAX = TOPIC_MAX - len(DICTIONARY)
+NAME_MAX = TOPIC_MAX - len(DICTIONARY_TOPIC_PREFIX)
 """The maximum length of a name, in characters."""
 MESSAGE_MIN = 131_072
 """The smallest `message_max` with which peers can exchange all entries."""
@@ -42,13 +42,13 @@ def read_name(value: object) -> str:
     """Validate a dictionary name and return its normalised Unicode form. Raises TypeError, ValueError."""
     if not isinstance(value, str):
         raise TypeError(f"A dictionary name must be a string, not {value!r}.")
-    name = composed(str(value))
+    name = normalise_name(str(value))
     if not 0 < len(name) <= NAME_MAX or not name.isprintable():
         raise ValueError(f"A dictionary name must have 1 to {NAME_MAX} printable characters.")
     return name
 
 
-class Dictionaries:
+class DictionaryRegistry:
     """The dictionaries of one node.
 
     The node serves every dictionary in its store to other peers. One that is not open is loaded for the request, and
@@ -57,36 +57,36 @@ class Dictionaries:
 
     _log = Logger()
 
-    def __init__(self, node: Node, parts: Parts) -> None:
+    def __init__(self, node: Node, parts: NodeComponents) -> None:
         self._node, self._parts, self._clock = node, parts, node.shell.clock
-        self._opened: dict[str, Opened] = {}
+        self._opened: dict[str, LoadedDictionary] = {}
         self._stored: dict[str, str] | None = None
         """The names in the store, each with the root that it had when it was last closed, or ""."""
         self._follower = LogFollower(parts.readers)
-        self._anti_entropy = AntiEntropy(node.shell, parts.puller, self.list_open, self._catalogue)
+        self._anti_entropy = DictionaryAntiEntropy(node.shell, parts.puller, self.list_open, self._catalogue)
         self._random = random.Random(f"{node.peer} dictionaries")  # noqa: S311  # only for jitter
         self._timer: IDelayedCall | None = None
         self._turn: Deferred[None] | None = None
-        self._is_over = False
+        self._is_stopped = False
         node.on_change(self._on_change)
 
     # --- opening
 
-    def open(self, name: object) -> Opened:
+    def open(self, name: object) -> LoadedDictionary:
         """Return the named dictionary, reading the store and the log synchronously. Raises TypeError, ValueError."""
         opened = self._find(name)
         opened.load()
-        opened.keep()
+        opened.pin()
         return opened
 
-    async def open_slowly(self, name: object) -> Opened:
+    async def open_slowly(self, name: object) -> LoadedDictionary:
         """Open a dictionary like `open`, but let the reactor run while it loads."""
         async with self.borrow(name) as opened:
-            opened.keep()
+            opened.pin()
             return opened
 
     @contextlib.asynccontextmanager
-    async def borrow(self, name: object) -> AsyncIterator[Opened]:
+    async def borrow(self, name: object) -> AsyncIterator[LoadedDictionary]:
         """Load a dictionary for one request. An empty dictionary leaves no trace unless `pin` is called."""
         opened = self._find(name)
         opened.borrowers += 1
@@ -96,15 +96,15 @@ class Dictionaries:
         finally:
             opened.borrowers -= 1
             opened.was_borrowed = True
-            if not (opened.is_kept or opened.borrowers) and opened.is_loaded and opened.replica.is_known_blank:
+            if not (opened.is_pinned or opened.borrowers) and opened.is_loaded and opened.replica.is_known_blank:
                 self.close(opened)
 
-    def keep(self, opened: Opened) -> None:
+    def pin(self, opened: LoadedDictionary) -> None:
         """Keep a dictionary open for other peers. Beyond `BLANK_MAX` empty dictionaries, remove the oldest."""
-        if opened.is_kept:
+        if opened.is_pinned:
             return
-        opened.keep()
-        unused = [each for each in self.list_open() if not (each.has_faces or each.borrowers)]
+        opened.pin()
+        unused = [each for each in self.list_open() if not (each.has_facades or each.borrowers)]
         for each in [each for each in unused if each.replica.is_known_blank][:-BLANK_MAX]:
             with contextlib.suppress(DataDirError):  # the name then stays in the store
                 self.remove(each.replica.name)
@@ -117,23 +117,23 @@ class Dictionaries:
                 if name not in self._stored_names():
                     continue  # it was removed meanwhile
                 async with self.borrow(name) as opened:
-                    self.keep(opened)
+                    self.pin(opened)
                 self._log.info("The dictionary {name} has {n} keys.", name=name, n=len(opened.replica.entries))
 
         Deferred.fromCoroutine(open_all()).addErrback(self._log_failure, "Opening the stored dictionaries failed")
 
-    def list_open(self) -> list[Opened]:
+    def list_open(self) -> list[LoadedDictionary]:
         """Return the dictionaries that the node keeps up to date."""
-        return [each for each in self._opened.values() if each.is_kept]
+        return [each for each in self._opened.values() if each.is_pinned]
 
     def counts(self) -> dict[str, int]:
         """Return the number of keys of each open, non-empty dictionary, by name."""
         counts = sorted((each.replica.name, len(each.replica.entries)) for each in self.list_open())
         return {name: count for name, count in counts if count}
 
-    def _find(self, name: object) -> Opened:
+    def _find(self, name: object) -> LoadedDictionary:
         known, node, parts = read_name(name), self._node, self._parts
-        if self._is_over:
+        if self._is_stopped:
             raise NotRunning(STOPPED)
         if known not in self._opened:
             limit = node.shell.core.config.message_max
@@ -142,13 +142,13 @@ class Dictionaries:
                     f"Dictionaries need a message_max of at least {MESSAGE_MIN:,} bytes; this peer has {limit:,}."
                 )
             replica = Replica(node, known, parts.encoder.encode, parts.date, node.shell.dictionaries)
-            self._opened[known] = Opened(replica, parts, self._follower)
+            self._opened[known] = LoadedDictionary(replica, parts, self._follower)
             self._schedule_turn()
         return self._opened[known]
 
     # --- closing
 
-    def close(self, opened: Opened) -> None:
+    def close(self, opened: LoadedDictionary) -> None:
         """Store a dictionary, and release its memory. Does nothing if it is closed already.
 
         Raises:
@@ -165,11 +165,11 @@ class Dictionaries:
 
     def remove(self, name: object) -> bool:
         """Close a dictionary, and delete the local copy. Return whether there was one. Raises DataDirError."""
-        known, kept = read_name(name), self._node.shell.dictionaries
+        known, store = read_name(name), self._node.shell.dictionaries
         opened, stored = self._opened.get(known), self._stored_names()
         exists = opened is not None or known in stored
-        if exists and kept is not None:
-            kept.remove(known)
+        if exists and store is not None:
+            store.remove(known)
         stored.pop(known, None)
         if opened is not None:
             del self._opened[known]
@@ -178,7 +178,7 @@ class Dictionaries:
 
     def end(self) -> None:
         """Store all changes when the node stops. Nothing is written, stored or compared afterwards."""
-        self._is_over = True
+        self._is_stopped = True
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -191,7 +191,7 @@ class Dictionaries:
 
     def answer(self, direct: Direct) -> Deferred[Any]:
         """Handle a request whose topic starts with `DICTIONARY_TOPIC_PREFIX`. The Deferred may fail with AskError."""
-        return Deferred.fromCoroutine(self._answer(direct.topic.removeprefix(DICTIONARY), direct))
+        return Deferred.fromCoroutine(self._answer(direct.topic.removeprefix(DICTIONARY_TOPIC_PREFIX), direct))
 
     async def _answer(self, name: str, direct: Direct) -> Any:
         try:
@@ -199,7 +199,7 @@ class Dictionaries:
                 return answer_catalogue(self._catalogue(), direct.message)
             if name in self._opened or name in self._stored_names():
                 async with self.borrow(name) as opened:
-                    return await opened.answering.answer(direct)
+                    return await opened.server.answer(direct)
         except (DataDirError, NotRunning):
             raise AskError(DICTIONARY_BUSY) from None  # a denial would count as "has nothing"
         except ValueError as error:
@@ -211,8 +211,8 @@ class Dictionaries:
     def _stored_names(self) -> dict[str, str]:
         """Return the names in the store, each with its last known root hash. Raises DataDirError."""
         if self._stored is None:
-            kept = self._node.shell.dictionaries
-            self._stored = dict.fromkeys(kept.names() if kept is not None else (), "")
+            store = self._node.shell.dictionaries
+            self._stored = dict.fromkeys(store.names() if store is not None else (), "")
         return self._stored
 
     def _catalogue(self) -> dict[str, str]:
@@ -224,20 +224,22 @@ class Dictionaries:
         if changed.kind is Kind.READY:
             for opened in [*self._opened.values()]:
                 # The copy was complete while this peer was alone, but the new members may have more entries.
-                opened.answering.is_complete = False
+                opened.server.is_complete = False
                 opened.on_missed_writes()
 
     # --- periodic work
 
     def _schedule_turn(self) -> None:
-        if self._timer is None and self._opened and not self._is_over:
-            self._timer = self._clock.callLater(PERIOD * self._random.uniform(0.75, 1.25), self._on_timer)
+        if self._timer is None and self._opened and not self._is_stopped:
+            self._timer = self._clock.callLater(
+                ANTI_ENTROPY_INTERVAL * self._random.uniform(0.75, 1.25), self._on_timer
+            )
 
     def _on_timer(self) -> None:
         self._timer = None
         self._follower.save_cursors()
         for opened in [*self._opened.values()]:
-            if not (opened.is_kept or opened.borrowers or opened.was_borrowed):
+            if not (opened.is_pinned or opened.borrowers or opened.was_borrowed):
                 with contextlib.suppress(DataDirError):  # the next turn tries again
                     self.close(opened)
             opened.was_borrowed = False

@@ -10,7 +10,7 @@ from typing import Annotated, Any
 
 import msgspec
 
-from twisted_p2p.nodes.dictionary.entries import LAST, Entry
+from twisted_p2p.nodes.dictionary.entries import MAX_STAMP, Entry
 
 KEY_MAX, VALUE_MAX = 1_024, 65_536
 """The maximum size in bytes of a key as UTF-8, and of a value as JSON."""
@@ -23,7 +23,7 @@ Rows = list[tuple[str, Entry]]
 _encode, _decode = msgspec.json.encode, msgspec.json.decode
 
 
-class _Row(msgspec.Struct, array_like=True):
+class _PageRow(msgspec.Struct, array_like=True):
     """One entry. `writer` is an index into the page's list of writers. Later versions may append fields."""
 
     key: str
@@ -32,12 +32,12 @@ class _Row(msgspec.Struct, array_like=True):
     value: Any = msgspec.UNSET
 
 
-class _Page(msgspec.Struct, array_like=True):
+class _PageBody(msgspec.Struct, array_like=True):
     writers: list[str]
-    rows: list[_Row]
+    rows: list[_PageRow]
 
 
-_read = msgspec.json.Decoder(_Page).decode
+_read = msgspec.json.Decoder(_PageBody).decode
 
 
 def canonical(value: Any) -> bytes:
@@ -52,12 +52,12 @@ def check(key: object, stamp: object, value: bytes) -> str:
     """Validate a remote write and return its key. Raises ValueError."""
     if type(key) is not str or not 0 < len(key.encode()) <= KEY_MAX:
         raise ValueError("Invalid dictionary key.")
-    if type(stamp) is not int or not 0 <= stamp <= LAST or len(value) > VALUE_MAX:
+    if type(stamp) is not int or not 0 <= stamp <= MAX_STAMP or len(value) > VALUE_MAX:
         raise ValueError("The entry has an invalid timestamp or an oversized value.")
     return key
 
 
-class Packer:
+class PageBuilder:
     """Collects entries into a page of up to `limit` bytes."""
 
     def __init__(self, limit: int = PAGE_MAX) -> None:

@@ -12,17 +12,17 @@ from twisted.logger import Logger
 
 from twisted_p2p.core.actions import CURSOR_BITS
 from twisted_p2p.errors import DataDirError, DictionaryFull, LogError
-from twisted_p2p.nodes.dictionary.entries import ROOM, Entries, Entry, part_of
+from twisted_p2p.nodes.dictionary.entries import MEMORY_LIMIT, Entry, LwwMap, part_of
 
 if TYPE_CHECKING:
     from twisted_p2p.core.shell import IPeerShell
-    from twisted_p2p.store.dictionarydb import KeptEntries
+    from twisted_p2p.store.dictionarydb import DictionaryDatabase
 
 RETRY_INTERVAL = 5.0
 """Seconds between attempts to load or save after an error, such as a full disk."""
 
 
-class Persistence:
+class ReplicaPersistence:
     """Stores the entries of one dictionary, with the position up to which it has read the log.
 
     Only `mark` may be called outside the reactor's thread.
@@ -40,13 +40,19 @@ class Persistence:
     def __init__(
         self,
         name: str,
-        entries: Entries,
+        entries: LwwMap,
         shell: IPeerShell,
-        kept: KeptEntries | None,
+        database: DictionaryDatabase | None,
         on_loaded: Callable[[Sequence[str]], object],
     ) -> None:
         self.cursor = self._saved_cursor = 0
-        self._name, self._entries, self._shell, self._kept, self._on_loaded = name, entries, shell, kept, on_loaded
+        self._name, self._entries, self._shell, self._database, self._on_loaded = (
+            name,
+            entries,
+            shell,
+            database,
+            on_loaded,
+        )
         self._dirty: dict[str, None] = {}
         """Keys whose stored entry is out of date. Guarded by the lock of the entries."""
         self._is_loaded = self._is_failing = self._is_closed = False
@@ -58,19 +64,19 @@ class Persistence:
 
     def mark(self, key: str) -> None:
         """Include `key` in the next save."""
-        if self._kept is not None:
+        if self._database is not None:
             with self._entries.lock:
                 self._dirty[key] = None
 
     @property
     def is_unread(self) -> bool:
         """Whether the store may have entries that have not been read."""
-        return self._kept is not None and not self._is_loaded
+        return self._database is not None and not self._is_loaded
 
     @property
     def is_in_step(self) -> bool:
         """Whether memory and store have the same entries."""
-        return self._kept is None or (self._is_loaded and not self._dirty)
+        return self._database is None or (self._is_loaded and not self._dirty)
 
     def register(self) -> None:
         """Store the name and the cursor from now on, even if there are no entries."""
@@ -79,12 +85,12 @@ class Persistence:
 
     def load(self) -> Iterator[None]:
         """Read the stored entries, and yield after each batch. After an error, `save` tries again."""
-        if self._kept is None:
+        if self._database is None:
             return
         try:
-            for _ in self._read(self._kept):
+            for _ in self._read(self._database):
                 yield
-            cursor, fingerprint = self._kept.log_position(self._name)
+            cursor, fingerprint = self._database.log_position(self._name)
         except DataDirError as error:
             self._report(error)
             return
@@ -93,27 +99,27 @@ class Persistence:
         if fingerprint and fingerprint == self._fingerprint(cursor):
             self.cursor = self._saved_cursor = cursor
 
-    def _read(self, kept: KeptEntries) -> Iterator[list[str]]:
+    def _read(self, database: DictionaryDatabase) -> Iterator[list[str]]:
         """Merge the stored entries into memory, and yield the keys that each batch changed. Raises DataDirError."""
-        self._losses = kept.losses
+        self._losses = database.losses
         try:
             try:
-                yield from self._merge(kept)
+                yield from self._merge(database)
             except DataDirError:
-                if kept.losses == self._losses:
+                if database.losses == self._losses:
                     raise
                 # The file was damaged: read what has been salvaged.
-                yield from self._merge(kept)
+                yield from self._merge(database)
         except DictionaryFull as error:
             self.log.error("The dictionary {name} was loaded only in part: {error}", name=self._name, error=error)
         self._is_loaded = True
 
-    def _merge(self, kept: KeptEntries) -> Iterator[list[str]]:
-        for rows in kept.read(self._name):
+    def _merge(self, database: DictionaryDatabase) -> Iterator[list[str]]:
+        for rows in database.read(self._name):
             yield [
                 key
                 for _, key, stamp, writer, value in rows
-                if self._entries.take(key, Entry(stamp, sys.intern(writer), value), 2 * ROOM)
+                if self._entries.merge(key, Entry(stamp, sys.intern(writer), value), 2 * MEMORY_LIMIT)
             ]
 
     def _fingerprint(self, cursor: int) -> int:
@@ -134,8 +140,8 @@ class Persistence:
 
     def flush(self) -> None:
         """Store the dirty entries now, even while a retry is pending. Raises DataDirError."""
-        if self._dirty and self._kept is not None and not self._kept.is_over:
-            self._store(self._kept)
+        if self._dirty and self._database is not None and not self._database.is_closed:
+            self._store(self._database)
 
     def close(self, save: bool = True) -> None:
         """Stop retrying, and with `save` make a last attempt."""
@@ -151,17 +157,17 @@ class Persistence:
 
     def _save(self) -> None:
         self._retry = None
-        kept = self._kept
-        if kept is None or kept.is_over:
+        database = self._database
+        if database is None or database.is_closed:
             return
         try:
-            losses = kept.losses
+            losses = database.losses
             try:
-                self._store(kept)
+                self._store(database)
             except DataDirError:
-                if kept.losses == losses:
+                if database.losses == losses:
                     raise
-                self._store(kept)  # into the file that replaces the damaged one
+                self._store(database)  # into the file that replaces the damaged one
         except DataDirError as error:
             self._report(error)
         else:
@@ -169,16 +175,16 @@ class Persistence:
                 self.log.info("The dictionary {name} is stored again.", name=self._name)
             self._is_failing = False
 
-    def _store(self, kept: KeptEntries) -> None:
+    def _store(self, database: DictionaryDatabase) -> None:
         """Write one transaction. Raises DataDirError, and then the keys stay dirty."""
         entries = self._entries
         if not self._is_loaded:
             # Without this, a save could replace a stored entry with an older one.
-            for keys in self._read(kept):
+            for keys in self._read(database):
                 self._on_loaded(keys)
         with entries.lock:
-            if kept.losses > self._losses:
-                self._losses, self.has_name = kept.losses, False
+            if database.losses > self._losses:
+                self._losses, self.has_name = database.losses, False
                 self._dirty.update(dict.fromkeys(entries.all_keys()))
             changed = {key: entries.get(key) for key in self._dirty}
             self._dirty = {}
@@ -188,7 +194,7 @@ class Persistence:
         rows = [(part_of(key), key, *entry) for key, entry in changed.items() if entry is not None]
         removed = [(part_of(key), key) for key, entry in changed.items() if entry is None]
         try:
-            kept.store(self._name, rows, self.cursor, self._fingerprint(self.cursor), removed)
+            database.store(self._name, rows, self.cursor, self._fingerprint(self.cursor), removed)
         except DataDirError:
             with entries.lock:
                 self._dirty.update(dict.fromkeys(changed))

@@ -11,18 +11,18 @@ from typing import TYPE_CHECKING, Any
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from twisted_p2p.core.wire.depth import is_deep
+from twisted_p2p.core.wire.depth import exceeds_depth
 from twisted_p2p.errors import DictionaryFull, KeyLocked, MessageTooBig, NotRunning
-from twisted_p2p.nodes.dictionary.changes import Change, Changes, change_of
-from twisted_p2p.nodes.dictionary.entries import LAST, ROOM, Entries, Entry
+from twisted_p2p.nodes.dictionary.changes import Change, ChangeQueue, change_of
+from twisted_p2p.nodes.dictionary.entries import MAX_STAMP, MEMORY_LIMIT, Entry, LwwMap
 from twisted_p2p.nodes.dictionary.pages import KEY_MAX, ROW_BYTES, VALUE_MAX, Rows, canonical, check
-from twisted_p2p.nodes.dictionary.persistence import Persistence
-from twisted_p2p.nodes.jsonvalues import DEPTH
-from twisted_p2p.nodes.messages import DICTIONARY, Message, Prepared
+from twisted_p2p.nodes.dictionary.persistence import ReplicaPersistence
+from twisted_p2p.nodes.jsonvalues import MAX_NESTING_DEPTH
+from twisted_p2p.nodes.messages import DICTIONARY_TOPIC_PREFIX, Message, Prepared
 
 if TYPE_CHECKING:
     from twisted_p2p.nodes.node import Node
-    from twisted_p2p.store.dictionarydb import KeptEntries
+    from twisted_p2p.store.dictionarydb import DictionaryDatabase
 
 SENT_MAX = 10_000
 """The number of keys whose latest message id is remembered. Receipts are retained for as many messages."""
@@ -30,7 +30,7 @@ STOPPED = "This peer was stopped. Open the dictionary again after restarting the
 CLOSED = "This dictionary was closed. Open it again to use it."
 
 
-class Write(Prepared):
+class LocalWrite(Prepared):
     """The message for a local write that has been applied, with what is needed to roll it back.
 
     Attributes:
@@ -60,7 +60,7 @@ class Replica:
         name: str,
         encode: Callable[[Any], bytes],
         date: Callable[[], float],
-        kept: KeptEntries | None,
+        database: DictionaryDatabase | None,
     ) -> None:
         """Create an empty replica. Iterating over `loading` reads the stored entries.
 
@@ -69,22 +69,22 @@ class Replica:
             date: returns the time, in seconds since 1970.
             database: the store for the entries, or None to store nothing.
         """
-        self.node, self.name, self.topic = node, name, DICTIONARY + name
-        self.date, self.room = date, ROOM
+        self.node, self.name, self.topic = node, name, DICTIONARY_TOPIC_PREFIX + name
+        self.date, self.memory_limit = date, MEMORY_LIMIT
         self.clock = node.shell.clock
-        self.entries = Entries()
+        self.entries = LwwMap()
         self.on_gap: Callable[[], object] = bool
         """Called when the log lacks messages, so that entries may be missing."""
         self.is_over = self.is_full = False
-        self._persistence = Persistence(name, self.entries, node.shell, kept, self._tell)
+        self._persistence = ReplicaPersistence(name, self.entries, node.shell, database, self._notify)
         self.loading = self._persistence.load()
         """An iterator that reads one batch of stored entries per step."""
-        self._encode, self._kept = encode, kept
-        self._why_over = STOPPED
-        self._refused: OrderedDict[tuple[str, Entry | None], Write] = OrderedDict()
+        self._encode, self._database = encode, database
+        self._close_reason = STOPPED
+        self._refused: OrderedDict[tuple[str, Entry | None], LocalWrite] = OrderedDict()
         """Refused writes that a later write had already replaced. The later write may also be refused."""
         self._sent: OrderedDict[str, str] = OrderedDict()
-        self._listeners: list[Changes] = []
+        self._listeners: list[ChangeQueue] = []
         self._listening = threading.Lock()
 
     # --- writing, in any thread
@@ -111,21 +111,21 @@ class Replica:
             raise MessageTooBig(len(encoded), VALUE_MAX)
         with self.entries.lock:
             if self.is_over:
-                raise NotRunning(self._why_over)
+                raise NotRunning(self._close_reason)
             old = self.entries.get(key)
             before = b"" if old is None else old.value
             if only is not None and bool(before) is not only:
                 return None, before
             # A write always supersedes the value that its writer has seen, regardless of clock skew.
             stamp = max(int(self.date() * 1000), 0 if old is None else old.stamp + 1)
-            if stamp > LAST:
+            if stamp > MAX_STAMP:
                 raise KeyLocked()
-            said = b"[%b,%d,%b]" % (name, stamp, encoded) if encoded else b"[%b,%d]" % (name, stamp)
-            write = Write(*self.node.prepare(None, self.topic)._replace(value=said))
+            payload = b"[%b,%d,%b]" % (name, stamp, encoded) if encoded else b"[%b,%d]" % (name, stamp)
+            write = LocalWrite(*self.node.prepare(None, self.topic)._replace(value=payload))
             write.key, write.entry = str(key), Entry(stamp, self.node.peer, encoded)
             write.previous, write.previous_id = old, self._sent.get(key)
             self._persistence.mark(write.key)
-            self.entries.take(write.key, write.entry, self.room)
+            self.entries.merge(write.key, write.entry, self.memory_limit)
             self._sent[key] = write.id
             self._sent.move_to_end(key)
             if len(self._sent) > SENT_MAX:
@@ -134,7 +134,7 @@ class Replica:
 
     def roll_back(self, message: Prepared) -> None:
         """Undo a write whose broadcast was refused, unless a newer entry has replaced it."""
-        assert isinstance(message, Write)  # it came from `write`
+        assert isinstance(message, LocalWrite)  # it came from `write`
         write, key = message, message.key
         with self.entries.lock:
             if self.entries.get(key) != write.entry:
@@ -157,7 +157,7 @@ class Replica:
 
     # --- callbacks, in any thread
 
-    def listen(self, callback: Callable[[Change], Any], later: Callable[..., object], own: bool = False) -> Changes:
+    def listen(self, callback: Callable[[Change], Any], later: Callable[..., object], own: bool = False) -> ChangeQueue:
         """Register a callback for changes.
 
         Args:
@@ -171,12 +171,12 @@ class Replica:
                 return None
             return change_of(key, entry.writer, entry.value)
 
-        changes = Changes(callback, current, later)
+        changes = ChangeQueue(callback, current, later)
         with self._listening:
             self._listeners = [*self._listeners, changes]
         return changes
 
-    def forget(self, callback: Callable[[Change], Any]) -> bool:
+    def remove_listener(self, callback: Callable[[Change], Any]) -> bool:
         """Unregister a callback, and return whether it was registered."""
         with self._listening:
             found = [each for each in self._listeners if each.callback == callback]
@@ -185,22 +185,22 @@ class Replica:
             each.is_removed = True
         return bool(found)
 
-    def _tell(self, keys: Sequence[str]) -> None:
+    def _notify(self, keys: Sequence[str]) -> None:
         for listener in self._listeners:
             for key in keys:
                 listener.add(key)
 
     # --- remote writes
 
-    def learn(self, rows: Rows) -> int:
+    def merge(self, rows: Rows) -> int:
         """Merge and store the entries that are higher than the local ones. Return their size in bytes."""
         seen, size = [], 0
         for key, entry in rows:
-            if is_deep(entry.value, DEPTH):
+            if exceeds_depth(entry.value, MAX_NESTING_DEPTH):
                 continue  # other peers may be unable to decode a page with this value
             old = self.entries.get(key)
             try:
-                if self.entries.take(key, entry, 2 * self.room):
+                if self.entries.merge(key, entry, 2 * self.memory_limit):
                     self._persistence.mark(key)
                     size += len(key) + len(entry.value) + ROW_BYTES
                     if entry.value or (old is not None and old.value):  # skip tombstones of unknown keys
@@ -212,7 +212,7 @@ class Replica:
                     )
                 self.is_full = True
         self.save()
-        self._tell(seen)
+        self._notify(seen)
         return size
 
     def apply(self, messages: Sequence[Message], cursor: int) -> None:
@@ -222,18 +222,18 @@ class Replica:
         self.cursor = max(self.cursor, cursor)
         if messages:
             rows = [row for message in messages if (row := row_of(message)) is not None]
-            self.learn(rows)
+            self.merge(rows)
             # Local writes are reported only now, because listeners must be notified in the reactor's thread.
-            self._tell([key for key, entry in rows if entry.writer == self.node.peer])
+            self._notify([key for key, entry in rows if entry.writer == self.node.peer])
 
     def check_open(self) -> None:
         """Raise NotRunning if the dictionary was closed or the node has stopped."""
         if self.is_ended():
-            raise NotRunning(self._why_over)
+            raise NotRunning(self._close_reason)
 
     def is_ended(self) -> bool:
         """Return whether the dictionary was closed, the node has stopped, or a simulation has killed the process."""
-        self.is_over = self.is_over or (self._kept is not None and self._kept.is_over)
+        self.is_over = self.is_over or (self._database is not None and self._database.is_closed)
         return self.is_over
 
     # --- persistence
@@ -277,16 +277,16 @@ class Replica:
     def close(self, reason: str = STOPPED, save: bool = True) -> None:
         """Refuse further writes, and store all earlier ones: the log may have expired by the next start."""
         with self.entries.lock:
-            self.is_over, self._why_over = True, reason
+            self.is_over, self._close_reason = True, reason
         self._persistence.close(save)
 
-    def failed(self, failure: Failure) -> None:
+    def log_failure(self, failure: Failure) -> None:
         """Log the failure of a background operation, unless it was caused by shutdown."""
         if not failure.check(NotRunning) and not self.is_ended():
             self.log.failure("A background operation of the dictionary {name} failed", failure, name=self.name)
 
 
-_Written = tuple[Write | None, bytes]
+_Written = tuple[LocalWrite | None, bytes]
 
 
 def row_of(message: Message) -> tuple[str, Entry] | None:

@@ -8,17 +8,17 @@ from typing import Any, TypeVar
 import attrs
 from twisted.internet.defer import CancelledError
 
-from twisted_p2p.core.files.manifest import PIECE_MAX, PIECES
-from twisted_p2p.core.files.swarm import SLOW
-from twisted_p2p.nodes.files.jobs import FEATURE, HOLDERS, Holding
+from twisted_p2p.core.files.manifest import MAX_PIECE_SIZE, TARGET_PIECE_COUNT
+from twisted_p2p.core.files.swarm import SLOW_PIECE_TIMEOUT
+from twisted_p2p.nodes.files.jobs import FEATURE, MAX_ACTIVE_HOLDERS, Holding
 from twisted_p2p.nodes.files.piecerequests import PartReader
 from twisted_p2p.nodes.pull.failures import NotHeld, Unavailable
 from twisted_p2p.nodes.pull.puller import Puller
 from twisted_p2p.nodes.pull.source import Source, reason_of
 
-HUGE = PIECES * PIECE_MAX
+HUGE_FILE_SIZE = TARGET_PIECE_COUNT * MAX_PIECE_SIZE
 """The file size, 128 GiB, above which the piece list exceeds 256 KiB."""
-WASTED_MAX = 3
+MAX_WASTED_TRANSFERS = 3
 """Consecutive failed transfers after which a holder's unverified bytes no longer postpone the fetch's timeout."""
 NO_DATA = "it reports having the file, but sent no missing data"
 
@@ -45,7 +45,7 @@ class _Candidate:
 
 
 @attrs.define(eq=False, repr=False)
-class Candidates:
+class HolderCandidates:
     """The holders that look-ups have reported for one fetch.
 
     Attributes:
@@ -143,7 +143,7 @@ class Candidates:
         return peer == self.own or self.puller.is_live(peer)
 
     def _is_unverified_and_huge(self, candidate: _Candidate) -> bool:
-        return self.size is None and candidate.holding.size > HUGE
+        return self.size is None and candidate.holding.size > HUGE_FILE_SIZE
 
     def _is_usable(self, peer: str, candidate: _Candidate) -> bool:
         if not (candidate.is_listed and self._is_live(peer)) or self.size not in (None, candidate.holding.size):
@@ -158,9 +158,9 @@ class Candidates:
     def _evict_stalled(self) -> None:
         """Evict the slowest holder if all slots are in use and that holder has stalled."""
         listed = [peer for peer in self.active if self._known[peer].is_listed]
-        if len(listed) >= HOLDERS:
+        if len(listed) >= MAX_ACTIVE_HOLDERS:
             slowest = min(listed, key=self.active.__getitem__)
-            if self.clock.seconds() - self.active[slowest] >= SLOW:
+            if self.clock.seconds() - self.active[slowest] >= SLOW_PIECE_TIMEOUT:
                 self._known[slowest].is_listed = False
 
     def _on_bytes(self, peer: str) -> None:
@@ -168,7 +168,7 @@ class Candidates:
         candidate.has_unverified = True
         if peer in self.active:
             self.active[peer] = self.clock.seconds()
-        if candidate.wasted < WASTED_MAX:
+        if candidate.wasted < MAX_WASTED_TRANSFERS:
             self.on_bytes()
 
     def _on_failure(self, candidate: _Candidate, error: Exception) -> None:

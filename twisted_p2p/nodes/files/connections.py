@@ -11,22 +11,22 @@ from twisted.internet.defer import Deferred, DeferredLock
 from twisted_p2p.errors import P2PError
 from twisted_p2p.net.pieces import PieceLink, PieceLinks
 
-SMALL, FEW = 2**20, 4
+SMALL_FILE_SIZE, MAX_LINKLESS_FETCHES = 2**20, 4
 """Up to `MAX_LINKLESS_FETCHES` concurrent files of at most `SMALL_FILE_SIZE` bytes are fetched with direct requests,
 because opening a link would take longer.
 """
-SHARED_MAX = 2**25
+MAX_SHARED_LINK_FILE_SIZE = 2**25
 """The largest file, in bytes, that does not get a dedicated link."""
-OWN_MAX = 2
+MAX_DEDICATED_LINKS = 2
 """The maximum number of dedicated links to one peer, each for one large file. A peer accepts four piece links from each
 other peer (see `core.transfers`).
 """
-LINGER = 2.0
+LINGER_TIME = 2.0
 """Seconds for which an unused shared link stays open for the next file."""
 
 
 @attrs.define(eq=False, repr=False)
-class _Peer:
+class _HolderLinks:
     """The piece links to one peer.
 
     Attributes:
@@ -37,7 +37,7 @@ class _Peer:
     """
 
     users: int = 0
-    own: dict[str, PieceLink | None] = attrs.field(factory=dict)
+    dedicated: dict[str, PieceLink | None] = attrs.field(factory=dict)
     shared: PieceLink | None = None
     is_opening: bool = False
     waiting: list[Deferred[PieceLink | None]] = attrs.field(factory=list)
@@ -46,7 +46,7 @@ class _Peer:
 
 
 @attrs.define(eq=False, repr=False)
-class Connections:
+class PieceLinkPool:
     """The pool of piece links on which the local peer fetches files.
 
     Attributes:
@@ -58,11 +58,11 @@ class Connections:
     links: PieceLinks
     ask_to_dial: Callable[[str, str], Awaitable[bool]]
     can_dial: Callable[[str], bool]
-    _peers: dict[str, _Peer] = attrs.field(factory=dict)
+    _peers: dict[str, _HolderLinks] = attrs.field(factory=dict)
 
-    def begin(self, peer: str) -> None:
+    def acquire(self, peer: str) -> None:
         """Register a fetch that starts to use `peer` as a holder."""
-        self._peers.setdefault(peer, _Peer()).users += 1
+        self._peers.setdefault(peer, _HolderLinks()).users += 1
 
     async def open(self, peer: str, file: str, size: int | None) -> PieceLink | None:
         """Return a link to `peer` on which `file` can be requested.
@@ -73,41 +73,45 @@ class Connections:
         Returns:
             The link, or None if the caller should fall back to direct requests.
         """
-        known = self._peers[peer]
-        is_open = known.shared is not None and not known.shared.has_ended
-        if size is not None and size <= SMALL and known.users <= FEW and not is_open:
+        state = self._peers[peer]
+        is_open = state.shared is not None and not state.shared.has_ended
+        if size is not None and size <= SMALL_FILE_SIZE and state.users <= MAX_LINKLESS_FETCHES and not is_open:
             return None
-        if (size is None or size > SHARED_MAX) and len(known.own) < OWN_MAX and file not in known.own:
-            known.own[file] = None
+        if (
+            (size is None or size > MAX_SHARED_LINK_FILE_SIZE)
+            and len(state.dedicated) < MAX_DEDICATED_LINKS
+            and file not in state.dedicated
+        ):
+            state.dedicated[file] = None
             try:
-                known.own[file] = await self._make(peer, file, known)
+                state.dedicated[file] = await self._open_link(peer, file, state)
             finally:
-                if known.own[file] is None:
-                    del known.own[file]
-            return known.own.get(file)
+                if state.dedicated[file] is None:
+                    del state.dedicated[file]
+            return state.dedicated.get(file)
         if is_open:
-            return known.shared
-        waiter: Deferred[PieceLink | None] = Deferred(known.waiting.remove)
-        known.waiting.append(waiter)
-        if not known.is_opening:
-            known.is_opening = True
+            return state.shared
+        waiter: Deferred[PieceLink | None] = Deferred(state.waiting.remove)
+        state.waiting.append(waiter)
+        if not state.is_opening:
+            state.is_opening = True
             # Open the link independently of this fetch, which may be cancelled while other fetches still wait.
-            Deferred.fromCoroutine(self._make(peer, file, known)).addCallback(self._opened, known)
+            Deferred.fromCoroutine(self._open_link(peer, file, state)).addCallback(self._on_shared_link_opened, state)
         return await waiter
 
-    def _opened(self, link: PieceLink | None, known: _Peer) -> None:
+    def _on_shared_link_opened(self, link: PieceLink | None, state: _HolderLinks) -> None:
         """Pass the shared link, or None if it could not be opened, to the waiting fetches."""
-        known.shared, known.is_opening = link, False
-        waiting, known.waiting = known.waiting, []
+        state.shared, state.is_opening = link, False
+        waiting, state.waiting = state.waiting, []
         for waiter in [*waiting]:
             if not waiter.called:
                 waiter.callback(link)
-        if link is not None and not known.users:
+        if link is not None and not state.users:
             link.end()
 
-    async def _make(self, peer: str, file: str, known: _Peer) -> PieceLink | None:
+    async def _open_link(self, peer: str, file: str, state: _HolderLinks) -> PieceLink | None:
         """Open a new link, or return None on failure."""
-        await known.lock.acquire()
+        await state.lock.acquire()
         is_dialled = self.can_dial(peer)
         opening = self.links.open(peer, is_dialled)
         try:
@@ -119,28 +123,28 @@ class Connections:
         finally:
             opening.addErrback(lambda _: None)
             opening.cancel()
-            known.lock.release()
+            state.lock.release()
 
-    def end(self, peer: str, file: str, link: PieceLink | None) -> None:
+    def release(self, peer: str, file: str, link: PieceLink | None) -> None:
         """Unregister a fetch that no longer uses `peer`.
 
         Args:
             link: The result of `open`, if it was called.
         """
-        known = self._peers[peer]
-        known.users -= 1
+        state = self._peers[peer]
+        state.users -= 1
         if link is not None:
             link.proposals.pop(file, None)
-            if known.own.get(file) is link:
-                del known.own[file]
+            if state.dedicated.get(file) is link:
+                del state.dedicated[file]
                 link.end()
-        if not known.users:
-            self.clock.callLater(LINGER, self._leave, peer, known)
+        if not state.users:
+            self.clock.callLater(LINGER_TIME, self._close_if_unused, peer, state)
 
-    def _leave(self, peer: str, known: _Peer) -> None:
+    def _close_if_unused(self, peer: str, state: _HolderLinks) -> None:
         """Close the shared link, unless it is in use again."""
-        if known.users or self._peers.get(peer) is not known:
+        if state.users or self._peers.get(peer) is not state:
             return
         del self._peers[peer]
-        if known.shared is not None:
-            known.shared.end()
+        if state.shared is not None:
+            state.shared.end()

@@ -13,15 +13,15 @@ import attrs
 from twisted.internet.defer import Deferred, execute
 from twisted.python.failure import Failure
 
-from twisted_p2p.nodes.files.waiting import in_steps
+from twisted_p2p.nodes.files.waiting import run_in_steps
 
-THREADS = 200
+MAX_THREADS = 200
 """The maximum number of threads. Each of the up to 64 incoming piece links may be blocked on a dead disk."""
-IDLE = 5.0
+THREAD_IDLE_TIMEOUT = 5.0
 """Seconds after which an idle thread exits."""
-STUCK = 3.0
+STUCK_TIMEOUT = 3.0
 """Seconds after which a blocked operation marks its file as stuck."""
-STUCK_MAX = 4
+STUCK_FOLDER_THRESHOLD = 4
 """The number of stuck files or subfolders at which the whole folder counts as stuck. Each further attempt there would
 hold a thread until the disk wakes up, and other disks need threads too.
 """
@@ -30,17 +30,17 @@ T = TypeVar("T")
 
 
 @attrs.define(eq=False)
-class _Task:
+class _DiskTask:
     """A disk operation, as a generator that can be cancelled between its steps."""
 
     steps: Generator[None, None, Any]
-    on_given_up: Callable[[_Task], None]
+    on_cancelled: Callable[[_DiskTask], None]
     """Called when the task's Deferred is cancelled."""
     done: Deferred[Any] = attrs.field(init=False)
     is_wanted: bool = True
 
     def __attrs_post_init__(self) -> None:
-        self.done = Deferred(lambda _: self.on_given_up(self))
+        self.done = Deferred(lambda _: self.on_cancelled(self))
 
     def run(self) -> Any:
         """Run the steps until they finish or are cancelled, and return the result or a Failure."""
@@ -55,7 +55,7 @@ class _Task:
             self.steps.close()
         return None
 
-    def tell(self, result: Any) -> None:
+    def deliver(self, result: Any) -> None:
         """Fire the Deferred with the result. Runs in the reactor thread."""
         if not self.done.called:
             self.done.callback(result)
@@ -66,7 +66,7 @@ def _one_step(function: Callable[[], T]) -> Generator[None, None, T]:
     yield
 
 
-class Disks:
+class DiskThreadPool:
     """A thread pool for file I/O. Tasks for the same file run one at a time, in order.
 
     Args:
@@ -79,16 +79,16 @@ class Disks:
         self.clock, self._call_from_thread = clock, call_from_thread
         self._changed = threading.Condition()
         """Guards all of the following attributes."""
-        self._waiting: dict[str, deque[_Task]] = {}
+        self._waiting: dict[str, deque[_DiskTask]] = {}
         """The task queue of each file. The first task may be running."""
-        self._began: dict[str, float] = {}
+        self._started_at: dict[str, float] = {}
         """The monotonic start time of each file's running task."""
         self._ready: deque[str] = deque()
         """The files whose first task is waiting for a thread."""
         self._threads = self._idle = 0
-        self._is_over = False
+        self._is_stopped = False
 
-    def do(self, file: str, function: Callable[[], T]) -> Deferred[T]:
+    def submit(self, file: str, function: Callable[[], T]) -> Deferred[T]:
         """Call a function that accesses `file`, and return a Deferred with its result or exception.
 
         If the Deferred is cancelled before the function starts, the function is never called.
@@ -100,13 +100,13 @@ class Disks:
             return execute(function)
         return self._add(file, _one_step(function))
 
-    def run(self, file: str, steps: Generator[None, None, T]) -> Deferred[T]:
+    def submit_steps(self, file: str, steps: Generator[None, None, T]) -> Deferred[T]:
         """Run a long operation on `file` step by step, until it finishes or the Deferred is cancelled."""
         if self._call_from_thread is None:
-            return Deferred.fromCoroutine(in_steps(self.clock, steps))
+            return Deferred.fromCoroutine(run_in_steps(self.clock, steps))
         return self._add(file, steps)
 
-    def soon(self, file: str, function: Callable[[], T], patience: float, use: Callable[[T], object]) -> None:
+    def submit_and_wait(self, file: str, function: Callable[[], T], timeout: float, use: Callable[[T], object]) -> None:
         """Call `function` and pass its result to `use`, blocking for at most `timeout` seconds.
 
         If the function takes longer, `use` is called later. Neither is called if an earlier task for `file` is still
@@ -129,21 +129,24 @@ class Disks:
             if found:
                 use(found.pop())
 
-        self.do(file, call).addCallbacks(use_found, lambda _: None)
-        if is_done.wait(patience):
+        self.submit(file, call).addCallbacks(use_found, lambda _: None)
+        if is_done.wait(timeout):
             use_found(None)
 
     def is_stuck(self, file: str) -> bool:
         """Return whether an operation is stuck on this file, or on several entries of a folder that contains it."""
         now = time.monotonic()
         with self._changed:
-            stuck = [each for each, began in self._began.items() if now - began >= STUCK]
+            stuck = [each for each, began in self._started_at.items() if now - began >= STUCK_TIMEOUT]
         if not stuck or file in stuck:
             return bool(stuck)
         folder = os.path.dirname(file)
         while folder != os.path.dirname(folder):
             below = os.path.join(folder, "")
-            if len({each[len(below) :].partition(os.sep)[0] for each in stuck if each.startswith(below)}) >= STUCK_MAX:
+            if (
+                len({each[len(below) :].partition(os.sep)[0] for each in stuck if each.startswith(below)})
+                >= STUCK_FOLDER_THRESHOLD
+            ):
                 return True
             folder = os.path.dirname(folder)
         return False
@@ -151,9 +154,9 @@ class Disks:
     def stop(self) -> None:
         """Stop delivering results. Queued tasks still run."""
         with self._changed:
-            self._is_over = True
+            self._is_stopped = True
 
-    def _give_up(self, file: str, task: _Task) -> None:
+    def _cancel(self, file: str, task: _DiskTask) -> None:
         """Cancel a task, and dequeue it immediately if possible, because the disk may never wake up."""
         task.is_wanted = False
         with self._changed:
@@ -163,14 +166,14 @@ class Disks:
                 tasks.remove(task)
 
     def _add(self, file: str, steps: Generator[None, None, Any]) -> Deferred[Any]:
-        task = _Task(steps, lambda given_up: self._give_up(file, given_up))
+        task = _DiskTask(steps, lambda cancelled: self._cancel(file, cancelled))
         with self._changed:
             tasks = self._waiting.setdefault(file, deque())
             tasks.append(task)
             if len(tasks) > 1:
                 return task.done
             self._ready.append(file)
-            needs_thread = self._idle < len(self._ready) and self._threads < THREADS
+            needs_thread = self._idle < len(self._ready) and self._threads < MAX_THREADS
             self._threads += needs_thread
             self._changed.notify()
         if needs_thread:
@@ -182,7 +185,7 @@ class Disks:
                     self._threads -= 1
                     is_alone = not self._threads
                 while is_alone and self._ready:
-                    self._do_next()
+                    self._run_next()
         return task.done
 
     def _work(self) -> None:
@@ -190,29 +193,29 @@ class Disks:
         while True:
             with self._changed:
                 self._idle += 1
-                is_ready = self._changed.wait_for(lambda: self._ready, IDLE)
+                is_ready = self._changed.wait_for(lambda: self._ready, THREAD_IDLE_TIMEOUT)
                 self._idle -= 1
                 if not is_ready:
                     self._threads -= 1
                     return
-            self._do_next()
+            self._run_next()
 
-    def _do_next(self) -> None:
+    def _run_next(self) -> None:
         with self._changed:
             if not self._ready:
                 return
             file = self._ready.popleft()
             task = self._waiting[file][0]
-            self._began[file] = time.monotonic()
+            self._started_at[file] = time.monotonic()
         result = task.run()
         with self._changed:
             self._waiting[file].popleft()
-            del self._began[file]
+            del self._started_at[file]
             if self._waiting[file]:
                 self._ready.append(file)
                 self._changed.notify()
             else:
                 del self._waiting[file]
             # After `stop`, the reactor may have exited and its file descriptors may have been reused.
-            if not self._is_over and self._call_from_thread is not None:
-                self._call_from_thread(task.tell, result)
+            if not self._is_stopped and self._call_from_thread is not None:
+                self._call_from_thread(task.deliver, result)

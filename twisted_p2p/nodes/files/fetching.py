@@ -12,35 +12,35 @@ import attrs
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.python.failure import Failure
 
-from twisted_p2p.core.files.manifest import HASH, Manifest, count_of
-from twisted_p2p.core.files.swarm import Swarm
+from twisted_p2p.core.files.manifest import HASH_SIZE, Manifest, piece_count
+from twisted_p2p.core.files.swarm import PieceSelector
 from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.errors import FileError, NoAnswer
-from twisted_p2p.nodes.files.candidates import Candidates
+from twisted_p2p.nodes.files.candidates import HolderCandidates
 from twisted_p2p.nodes.files.jobs import DIRECT_MAX, PIECE_LIST, PIECES, Holding, job_for
-from twisted_p2p.nodes.files.piecerequests import Keep, PartReader, Taking, Target
-from twisted_p2p.nodes.files.progress import FileAbsent, Progress, Wanted
-from twisted_p2p.nodes.files.seeking import Seeking, repeat
+from twisted_p2p.nodes.files.piecerequests import DownloadTarget, PartReader, PieceRequester, StorePieceFunction
+from twisted_p2p.nodes.files.progress import FileAbsent, FileDescriptor, Progress
+from twisted_p2p.nodes.files.seeking import HolderFinder, repeat
 from twisted_p2p.nodes.files.serving import LIST
 from twisted_p2p.nodes.files.waiting import pause
 from twisted_p2p.nodes.pull.failures import BadReply
-from twisted_p2p.nodes.pull.job import Absent, Job, Obtained, Unknown, describe
+from twisted_p2p.nodes.pull.job import Absent, Obtained, PullJob, Unknown, describe
 from twisted_p2p.nodes.pull.puller import Puller
 from twisted_p2p.nodes.pull.race import NOT_ASKED
 from twisted_p2p.nodes.pull.source import Source
 
-SEEK_FIRST, SEEK_MAX = 0.5, 30.0
+INITIAL_SEARCH_DELAY, MAX_SEARCH_DELAY = 0.5, 30.0
 """The initial and maximum delay between searches for holders, in seconds. The delay doubles after each search."""
-CONFIRMATION = 3.0
+CONFIRMATION_LEAD_TIME = 3.0
 """Seconds before the timeout at which every member is asked directly, if no holder is known."""
-TOLD = 0.25
+PROGRESS_INTERVAL = 0.25
 """The minimum interval between calls of `progress`, in seconds."""
 
 T = TypeVar("T")
 
 
 @attrs.define(eq=False, repr=False)
-class Fetch:
+class FileDownload:
     """The download of one file from its holders.
 
     Attributes:
@@ -53,22 +53,22 @@ class Fetch:
 
     shell: IPeerShell
     puller: Puller
-    seeking: Seeking
+    finder: HolderFinder
     rng: random.Random
-    wanted: Wanted
+    wanted: FileDescriptor
     timeout: float | None
     find_own: Callable[[], Awaitable[Holding | None]]
     connect: Callable[[str, int, Callable[[], object]], PartReader]
     huge_lists: set[str]
-    keep: Keep
-    begin: Callable[[Manifest], Awaitable[Target]]
+    store_piece: StorePieceFunction
+    open_target: Callable[[Manifest], Awaitable[DownloadTarget]]
     progress: Callable[[Progress], object]
     _clock: Any = attrs.field(init=False)
-    _holders: Candidates = attrs.field(init=False)
-    _target: Target | None = None
-    _moved: float = 0.0
+    _holders: HolderCandidates = attrs.field(init=False)
+    _target: DownloadTarget | None = None
+    _last_data_at: float = 0.0
     """The time at which bytes last arrived."""
-    _told: float = -inf
+    _last_report_at: float = -inf
     _is_first_search: bool = True
     _has_gained: bool = False
     """Whether a piece has arrived since the searches were last restarted."""
@@ -76,18 +76,24 @@ class Fetch:
     _pulling: Deferred[Any] | None = None
     _reported: Deferred[None] | None = None
     """Fires when a search has reported a holder or has ended, while no job is running."""
-    _done: Deferred[Target] = attrs.field(factory=Deferred)
+    _done: Deferred[DownloadTarget] = attrs.field(factory=Deferred)
 
     def __attrs_post_init__(self) -> None:
         self._clock = self.shell.clock
-        self._holders = Candidates(
-            self._clock, self.puller, self.shell.peer, self.wanted.size, self.connect, self._note, self.huge_lists
+        self._holders = HolderCandidates(
+            self._clock,
+            self.puller,
+            self.shell.peer,
+            self.wanted.size,
+            self.connect,
+            self._reset_timeout,
+            self.huge_lists,
         )
 
-    async def run(self) -> Target:
+    async def run(self) -> DownloadTarget:
         """Fetch the file. Returns once all pieces are stored. Raises FileAbsent, NoAnswer, FileError."""
-        self._note()
-        tasks = [self._start(self._watch()), self._start(self._transfer())]
+        self._reset_timeout()
+        tasks = [self._start(self._enforce_timeout()), self._start(self._transfer())]
         try:
             return await self._done
         finally:
@@ -99,14 +105,14 @@ class Fetch:
                 self.puller.health.clear(job_for(job, self.wanted.file))
 
     @property
-    def givers(self) -> list[str]:
+    def used_holders(self) -> list[str]:
         """The peers that were asked for parts of the file."""
         return self._holders.used
 
     def _start(self, task: Coroutine[Any, Any, Any]) -> Deferred[Any]:
         return Deferred.fromCoroutine(task).addBoth(self._on_task_ended)
 
-    def _on_task_ended(self, result: Target | Failure | None) -> None:
+    def _on_task_ended(self, result: DownloadTarget | Failure | None) -> None:
         """End the fetch with the result of the transfer, or with the error of any task."""
         if self._done.called or result is None:
             return
@@ -117,25 +123,25 @@ class Fetch:
 
     # --- timeout
 
-    def _note(self) -> None:
-        self._moved = self._clock.seconds()
+    def _reset_timeout(self) -> None:
+        self._last_data_at = self._clock.seconds()
 
-    async def _watch(self) -> None:
+    async def _enforce_timeout(self) -> None:
         """Raise FileAbsent or NoAnswer when no bytes have arrived for `timeout` seconds."""
         while self.timeout is not None:
-            moved, lead = self._moved, min(CONFIRMATION, self.timeout / 2)
-            await pause(self._clock, max(0.0, min(moved - self._clock.seconds(), 0.0) + self.timeout - lead))
-            if moved != self._moved or moved == inf:
+            last_data_at, lead = self._last_data_at, min(CONFIRMATION_LEAD_TIME, self.timeout / 2)
+            await pause(self._clock, max(0.0, min(last_data_at - self._clock.seconds(), 0.0) + self.timeout - lead))
+            if last_data_at != self._last_data_at or last_data_at == inf:
                 continue
             outcome: Obtained[Holding] | Absent | Unknown = Unknown(self._holders.reasons())
             asked = {*self.puller.members()}
             if not self._holders.reasons() and self._can_ask_all_members():
-                outcome = await self.seeking.ask_members(self.wanted.file, self._on_holder, lead)
+                outcome = await self.finder.ask_members(self.wanted.file, self._on_holder, lead)
             elif self._holders.reasons():
                 # The known holders have stalled, and the next search may be due only after the timeout.
                 self._restart_searches()
-            await pause(self._clock, max(0.0, moved + self.timeout - self._clock.seconds()))
-            if moved == self._moved:
+            await pause(self._clock, max(0.0, last_data_at + self.timeout - self._clock.seconds()))
+            if last_data_at == self._last_data_at:
                 joined = {peer: NOT_ASKED for peer in self.puller.members() if peer not in asked}
                 raise self._timeout_error(Unknown(joined) if joined and isinstance(outcome, Absent) else outcome)
 
@@ -165,19 +171,25 @@ class Fetch:
         if self._searching is not None:
             self._searching.cancel()
         self._has_gained = False
-        self._searching = self._start(repeat(self._clock, self._search, self._done, SEEK_FIRST, SEEK_MAX))
+        self._searching = self._start(
+            repeat(self._clock, self._search, self._done, INITIAL_SEARCH_DELAY, MAX_SEARCH_DELAY)
+        )
 
     async def _search(self) -> None:
         is_first, self._is_first_search = self._is_first_search, False
         if (own := await self.find_own()) is not None:
             self._holders.is_polled = True
             self._on_holder(self.shell.peer, own)
-        elif not (is_first and await self.seeking.find_nearby(self.wanted.file, self._on_holder)):
-            await self.seeking.find_all(self.wanted.file, self._on_holder)
+        elif not (is_first and await self.finder.find_nearby(self.wanted.file, self._on_holder)):
+            await self.finder.find_all(self.wanted.file, self._on_holder)
             self._holders.is_polled = True
             self._wake()
         # A job never returns to a holder that it has rejected, so a stalled job is replaced by a new one.
-        if self._pulling is not None and self._holders.has_rejected and self._clock.seconds() - self._moved > SEEK_MAX:
+        if (
+            self._pulling is not None
+            and self._holders.has_rejected
+            and self._clock.seconds() - self._last_data_at > MAX_SEARCH_DELAY
+        ):
             pulling, self._pulling = self._pulling, None
             pulling.cancel()
 
@@ -190,7 +202,7 @@ class Fetch:
         if reported is not None and not reported.called:
             reported.callback(None)
 
-    async def _pull(self, job: Job, work: Callable[[Source, PartReader], Awaitable[T]]) -> T:
+    async def _pull(self, job: PullJob, work: Callable[[Source, PartReader], Awaitable[T]]) -> T:
         """Run a job whenever holders are known, until one of them completes it."""
         job, use = job_for(job, self.wanted.file), partial(self._holders.use, work)
         while not self._done.called:
@@ -222,7 +234,7 @@ class Fetch:
 
     # --- transfer
 
-    async def _transfer(self) -> Target:
+    async def _transfer(self) -> DownloadTarget:
         manifest = Manifest(0, b"") if self.wanted.size == 0 else await self._pull(PIECE_LIST, self._read_list)
         if manifest.id != self.wanted.file:
             raise FileError(
@@ -230,47 +242,49 @@ class Fetch:
             )
         self._holders.size = manifest.size
         # Pieces that are already on disk are verified first. That may take minutes, so the timeout is suspended.
-        self._moved = inf
-        target = self._target = await self.begin(manifest)
-        swarm = Swarm(manifest.count, self.rng, target.held)
-        self._note()
-        self._tell(swarm, manifest)
-        if not swarm.is_done:
-            await self._pull(PIECES, partial(self._read_pieces, swarm, target))
+        self._last_data_at = inf
+        target = self._target = await self.open_target(manifest)
+        selector = PieceSelector(manifest.count, self.rng, target.held)
+        self._reset_timeout()
+        self._report_progress(selector, manifest)
+        if not selector.is_done:
+            await self._pull(PIECES, partial(self._read_pieces, selector, target))
         return target
 
     async def _read_list(self, source: Source, reader: PartReader) -> Manifest:
         """Read and verify the piece list. This does not count as progress: only pieces improve a holder's rank."""
         size = self._holders.holding(source.peer).size
-        manifest = Manifest(size, bytes(await reader.get(LIST, HASH * count_of(size))))
+        manifest = Manifest(size, bytes(await reader.get(LIST, HASH_SIZE * piece_count(size))))
         if manifest.id != self.wanted.file:
             raise BadReply("its piece list does not match the file's id")
         return manifest
 
-    async def _read_pieces(self, swarm: Swarm, target: Target, source: Source, reader: PartReader) -> None:
+    async def _read_pieces(
+        self, selector: PieceSelector, target: DownloadTarget, source: Source, reader: PartReader
+    ) -> None:
         """Read pieces from one holder until the file is complete."""
 
         def on_piece(number: int) -> None:
             source.progress(target.manifest.extent(number)[1])
             self._holders.on_piece(source.peer)
             self._has_gained = True
-            self._note()
-            self._tell(swarm, target.manifest)
+            self._reset_timeout()
+            self._report_progress(selector, target.manifest)
 
         if self._holders.holding(source.peer).is_whole:
-            swarm.has(source.peer, swarm.all)
+            selector.set_holder(source.peer, selector.all)
         try:
-            await Taking(self._clock, source.peer, reader, swarm, target, self.keep, on_piece).run()
+            await PieceRequester(self._clock, source.peer, reader, selector, target, self.store_piece, on_piece).run()
         finally:
-            swarm.gone(source.peer)
+            selector.remove_holder(source.peer)
 
-    def _tell(self, swarm: Swarm, manifest: Manifest) -> None:
+    def _report_progress(self, selector: PieceSelector, manifest: Manifest) -> None:
         """Report progress if the file is complete or `PROGRESS_INTERVAL` has passed."""
         now = self._clock.seconds()
-        if swarm.is_done or now - self._told >= TOLD:
-            self._told = now
-            done = swarm.held.bit_count() * manifest.piece
-            if manifest.count and swarm.held >> (manifest.count - 1):
+        if selector.is_done or now - self._last_report_at >= PROGRESS_INTERVAL:
+            self._last_report_at = now
+            done = selector.held.bit_count() * manifest.piece
+            if manifest.count and selector.held >> (manifest.count - 1):
                 done -= manifest.count * manifest.piece - manifest.size
             # Before the first piece is requested, the only sender is the holder that has sent the piece list.
             self.progress(Progress(done, manifest.size, len(self._holders.active) or min(manifest.count, 1)))

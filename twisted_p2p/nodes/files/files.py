@@ -18,30 +18,30 @@ from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.errors import FileError, NotRunning, P2PError
 from twisted_p2p.net.pieceformat import Bytes
 from twisted_p2p.net.pieces import PieceLinks
-from twisted_p2p.nodes.files.connections import Connections
-from twisted_p2p.nodes.files.disks import Disks
-from twisted_p2p.nodes.files.fetching import Fetch
-from twisted_p2p.nodes.files.holders import Holder, Own
+from twisted_p2p.nodes.files.connections import PieceLinkPool
+from twisted_p2p.nodes.files.disks import DiskThreadPool
+from twisted_p2p.nodes.files.fetching import FileDownload
+from twisted_p2p.nodes.files.holders import LocalPartReader, RemotePartReader
 from twisted_p2p.nodes.files.jobs import DIAL, NOTICE, REQUEST, Holding
-from twisted_p2p.nodes.files.piecerequests import PartReader, Target
+from twisted_p2p.nodes.files.piecerequests import DownloadTarget, PartReader
 from twisted_p2p.nodes.files.polling import FilePolls
-from twisted_p2p.nodes.files.progress import Progress, Wanted, read_wanted
+from twisted_p2p.nodes.files.progress import FileDescriptor, Progress, parse_file_descriptor
 from twisted_p2p.nodes.files.receipts import FileReceipts
-from twisted_p2p.nodes.files.seeking import Seeking
-from twisted_p2p.nodes.files.serving import WHOLE, Serving
+from twisted_p2p.nodes.files.seeking import HolderFinder
+from twisted_p2p.nodes.files.serving import WHOLE, FileServer
 from twisted_p2p.nodes.pull.puller import Puller
 from twisted_p2p.nodes.pull.replies import COUNT_MAX
 from twisted_p2p.store.filenames import safe_name
 from twisted_p2p.store.offers import BytesInMemory, FileOnDisk, hash_file
-from twisted_p2p.store.parts import PartFile, check_free, explained
+from twisted_p2p.store.parts import PartFile, check_free, file_errors
 from twisted_p2p.store.paths import AnyPath, BadPath, full_path
 
-MEMORY_MAX = 64 * 2**20
+MAX_IN_MEMORY_BYTES = 64 * 2**20
 """The limit in bytes for all data that a node shares from memory, and for each file that it fetches into memory."""
 
 
 @attrs.define(eq=False, repr=False)
-class BytesComing:
+class MemoryTarget:
     """The destination of a file that is being fetched into memory."""
 
     manifest: Manifest
@@ -64,7 +64,7 @@ class BytesComing:
 
 
 @attrs.define(eq=False, repr=False)
-class Files:
+class FileManager:
     """Implements a node's `share`, `unshare` and `fetch`, and `who_has` for files.
 
     Attributes:
@@ -74,31 +74,31 @@ class Files:
     shell: IPeerShell
     puller: Puller
     call: Callable[[Callable[[Any], object], Any], None]
-    serving: Serving
+    serving: FileServer
     _running: set[Deferred[Any]] = attrs.field(factory=set)
-    _coming: dict[str, list[Target]] = attrs.field(factory=dict)
+    _active_targets: dict[str, list[DownloadTarget]] = attrs.field(factory=dict)
     """The destinations of the running fetches, by file id. A file may be fetched to several paths at once."""
     _has_ended: bool = False
     _rng: random.Random = attrs.field(factory=random.Random)
     _huge_lists: set[str] = attrs.field(factory=set)
-    _seeking: Seeking = attrs.field(init=False)
+    _finder: HolderFinder = attrs.field(init=False)
     _receipts: FileReceipts = attrs.field(init=False)
     _clock: Any = attrs.field(init=False)
-    _disks: Disks = attrs.field(init=False)
+    _disks: DiskThreadPool = attrs.field(init=False)
     _links: PieceLinks | None = attrs.field(init=False)
-    _connections: Connections | None = None
+    _connections: PieceLinkPool | None = None
 
     def __attrs_post_init__(self) -> None:
-        self._seeking = Seeking(self.shell, self._rng, self.puller, FilePolls(self.puller))
-        self._receipts = FileReceipts(self.shell, self._seeking)
-        self.serving.tell_of_whole(self._receipts.has_all)
+        self._finder = HolderFinder(self.shell, self._rng, self.puller, FilePolls(self.puller))
+        self._receipts = FileReceipts(self.shell, self._finder)
+        self.serving.set_completion_handler(self._receipts.on_completion_notice)
         self._clock, self._disks = self.shell.clock, self.serving.disks
         # In-memory networks have no piece links.
         self._links = getattr(self.shell, "pieces", None)
         if self._links is not None:
             self._links.serve(self.serving.find)
-            self._connections = Connections(self._clock, self._links, self._ask_to_dial, self._can_dial)
-            self.serving.dial_by(self._dial)
+            self._connections = PieceLinkPool(self._clock, self._links, self._ask_to_dial, self._can_dial)
+            self.serving.set_dialler(self._dial)
         self.serving.pause_while(lambda: bool(self.shell.core.transfers.is_full))
 
     def _dial(self, peer: str) -> bool:
@@ -107,10 +107,10 @@ class Files:
         Only a direct request is honoured. Otherwise a member could use one poll to make all peers dial the same
         address.
         """
-        asks_us = bool(self.shell.core.answering.open.get(peer))
+        asks_us = bool(self.shell.core.responder.open.get(peer))
         can = asks_us and self._links is not None and self._can_dial(peer)
         if can and self._links is not None:
-            self._links.give(peer)
+            self._links.dial_to_upload(peer)
         return can
 
     async def _ask_to_dial(self, peer: str, file: str) -> bool:
@@ -123,23 +123,23 @@ class Files:
 
     def share(self, file: AnyPath | bytes, name: str | None) -> Deferred[dict[str, Any]]:
         """Offer a file or bytes to other peers, and return the descriptor that they need to fetch it."""
-        return self._begin(self._share(file, name))
+        return self._start_operation(self._share(file, name))
 
     async def _share(self, file: AnyPath | bytes, name: str | None) -> dict[str, Any]:
         offer: BytesInMemory | FileOnDisk
         if isinstance(file, bytes | bytearray | memoryview):
-            if len(file) + self.serving.in_memory > MEMORY_MAX:
+            if len(file) + self.serving.in_memory > MAX_IN_MEMORY_BYTES:
                 raise FileError("Cannot share more than 64 MiB from memory. Write the data to a file and share that.")
             offer = BytesInMemory.of(bytes(file))
         else:
-            offer = await self._read(file)
+            offer = await self._hash(file)
         if name is not None:
             offer = attrs.evolve(offer, name=name.encode(errors="replace").decode())
         if self.serving.offers.get(offer.manifest.id) != offer:
             self.serving.offer(offer)
-        return said_of(offer)
+        return descriptor_of(offer)
 
-    async def _read(self, file: AnyPath) -> FileOnDisk:
+    async def _hash(self, file: AnyPath) -> FileOnDisk:
         """Hash a file, unless it is already offered and unchanged. Raises FileError."""
         try:
             path = full_path(file)
@@ -147,28 +147,28 @@ class Files:
             raise FileError(f"Cannot share the file: {error}") from None
         known = await self.serving.offered_at(path)
         # Use a separate task queue, so that the file's pieces can still be served while it is being hashed.
-        return await self._disks.run(f"{path}\0", hash_file(path)) if known is None else known
+        return await self._disks.submit_steps(f"{path}\0", hash_file(path)) if known is None else known
 
     def restore(self) -> None:
         """Restore the offers that were persisted before the last restart."""
-        kept = getattr(self.shell, "offers", None)
-        if kept is not None:
-            looking = self._begin(self.serving.keep_in(kept))
-            looking.addErrback(lambda failure: failure.trap(NotRunning))
+        database = getattr(self.shell, "offers", None)
+        if database is not None:
+            restoring = self._start_operation(self.serving.restore_from(database))
+            restoring.addErrback(lambda failure: failure.trap(NotRunning))
 
     @property
     def shared(self) -> list[dict[str, Any]]:
         """The complete files that other peers can fetch from this node."""
-        return [listed(offer) for offer in self.serving.whole()]
+        return [listing_entry(offer) for offer in self.serving.complete_offers()]
 
     @property
     def shared_lately(self) -> list[dict[str, Any]]:
         """Like `shared`, but without checking the disks. Safe to read from any thread."""
-        return [listed(offer) for offer in self.serving.whole_lately()]
+        return [listing_entry(offer) for offer in self.serving.cached_complete_offers()]
 
     def unshare(self, file: Any) -> bool:
         """Stop offering a file, and return whether it was offered."""
-        return self.serving.withdraw(read_wanted(file).file)
+        return self.serving.withdraw(parse_file_descriptor(file).file)
 
     def fetch(
         self,
@@ -179,68 +179,68 @@ class Files:
         overwrite: bool,
     ) -> Deferred[Any]:
         """Fetch a file. The result is the path at which it was stored, or its bytes if `path` is None."""
-        return self._begin(self._fetch(read_wanted(file), path, timeout, progress, overwrite))
+        return self._start_operation(self._fetch(parse_file_descriptor(file), path, timeout, progress, overwrite))
 
     async def _fetch(
         self,
-        wanted: Wanted,
+        wanted: FileDescriptor,
         path: AnyPath | None,
         timeout: float | None,
         progress: Callable[[Progress], object] | None,
         overwrite: bool,
     ) -> str | bytes | None:
-        place = None if path is None else await self._place(path, wanted, overwrite)
-        parts, targets = list[PartFile](), list[Target]()
+        place = None if path is None else await self._resolve_destination(path, wanted, overwrite)
+        parts, targets = list[PartFile](), list[DownloadTarget]()
 
-        async def begin(manifest: Manifest) -> Target:
+        async def begin(manifest: Manifest) -> DownloadTarget:
             """Create the destination, and offer its pieces to other peers as they arrive."""
-            target: Target
+            target: DownloadTarget
             if place is None:
-                if manifest.size > MEMORY_MAX:
+                if manifest.size > MAX_IN_MEMORY_BYTES:
                     raise FileError("Cannot fetch a file larger than 64 MiB into memory. Specify a destination path.")
-                target = BytesComing(manifest)
+                target = MemoryTarget(manifest)
             else:
                 target = part = PartFile(place, manifest, overwrite)
                 parts.append(part)
-                await self._disks.run(part.place, begin_part(part))
-            self._coming.setdefault(manifest.id, []).append(target)
+                await self._disks.submit_steps(part.place, open_part_file(part))
+            self._active_targets.setdefault(manifest.id, []).append(target)
             targets.append(target)
             if manifest.id not in self.serving.offers:
                 self.serving.offer(target)
             return target
 
-        fetch = Fetch(
+        fetch = FileDownload(
             shell=self.shell,
             puller=self.puller,
-            seeking=self._seeking,
+            finder=self._finder,
             rng=self._rng,
             wanted=wanted,
             timeout=timeout,
             find_own=partial(self._find_own, wanted.file),
             connect=partial(self._connect, wanted.file),
             huge_lists=self._huge_lists,
-            keep=self._keep,
-            begin=begin,
+            store_piece=self._store_piece,
+            open_target=begin,
             progress=lambda told: None if progress is None else self.call(progress, told),
         )
         whole: FileOnDisk | None = None
         try:
             target = await fetch.run()
             if parts:
-                whole = await self._disks.do(target.place, parts[0].finish)
-            self._tell_givers(fetch)
-            return bytes(target.data) if isinstance(target, BytesComing) else place
+                whole = await self._disks.submit(target.place, parts[0].finish)
+            self._notify_holders(fetch)
+            return bytes(target.data) if isinstance(target, MemoryTarget) else place
         finally:
             for target in targets:
-                self._settle(target, whole)
+                self._update_offers(target, whole)
             for part in parts:
                 # Tasks for one file run in order, so this runs after pending writes and before the next fetch to this
                 # path.
-                self._disks.do(part.place, part.close).addErrback(lambda _: None)
+                self._disks.submit(part.place, part.close).addErrback(lambda _: None)
 
-    def _tell_givers(self, fetch: Fetch) -> None:
+    def _notify_holders(self, fetch: FileDownload) -> None:
         """Notify the holders that were used that the file is complete. A holder that misses this can poll."""
-        for peer in fetch.givers:
+        for peer in fetch.used_holders:
             told = Deferred.fromCoroutine(
                 self.puller.source(NOTICE, peer).ask({"file": fetch.wanted.file, WHOLE: True}, Any)
             )
@@ -255,16 +255,16 @@ class Files:
             file: The file id, or the result of `share`.
         """
 
-        def tell(receipt: Receipt) -> None:
+        def report(receipt: Receipt) -> None:
             if progress is not None:
                 self.call(progress, receipt)
 
-        wanted = read_wanted(file)
+        wanted = parse_file_descriptor(file)
         offer = self.serving.offers.get(wanted.file)
         size = wanted.size if offer is None else offer.manifest.size
-        return self._begin(self._receipts.find(wanted.file, size, timeout, tell))
+        return self._start_operation(self._receipts.find(wanted.file, size, timeout, report))
 
-    async def _place(self, path: AnyPath, wanted: Wanted, overwrite: bool) -> str:
+    async def _resolve_destination(self, path: AnyPath, wanted: FileDescriptor, overwrite: bool) -> str:
         """Return the destination path, after checking that it may be written. Raises FileError."""
         try:
             full = full_path(path)
@@ -273,13 +273,13 @@ class Files:
         is_folder = os.fsdecode(path).endswith("/")
 
         def find() -> str:
-            place = place_of(full, is_folder, wanted)
+            place = destination_path(full, is_folder, wanted)
             check_free(place, overwrite)
             return place
 
-        return await self._disks.do(full, find)
+        return await self._disks.submit(full, find)
 
-    def _keep(self, target: Target, number: int, data: Bytes) -> Deferred[bool]:
+    def _store_piece(self, target: DownloadTarget, number: int, data: Bytes) -> Deferred[bool]:
         """Write a piece if its hash is correct, and return whether it is."""
 
         def keep() -> bool:
@@ -288,48 +288,50 @@ class Files:
                 target.write(number, data)
             return is_good
 
-        return self._disks.do(target.place, keep)
+        return self._disks.submit(target.place, keep)
 
-    def _settle(self, target: Target, whole: FileOnDisk | None) -> None:
+    def _update_offers(self, target: DownloadTarget, whole: FileOnDisk | None) -> None:
         """Update the offers after a fetch: offer the stored file, or withdraw the partial one.
 
         Args:
             whole: The complete file on disk, or None if the fetch failed or was into memory.
         """
         file = target.manifest.id
-        coming = self._coming[file]
-        coming.remove(target)
-        if not coming:
-            del self._coming[file]
+        active = self._active_targets[file]
+        active.remove(target)
+        if not active:
+            del self._active_targets[file]
         offer = self.serving.offers.get(file)
         # If `unshare` was called during the fetch, the file is not offered again.
         whole = None if offer is None else whole
         if whole is not None and isinstance(offer, BytesInMemory | FileOnDisk):
-            self.serving.copy(whole)
+            self.serving.add_copy(whole)
         elif whole is not None:
             self.serving.offer(whole)
         elif offer is target:
             self.serving.withdraw(file)
-            if coming:
-                self.serving.offer(coming[0])
+            if active:
+                self.serving.offer(active[0])
 
     async def _find_own(self, file: str) -> Holding | None:
         """Return the local peer's claim, if it offers the whole file. Then the file is copied."""
         own = self.serving.offers.get(file)
-        if isinstance(own, BytesInMemory | FileOnDisk) and await self.serving.is_there(file):
+        if isinstance(own, BytesInMemory | FileOnDisk) and await self.serving.is_available(file):
             return Holding(own.manifest.size, own.manifest.count)
         return None
 
     def _connect(self, file: str, peer: str, size: int, on_bytes: Callable[[], object]) -> PartReader:
         if peer == self.shell.peer:
-            return Own(file, self.serving)
+            return LocalPartReader(file, self.serving)
         source = self.puller.source(REQUEST, peer)
         # A holder that is still downloading is polled for its pieces, and may legitimately have nothing new.
         source.fruitless_max = COUNT_MAX
-        return Holder(self._clock, peer, file, size, source.ask, self._connections, on_bytes, lambda: source.page_size)
+        return RemotePartReader(
+            self._clock, peer, file, size, source.ask, self._connections, on_bytes, lambda: source.page_size
+        )
 
-    def _begin(self, doing: Any) -> Deferred[Any]:
-        running: Deferred[Any] = Deferred.fromCoroutine(doing)
+    def _start_operation(self, operation: Any) -> Deferred[Any]:
+        running: Deferred[Any] = Deferred.fromCoroutine(operation)
         self._running.add(running)
 
         def done(result: Any) -> Any:
@@ -342,24 +344,24 @@ class Files:
     def end(self) -> None:
         """Cancel all running operations, because the node is stopping."""
         self._has_ended = True
-        self._seeking.polls.stop()
+        self._finder.polls.stop()
         for running in [*self._running]:
             running.cancel()
         self._disks.stop()
 
 
-def said_of(offer: BytesInMemory | FileOnDisk) -> dict[str, Any]:
+def descriptor_of(offer: BytesInMemory | FileOnDisk) -> dict[str, Any]:
     """Return the descriptor that other peers need to fetch a file: its id, size and name."""
-    said = {"file": offer.manifest.id, "size": offer.manifest.size}
-    return said | ({"name": offer.name} if offer.name else {})
+    descriptor = {"file": offer.manifest.id, "size": offer.manifest.size}
+    return descriptor | ({"name": offer.name} if offer.name else {})
 
 
-def listed(offer: BytesInMemory | FileOnDisk) -> dict[str, Any]:
+def listing_entry(offer: BytesInMemory | FileOnDisk) -> dict[str, Any]:
     """Return the entry for the local list of shared files: the descriptor and the path."""
-    return said_of(offer) | ({"path": offer.path} if isinstance(offer, FileOnDisk) else {})
+    return descriptor_of(offer) | ({"path": offer.path} if isinstance(offer, FileOnDisk) else {})
 
 
-def place_of(place: str, is_folder: bool, wanted: Wanted) -> str:
+def destination_path(place: str, is_folder: bool, wanted: FileDescriptor) -> str:
     """Return the destination path. In a folder, use a sanitised form of the announced name. Raises FileError.
 
     Args:
@@ -376,9 +378,9 @@ def place_of(place: str, is_folder: bool, wanted: Wanted) -> str:
     return place
 
 
-def begin_part(part: PartFile) -> Generator[None, None, None]:
+def open_part_file(part: PartFile) -> Generator[None, None, None]:
     """Create the folder if necessary, and open the partial file in cancellable steps. Raises FileError."""
     folder = os.path.dirname(part.path)
-    with explained(folder):
+    with file_errors(folder):
         os.makedirs(folder, exist_ok=True)
     yield from part.begin()

@@ -11,21 +11,21 @@ import attrs
 from twisted_p2p.errors import AskError, PeerLost
 from twisted_p2p.net.pieceformat import Bytes
 from twisted_p2p.net.pieces import PieceLink
-from twisted_p2p.nodes.files.connections import Connections
-from twisted_p2p.nodes.files.serving import BLOCK, HELD, Serving
+from twisted_p2p.nodes.files.connections import PieceLinkPool
+from twisted_p2p.nodes.files.serving import BLOCK_SIZE, HELD, FileServer
 from twisted_p2p.nodes.pull.failures import BadReply, NotHeld, Unavailable
 from twisted_p2p.nodes.pull.replies import REPLY_MAX
 
-LINK_AGAIN = 10.0
+LINK_RETRY_DELAY = 10.0
 """The initial delay in seconds before a failed attempt to open a link is retried. It doubles each time."""
 
 
 @attrs.define(eq=False, repr=False)
-class Own:
+class LocalPartReader:
     """Reads from the local copy, when a peer fetches a file that it already offers."""
 
     file: str
-    serving: Serving
+    serving: FileServer
     proposal: None = None
 
     async def get(self, part: int | str, size: int) -> Bytes:
@@ -41,7 +41,7 @@ class Own:
 
 
 @attrs.define(eq=False, repr=False)
-class Holder:
+class RemotePartReader:
     """Reads parts of a file from a remote peer.
 
     Attributes:
@@ -57,24 +57,24 @@ class Holder:
     file: str
     size: int | None
     ask: Callable[[Any, Any, int], Awaitable[Any]]
-    connections: Connections | None
+    connections: PieceLinkPool | None
     on_bytes: Callable[[], object]
     page_size: Callable[[], int]
     _link: PieceLink | None = None
-    _try_at: float = -math.inf
+    _retry_at: float = -math.inf
     """When to retry opening a link. The first attempt may fail merely because the holder has just started."""
-    _wait: float = LINK_AGAIN
+    _retry_delay: float = LINK_RETRY_DELAY
 
     def __attrs_post_init__(self) -> None:
         if self.connections is not None:
-            self.connections.begin(self.peer)
+            self.connections.acquire(self.peer)
 
     async def get(self, part: int | str, size: int) -> Bytes:
         """Return a part of `size` bytes. Raises SourceError."""
-        if self._link is None and self.connections is not None and self.clock.seconds() >= self._try_at:
-            self._try_at = math.inf
+        if self._link is None and self.connections is not None and self.clock.seconds() >= self._retry_at:
+            self._retry_at = math.inf
             self._link = await self.connections.open(self.peer, self.file, self.size)
-            self._try_at, self._wait = self.clock.seconds() + self._wait, 2 * self._wait
+            self._retry_at, self._retry_delay = self.clock.seconds() + self._retry_delay, 2 * self._retry_delay
         on_bytes = None if part == HELD else self.on_bytes
         if self._link is not None:
             try:
@@ -83,18 +83,20 @@ class Holder:
                 raise NotHeld("it does not have a part that it has announced") from None
             except PeerLost:
                 raise Unavailable("the piece link was lost") from None
-        blocks, begin = list[bytes](), 0
-        while begin < size:
-            blocks.append(await self._block(part, begin, min(BLOCK, size - begin), on_bytes))
-            begin += len(blocks[-1])
+        blocks, offset = list[bytes](), 0
+        while offset < size:
+            blocks.append(await self._read_block(part, offset, min(BLOCK_SIZE, size - offset), on_bytes))
+            offset += len(blocks[-1])
         return b"".join(blocks)
 
-    async def _block(self, part: int | str, begin: int, size: int, on_bytes: Callable[[], object] | None) -> bytes:
+    async def _read_block(
+        self, part: int | str, offset: int, size: int, on_bytes: Callable[[], object] | None
+    ) -> bytes:
         """Get `size` bytes, or fewer on a slow link. Releases up to 1.1.0 ignore the request for fewer."""
         length = min(size, self.page_size() * 3 // 4)  # allow for Base64 encoding
-        question = {"file": self.file, "part": part, "from": begin} | ({"length": length} if length < size else {})
+        request = {"file": self.file, "part": part, "from": offset} | ({"length": length} if length < size else {})
         # The limit leaves room for JSON encoders that escape the slashes of Base64.
-        block: bytes = await self.ask(question, bytes, min(REPLY_MAX, 3 * size + 64))
+        block: bytes = await self.ask(request, bytes, min(REPLY_MAX, 3 * size + 64))
         if len(block) not in (length, size):
             raise BadReply(f"invalid reply: a block of {len(block):,} bytes instead of {length:,}")
         if on_bytes is not None:
@@ -109,4 +111,4 @@ class Holder:
     def close(self) -> None:
         """Release the link, which closes unless other fetches share it."""
         if self.connections is not None:
-            self.connections.end(self.peer, self.file, self._link)
+            self.connections.release(self.peer, self.file, self._link)

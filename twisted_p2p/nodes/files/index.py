@@ -9,26 +9,26 @@ from typing import Any
 
 import attrs
 
-PREFIX = 4
+PREFIX_LENGTH = 4
 """The length in bytes of an id prefix: enough to distinguish files, and far too short to fetch one."""
-ENTRIES = 256
+MAX_INDEX_ENTRIES = 256
 """The maximum number of files in an index."""
-BEFORE = 32
+ENTRIES_BEFORE = 32
 """Entries that precede the requested file, if enough follow it. Files tend to be fetched in the order of sharing."""
 PEERS_MAX = 256
 """The maximum number of peers whose index is cached."""
-_TEXT_MAX = 4 * -(-PREFIX * ENTRIES // 3)
+_TEXT_MAX = 4 * -(-PREFIX_LENGTH * MAX_INDEX_ENTRIES // 3)
 
 
 def encode_index(offered: Iterable[str], file: str) -> str:
     """Return the index of the files that were offered around `file`, which must be one of `offered`."""
     ids = [*offered]
-    start = max(0, min(ids.index(file) - BEFORE, len(ids) - ENTRIES))
-    return base64.b64encode(b"".join(map(_prefix_of, ids[start : start + ENTRIES]))).decode()
+    start = max(0, min(ids.index(file) - ENTRIES_BEFORE, len(ids) - MAX_INDEX_ENTRIES))
+    return base64.b64encode(b"".join(map(_prefix_of, ids[start : start + MAX_INDEX_ENTRIES]))).decode()
 
 
 @attrs.define(eq=False, repr=False)
-class Indexes:
+class IndexCache:
     """The latest index of each holder. An index only decides which peer is asked first."""
 
     _by_peer: dict[str, bytes] = attrs.field(factory=dict)
@@ -53,4 +53,4 @@ class Indexes:
 
 
 def _prefix_of(file: str) -> bytes:
-    return bytes.fromhex(file[: 2 * PREFIX])
+    return bytes.fromhex(file[: 2 * PREFIX_LENGTH])

@@ -42,7 +42,7 @@ class Progress(msgspec.Struct, frozen=True):
         return f"{done} of {size} {_UNITS[power]} from {self.peers} peer{'' if self.peers == 1 else 's'}"
 
 
-class Wanted(msgspec.Struct, frozen=True):
+class FileDescriptor(msgspec.Struct, frozen=True):
     """Identifies the file to fetch. This is the validated form of the result of `share`."""
 
     file: str
@@ -51,23 +51,23 @@ class Wanted(msgspec.Struct, frozen=True):
     name: str = ""
 
 
-def read_sent(sent: Any) -> str:
+def parse_receipt_id(sent: Any) -> str:
     """Return the id for the argument of `who_has`: a message id, a file id, or the result of `share`.
 
     Raises:
         TypeError, ValueError: The argument is invalid.
     """
-    return read_wanted(sent).file if isinstance(sent, dict) else read_id(sent)
+    return parse_file_descriptor(sent).file if isinstance(sent, dict) else read_id(sent)
 
 
-def read_wanted(file: Any) -> Wanted:
+def parse_file_descriptor(file: Any) -> FileDescriptor:
     """Validate a file id or a result of `share`, as passed to `fetch` or `unshare`. Raises TypeError, ValueError."""
-    said = file if isinstance(file, dict) else {"file": file}
-    identity, size, name = said.get("file"), said.get("size"), said.get("name")
+    fields = file if isinstance(file, dict) else {"file": file}
+    identity, size, name = fields.get("file"), fields.get("size"), fields.get("name")
     if not isinstance(identity, str):
         raise TypeError(f"Expected the result of share() or a file id, not {file!r}.")
     if not re.fullmatch("[0-9a-f]{64}", identity):
         raise ValueError(f"Invalid file id {identity!r}: expected 64 hex digits, as returned by share().")
     if size is not None and (not isinstance(size, int) or isinstance(size, bool) or not 0 <= size <= FILE_MAX):
         raise ValueError(f"Invalid file size {size!r}: expected a number of bytes.")
-    return Wanted(identity, size, name[-_NAME_MAX:] if isinstance(name, str) else "")
+    return FileDescriptor(identity, size, name[-_NAME_MAX:] if isinstance(name, str) else "")

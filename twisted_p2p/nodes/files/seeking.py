@@ -11,7 +11,7 @@ from twisted.internet.defer import Deferred
 
 from twisted_p2p.core.buckets import TokenBuckets
 from twisted_p2p.core.shell import IPeerShell
-from twisted_p2p.nodes.files.index import Indexes
+from twisted_p2p.nodes.files.index import IndexCache
 from twisted_p2p.nodes.files.jobs import DIRECT_MAX, FEATURE, LOOKUP, LOOKUP_TIMEOUT, Holding, LookupReply, job_for
 from twisted_p2p.nodes.files.polling import FilePolls, OnHolder
 from twisted_p2p.nodes.files.serving import INDEX
@@ -20,9 +20,9 @@ from twisted_p2p.nodes.pull.job import Absent, Obtained, Unknown
 from twisted_p2p.nodes.pull.puller import Puller
 from twisted_p2p.nodes.pull.source import Source
 
-RECENT = 4
+MAX_LIKELY_HOLDERS = 4
 """The number of likely holders that are asked first."""
-POLLS = 3, 5.0
+POLL_RATE_LIMIT = 3, 5.0
 """The token bucket for polls for new files: the burst, and the seconds per further poll. Beyond this rate, the members
 of a small network are asked directly, which leaves most of the rate limit for polls to the application.
 """
@@ -44,15 +44,15 @@ async def repeat(
 
 
 @attrs.define(eq=False, repr=False)
-class Seeking:
+class HolderFinder:
     """The file look-ups of one node."""
 
     shell: IPeerShell
     rng: random.Random
     puller: Puller
     polls: FilePolls
-    _indexes: Indexes = attrs.field(factory=Indexes)
-    _poll_rate: TokenBuckets = attrs.field(factory=lambda: TokenBuckets(*POLLS))
+    _indexes: IndexCache = attrs.field(factory=IndexCache)
+    _poll_rate: TokenBuckets = attrs.field(factory=lambda: TokenBuckets(*POLL_RATE_LIMIT))
     _is_widening: bool = False
 
     async def find_nearby(self, file: str, on_holder: OnHolder) -> bool:
@@ -93,7 +93,7 @@ class Seeking:
 
     def _likely_holders(self, file: str) -> list[str]:
         proven = self._usable(self.puller.sources.proven(FEATURE))
-        return (self._indexes.listing(file, proven) or proven)[:RECENT]
+        return (self._indexes.listing(file, proven) or proven)[:MAX_LIKELY_HOLDERS]
 
     def _plausible_holders(self) -> list[str]:
         has_polled_often = not self._poll_rate.has("", self.shell.clock.seconds())

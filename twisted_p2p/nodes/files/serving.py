@@ -14,19 +14,19 @@ from twisted.logger import Logger
 
 from twisted_p2p.core.buckets import TokenBuckets
 from twisted_p2p.core.files.manifest import bits_to_bytes
-from twisted_p2p.core.files.swarm import Proposals
+from twisted_p2p.core.files.swarm import PieceProposer
 from twisted_p2p.errors import AskError, DataDirError
-from twisted_p2p.net.pieceformat import Part
+from twisted_p2p.net.pieceformat import ServedPart
 from twisted_p2p.nodes.direct import Direct
-from twisted_p2p.nodes.files.disks import Disks
+from twisted_p2p.nodes.files.disks import DiskThreadPool
 from twisted_p2p.nodes.files.index import encode_index
 from twisted_p2p.nodes.wireerrors import FILE_NOT_HELD, FILE_SERVER_BUSY
-from twisted_p2p.store.offers import BytesInMemory, FileOnDisk, Offer, State
-from twisted_p2p.store.sharedfilesdb import KeptOffers
+from twisted_p2p.store.offers import BytesInMemory, FileOnDisk, FileStat, Offer
+from twisted_p2p.store.sharedfilesdb import SharedFilesDatabase
 
 FILE = "p2p-file"
 """The topic of file requests."""
-BLOCK = 192_000
+BLOCK_SIZE = 192_000
 """The maximum bytes of file data per response. After Base64 encoding they fit in a direct or a relayed message."""
 LIST, HELD = "list", "held"
 """The names of a file's parts other than its numbered pieces: the list of piece hashes, and the piece bitmap."""
@@ -36,31 +36,31 @@ INDEX = "index"
 """The field of a look-up that requests an index hint, and the field of the reply that carries it."""
 MORE, MORE_MAX = "more", 60
 """The request field that lists further file ids, and the maximum number of those ids."""
-_ALL = "\0"
+_SCAN_QUEUE = "\0"
 """The `DiskThreadPool` queue for tasks that check many files. No path starts with this character, so these tasks and
 those that read or write one file do not wait for each other.
 """
-_COPIES = 8
+_MAX_COPIES = 8
 """The maximum number of paths with identical contents that are remembered for one file."""
 _ABSENT_MAX = 100_000
 """The maximum number of absent files that are remembered until they return. The longest absent are dropped first."""
-_AGAIN = 5.0
+_RECHECK_INTERVAL = 5.0
 """The minimum interval, in seconds, at which requests cause an absent file to be checked again."""
-_LOOK = 0.2
+_LISTING_TIMEOUT = 0.2
 """Seconds to wait for the disks when the application lists the shared files."""
-_PROPOSED = 100
-_NAMED = 5
+_MAX_PROPOSERS = 100
+_MAX_LOGGED_PATHS = 5
 """The maximum number of paths in one log line."""
-_LINES = 10, 60.0
+_LOG_RATE_LIMIT = 10, 60.0
 """The token bucket for each kind of log line: the burst, and the seconds per further line."""
-_STUCK = "The disk that holds the file does not respond."
+_DISK_STUCK_ERROR = "The disk that holds the file does not respond."
 
-_States = dict[str, State | None]
+_States = dict[str, FileStat | None]
 """The current state of the file at each path, or None if it is missing or unreadable."""
 
 
 @attrs.define(eq=False, repr=False)
-class Serving:
+class FileServer:
     """Holds the local peer's file offers, and serves them to other peers.
 
     A file that has changed is withdrawn. An absent file may be on a disk that is unplugged or not yet mounted, so it is
@@ -68,52 +68,52 @@ class Serving:
     """
 
     log = Logger()
-    disks: Disks
+    disks: DiskThreadPool
     offers: dict[str, Offer] = attrs.field(factory=dict)
     """All offers by file id, including those whose file is absent."""
     _ids: dict[str, str] = attrs.field(factory=dict)
     """The id of each file on disk, by path."""
-    _places: dict[str, dict[str, FileOnDisk]] = attrs.field(factory=dict)
+    _copies: dict[str, dict[str, FileOnDisk]] = attrs.field(factory=dict)
     """All copies of each file on disk, by id and path, with the newest last. If the offered copy changes or disappears,
     another copy replaces it.
     """
     _absent: dict[str, float] = attrs.field(factory=dict)
     """By the id of each absent file: when a request for it last caused a disk access; -inf if none has."""
-    _kept: KeptOffers | None = None
+    _database: SharedFilesDatabase | None = None
     """Persists the offers across restarts. None if the peer has no data directory."""
-    _has_complained: bool = False
-    _lines: TokenBuckets = attrs.field(factory=lambda: TokenBuckets(*_LINES))
+    _has_warned: bool = False
+    _lines: TokenBuckets = attrs.field(factory=lambda: TokenBuckets(*_LOG_RATE_LIMIT))
     _dial: Callable[[str], bool] = lambda peer: False
     """Dials a peer that wants pieces but cannot dial the local peer. Returns False if that peer is unreachable too."""
-    _note_whole: Callable[[str, str], object] = lambda peer, file: None
+    _on_completion_notice: Callable[[str, str], object] = lambda peer, file: None
     """Called with a peer and a file id when that peer reports having the whole file."""
     _is_busy: Callable[[], bool] = lambda: False
     """Returns whether all upload slots on piece links are in use. Direct requests for pieces are then refused too."""
-    _proposals: dict[str, Proposals] = attrs.field(factory=dict)
+    _proposals: dict[str, PieceProposer] = attrs.field(factory=dict)
     """The piece proposer of each recently requested file, by file id."""
     _rng: random.Random = attrs.field(factory=random.Random)
 
-    def dial_by(self, dial: Callable[[str], bool]) -> None:
+    def set_dialler(self, dial: Callable[[str], bool]) -> None:
         """Set the function that dials peers that want pieces but cannot dial the local peer."""
         self._dial = dial
 
-    def tell_of_whole(self, note: Callable[[str, str], object]) -> None:
+    def set_completion_handler(self, handler: Callable[[str, str], object]) -> None:
         """Set the function to call with a peer and a file id when that peer reports having the whole file."""
-        self._note_whole = note
+        self._on_completion_notice = handler
 
     def pause_while(self, is_busy: Callable[[], bool]) -> None:
         """Refuse direct requests for pieces while `is_busy` returns True."""
         self._is_busy = is_busy
 
-    async def keep_in(self, kept: KeptOffers) -> None:
+    async def restore_from(self, database: SharedFilesDatabase) -> None:
         """Restore the offers from `database`, and persist all later changes in it."""
-        self._kept = kept
+        self._database = database
         found = list[FileOnDisk]()
-        self._keep(lambda kept: found.extend(kept.read()))
+        self._persist(lambda database: found.extend(database.read()))
         for offer in found:
             self.offers.setdefault(offer.manifest.id, offer)
             self._remember(offer)
-        self._judge(await self.disks.do(_ALL, self._look_at(self._places)))
+        self._apply_check(await self.disks.submit(_SCAN_QUEUE, self._make_check(self._copies)))
 
     def offer(self, offer: Offer) -> None:
         """Offer a file, or the pieces of it that have arrived."""
@@ -121,9 +121,9 @@ class Serving:
         self._absent.pop(offer.manifest.id, None)
         if isinstance(offer, FileOnDisk):
             self._remember(offer)
-            self._keep(lambda kept: kept.add(offer))
+            self._persist(lambda database: database.add(offer))
 
-    def copy(self, offer: FileOnDisk) -> None:
+    def add_copy(self, offer: FileOnDisk) -> None:
         """Record another copy of an offered file."""
         if offer.manifest.id in self._absent:
             self.offer(offer)
@@ -131,62 +131,62 @@ class Serving:
             self._remember(offer)
 
     def _remember(self, offer: FileOnDisk) -> None:
-        places = self._places.setdefault(offer.manifest.id, {})
-        places.pop(offer.path, None)
-        places[offer.path] = offer
+        copies = self._copies.setdefault(offer.manifest.id, {})
+        copies.pop(offer.path, None)
+        copies[offer.path] = offer
         self._ids[offer.path] = offer.manifest.id
-        if len(places) > _COPIES:
+        if len(copies) > _MAX_COPIES:
             used = self.offers.get(offer.manifest.id)
-            self._forget(next(each for each in places.values() if each is not used))
+            self._forget(next(each for each in copies.values() if each is not used))
 
     def _forget(self, offer: FileOnDisk) -> None:
         """Forget a path, because the file there has changed or is no longer offered."""
-        places = self._places.get(offer.manifest.id, {})
-        if places.get(offer.path) is offer:
-            del places[offer.path]
-        if not places:
-            self._places.pop(offer.manifest.id, None)
+        copies = self._copies.get(offer.manifest.id, {})
+        if copies.get(offer.path) is offer:
+            del copies[offer.path]
+        if not copies:
+            self._copies.pop(offer.manifest.id, None)
         if self._ids.get(offer.path) == offer.manifest.id:
             del self._ids[offer.path]
 
     def withdraw(self, file: str) -> bool:
         """Stop offering a file at all of its paths, and return whether it was offered."""
-        for place in [*self._places.get(file, {}).values()]:
+        for place in [*self._copies.get(file, {}).values()]:
             self._forget(place)
         self._absent.pop(file, None)
         offer = self.offers.pop(file, None)
         if isinstance(offer, FileOnDisk):
-            self._keep(lambda kept: kept.remove(file))
+            self._persist(lambda database: database.remove(file))
         return offer is not None
 
-    def _keep(self, change: Callable[[KeptOffers], None]) -> None:
-        if self._kept is None:
+    def _persist(self, change: Callable[[SharedFilesDatabase], None]) -> None:
+        if self._database is None:
             return
         try:
-            change(self._kept)
+            change(self._database)
         except DataDirError as error:
-            if not self._has_complained:
+            if not self._has_warned:
                 self.log.warn(
                     "Cannot persist the list of shared files; share them again after a restart. {error}", error=error
                 )
-            self._has_complained = True
+            self._has_warned = True
 
     # --- checking files on disk
 
-    def _look_at(self, files: Iterable[str]) -> Callable[[], dict[str, _States]]:
+    def _make_check(self, files: Iterable[str]) -> Callable[[], dict[str, _States]]:
         """Return a blocking function that checks all copies of `files`.
 
         The function returns the states of the files that have changed, are missing, or were marked absent.
         """
-        places = {file: [*self._places.get(file, {}).values()] for file in files}
+        copies = {file: [*self._copies.get(file, {}).values()] for file in files}
         absent = {*self._absent}
 
         def look() -> dict[str, _States]:
             found = dict[str, _States]()
-            for file, offers in places.items():
-                states = {offer.path: offer.now() for offer in offers}
+            for file, offers in copies.items():
+                states = {offer.path: offer.current_state() for offer in offers}
                 are_good = all(
-                    now is not None and offer.state.fits(now) for offer in offers for now in [states[offer.path]]
+                    now is not None and offer.state.matches(now) for offer in offers for now in [states[offer.path]]
                 )
                 if file in absent or not are_good:
                     found[file] = states
@@ -194,7 +194,7 @@ class Serving:
 
         return look
 
-    def _judge(self, found: dict[str, _States]) -> None:
+    def _apply_check(self, found: dict[str, _States]) -> None:
         """Apply the results of a disk check: offer present files, mark absent ones, and withdraw changed ones.
 
         Args:
@@ -202,23 +202,23 @@ class Serving:
         """
         changed, absent = list[str](), list[str]()
         for file, states in found.items():
-            offer, there = self.offers.get(file), list[FileOnDisk]()
-            for place in [*self._places.get(file, {}).values()]:
+            offer, present = self.offers.get(file), list[FileOnDisk]()
+            for place in [*self._copies.get(file, {}).values()]:
                 # A path that is not in `states` was shared after the check, so the file is present.
                 now = states.get(place.path, place.state)
-                if place.is_as_it_was(now):
-                    there.append(place)
+                if place.is_unchanged(now):
+                    present.append(place)
                 elif now is not None:
                     self._forget(place)
             if not isinstance(offer, FileOnDisk):
                 continue
-            if there:
+            if present:
                 self._absent.pop(file, None)
-                if offer not in there:
-                    self.offer(there[-1])
-            elif places := self._places.get(file):
-                if offer.path not in places:
-                    self.offer([*places.values()][-1])
+                if offer not in present:
+                    self.offer(present[-1])
+            elif copies := self._copies.get(file):
+                if offer.path not in copies:
+                    self.offer([*copies.values()][-1])
                 absent += [] if file in self._absent else [offer.path]
                 # Only requests count towards the rate limit. Listing the files must not delay the next request.
                 self._absent.setdefault(file, -inf)
@@ -228,36 +228,37 @@ class Serving:
         while len(self._absent) > _ABSENT_MAX:
             self.withdraw(next(iter(self._absent)))
         if changed:
-            self.log.info("Stopped sharing files that have changed: {named}", named=_named(changed))
+            self.log.info("Stopped sharing files that have changed: {named}", named=_format_paths(changed))
         if absent:
             self.log.info(
-                "Shared files are missing, and will be offered again when they return: {named}", named=_named(absent)
+                "Shared files are missing, and will be offered again when they return: {named}",
+                named=_format_paths(absent),
             )
 
-    async def is_there(self, file: str) -> bool:
+    async def is_available(self, file: str) -> bool:
         """Return whether an offered file is available. An absent file is rechecked at most every few seconds."""
         now = self.disks.clock.seconds()
-        if now - self._absent.get(file, now) >= _AGAIN:
+        if now - self._absent.get(file, now) >= _RECHECK_INTERVAL:
             self._absent[file] = now
-            await self._look_for(file)
+            await self._recheck(file)
         offer = self.offers.get(file)
         return offer is not None and file not in self._absent and not self.disks.is_stuck(offer.place)
 
-    async def _look_for(self, file: str) -> None:
-        self._judge(await self.disks.do(f"{_ALL}{file}", self._look_at([file])))
+    async def _recheck(self, file: str) -> None:
+        self._apply_check(await self.disks.submit(f"{_SCAN_QUEUE}{file}", self._make_check([file])))
 
     async def offered_at(self, path: str) -> FileOnDisk | None:
         """Return the offer for `path`, if the file cannot have been modified since it was hashed."""
-        offer = self._places.get(self._ids.get(path, ""), {}).get(path)
-        now = None if offer is None else await self.disks.do(path, offer.now)
-        return offer if offer is not None and now is not None and offer.state.proves(now) else None
+        offer = self._copies.get(self._ids.get(path, ""), {}).get(path)
+        now = None if offer is None else await self.disks.submit(path, offer.current_state)
+        return offer if offer is not None and now is not None and offer.state.proves_unchanged(now) else None
 
-    def whole(self) -> list[BytesInMemory | FileOnDisk]:
+    def complete_offers(self) -> list[BytesInMemory | FileOnDisk]:
         """Return the complete offered files that are present, waiting only briefly for the disks."""
-        self.disks.soon(_ALL, self._look_at(self._places), _LOOK, self._judge)
-        return self.whole_lately()
+        self.disks.submit_and_wait(_SCAN_QUEUE, self._make_check(self._copies), _LISTING_TIMEOUT, self._apply_check)
+        return self.cached_complete_offers()
 
-    def whole_lately(self) -> list[BytesInMemory | FileOnDisk]:
+    def cached_complete_offers(self) -> list[BytesInMemory | FileOnDisk]:
         """Return the same as `complete_offers`, but without checking the disks. Safe to call from any thread."""
         return [
             offer
@@ -274,46 +275,48 @@ class Serving:
 
     async def answer(self, direct: Direct) -> Any:
         """Handle a file request, as specified in docs/internals/protocol/files.md. Raises AskError."""
-        question = direct.message if isinstance(direct.message, dict) else {}
-        file, part, begin = question.get("file"), question.get("part"), question.get("from", 0)
-        more = await self._have_of(question.get(MORE))
+        request = direct.message if isinstance(direct.message, dict) else {}
+        file, part, offset = request.get("file"), request.get("part"), request.get("from", 0)
+        more = await self._holdings_of(request.get(MORE))
         offer = self.offers.get(file) if isinstance(file, str) else None
-        if offer is None or not await self.is_there(offer.manifest.id):
+        if offer is None or not await self.is_available(offer.manifest.id):
             if more:
                 return {MORE: more}
-            raise AskError(_STUCK if offer is not None and self.disks.is_stuck(offer.place) else FILE_NOT_HELD)
-        if question.get(WHOLE) is True:
-            self._note_whole(direct.origin, offer.manifest.id)
-        if question.get("dial") is True:
+            raise AskError(
+                _DISK_STUCK_ERROR if offer is not None and self.disks.is_stuck(offer.place) else FILE_NOT_HELD
+            )
+        if request.get(WHOLE) is True:
+            self._on_completion_notice(direct.origin, offer.manifest.id)
+        if request.get("dial") is True:
             return self._dial(direct.origin)
         if part is None:
             reply: dict[str, Any] = {"size": offer.manifest.size, "held": offer.held.bit_count()}
-            if question.get(INDEX) is True:
+            if request.get(INDEX) is True:
                 reply[INDEX] = encode_index(self.offers, offer.manifest.id)
             return reply | ({MORE: more} if more else {})
         if isinstance(part, int) and self._is_busy():
             raise AskError(FILE_SERVER_BUSY)
         found = self.find(offer.manifest.id, part)
-        if found is None or not isinstance(begin, int) or not 0 <= begin <= found.size:
+        if found is None or not isinstance(offset, int) or not 0 <= offset <= found.size:
             raise AskError(FILE_NOT_HELD)
-        length = question.get("length")
-        limit = length if type(length) is int and 0 < length < BLOCK else BLOCK
-        data = await found.read(begin, min(found.size - begin, limit))
+        length = request.get("length")
+        limit = length if type(length) is int and 0 < length < BLOCK_SIZE else BLOCK_SIZE
+        data = await found.read(offset, min(found.size - offset, limit))
         if data is None:
             raise AskError(FILE_NOT_HELD)
         return base64.b64encode(data).decode()
 
-    async def _have_of(self, files: Any) -> list[tuple[int, int, int]]:
+    async def _holdings_of(self, files: Any) -> list[tuple[int, int, int]]:
         """Return the list index, size and number of held pieces for each id in `files` that is available locally."""
         asked = files[:MORE_MAX] if isinstance(files, list) else []
         offers = [(number, self.offers.get(file)) for number, file in enumerate(asked) if isinstance(file, str)]
         return [
             (number, offer.manifest.size, offer.held.bit_count())
             for number, offer in offers
-            if offer is not None and await self.is_there(offer.manifest.id)
+            if offer is not None and await self.is_available(offer.manifest.id)
         ]
 
-    def find(self, file: str, part: Any) -> Part | None:
+    def find(self, file: str, part: Any) -> ServedPart | None:
         """Return a readable part of a file, or None if the local peer does not have it."""
         offer = self.offers.get(file)
         if offer is None or file in self._absent or self.disks.is_stuck(offer.place):
@@ -326,38 +329,38 @@ class Serving:
             return None
         start, length = offer.manifest.extent(part)
 
-        def read(begin: int, most: int) -> Deferred[bytes | None]:
-            return Deferred.fromCoroutine(self._read(offer, start + begin, most))
+        def read(offset: int, limit: int) -> Deferred[bytes | None]:
+            return Deferred.fromCoroutine(self._read(offer, start + offset, limit))
 
-        return Part(length, read, self._propose(offer))
+        return ServedPart(length, read, self._propose(offer))
 
     def _propose(self, offer: Offer) -> int | None:
         """Return the piece to suggest next, which differs for each requester, or None if the file is incomplete."""
         if offer.held != offer.manifest.all:
             return None
         if offer.manifest.id not in self._proposals:
-            self._proposals[offer.manifest.id] = Proposals(offer.manifest.count, self._rng)
-            if len(self._proposals) > _PROPOSED:
+            self._proposals[offer.manifest.id] = PieceProposer(offer.manifest.count, self._rng)
+            if len(self._proposals) > _MAX_PROPOSERS:
                 del self._proposals[next(iter(self._proposals))]
         return self._proposals[offer.manifest.id].next()
 
-    async def _read(self, offer: Offer, begin: int, length: int) -> bytes | None:
+    async def _read(self, offer: Offer, offset: int, length: int) -> bytes | None:
         """Read a range of an offered file. If the file has changed or is absent, recheck it and return None."""
         file = offer.manifest.id
-        data = await self.disks.do(offer.place, lambda: offer.read(begin, length))
+        data = await self.disks.submit(offer.place, lambda: offer.read(offset, length))
         now = self.offers.get(file)
         if data is not None or now is None:
             return data
         if now is not offer:
             # The fetch of this file finished during the read, so the file now has its final name.
-            return await self.disks.do(now.place, lambda: now.read(begin, length))
+            return await self.disks.submit(now.place, lambda: now.read(offset, length))
         if not isinstance(offer, FileOnDisk):
             self.withdraw(file)
         else:
-            await self._look_for(file)
+            await self._recheck(file)
             if self.offers.get(file) is offer and file not in self._absent:
                 # The file's metadata is unchanged, but the disk cannot read it.
-                self._judge({file: {offer.path: None}})
+                self._apply_check({file: {offer.path: None}})
             if file in self._absent:
                 self._absent[file] = self.disks.clock.seconds()
         return None
@@ -368,10 +371,12 @@ class Serving:
         return sum(len(offer.data) for offer in self.offers.values() if isinstance(offer, BytesInMemory))
 
 
-def _of_bytes(data: bytes) -> Part:
-    return Part(len(data), lambda begin, most: succeed(data[begin : begin + most]))
+def _of_bytes(data: bytes) -> ServedPart:
+    return ServedPart(len(data), lambda offset, limit: succeed(data[offset : offset + limit]))
 
 
-def _named(paths: list[str]) -> str:
+def _format_paths(paths: list[str]) -> str:
     """Format the first few paths, and the number of remaining ones, for a log line."""
-    return ", ".join(paths[:_NAMED]) + f" and {len(paths) - _NAMED} others" * (len(paths) > _NAMED)
+    return ", ".join(paths[:_MAX_LOGGED_PATHS]) + f" and {len(paths) - _MAX_LOGGED_PATHS} others" * (
+        len(paths) > _MAX_LOGGED_PATHS
+    )

@@ -17,7 +17,7 @@ def pause(clock: Any, seconds: float) -> Deferred[None]:
     return waiter
 
 
-class Bell:
+class WakeupEvent:
     """An event on which one coroutine can wait with a timeout."""
 
     def __init__(self, clock: Any) -> None:
@@ -27,21 +27,21 @@ class Bell:
     async def wait(self, seconds: float) -> None:
         """Wait until `notify` is called, or for at most `seconds`."""
         waiter = self._waiter = Deferred()
-        late = self._clock.callLater(seconds, self.ring)
+        timer = self._clock.callLater(seconds, self.notify)
         try:
             await waiter
         finally:
-            if late.active():
-                late.cancel()
+            if timer.active():
+                timer.cancel()
 
-    def ring(self) -> None:
+    def notify(self) -> None:
         """Wake the waiting coroutine, if there is one."""
         waiter, self._waiter = self._waiter, None
         if waiter is not None and not waiter.called:
             waiter.callback(None)
 
 
-async def in_steps(clock: Any, steps: Generator[None, None, T]) -> T:
+async def run_in_steps(clock: Any, steps: Generator[None, None, T]) -> T:
     """Run a generator, yielding to the reactor after each step, and return its result."""
     try:
         while True:

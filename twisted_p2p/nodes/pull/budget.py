@@ -8,7 +8,7 @@ from collections import deque
 import attrs
 from twisted.internet.defer import Deferred
 
-from twisted_p2p.nodes.pull.job import Job
+from twisted_p2p.nodes.pull.job import PullJob
 
 REQUESTS_MAX = 16
 """The maximum number of open requests per peer. A peer accepts 64; the rest is left to the application."""
@@ -19,38 +19,38 @@ BYTES_MAX = 64 * 2**20
 
 
 @attrs.define(eq=False, repr=False)
-class Slot:
+class RequestSlot:
     """The permission for one request. `granted` fires when the request may be sent."""
 
     peer: str
-    job: Job
+    job: PullJob
     size: int
     granted: Deferred[None] = attrs.field(factory=Deferred)
     is_open: bool = False
 
 
 @attrs.define(eq=False, repr=False)
-class Budget:
+class RequestBudget:
     """Queues requests until they fit the limits, the smallest expected reply first."""
 
-    _queued: dict[str, list[Slot]] = attrs.field(factory=dict)
+    _queued: dict[str, list[RequestSlot]] = attrs.field(factory=dict)
     """By peer: the requests that wait for that peer's limits."""
-    _admitted: dict[str, list[Slot]] = attrs.field(factory=dict)
+    _admitted: dict[str, list[RequestSlot]] = attrs.field(factory=dict)
     """By peer: the requests that count towards its limits. They are open, or wait for the byte limit."""
-    _waiting: list[Slot] = attrs.field(factory=list)
+    _waiting: list[RequestSlot] = attrs.field(factory=list)
     """The admitted requests that wait for the byte limit."""
     _bytes: int = 0
     _changed: deque[str] = attrs.field(factory=deque)
     """The peers whose queues have to be checked. The first one is being checked."""
 
-    def reserve(self, peer: str, job: Job, max_bytes: int) -> Slot:
+    def reserve(self, peer: str, job: PullJob, max_bytes: int) -> RequestSlot:
         """Queue a request. The caller must `release` the slot, whether or not it was granted."""
-        slot = Slot(peer, job, 0 if job.is_lookup else min(max_bytes, BYTES_MAX))
+        slot = RequestSlot(peer, job, 0 if job.is_lookup else min(max_bytes, BYTES_MAX))
         insort(self._queued.setdefault(peer, []), slot, key=_size)
         self._check(peer)
         return slot
 
-    def release(self, slot: Slot) -> None:
+    def release(self, slot: RequestSlot) -> None:
         """End a request, and start those that fit now."""
         if slot.is_open:
             self._bytes -= slot.size
@@ -87,11 +87,11 @@ class Budget:
                 insort(self._waiting, slot, key=_size)
 
 
-def _size(slot: Slot) -> int:
+def _size(slot: RequestSlot) -> int:
     return slot.size
 
 
-def _discard(by_peer: dict[str, list[Slot]], slot: Slot) -> None:
+def _discard(by_peer: dict[str, list[RequestSlot]], slot: RequestSlot) -> None:
     slots = by_peer.get(slot.peer, [])
     if slot in slots:
         slots.remove(slot)

@@ -25,7 +25,7 @@ class NotHeld(SourceError):
     __doc__ = "The peer reports that it does not have the data."
 
 
-class Unsupported(NotHeld):
+class UnsupportedRequest(NotHeld):
     __doc__ = "The peer does not support this request."
 
 

@@ -9,7 +9,7 @@ from typing import Any, Protocol
 import attrs
 
 from twisted_p2p.net.boundedlog import BoundedLog
-from twisted_p2p.nodes.pull.job import NAMED_MAX, Job, describe
+from twisted_p2p.nodes.pull.job import NAMED_MAX, PullJob, describe
 
 STALLED_AFTER = 60.0
 """Seconds without verified progress after which a running job is reported."""
@@ -23,10 +23,10 @@ EVENTS = ("requests", "retries", "bad_replies", "hedges", "obtained", "absent", 
 """The names of the counters of each feature."""
 
 
-class Running(Protocol):
+class RunningJob(Protocol):
     """A job that has not ended yet."""
 
-    job: Job
+    job: PullJob
     progressed_at: float
 
     def outstanding(self) -> dict[str, str]:
@@ -37,7 +37,7 @@ class Running(Protocol):
 
 
 @attrs.frozen
-class Problem:
+class JobProblem:
     """A job that is stalled or fails repeatedly.
 
     Attributes:
@@ -59,7 +59,7 @@ class Problem:
 
 
 @attrs.define
-class _Failures:
+class _FailureStreak:
     first: float
     last: float = 0.0
     count: int = 0
@@ -77,44 +77,44 @@ class JobHealth:
     def __init__(self, clock: Any) -> None:
         self._clock = clock
         self.counts = Counter[tuple[str, str]]()
-        self.running: dict[Running, None] = {}
-        self._failed: dict[tuple[str, str], _Failures] = {}
+        self.running: dict[RunningJob, None] = {}
+        self._failed: dict[tuple[str, str], _FailureStreak] = {}
         self._log = BoundedLog("Further failures of data sources", "failures of data sources were not logged.")
 
-    def count(self, job: Job, event: str, amount: int = 1) -> None:
+    def count(self, job: PullJob, event: str, amount: int = 1) -> None:
         """Increase a counter of the job's feature."""
         self.counts[job.feature, event] += amount
 
-    def clear(self, job: Job) -> None:
+    def clear(self, job: PullJob) -> None:
         """Forget the failures of a job that has succeeded or is no longer needed."""
         self._failed.pop((job.feature, job.name), None)
 
-    def record_failure(self, job: Job, reasons: Mapping[str, str]) -> None:
+    def record_failure(self, job: PullJob, reasons: Mapping[str, str]) -> None:
         """Record that a job has ended without an answer from these peers."""
         key, now = (job.feature, job.name), self._clock.seconds()
-        failures = self._failed[key] = self._failed.pop(key, _Failures(now))
+        failures = self._failed[key] = self._failed.pop(key, _FailureStreak(now))
         failures.last, failures.count, failures.reasons = now, failures.count + 1, _some(reasons)
         if len(self._failed) > JOBS_MAX:
             del self._failed[next(iter(self._failed))]
         if failures.count == FAILURES_REPORTED:
-            self.log(str(Problem(*key, now - failures.first, failures.count, failures.reasons)))
+            self.log(str(JobProblem(*key, now - failures.first, failures.count, failures.reasons)))
 
     def log(self, text: str) -> None:
         """Log a line that other peers can cause, subject to a rate limit."""
-        self._log.say(self._clock.seconds(), "{line}", line=text)
+        self._log.emit(self._clock.seconds(), "{line}", line=text)
 
-    def problems(self) -> list[Problem]:
+    def problems(self) -> list[JobProblem]:
         """Return the jobs that are stalled or fail repeatedly, the oldest problem first."""
         now = self._clock.seconds()
         found = {
-            key: Problem(*key, now - failures.first, failures.count, failures.reasons)
+            key: JobProblem(*key, now - failures.first, failures.count, failures.reasons)
             for key, failures in self._failed.items()
             if failures.count >= FAILURES_REPORTED and now - failures.last < FAILURES_KEPT
         }
         for run in self.running:
             key, idle = (run.job.feature, run.job.name), now - run.progressed_at
             if idle >= STALLED_AFTER and key not in found:
-                found[key] = Problem(*key, idle, 0, _some(run.outstanding()))
+                found[key] = JobProblem(*key, idle, 0, _some(run.outstanding()))
         return sorted(found.values(), key=lambda problem: -problem.seconds)
 
 

@@ -15,7 +15,7 @@ NAMED_MAX = 5
 
 
 @attrs.frozen
-class Job:
+class PullJob:
     """The settings for pulling one piece of data. Times are in seconds.
 
     Attributes:

@@ -12,21 +12,21 @@ from twisted.internet.defer import Deferred, fail, maybeDeferred
 from twisted.python.failure import Failure
 
 from twisted_p2p.core.actions import PollState
-from twisted_p2p.core.directory.reachability import standing_of
+from twisted_p2p.core.directory.reachability import parse_reachability
 from twisted_p2p.core.shell import IPeerShell
 from twisted_p2p.errors import LogError, NotRunning
-from twisted_p2p.nodes.direct import Directs
+from twisted_p2p.nodes.direct import DirectMessaging
 from twisted_p2p.nodes.files.waiting import pause
-from twisted_p2p.nodes.inquiries import Inquiries, PollResult
-from twisted_p2p.nodes.pull.budget import Budget
+from twisted_p2p.nodes.inquiries import PendingQueries, PollResult
+from twisted_p2p.nodes.pull.budget import RequestBudget
 from twisted_p2p.nodes.pull.failures import BadReply
 from twisted_p2p.nodes.pull.health import JobHealth
-from twisted_p2p.nodes.pull.job import Absent, Job, Obtained, Unknown
-from twisted_p2p.nodes.pull.race import Race
+from twisted_p2p.nodes.pull.job import Absent, Obtained, PullJob, Unknown
+from twisted_p2p.nodes.pull.race import SourceRace
 from twisted_p2p.nodes.pull.replies import decode
 from twisted_p2p.nodes.pull.round import Round
-from twisted_p2p.nodes.pull.run import Run
-from twisted_p2p.nodes.pull.source import Context, Source
+from twisted_p2p.nodes.pull.run import JobRunner
+from twisted_p2p.nodes.pull.source import PullContext, Source
 from twisted_p2p.nodes.pull.sources import SourceTable
 
 POLL_TIMEOUT = 3.0
@@ -39,8 +39,8 @@ def redial_soon(shell: IPeerShell, peer: str) -> None:
     """Shorten the dial backoff from an earlier outage. It may outlast the deadline of a member that is back."""
     entry = shell.core.membership.entries.get(peer)
     # A peer that is not publicly reachable is contacted through a relay for as long as the backoff lasts.
-    if entry is not None and not standing_of(entry.record.more).is_hidden:
-        shell.core.links.dials.shorten_pause(entry.record)
+    if entry is not None and not parse_reachability(entry.record.more).is_hidden:
+        shell.core.links.dials.shorten_backoff(entry.record)
 
 
 class Puller:
@@ -55,12 +55,12 @@ class Puller:
         health: counters, and the jobs that are stalled or fail repeatedly.
     """
 
-    def __init__(self, shell: IPeerShell, directs: Directs, inquiries: Inquiries) -> None:
+    def __init__(self, shell: IPeerShell, directs: DirectMessaging, inquiries: PendingQueries) -> None:
         self._shell, self._inquiries = shell, inquiries
         rng = random.Random(f"{shell.peer} pull")  # noqa: S311  # only for jitter
         self.sources, self.health = SourceTable(shell.clock, rng), JobHealth(shell.clock)
         redial = partial(redial_soon, shell)
-        self._context = Context(shell.clock, rng, directs, Budget(), self.sources, self.health, redial)
+        self._context = PullContext(shell.clock, rng, directs, RequestBudget(), self.sources, self.health, redial)
         self._is_stopped = False
 
     def members(self) -> list[str]:
@@ -73,7 +73,7 @@ class Puller:
 
     def first(
         self,
-        job: Job,
+        job: PullJob,
         work: Callable[[Source], Awaitable[T]],
         candidates: Callable[[], Iterable[str]],
         timeout: float | None,
@@ -84,13 +84,13 @@ class Puller:
             candidates: returns the live candidates, the preferred one first. It is called repeatedly.
             timeout: seconds without verified progress from any source after which the outcome is `Unknown`.
         """
-        race = Race(self._context, job, work, candidates, timeout)
+        race = SourceRace(self._context, job, work, candidates, timeout)
         self._start(race)
         return race.result
 
     def round(
         self,
-        job: Job,
+        job: PullJob,
         work: Callable[[Source], Awaitable[bool]],
         timeout: float | None = None,
         members: Iterable[str] | None = None,
@@ -112,13 +112,13 @@ class Puller:
         self._start(started)
         return started
 
-    def source(self, job: Job, peer: str) -> Source:
+    def source(self, job: PullJob, peer: str) -> Source:
         """Return a single source, for a feature that schedules its transfers itself."""
         return Source(self._context, job, peer)
 
     def poll(
         self,
-        job: Job,
+        job: PullJob,
         request: Any,
         reply_type: Any,
         on_reply: Callable[[str, Any], object] = lambda peer, reply: None,
@@ -156,7 +156,7 @@ class Puller:
         for run in [*self.health.running]:
             run.abort(NotRunning())
 
-    def _start(self, run: Run[Any]) -> None:
+    def _start(self, run: JobRunner[Any]) -> None:
         if self._is_stopped:
             run.abort(NotRunning())
         else:

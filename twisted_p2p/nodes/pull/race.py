@@ -6,20 +6,25 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from twisted_p2p.nodes.pull.failures import NotHeld, SourceError, Unavailable
-from twisted_p2p.nodes.pull.job import Absent, Job, Obtained, Unknown
-from twisted_p2p.nodes.pull.run import Run, Work
-from twisted_p2p.nodes.pull.source import Context, Source
+from twisted_p2p.nodes.pull.job import Absent, Obtained, PullJob, Unknown
+from twisted_p2p.nodes.pull.run import JobRunner, Work
+from twisted_p2p.nodes.pull.source import PullContext, Source
 
 NOT_ASKED = "not asked yet"
 OVERTAKEN_PENALTY = 10.0
 """Seconds for which a stalled source is asked last after another source has delivered, at least."""
 
 
-class Race(Run[Obtained[Any] | Absent | Unknown]):
+class SourceRace(JobRunner[Obtained[Any] | Absent | Unknown]):
     """One call of `Puller.first`."""
 
     def __init__(
-        self, context: Context, job: Job, work: Work, candidates: Callable[[], Iterable[str]], timeout: float | None
+        self,
+        context: PullContext,
+        job: PullJob,
+        work: Work,
+        candidates: Callable[[], Iterable[str]],
+        timeout: float | None,
     ) -> None:
         super().__init__(context, job, work)
         self._candidates, self._timeout = candidates, timeout

@@ -8,12 +8,12 @@ from typing import Annotated, Any
 
 import msgspec
 
-from twisted_p2p.nodes.jsonvalues import DEPTH
+from twisted_p2p.nodes.jsonvalues import MAX_NESTING_DEPTH
 from twisted_p2p.nodes.pull.failures import BadReply
 
 REPLY_MAX = 262_144
 """The default limit for the size of a reply, in bytes."""
-DEPTH_MAX = DEPTH + 8
+DEPTH_MAX = MAX_NESTING_DEPTH + 8
 """The nesting limit of a reply: that of an application's value, plus room for the structure around it."""
 COUNT_MAX = 2**53 - 1
 

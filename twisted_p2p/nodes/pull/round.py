@@ -11,10 +11,10 @@ from twisted.internet.defer import Deferred
 from twisted_p2p.core.actions import PollState
 from twisted_p2p.nodes.inquiries import PollResult
 from twisted_p2p.nodes.pull.failures import NotHeld, SourceError, Unavailable
-from twisted_p2p.nodes.pull.job import Job, RoundResult
+from twisted_p2p.nodes.pull.job import PullJob, RoundResult
 from twisted_p2p.nodes.pull.race import NOT_ASKED
-from twisted_p2p.nodes.pull.run import Run, Work
-from twisted_p2p.nodes.pull.source import Context, Source
+from twisted_p2p.nodes.pull.run import JobRunner, Work
+from twisted_p2p.nodes.pull.source import PullContext, Source
 
 DIRECT_MAX = 16
 """Up to this many members are asked directly. A poll follows only if one of them does not reply."""
@@ -30,13 +30,13 @@ Poll = Callable[[Callable[[str, Any], None]], Deferred[PollResult]]
 """Sends a poll, and calls its argument with each peer and reply."""
 
 
-class Round(Run[RoundResult]):
+class Round(JobRunner[RoundResult]):
     """One call of `Puller.round`."""
 
     def __init__(
         self,
-        context: Context,
-        job: Job,
+        context: PullContext,
+        job: PullJob,
         work: Work,
         members: Iterable[str],
         is_live: Callable[[str], bool],

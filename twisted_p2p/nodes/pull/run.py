@@ -11,8 +11,8 @@ from twisted.python.failure import Failure
 
 from twisted_p2p.errors import P2PError
 from twisted_p2p.nodes.pull.failures import BadReply, NotHeld, SourceError, Unavailable
-from twisted_p2p.nodes.pull.job import Job
-from twisted_p2p.nodes.pull.source import Context, Source, reason_of
+from twisted_p2p.nodes.pull.job import PullJob
+from twisted_p2p.nodes.pull.source import PullContext, Source, reason_of
 
 TICK = 0.25
 """The longest time, in seconds, between two checks of the deadlines."""
@@ -27,7 +27,7 @@ R = TypeVar("R")
 Work = Callable[[Source], Awaitable[Any]]
 
 
-class Run(Generic[R]):
+class JobRunner(Generic[R]):
     """The base of `SourceRace` and `Round`, which decide which sources start and when the job ends.
 
     Attributes:
@@ -35,7 +35,7 @@ class Run(Generic[R]):
         progressed_at: when a source last delivered verified data or finished, or else when the job began.
     """
 
-    def __init__(self, context: Context, job: Job, work: Work) -> None:
+    def __init__(self, context: PullContext, job: PullJob, work: Work) -> None:
         self._context, self._clock, self._work = context, context.clock, work
         self.job = job
         self.result: Deferred[R] = Deferred(lambda _: self._close())

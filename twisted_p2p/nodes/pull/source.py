@@ -11,12 +11,12 @@ from twisted.internet.defer import CancelledError, Deferred
 
 from twisted_p2p.core.direct.asking import TOO_OLD
 from twisted_p2p.errors import AskError, LogError, NoAnswer, PeerAway, PeerLost
-from twisted_p2p.nodes.direct import Directs
+from twisted_p2p.nodes.direct import DirectMessaging
 from twisted_p2p.nodes.files.waiting import pause
-from twisted_p2p.nodes.pull.budget import Budget
-from twisted_p2p.nodes.pull.failures import BadReply, Busy, SourceError, Unavailable, Unreachable, Unsupported
+from twisted_p2p.nodes.pull.budget import RequestBudget
+from twisted_p2p.nodes.pull.failures import BadReply, Busy, SourceError, Unavailable, Unreachable, UnsupportedRequest
 from twisted_p2p.nodes.pull.health import JobHealth
-from twisted_p2p.nodes.pull.job import Job
+from twisted_p2p.nodes.pull.job import PullJob
 from twisted_p2p.nodes.pull.replies import REPLY_MAX, decode
 from twisted_p2p.nodes.pull.sources import SourceTable
 from twisted_p2p.nodes.wireerrors import NO_HANDLER, TOO_MANY_REQUESTS
@@ -31,17 +31,21 @@ REASON_MAX = 200
 """The maximum length of a reason in characters, since a peer may have chosen the text."""
 NO_REPLY, NO_PROGRESS = "no reply", "its replies bring too little new data"
 _TIMEOUT_GROWTH_MAX = 8
-_REFUSALS: dict[str, type[SourceError]] = {TOO_MANY_REQUESTS: Busy, NO_HANDLER: Unsupported, TOO_OLD: Unsupported}
+_REFUSALS: dict[str, type[SourceError]] = {
+    TOO_MANY_REQUESTS: Busy,
+    NO_HANDLER: UnsupportedRequest,
+    TOO_OLD: UnsupportedRequest,
+}
 
 
 @attrs.frozen(eq=False, repr=False)
-class Context:
+class PullContext:
     """The components that all jobs of one node share."""
 
     clock: Any
     rng: random.Random
-    directs: Directs
-    budget: Budget
+    directs: DirectMessaging
+    budget: RequestBudget
     sources: SourceTable
     health: JobHealth
     redial_soon: Callable[[str], None]
@@ -68,7 +72,9 @@ class Source:
         is_cancelled: the job no longer needs this source.
     """
 
-    def __init__(self, context: Context, job: Job, peer: str, on_change: Callable[[], None] = lambda: None) -> None:
+    def __init__(
+        self, context: PullContext, job: PullJob, peer: str, on_change: Callable[[], None] = lambda: None
+    ) -> None:
         self._context, self._on_change = context, on_change
         self.job, self.peer = job, peer
         self.poll_reply: Any = None
@@ -91,7 +97,7 @@ class Source:
     async def ask(self, request: Any, reply_type: Any, max_bytes: int = REPLY_MAX) -> Any:
         """Send a request, and return the reply as the msgspec type `reply_type`.
 
-        With `Job.retries`, the request is repeated for as long as the peer is busy, silent or unreachable.
+        With `PullJob.retries`, the request is repeated for as long as the peer is busy, silent or unreachable.
 
         Raises:
             SourceError: the reply is invalid, or the peer has refused the request.

@@ -23,7 +23,7 @@ _SMALL_REPLY = 1_024
 
 
 @attrs.define
-class _Record:
+class _SourceStats:
     page_size: int = PAGE_FIRST
     round_trip: float = inf
     delay: float = 0.0
@@ -39,7 +39,7 @@ class SourceTable:
 
     _clock: Any
     _rng: random.Random
-    _features: dict[str, dict[str, _Record]] = attrs.field(factory=dict)
+    _features: dict[str, dict[str, _SourceStats]] = attrs.field(factory=dict)
 
     def promote(self, feature: str, peer: str) -> None:
         """Record that a source has delivered verified data. This halves its next penalty, and ends the current one."""
@@ -92,12 +92,12 @@ class SourceTable:
         record = self._update(feature, peer)
         record.page_size, record.delay = max(PAGE_MIN, record.page_size // _GROWTH), 0.0
 
-    def _get(self, feature: str, peer: str) -> _Record:
-        return self._features.get(feature, {}).get(peer) or _Record()
+    def _get(self, feature: str, peer: str) -> _SourceStats:
+        return self._features.get(feature, {}).get(peer) or _SourceStats()
 
-    def _update(self, feature: str, peer: str) -> _Record:
+    def _update(self, feature: str, peer: str) -> _SourceStats:
         records = self._features.setdefault(feature, {})
-        record = records[peer] = records.pop(peer) if peer in records else _Record()
+        record = records[peer] = records.pop(peer) if peer in records else _SourceStats()
         if len(records) > RECORDS_MAX:
             del records[next(iter(records))]
         return record

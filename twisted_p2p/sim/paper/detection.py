@@ -13,11 +13,11 @@ from statistics import fmean, median, quantiles
 
 import attrs
 
-from twisted_p2p.core.actions import Changed, Kind, Write
+from twisted_p2p.core.actions import Changed, Kind, WriteLines
 from twisted_p2p.core.config import LAN
-from twisted_p2p.core.health import Health
-from twisted_p2p.core.shell import Told
-from twisted_p2p.sim.paper.tables import Cell, Table
+from twisted_p2p.core.health import LocalHealth
+from twisted_p2p.core.shell import ApplicationEvent
+from twisted_p2p.sim.paper.tables import Cell, ResultTable
 from twisted_p2p.sim.peer import SimPeer
 from twisted_p2p.sim.world import World
 
@@ -27,22 +27,22 @@ PERIOD = LAN.probe_interval
 """The protocol period in seconds."""
 SETTLE = 8.0
 """Seconds within which the peers of a network of any size have found their neighbours."""
-LOOK = 0.05
+POLL_INTERVAL = 0.05
 """Seconds between two checks for suspicions."""
-PATIENCE = 30.0
+DETECTION_TIMEOUT = 30.0
 """Seconds within which every peer must learn of a failure, or it counts as undetected."""
 
 
 @attrs.frozen
-class News:
+class FailureNotice:
     """A notification to `observer` that `peer` has failed."""
 
     at: float
-    hearer: SimPeer
+    observer: SimPeer
     peer: str
 
 
-class Network(World):
+class DetectionWorld(World):
     """An established network that counts frames and records failure notifications.
 
     The directories are filled directly, because joining a thousand peers at once takes a minute of real time.
@@ -52,7 +52,7 @@ class Network(World):
         super().__init__(seed, loss=loss)
         self.frames = 0
         self.on_write = self._count
-        self.news: list[News] = []
+        self.notices: list[FailureNotice] = []
         for _ in range(peers):
             peer = self.genesis()
             peer.listeners = [self._listener(peer)]
@@ -62,14 +62,14 @@ class Network(World):
             peer.do(peer.core.wake)
         self.run(SETTLE)
 
-    def _listener(self, peer: SimPeer) -> Callable[[Told], object]:
-        def told(what: Told) -> None:
+    def _listener(self, peer: SimPeer) -> Callable[[ApplicationEvent], object]:
+        def told(what: ApplicationEvent) -> None:
             if isinstance(what, Changed) and what.kind is Kind.FAILED:
-                self.news.append(News(self.now, peer, what.peer))
+                self.notices.append(FailureNotice(self.now, peer, what.peer))
 
         return told
 
-    def _count(self, action: Write) -> None:
+    def _count(self, action: WriteLines) -> None:
         self.frames += len(action.lines)
 
     def count(self, name: str) -> int:
@@ -93,12 +93,12 @@ def _unplug(world: World, peer: SimPeer) -> None:
     world.unplug(peer)
 
 
-ENDS = {"killed": _kill, "stopped": _stop, "unplugged": _unplug}
+FAILURE_MODES = {"killed": _kill, "stopped": _stop, "unplugged": _unplug}
 """The failure modes: the OS closes the peer's connections, its process is paused, or its host goes silent."""
 
 
 @attrs.define(eq=False)
-class Failure:
+class InjectedFailure:
     """A peer that failed at time `at`, in one of the `FAILURE_MODES`.
 
     Attributes:
@@ -113,63 +113,63 @@ class Failure:
     declared: list[float] = attrs.field(factory=list)
 
 
-def find(seed: int, peers: int, each: int) -> tuple[list[Failure], float]:
+def measure_detection(seed: int, peers: int, each: int) -> tuple[list[InjectedFailure], float]:
     """Fail `each` peers in each of the `FAILURE_MODES`, at random times.
 
     Returns the failures, and the frames that a peer sent per period before them.
     """
-    world = Network(seed, peers)
+    world = DetectionWorld(seed, peers)
     world.frames = 0
     world.run(5 * PERIOD)
     idle = world.frames / peers / 5
-    victims = world.rng.sample(world.peers, each * len(ENDS))
-    failures: dict[str, Failure] = {}
+    victims = world.rng.sample(world.peers, each * len(FAILURE_MODES))
+    failures: dict[str, InjectedFailure] = {}
     for number, victim in enumerate(victims):
-        kind = list(ENDS)[number % len(ENDS)]
-        failure = Failure(kind, victim.peer, world.now + world.rng.random() * 3 * PERIOD)
+        kind = list(FAILURE_MODES)[number % len(FAILURE_MODES)]
+        failure = InjectedFailure(kind, victim.peer, world.now + world.rng.random() * 3 * PERIOD)
         failures[victim.peer] = failure
-        world.at(failure.at, partial(ENDS[kind], world, victim))
+        world.at(failure.at, partial(FAILURE_MODES[kind], world, victim))
     survivors = {peer.peer: peer for peer in world.peers if peer not in victims}
     _watch(world, failures, survivors)
-    for news in world.news:
-        if news.hearer.peer in survivors and news.peer in failures:
+    for news in world.notices:
+        if news.observer.peer in survivors and news.peer in failures:
             failures[news.peer].declared.append(news.at - failures[news.peer].at)
     return list(failures.values()), idle
 
 
-def _watch(world: Network, failures: dict[str, Failure], survivors: dict[str, SimPeer]) -> None:
+def _watch(world: DetectionWorld, failures: dict[str, InjectedFailure], survivors: dict[str, SimPeer]) -> None:
     """Run until all survivors should know of all failures, and record when each is first suspected."""
-    limit = world.now + PATIENCE
+    limit = world.now + DETECTION_TIMEOUT
     while world.now < limit:
-        world.run(LOOK)
+        world.run(POLL_INTERVAL)
         for peer, failure in failures.items():
             is_new = failure.suspected is None and failure.at < world.now
             if is_new and any(peer in other.core.detection.suspicions for other in survivors.values()):
                 failure.suspected = world.now - failure.at
 
 
-def first_detection(seed: int, quick: bool, progress: Progress) -> Table:
+def first_detection(seed: int, quick: bool, progress: Progress) -> ResultTable:
     """Measure the time to first detection and the idle frame rate for several group sizes (SWIM)."""
     rows: list[Sequence[Cell]] = []
     for peers in (16, 32) if quick else (32, 128, 512, 1000):
-        failures: list[Failure] = []
+        failures: list[InjectedFailure] = []
         idle: list[float] = []
-        while len(failures) < len(ENDS) * (2 if quick else 12):
+        while len(failures) < len(FAILURE_MODES) * (2 if quick else 12):
             progress(f"detection: {peers} peers, {len(failures)} failures so far")
-            more, frames = find(seed + len(idle), peers, max(1, peers // 50))
+            more, frames = measure_detection(seed + len(idle), peers, max(1, peers // 50))
             failures += more
             idle.append(frames)
         rows.append(_row(peers, failures, fmean(idle)))
-    return Table(
+    return ResultTable(
         "first_detection",
         f"Time until a failed peer is first suspected, and until it is declared failed (period: {PERIOD:g} s)",
         "SWIM (DSN 2002), section 5 and figure 3",
         (
             "peers",
-            *(f"{kind}: suspected, periods" for kind in ENDS),
+            *(f"{kind}: suspected, periods" for kind in FAILURE_MODES),
             "mean, periods",
             "paper, periods",
-            *(f"{kind}: declared, s" for kind in ENDS),
+            *(f"{kind}: declared, s" for kind in FAILURE_MODES),
             "last directory, s",
             "frames a member a period, idle",
             "paper",
@@ -187,43 +187,43 @@ def first_detection(seed: int, quick: bool, progress: Progress) -> Table:
     )
 
 
-def _row(peers: int, failures: Sequence[Failure], idle: float) -> Sequence[Cell]:
-    of_kind = [[failure for failure in failures if failure.kind == kind] for kind in ENDS]
+def _row(peers: int, failures: Sequence[InjectedFailure], idle: float) -> Sequence[Cell]:
+    of_kind = [[failure for failure in failures if failure.kind == kind] for kind in FAILURE_MODES]
     return (
         peers,
         *(_periods(some) for some in of_kind),
         _periods(failures),
         1.58,
-        *(round(fmean(min(failure.declared, default=PATIENCE) for failure in some), 1) for some in of_kind),
-        round(max(max(failure.declared, default=PATIENCE) for failure in failures), 1),
+        *(round(fmean(min(failure.declared, default=DETECTION_TIMEOUT) for failure in some), 1) for some in of_kind),
+        round(max(max(failure.declared, default=DETECTION_TIMEOUT) for failure in failures), 1),
         round(idle, 1),
         2,
     )
 
 
-def _periods(failures: Sequence[Failure]) -> float:
+def _periods(failures: Sequence[InjectedFailure]) -> float:
     """Return the mean time to suspicion in periods. An unsuspected failure counts as `DETECTION_TIMEOUT`."""
     return round(
-        fmean(PATIENCE if failure.suspected is None else failure.suspected for failure in failures) / PERIOD, 2
+        fmean(DETECTION_TIMEOUT if failure.suspected is None else failure.suspected for failure in failures) / PERIOD, 2
     )
 
 
 # --- false positives
 
 
-class Oblivious(Health):
+class DisabledHealth(LocalHealth):
     """Disables Lifeguard's local health awareness, for comparison."""
 
-    def worse(self) -> None:
+    def degrade(self) -> None:
         """Ignore evidence that the local peer is slow."""
 
-    def stood_still_since(self, when: float) -> bool:
+    def has_stalled_since(self, when: float) -> bool:
         """Ignore pauses of the local process."""
         return False
 
 
 @attrs.frozen
-class Pauses:
+class PauseSchedule:
     """A schedule in which `paused` peers pause for `out` seconds and run for `back`, repeatedly for `lasting` seconds.
 
     Attributes:
@@ -239,7 +239,7 @@ class Pauses:
 
 
 @attrs.frozen
-class Accused:
+class FalsePositives:
     """The failures reported while some peers paused. A healthy peer is one that never paused.
 
     Attributes:
@@ -256,31 +256,31 @@ class Accused:
     frames: int
 
 
-def pause(seed: int, pauses: Pauses, health: bool = True) -> Accused:
+def pause(seed: int, pauses: PauseSchedule, health: bool = True) -> FalsePositives:
     """Run a pause schedule. `health` enables local health awareness."""
-    world = Network(seed, pauses.peers)
+    world = DetectionWorld(seed, pauses.peers)
     world.frames = 0
     if not health:
         for peer in world.peers:
-            peer.core.turn.timers.health = Oblivious()
+            peer.core.turn.timers.health = DisabledHealth()
     paused = world.rng.sample(world.peers, pauses.paused)
     begun: dict[str, list[float]] = {peer.peer: [] for peer in paused}
     end = world.now + pauses.lasting
     for peer in paused:
         _pause_again(world, peer, pauses, end, begun[peer.peer])
-    world.run(pauses.lasting + pauses.out + PATIENCE)
+    world.run(pauses.lasting + pauses.out + DETECTION_TIMEOUT)
     healthy = {peer.peer for peer in world.peers if peer not in paused}
-    false = [news for news in world.news if news.peer in healthy]
-    return Accused(
+    false = [news for news in world.notices if news.peer in healthy]
+    return FalsePositives(
         len(false),
-        sum(news.hearer.peer in healthy for news in false),
+        sum(news.observer.peer in healthy for news in false),
         len({news.peer for news in false}),
-        list(_latencies(begun, [news for news in world.news if news.hearer.peer in healthy], pauses.out)),
+        list(_latencies(begun, [news for news in world.notices if news.observer.peer in healthy], pauses.out)),
         world.frames,
     )
 
 
-def _pause_again(world: World, peer: SimPeer, pauses: Pauses, end: float, begun: list[float]) -> None:
+def _pause_again(world: World, peer: SimPeer, pauses: PauseSchedule, end: float, begun: list[float]) -> None:
     def out() -> None:
         if world.now < end:
             begun.append(world.now)
@@ -294,27 +294,27 @@ def _pause_again(world: World, peer: SimPeer, pauses: Pauses, end: float, begun:
     world.at(world.now + world.rng.random() * (pauses.out + pauses.back), out)
 
 
-def _latencies(begun: dict[str, list[float]], news: Sequence[News], out: float) -> Iterable[float]:
+def _latencies(begun: dict[str, list[float]], news: Sequence[FailureNotice], out: float) -> Iterable[float]:
     for peer, times in begun.items():
-        heard = [told.at for told in news if told.peer == peer]
+        notified_at = [told.at for told in news if told.peer == peer]
         for time in times:
-            within = [at - time for at in heard if time <= at <= time + out]
+            within = [at - time for at in notified_at if time <= at <= time + out]
             if within:
                 yield min(within)
 
 
-def false_positives(seed: int, quick: bool, progress: Progress) -> Table:
+def false_positives(seed: int, quick: bool, progress: Progress) -> ResultTable:
     """Count false positives while a tenth of the peers pause, with and without local health (Lifeguard)."""
     peers, paused, lasting = (32, 3, 60.0) if quick else (128, 13, 120.0)
     plans = [
-        Pauses("stopped", peers, paused, 16.384, 0.001, lasting),
-        Pauses("cut off", peers, paused, 16.384, 4.096, lasting),
-        Pauses("stopped", peers, paused, 16.384, 4.096, lasting),
-        Pauses("cut off", peers, paused, 32.768, 4.096, lasting),
+        PauseSchedule("stopped", peers, paused, 16.384, 0.001, lasting),
+        PauseSchedule("cut off", peers, paused, 16.384, 4.096, lasting),
+        PauseSchedule("stopped", peers, paused, 16.384, 4.096, lasting),
+        PauseSchedule("cut off", peers, paused, 32.768, 4.096, lasting),
     ]
     rows: list[Sequence[Cell]] = []
     for plan in plans[1:2] if quick else plans:
-        usual: Accused | None = None
+        usual: FalsePositives | None = None
         for health in (False, True):
             progress(f"detection: {plan.paused} of {peers} {plan.how} for {plan.out:g} s, health {health}")
             got = pause(seed, plan, health)
@@ -338,7 +338,7 @@ def false_positives(seed: int, quick: bool, progress: Progress) -> Table:
         ("paper", None, None, "without", None, None, None, 100, None, None, 0),
         ("paper", None, None, "with", None, None, None, 1.53, 12.44, 16.96, 10.6),
     ]
-    return Table(
+    return ResultTable(
         "false_positives",
         f"False positives while {paused} of {peers} members pause repeatedly for {lasting:g} s",
         "Lifeguard (arXiv 1707.00788), section V: all false positives, those at healthy members 1.89 %",
@@ -370,15 +370,15 @@ def false_positives(seed: int, quick: bool, progress: Progress) -> Table:
 # --- packet loss
 
 
-def lossy(seed: int, peers: int, loss: float, seconds: float) -> Network:
+def lossy(seed: int, peers: int, loss: float, seconds: float) -> DetectionWorld:
     """Return a network that has run with packet loss for `seconds`."""
-    world = Network(seed, peers, loss)
-    world.news = []
+    world = DetectionWorld(seed, peers, loss)
+    world.notices = []
     world.run(seconds)
     return world
 
 
-def losses(seed: int, quick: bool, progress: Progress) -> Table:
+def losses(seed: int, quick: bool, progress: Progress) -> ResultTable:
     """Count the live peers that are declared failed under packet loss (SWIM)."""
     rows: list[Sequence[Cell]] = []
     for peers in (17,) if quick else (17, 100):
@@ -386,7 +386,7 @@ def losses(seed: int, quick: bool, progress: Progress) -> Table:
             progress(f"detection: {peers} peers, {loss:.0%} of the packets lost")
             seconds = 60.0 if quick else 600.0
             world = lossy(seed, peers, loss, seconds)
-            accused = Counter(news.peer for news in world.news)
+            accused = Counter(news.peer for news in world.notices)
             least = min(sum(1 for _ in peer.core.membership.others()) + 1 for peer in world.peers)
             rows.append(
                 (
@@ -396,12 +396,12 @@ def losses(seed: int, quick: bool, progress: Progress) -> Table:
                     least,
                     12 if (peers, loss) == (17, 0.1) else None,
                     len(accused),
-                    len(world.news),
+                    len(world.notices),
                     world.count("suspicions"),
                     world.count("link_end_ping-timeout"),
                 )
             )
-    return Table(
+    return ResultTable(
         "losses",
         "Live members declared failed under packet loss",
         "SWIM (DSN 2002), figure 4: 17 processes keep a group of 12 with its suspicions, of 4 without",
@@ -424,7 +424,7 @@ def losses(seed: int, quick: bool, progress: Progress) -> Table:
     )
 
 
-def tables(seed: int, quick: bool, progress: Progress) -> list[Table]:
+def tables(seed: int, quick: bool, progress: Progress) -> list[ResultTable]:
     """Return all tables of this module. `quick` uses small networks, which take seconds, with the same columns."""
     return [
         first_detection(seed, quick, progress),

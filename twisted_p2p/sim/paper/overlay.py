@@ -8,8 +8,18 @@ from collections.abc import Callable, Sequence
 import attrs
 
 from twisted_p2p.core.interfaces import Stream
-from twisted_p2p.sim.paper.network import CYCLE, FLOOD, HOP, Graph, Network, apart, distances, pieces, reconfigure
-from twisted_p2p.sim.paper.tables import Cell, Table
+from twisted_p2p.sim.paper.network import (
+    CYCLE,
+    FLOOD,
+    HOP,
+    Graph,
+    PaperNetwork,
+    components,
+    distances,
+    reconfigure,
+    run_forked,
+)
+from twisted_p2p.sim.paper.tables import Cell, ResultTable
 from twisted_p2p.sim.peer import SimPeer
 
 SOURCE = "Leitao, Pereira, Rodrigues: HyParView, DI-FCUL TR-07-13, DSN 2007"
@@ -37,18 +47,18 @@ PAUSE = CYCLE / MESSAGES
 """Seconds from one broadcast to the next."""
 HOPS = 50
 """Hops within which a flood reaches every peer that it can reach."""
-HEALED = 5
+MAX_HEALING_CYCLES = 5
 """The maximum number of cycles to observe healing. It ends early once a flood reaches every survivor."""
 
 
-def properties(network: Network) -> Table:
+def properties(network: PaperNetwork) -> ResultTable:
     """Measure the graph properties of the overlay."""
     graph = network.graph()
     degrees = Counter(len(others) for others in graph.values())
     starts = network.rng.sample(list(graph), min(SAMPLES, len(graph)))
     found = [distances(graph, start) for start in starts]
     paths = [hops for reached in found for hops in reached.values() if hops]
-    floods = [network.broadcast(network.anyone(), HOPS) for _ in range(10)]
+    floods = [network.broadcast(network.random_peer(), HOPS) for _ in range(10)]
     full = 100 * degrees[FLOOD.active_target] / len(graph)
     rows: list[Sequence[Cell]] = [
         ("average shortest path", 6.385, sum(paths) / len(paths)),
@@ -59,7 +69,7 @@ def properties(network: Network) -> Table:
         ("payload received a flood", None, sum(flood.payload for flood in floods) / len(floods)),
         ("twice the links, less the others", None, sum(map(len, graph.values())) - len(graph) + 1),
     ]
-    return Table(
+    return ResultTable(
         "hyparview_graph",
         f"The overlay of {len(graph):,} peers",
         f"{SOURCE}, section 5.3 and table 1",
@@ -81,7 +91,7 @@ def _clustering(others: Sequence[SimPeer], graph: Graph) -> float:
 
 
 @attrs.frozen
-class Aftermath:
+class MassFailureResult:
     """The measurements after a mass failure.
 
     Attributes:
@@ -101,12 +111,12 @@ class Aftermath:
     healing: int
 
 
-def reliability(network: Network, progress: Callable[[str], None]) -> tuple[Table, Table]:
+def reliability(network: PaperNetwork, progress: Callable[[str], None]) -> tuple[ResultTable, ResultTable]:
     """Measure the broadcast reliability and the healing time after mass failures."""
     reconfigure(network, FLOOD)
     rows, healing = list[Sequence[Cell]](), list[Sequence[Cell]]()
     for percent, paper in PAPER_RELIABILITY.items():
-        after = apart(lambda share=percent / 100: _aftermath(network, share))  # type: ignore[misc]
+        after = run_forked(lambda share=percent / 100: _aftermath(network, share))  # type: ignore[misc]
         progress(f"{percent} % failed: {after}")
         rows.append(
             (percent, *paper, *(100 * x for x in (after.first, after.mean, after.connected, after.quiet)), after.last)
@@ -122,7 +132,7 @@ def reliability(network: Network, progress: Callable[[str], None]) -> tuple[Tabl
         "last delivery, s",
     )
     return (
-        Table(
+        ResultTable(
             "hyparview_reliability",
             f"Reliability after failures, {len(network.world.peers):,} peers, % of the living",
             f"{SOURCE}, section 5.2 and figure 2",
@@ -138,40 +148,42 @@ def reliability(network: Network, progress: Callable[[str], None]) -> tuple[Tabl
                 "Last delivery: the longest time that one of these messages took.",
             ),
         ),
-        Table(
+        ResultTable(
             "hyparview_healing",
             f"Healing time, {len(network.world.peers):,} peers, cycles",
             f"{SOURCE}, section 5.4",
             ("failed %", "paper", "ours"),
             healing,
-            (f"The first of {HEALED} cycles after which a flood reached as many peers as after any of them.",),
+            (
+                f"The first of {MAX_HEALING_CYCLES} cycles after which a flood reached as many peers as after any of them.",
+            ),
         ),
     )
 
 
-def _aftermath(network: Network, share: float) -> Aftermath:
+def _aftermath(network: PaperNetwork, share: float) -> MassFailureResult:
     world, failed = network.world, network.world.now
     network.fail(share)
     shares, first_seqs = list[float](), dict(network.sent)
     graph, rested = network.graph(), False
     while not rested and world.now - failed < CYCLE - PAUSE:
-        shares.append(network.broadcast(network.anyone(), HOPS).reliability)
+        shares.append(network.broadcast(network.random_peer(), HOPS).reliability)
         world.run(PAUSE - HOPS * HOP)
         before, graph = graph, network.graph()
         rested = graph == before and world.now - failed > 2 * FLOOD.refill_interval
     mean = _mean_of_all(network, shares, graph if rested else None)
     floods = list[float]()
-    while len(floods) < HEALED and max(floods, default=0.0) < 1:
+    while len(floods) < MAX_HEALING_CYCLES and max(floods, default=0.0) < 1:
         world.run(failed + (len(floods) + 1) * CYCLE - world.now)
-        piece = pieces(network.graph())[0]
-        floods.append(network.broadcast(network.rng.choice(piece), HOPS).reliability)
-    said = [key for key in network.sent if key not in first_seqs]
-    quiet = _share_at(piece, said)
+        component = components(network.graph())[0]
+        floods.append(network.broadcast(network.rng.choice(component), HOPS).reliability)
+    sent = [key for key in network.sent if key not in first_seqs]
+    quiet = _share_at(component, sent)
     healing = floods.index(max(floods)) + 1
-    return Aftermath(shares[0], mean, len(piece) / len(world.running), quiet, network.slowest, healing)
+    return MassFailureResult(shares[0], mean, len(component) / len(world.running), quiet, network.slowest, healing)
 
 
-def _mean_of_all(network: Network, shares: Sequence[float], graph: Graph | None) -> float:
+def _mean_of_all(network: PaperNetwork, shares: Sequence[float], graph: Graph | None) -> float:
     """Return the mean reliability of all 1,000 broadcasts.
 
     `graph` is the overlay if it is stable. In that case, each unsent broadcast counts as reaching its origin's whole
@@ -182,18 +194,18 @@ def _mean_of_all(network: Network, shares: Sequence[float], graph: Graph | None)
     """
     total, left = sum(shares), MESSAGES - len(shares)
     if graph is not None:
-        origin = network.anyone()
+        origin = network.random_peer()
         if network.broadcast(origin, HOPS).delivered + 1 != len(distances(graph, origin)):
             raise RuntimeError("a flood did not reach exactly its component of a stable overlay")
-        sizes = {peer: len(piece) for piece in pieces(graph) for peer in piece}
-        total += sum(sizes[network.anyone()] for _ in range(left)) / len(graph)
+        sizes = {peer: len(component) for component in components(graph) for peer in component}
+        total += sum(sizes[network.random_peer()] for _ in range(left)) / len(graph)
         left = 0
     return total / (MESSAGES - left)
 
 
-def _share_at(piece: Sequence[SimPeer], said: Sequence[tuple[Stream, int]]) -> float:
+def _share_at(component: Sequence[SimPeer], sent: Sequence[tuple[Stream, int]]) -> float:
     """Return the delivery ratio within a component, for the bundles in `sent` that originate there."""
-    members = {peer.peer for peer in piece}
-    due = [(stream, seq) for stream, seq in said if stream[0] in members]
-    have = sum(peer.core.positions.of(stream) > seq for peer in piece for stream, seq in due)
-    return have / (len(piece) * len(due))
+    members = {peer.peer for peer in component}
+    due = [(stream, seq) for stream, seq in sent if stream[0] in members]
+    have = sum(peer.core.positions.of(stream) > seq for peer in component for stream, seq in due)
+    return have / (len(component) * len(due))

@@ -9,10 +9,10 @@ from math import log
 import attrs
 
 from twisted_p2p.sim.paper import detection, overlay, tree
-from twisted_p2p.sim.paper.network import ACTIVE, FLOOD, apart, build
-from twisted_p2p.sim.paper.tables import Table
+from twisted_p2p.sim.paper.network import ACTIVE, FLOOD, build, run_forked
+from twisted_p2p.sim.paper.tables import ResultTable
 
-LEAST = 200
+MIN_PEERS = 200
 """The minimum network size. With fewer peers, too few survive a 95 % failure to measure anything."""
 
 
@@ -21,47 +21,47 @@ PARTS = ("overlay", "tree", "detection")
 
 The last part uses its own network sizes.
 """
-QUICK = 1_000
+QUICK_THRESHOLD = 1_000
 """Below this number of peers, the "detection" part also uses small networks."""
 
 
 def run(
     peers: int, seed: int, cycles: int, progress: Callable[[str], None], parts: Sequence[str] = PARTS
-) -> list[Table]:
+) -> list[ResultTable]:
     """Run the experiments in `parts`.
 
     "overlay" and "tree" share one network of `peers` peers, stabilised for `cycles` cycles.
     """
-    tables = list[Table]()
+    tables = list[ResultTable]()
     if "overlay" in parts or "tree" in parts:
         network = build(peers, seed, cycles, FLOOD, progress)
     if "overlay" in parts:
-        tables += [apart(lambda: overlay.properties(network)), *overlay.reliability(network, progress)]
+        tables += [run_forked(lambda: overlay.properties(network)), *overlay.reliability(network, progress)]
     if "tree" in parts:
         tables += [*tree.counts(network, progress), tree.failures(network, progress), tree.churn(network, progress)]
     if "detection" in parts:
-        tables += detection.tables(seed, peers < QUICK, progress)
+        tables += detection.tables(seed, peers < QUICK_THRESHOLD, progress)
     return tables
 
 
-def as_json(tables: Sequence[Table]) -> str:
+def as_json(tables: Sequence[ResultTable]) -> str:
     """Encode the tables as one JSON object, keyed by name."""
     return json.dumps({table.name: attrs.asdict(table) for table in tables}, indent=1)
 
 
-def verdicts(tables: Sequence[Table]) -> list[str]:
+def verdicts(tables: Sequence[ResultTable]) -> list[str]:
     """Return a message for each result that misses its target."""
     return [found for table in tables if table.name in _VERDICTS for found in _VERDICTS[table.name](table)]
 
 
-def _figure(table: Table, row: object, column: str) -> float:
+def _figure(table: ResultTable, row: object, column: str) -> float:
     """Return the number in the given row and column, which must exist."""
     [found] = [cells[table.columns.index(column)] for cells in table.rows if cells[0] == row]
     assert isinstance(found, (int, float)), (table.name, row, column)
     return found
 
 
-def _graph(table: Table) -> list[str]:
+def _graph(table: ResultTable) -> list[str]:
     path = _figure(table, "average shortest path", "ours")
     peers = _figure(table, "payload received a flood", "ours") / (ACTIVE - 1)
     found = list[str]()
@@ -72,7 +72,7 @@ def _graph(table: Table) -> list[str]:
     return found
 
 
-def _reliability(table: Table) -> list[str]:
+def _reliability(table: ResultTable) -> list[str]:
     found = list[str]()
     for row in table.rows:
         percent, rest = row[0], _figure(table, row[0], "ours: at rest, of the connected")
@@ -85,7 +85,7 @@ def _reliability(table: Table) -> list[str]:
     return found
 
 
-def _redundancy(table: Table) -> list[str]:
+def _redundancy(table: ResultTable) -> list[str]:
     found = list[str]()
     for row, most in (("one sender", 0.01), ("many senders", 0.05)):
         redundancy = _figure(table, row, "ours: RMR")
@@ -94,32 +94,32 @@ def _redundancy(table: Table) -> list[str]:
     return found
 
 
-def _hops(table: Table) -> list[str]:
+def _hops(table: ResultTable) -> list[str]:
     last = _figure(table, "many senders, at most", "ours")
     return [f"many senders: the last delivery after {last:g} hops, more than 20"] if last > 20 else []
 
 
-def _detection(table: Table) -> list[str]:
+def _detection(table: ResultTable) -> list[str]:
     means = [(row[0], _figure(table, row[0], "mean, periods")) for row in table.rows]
     return [
         f"{peers} peers: a failure is suspected after {mean} periods, more than 2" for peers, mean in means if mean > 2
     ]
 
 
-def _false_positives(table: Table) -> list[str]:
+def _false_positives(table: ResultTable) -> list[str]:
     """Check that, with local health, no healthy peer is notified that another healthy peer has failed."""
     column = table.columns.index("at healthy members")
     wrong = [row for row in table.rows if row[0] != "paper" and row[3] == "with" and row[column]]
     return [f"{row[0]} for {row[1]} s: {row[column]} false positives at healthy members" for row in wrong]
 
 
-def _losses(table: Table) -> list[str]:
+def _losses(table: ResultTable) -> list[str]:
     column = table.columns.index("live peers declared failed")
     wrong = [row for row in table.rows if row[1] == 10 and row[column]]
     return [f"{row[0]} peers, {row[1]} % loss: {row[column]} live peers declared failed" for row in wrong]
 
 
-_VERDICTS: dict[str, Callable[[Table], list[str]]] = {
+_VERDICTS: dict[str, Callable[[ResultTable], list[str]]] = {
     "hyparview_graph": _graph,
     "hyparview_reliability": _reliability,
     "plumtree_counts": _redundancy,

@@ -11,7 +11,7 @@ Cell = float | int | str | None
 
 
 @attrs.frozen
-class Table:
+class ResultTable:
     """The results of one experiment.
 
     Attributes:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from twisted_p2p.sim.paper.network import FLOOD, HOP, PAPER, Measured, Network, apart, reconfigure
-from twisted_p2p.sim.paper.tables import Cell, Table
+from twisted_p2p.sim.paper.network import FLOOD, HOP, PAPER, BroadcastMeasurement, PaperNetwork, reconfigure, run_forked
+from twisted_p2p.sim.paper.tables import Cell, ResultTable
 from twisted_p2p.sim.peer import SimPeer
 
 SOURCE = "Leitao, Pereira, Rodrigues: Epidemic Broadcast Trees, TR-07-14, SRDS 2007"
@@ -14,21 +14,21 @@ PERIOD = 1.0
 CYCLES = 30
 """The number of broadcasts. With one sender, the tree is stable after the first few."""
 FAILED = (40, 60, 80)
-AFTER = 8
+BROADCASTS_AFTER_FAILURE = 8
 """The number of broadcasts that are measured after a failure."""
 CHURN = 0.01
 """The fraction of peers that fail each second. The same number join."""
 CHURN_SECONDS = 60
 
 
-def counts(network: Network, progress: Callable[[str], None]) -> list[Table]:
+def counts(network: PaperNetwork, progress: Callable[[str], None]) -> list[ResultTable]:
     """Measure the frames and hops per broadcast for a flood, and for a tree with one sender or many."""
     size = len(network.world.running)
-    flood = apart(lambda: _flood(network))
+    flood = run_forked(lambda: _flood(network))
     reconfigure(network, PAPER)
-    one = apart(lambda: _cycles(network, CYCLES, network.anyone()))
+    one = run_forked(lambda: _cycles(network, CYCLES, network.random_peer()))
     progress(f"one sender: {one[-1]}")
-    many = apart(lambda: _cycles(network, CYCLES))
+    many = run_forked(lambda: _cycles(network, CYCLES))
     progress(f"many senders: {many[-1]}")
     rows: list[Sequence[Cell]] = [
         ("flood", 39_984, 0, flood.payload, flood.control, flood.redundancy),
@@ -49,7 +49,7 @@ def counts(network: Network, progress: Callable[[str], None]) -> list[Table]:
         ("many senders, at most", 75.0, max(settled)),
     ]
     return [
-        Table(
+        ResultTable(
             "plumtree_counts",
             f"Frames received for one broadcast, {size:,} peers",
             f"{SOURCE}, table 1; the paper's at 10,000 peers, cycle 100",
@@ -60,7 +60,7 @@ def counts(network: Network, progress: Callable[[str], None]) -> list[Table]:
                 "Control: all other frames in that second, including shuffles and anti-entropy digests.",
             ),
         ),
-        Table(
+        ResultTable(
             "plumtree_by_cycle",
             f"Relative message redundancy and last delivery hop by broadcast, {size:,} peers",
             f"{SOURCE}, section 4.2",
@@ -68,7 +68,7 @@ def counts(network: Network, progress: Callable[[str], None]) -> list[Table]:
             by_cycle,
             ("All our peers prune after the same broadcast, so the second one finds a complete tree.",),
         ),
-        Table(
+        ResultTable(
             "plumtree_hops",
             f"Hops to the last delivery, {size:,} peers",
             f"{SOURCE}, figures 3 and 5",
@@ -86,25 +86,25 @@ def counts(network: Network, progress: Callable[[str], None]) -> list[Table]:
 _PAPER_RMR = {1: 2.0, 2: 0.9, 3: 0.05}
 
 
-def _flood(network: Network) -> Measured:
+def _flood(network: PaperNetwork) -> BroadcastMeasurement:
     reconfigure(network, FLOOD)
-    return network.broadcast(network.anyone())
+    return network.broadcast(network.random_peer())
 
 
-def _cycles(network: Network, cycles: int, speaker: SimPeer | None = None) -> list[Measured]:
+def _cycles(network: PaperNetwork, cycles: int, sender: SimPeer | None = None) -> list[BroadcastMeasurement]:
     """Measure `cycles` broadcasts, all from `sender` if given, and otherwise each from a random peer."""
-    return [network.broadcast(speaker or network.anyone(), round(PERIOD / HOP)) for _ in range(cycles)]
+    return [network.broadcast(sender or network.random_peer(), round(PERIOD / HOP)) for _ in range(cycles)]
 
 
-def failures(network: Network, progress: Callable[[str], None]) -> Table:
+def failures(network: PaperNetwork, progress: Callable[[str], None]) -> ResultTable:
     """Measure how the tree recovers from a mass failure, with many senders."""
     rows = list[Sequence[Cell]]()
     for percent in FAILED:
-        results = apart(lambda share=percent / 100: _after_failure(network, share))  # type: ignore[misc]
+        results = run_forked(lambda share=percent / 100: _after_failure(network, share))  # type: ignore[misc]
         progress(f"{percent} % failed: {results}")
         for cycle, result in enumerate(results, 1):
             rows.append((percent, cycle, 100 * result.reliability, result.redundancy, result.last_hop))
-    return Table(
+    return ResultTable(
         "plumtree_failures",
         f"The tree after failures, {len(network.world.running):,} peers",
         f"{SOURCE}, section 4.3: RMR peaks at 1.9 to 2.5, and is about 0 by the third cycle",
@@ -117,16 +117,16 @@ def failures(network: Network, progress: Callable[[str], None]) -> Table:
     )
 
 
-def _after_failure(network: Network, share: float) -> list[Measured]:
+def _after_failure(network: PaperNetwork, share: float) -> list[BroadcastMeasurement]:
     reconfigure(network, PAPER)
     _cycles(network, 3)
     network.fail(share)
-    return _cycles(network, AFTER)
+    return _cycles(network, BROADCASTS_AFTER_FAILURE)
 
 
-def churn(network: Network, progress: Callable[[str], None]) -> Table:
+def churn(network: PaperNetwork, progress: Callable[[str], None]) -> ResultTable:
     """Measure the tree under continuous churn."""
-    results = apart(lambda: _while_churning(network))
+    results = run_forked(lambda: _while_churning(network))
     progress(f"churn: {results[-1]}")
     settled = results[len(results) // 2 :]
     hops, redundancy = [r.last_hop for r in settled], [r.redundancy for r in settled]
@@ -136,7 +136,7 @@ def churn(network: Network, progress: Callable[[str], None]) -> Table:
         ("LDH, at most", max(hops)),
         ("delivered within its second, %", 100 * sum(r.reliability for r in settled) / len(settled)),
     ]
-    return Table(
+    return ResultTable(
         "plumtree_churn",
         f"The tree during churn, {len(network.world.running):,} peers",
         f"ours (the paper's overlay is static); each second, {100 * CHURN:g} % of the peers fail and as many join",
@@ -146,13 +146,13 @@ def churn(network: Network, progress: Callable[[str], None]) -> Table:
     )
 
 
-def _while_churning(network: Network) -> list[Measured]:
+def _while_churning(network: PaperNetwork) -> list[BroadcastMeasurement]:
     reconfigure(network, PAPER)
-    world, results = network.world, list[Measured]()
+    world, results = network.world, list[BroadcastMeasurement]()
     genesis, rate = world.peers[0], round(CHURN * len(world.running))
     for _ in range(CHURN_SECONDS):
         for peer in network.rng.sample([peer for peer in world.running if peer is not genesis], rate):
             peer.kill()
             network.watch(world.newcomer(config=PAPER))
-        results.append(network.broadcast(network.anyone(), round(PERIOD / HOP)))
+        results.append(network.broadcast(network.random_peer(), round(PERIOD / HOP)))
     return results

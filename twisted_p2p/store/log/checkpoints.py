@@ -22,15 +22,15 @@ from pathlib import Path
 import attrs
 from twisted.logger import Logger
 
-from twisted_p2p.store.log.database import JOURNAL_BYTES, PAGE_BYTES, wait_for_disk
-from twisted_p2p.store.log.segments import Segments, segments_of
+from twisted_p2p.store.log.database import JOURNAL_BYTES, PAGE_BYTES, set_synchronous
+from twisted_p2p.store.log.segments import SegmentFiles, list_segments
 from twisted_p2p.system import disk
 
 _log = Logger(namespace="p2p")
 
 INDEX_BYTES, ENTRY_BYTES = 4 * PAGE_BYTES, 200
 """Estimated bytes that the index writes for each batch of turns, and for each entry."""
-_MOST = 2
+_MAX_BACKLOG_FACTOR = 2
 """How many multiples of the WAL size may be committed during one checkpoint, before a commit waits for it."""
 _LOCK_TIMEOUT = 1.0
 """Seconds that the thread waits for a write transaction to end, before it skips the checkpoint."""
@@ -41,7 +41,7 @@ _TRANSIENT = ("is locked", "unable to open", "locking protocol")
 
 
 @attrs.define(eq=False, repr=False)
-class Checkpoints:
+class Checkpointer:
     """Starts a background sync and checkpoint whenever enough data has been committed.
 
     Args:
@@ -54,7 +54,7 @@ class Checkpoints:
 
     _path: Path
     _journal: int = JOURNAL_BYTES
-    sound: int = 0
+    first_unsynced: int = 0
     is_possible: bool = True
     """Whether a second connection can open the index. That requires a file system with shared memory."""
     _needs_rewrite: bool = False
@@ -88,7 +88,7 @@ class Checkpoints:
             self._error = None
         return error
 
-    def repair(self, segments: Segments) -> None:
+    def repair(self, segments: SegmentFiles) -> None:
         """Log an error that no commit has reported, and write again what a failed sync has lost. Raises OSError.
 
         The thread must not be running. The index needs no repair: opening and closing it both checkpoint it.
@@ -97,25 +97,27 @@ class Checkpoints:
         if error is not None:
             _log.error("Syncing the log {path} failed ({error}): check its disk.", path=str(self._path), error=error)
         if self._needs_rewrite:
-            segments.rewrite(self.sound)
+            segments.rewrite(self.first_unsynced)
             self._needs_rewrite = False
 
-    def committed(self, size: int, synchronous: str) -> None:
+    def on_commit(self, size: int, synchronous: str) -> None:
         """Record that `size` bytes were written but not synced, and start a checkpoint if one is due."""
         self._written += size
         if self._written < self._journal // 2 or not self.is_possible:
             return
         if self._thread is None or not self._thread.is_alive():
-            thread = threading.Thread(target=self._move, args=(synchronous,), name="p2p checkpoint", daemon=True)
+            thread = threading.Thread(
+                target=self._sync_and_checkpoint, args=(synchronous,), name="p2p checkpoint", daemon=True
+            )
             # If no thread can be started, a later commit tries again. This commit has succeeded in any case.
             with contextlib.suppress(RuntimeError, MemoryError):
                 thread.start()
                 self._thread, self._written = thread, 0
-        elif self._written >= _MOST * self._journal:
+        elif self._written >= _MAX_BACKLOG_FACTOR * self._journal:
             # Backpressure: the disk cannot keep up, so wait for it. The next commit checkpoints the rest.
-            self.end()
+            self.wait()
 
-    def _move(self, synchronous: str) -> None:
+    def _sync_and_checkpoint(self, synchronous: str) -> None:
         before = self._transactions
         if synchronous != "OFF":
             self._sync_segments()
@@ -131,7 +133,7 @@ class Checkpoints:
         with contextlib.closing(sqlite3.connect(self._path, timeout=0.0, isolation_level=None)) as database:
             if is_busy and self._growth(database) < _MAX_GROWTH:
                 return
-            wait_for_disk(database, synchronous)
+            set_synchronous(database, synchronous)
             database.execute("PRAGMA checkpoint_fullfsync = ON")
             if self._lock.acquire(timeout=_LOCK_TIMEOUT):
                 try:
@@ -151,13 +153,15 @@ class Checkpoints:
         """Sync the segments, and advance `first_unsynced` on success. Power failure recovery verifies the rest."""
         # `_sync_file` records write errors. Any other error, such as EMFILE, only postpones the work.
         with contextlib.suppress(OSError):
-            found = {number: path for number, path in segments_of(self._path).items() if number >= self.sound}
+            found = {
+                number: path for number, path in list_segments(self._path).items() if number >= self.first_unsynced
+            }
             for path in found.values():
                 with contextlib.suppress(FileNotFoundError):  # retention has removed it since
                     self._sync_file(path)
             if found and not self._needs_rewrite:
                 disk.sync_folder(self._path.parent)
-                self.sound = max(found)
+                self.first_unsynced = max(found)
 
     def sync_index(self) -> bool:
         """Sync all committed transactions of the index, and return whether that succeeded."""
@@ -179,7 +183,7 @@ class Checkpoints:
         finally:
             os.close(file)
 
-    def end(self) -> None:
+    def wait(self) -> None:
         """Wait for the running checkpoint to finish, as is necessary before the index is closed."""
         if self._thread is not None:
             self._thread.join()

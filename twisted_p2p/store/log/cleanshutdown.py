@@ -9,38 +9,38 @@ from __future__ import annotations
 
 import sqlite3
 
-from twisted_p2p.store.log.database import state, wait_for_disk
+from twisted_p2p.store.log.database import read_state, set_synchronous
 from twisted_p2p.store.log.jumps import jump
 from twisted_p2p.system import machine
 
-JUMP = 1_000_000
+LOSS_JUMP = 1_000_000
 """How far the entry numbers jump after a possible loss, so that the number of a lost entry is never reused."""
 
 
 def has_survived(database: sqlite3.Connection, boot: str | None) -> bool:
     """Return whether all commits of the previous run are certain to have survived."""
-    before, was, clean = state(database, "boot, synchronous, clean")
+    before, was, clean = read_state(database, "boot, synchronous, clean")
     return bool(clean or was == "FULL" or (boot is not None and boot == before))
 
 
 def is_clean(database: sqlite3.Connection) -> bool:
     """Return whether the log was closed cleanly, so that the index has all turns."""
-    return bool(state(database, "clean")[0])
+    return bool(read_state(database, "clean")[0])
 
 
-def begin(database: sqlite3.Connection, boot: str | None, synchronous: str) -> bool:
+def mark_open(database: sqlite3.Connection, boot: str | None, synchronous: str) -> bool:
     """Mark the log as open. Return False if commits of earlier runs may have been lost."""
     survived = has_survived(database, boot)
     # A run that committed nothing has not recovered from an earlier possible loss, so the flag carries over.
-    is_whole = bool(state(database, "whole")[0] and survived)
+    is_whole = bool(read_state(database, "whole")[0] and survived)
     if not survived:
-        jump(database, state(database, "last")[0] + JUMP)
+        jump(database, read_state(database, "last")[0] + LOSS_JUMP)
     database.execute("UPDATE state SET boot = ?, synchronous = ?, clean = 0, whole = ?", (boot, synchronous, is_whole))
     database.execute("PRAGMA wal_checkpoint(TRUNCATE)")
     return is_whole
 
 
-def doubt(database: sqlite3.Connection) -> None:
+def mark_possible_loss(database: sqlite3.Connection) -> None:
     """Record that the end of the log may be missing."""
     database.execute("UPDATE state SET boot = NULL, synchronous = 'NORMAL', clean = 0")
 
@@ -48,12 +48,12 @@ def doubt(database: sqlite3.Connection) -> None:
 def skip_lost_end(database: sqlite3.Connection, last: int) -> None:
     """Record that an open log has lost its end, and continue far beyond `last`, the newest number that it has used."""
     database.execute("UPDATE state SET whole = 0")
-    jump(database, max(last, state(database, "last")[0]) + JUMP)
+    jump(database, max(last, read_state(database, "last")[0]) + LOSS_JUMP)
 
 
-def end(database: sqlite3.Connection) -> None:
+def mark_closed(database: sqlite3.Connection) -> None:
     """Record a clean shutdown."""
-    wait_for_disk(database, "FULL")
+    set_synchronous(database, "FULL")
     database.execute("UPDATE state SET clean = 1")
 
 

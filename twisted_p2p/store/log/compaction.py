@@ -6,32 +6,32 @@ import sqlite3
 from collections.abc import Iterable, Sequence
 
 from twisted_p2p.store.log import unindexed
-from twisted_p2p.store.log.records import is_whole
-from twisted_p2p.store.log.segments import Segments, number_at
+from twisted_p2p.store.log.records import is_line_intact
+from twisted_p2p.store.log.segments import SegmentFiles, segment_number
 
-SPARE = 4
+SPARE_SEGMENTS = 4
 """The number of segments' worth of dead data that is always tolerated."""
-_MOVED = 1_048_576
+_MOVE_BYTES_PER_TURN = 1_048_576
 """Approximate bytes of lines that one turn moves."""
 
 
-Dropped = tuple[int, int | None, int | None]
+DroppedEntry = tuple[int, int | None, int | None]
 """An entry to drop: its number, the location of its line if that is in a segment, and the line's length."""
 
 
-def drop(database: sqlite3.Connection, entries: Sequence[Dropped]) -> None:
+def drop_entries(database: sqlite3.Connection, entries: Sequence[DroppedEntry]) -> None:
     """Delete entries, and reduce the live byte counts of their segments."""
     database.executemany("DELETE FROM entries WHERE number = ?", [(number,) for number, _, _ in entries])
     sizes = dict[int, int]()
-    for _, place, length in entries:
-        if place is not None:
-            sizes[number_at(place)] = sizes.get(number_at(place), 0) + (length or 0)
+    for _, location, length in entries:
+        if location is not None:
+            sizes[segment_number(location)] = sizes.get(segment_number(location), 0) + (length or 0)
     database.executemany(
         "UPDATE segments SET held = held - ? WHERE number = ?", [(size, number) for number, size in sizes.items()]
     )
 
 
-def list_files(database: sqlite3.Connection, numbers: Iterable[int]) -> None:
+def rebuild_segment_table(database: sqlite3.Connection, numbers: Iterable[int]) -> None:
     """Rebuild the `segments` table of a repaired index, with the live bytes of each of these segments."""
     database.execute("DELETE FROM segments")
     database.execute(
@@ -45,16 +45,16 @@ def list_files(database: sqlite3.Connection, numbers: Iterable[int]) -> None:
     )
 
 
-def empty_ones(database: sqlite3.Connection, current: int) -> list[int]:
+def pop_empty_segments(database: sqlite3.Connection, current: int) -> list[int]:
     """Remove the empty segments before `current` from the index, and return them so that their files can be deleted."""
     found = list[int]()
     for (number,) in database.execute(
         "SELECT number FROM segments WHERE held <= 0 AND number < ?", (current,)
     ).fetchall():
         # The `held` counter may be wrong, so look for entries before the file is deleted.
-        first, end = _entries_of(database, number)
-        wanted = "SELECT sum(length) FROM entries WHERE number >= ? AND number < ? AND place IS NOT NULL"
-        (held,) = database.execute(wanted, (first, end)).fetchone()
+        first, end = _entry_range(database, number)
+        query = "SELECT sum(length) FROM entries WHERE number >= ? AND number < ? AND place IS NOT NULL"
+        (held,) = database.execute(query, (first, end)).fetchone()
         if held is None:
             database.execute("DELETE FROM segments WHERE number = ?", (number,))
             found.append(number)
@@ -63,14 +63,14 @@ def empty_ones(database: sqlite3.Connection, current: int) -> list[int]:
     return found
 
 
-def _entries_of(database: sqlite3.Connection, number: int) -> tuple[int, int]:
+def _entry_range(database: sqlite3.Connection, number: int) -> tuple[int, int]:
     """Return the half-open range of entry numbers that a segment may contain. A later segment must exist."""
     (first,) = database.execute("SELECT first FROM segments WHERE number = ?", (number,)).fetchone()
     (end,) = database.execute("SELECT min(first) FROM segments WHERE number > ?", (number,)).fetchone()
     return first, end
 
 
-def make_room(database: sqlite3.Connection, files: Segments, file_bytes: int) -> bool:
+def compact_sparsest(database: sqlite3.Connection, files: SegmentFiles, file_bytes: int) -> bool:
     """If the segments take more than twice their live bytes, move some lines of the sparsest one into the index.
 
     A sparse segment has a few live lines among many dropped ones: the lines of other origins after one origin has
@@ -85,26 +85,28 @@ def make_room(database: sqlite3.Connection, files: Segments, file_bytes: int) ->
     """
     found = database.execute("SELECT number, held FROM segments WHERE number < ?", (files.number,)).fetchall()
     sizes = {number: files.size_of(number) for number, _ in found}
-    if sum(sizes.values()) <= max(SPARE * file_bytes, unindexed.BATCH_BYTES) + 2 * sum(held for _, held in found):
+    if sum(sizes.values()) <= max(SPARE_SEGMENTS * file_bytes, unindexed.BATCH_BYTES) + 2 * sum(
+        held for _, held in found
+    ):
         return False
     number, _ = min(found, key=lambda each: each[1] / max(1, sizes[each[0]]))
-    first, end = _entries_of(database, number)
-    wanted = (
+    first, end = _entry_range(database, number)
+    query = (
         "SELECT number, place, length, sum FROM entries WHERE number >= ? AND number < ? AND place IS NOT NULL"
         " ORDER BY number"
     )
     moved, size = list[tuple[int, int, int, int]](), 0
-    for row in database.execute(wanted, (first, end)):
+    for row in database.execute(query, (first, end)):
         moved.append(row)
         size += row[2]
-        if size >= _MOVED:
+        if size >= _MOVE_BYTES_PER_TURN:
             first = row[0] + 1
             break
     else:
         first = end
-    lines = files.read([(place, length) for _, place, length, _ in moved])
+    lines = files.read([(location, length) for _, location, length, _ in moved])
     for row, line in zip(moved, lines, strict=True):
-        if not is_whole(line, row[3]):
+        if not is_line_intact(line, row[3]):
             raise sqlite3.DatabaseError("malformed: a line has a wrong checksum")
         database.execute("UPDATE entries SET line = ?, place = NULL, length = NULL WHERE number = ?", (line, row[0]))
     database.execute(

@@ -27,12 +27,12 @@ JOURNAL_BYTES = 16_384_000
 """The size of the write-ahead log (WAL) at which a commit checkpoints it and waits for fsync. A WAL that had to grow
 beyond this size is truncated to it.
 """
-JOURNAL_LEAST, JOURNAL_PART = 2_048_000, 8
+MIN_JOURNAL_BYTES, JOURNAL_DIVISOR = 2_048_000, 8
 """A log with a small retention limit has a smaller WAL: the limit divided by JOURNAL_DIVISOR, but at least
 MIN_JOURNAL_BYTES. Many individual turns would fill a smaller WAL.
 """
 
-_FIRST = """
+_INITIAL_SCHEMA = """
 CREATE TABLE entries (
     number INTEGER PRIMARY KEY, stream INTEGER NOT NULL, seq INTEGER NOT NULL, last INTEGER NOT NULL,
     arrived REAL NOT NULL, replayed INTEGER NOT NULL, line BLOB
@@ -50,8 +50,8 @@ CREATE TABLE state (
 );
 INSERT INTO state VALUES (0, 1, 0, 0, NULL, 'FULL', 1);
 """
-_LOSS_IS_TOLD = "ALTER TABLE state ADD COLUMN whole INTEGER NOT NULL DEFAULT 1;"
-_SHARES = """
+_ADD_LOSS_FLAG = "ALTER TABLE state ADD COLUMN whole INTEGER NOT NULL DEFAULT 1;"
+_ADD_SHARES = """
 ALTER TABLE streams ADD COLUMN count INTEGER NOT NULL DEFAULT 0;
 ALTER TABLE streams ADD COLUMN size INTEGER NOT NULL DEFAULT 0;
 UPDATE streams SET (count, size) =
@@ -61,11 +61,11 @@ CREATE TABLE runs (
 );
 """
 
-_SUMS = "ALTER TABLE entries ADD COLUMN sum INTEGER;"
+_ADD_CHECKSUMS = "ALTER TABLE entries ADD COLUMN sum INTEGER;"
 
-_FORGOTTEN = "CREATE TABLE forgotten (id INTEGER PRIMARY KEY);"
+_ADD_FORGOTTEN = "CREATE TABLE forgotten (id INTEGER PRIMARY KEY);"
 
-_SEGMENTS = """
+_ADD_SEGMENTS = """
 ALTER TABLE entries ADD COLUMN place INTEGER;
 ALTER TABLE entries ADD COLUMN length INTEGER;
 CREATE TABLE segments (number INTEGER PRIMARY KEY, first INTEGER NOT NULL, held INTEGER NOT NULL);
@@ -79,17 +79,19 @@ The `segments` table has the first entry of each segment and its approximate liv
 segments are indexed (`turn`, `taken`), and the first segment that may not be synced (`sound`).
 """
 
-STEPS = (_FIRST, _LOSS_IS_TOLD, _SHARES, _SUMS, _FORGOTTEN, _SEGMENTS)
+MIGRATIONS = (_INITIAL_SCHEMA, _ADD_LOSS_FLAG, _ADD_SHARES, _ADD_CHECKSUMS, _ADD_FORGOTTEN, _ADD_SEGMENTS)
 """Step n migrates version n to version n + 1. A new file runs all steps."""
 
-_DAMAGED = "The log {path} is damaged. Move it and the files {name}-* next to it elsewhere to start with an empty log."
-_DAMAGE = "malformed", "decode to UTF-8", "too big", "no such column", "no such table"
+_DAMAGED_ADVICE = (
+    "The log {path} is damaged. Move it and the files {name}-* next to it elsewhere to start with an empty log."
+)
+_DAMAGE_MESSAGES = "malformed", "decode to UTF-8", "too big", "no such column", "no such table"
 """Fragments of SQLite's error messages for a corrupt file, including a corrupt schema."""
 _ADVICE = (
     ("disk is full", "The disk is full. Free some space for the log {path}, or restart with a lower --retention."),
     ("readonly database", "The log {path} is read-only. Give this program write access to the file and its folder."),
     ("is locked", "Another program has locked the log {path}. Stop that program."),
-    *((words, _DAMAGED) for words in _DAMAGE),
+    *((words, _DAMAGED_ADVICE) for words in _DAMAGE_MESSAGES),
     (
         "not a database",
         "The log {path} is damaged or is not a log. Move it and the files {name}-* next to it elsewhere to start "
@@ -103,7 +105,7 @@ _ADVICE = (
 )
 _NO_SHARED_MEMORY = ("unable to open", "disk I/O error", "locking protocol", "readonly database")
 """Fragments of the errors that SQLite may report on a file system without shared memory."""
-_WORDS = {
+_ERRNO_MESSAGES = {
     errno.ENOSPC: "disk is full",
     errno.EDQUOT: "disk is full",
     errno.EROFS: "readonly database",
@@ -120,7 +122,7 @@ _WORDS = {
 def is_damage(error: Exception) -> bool:
     """Return whether `error` indicates corrupt data, as opposed to a disk failure or another program's lock."""
     return not isinstance(error, OSError) and (
-        not isinstance(error, sqlite3.Error) or any(words in str(error) for words in _DAMAGE)
+        not isinstance(error, sqlite3.Error) or any(words in str(error) for words in _DAMAGE_MESSAGES)
     )
 
 
@@ -132,33 +134,33 @@ def is_disk_full(error: LogError) -> bool:
     return isinstance(cause, sqlite3.Error) and ("disk is full" in str(cause) or "disk I/O error" in str(cause))
 
 
-def is_lost(error: LogError) -> bool:
+def is_index_unusable(error: LogError) -> bool:
     """Return whether `error` means that the index is unusable."""
     return isinstance(error, LogDamaged) or "not a database" in str(error.__cause__)
 
 
 @contextlib.contextmanager
-def ours(path: Path) -> Iterator[None]:
+def log_errors(path: Path) -> Iterator[None]:
     """Convert database and operating system errors to LogError, or to LogDamaged if they indicate corruption."""
     try:
         yield
     except (sqlite3.Error, OSError) as error:
         text = f"Cannot use the log {{path}} ({error}). Check its disk."
-        said = _WORDS.get(error.errno or 0, "") if isinstance(error, OSError) else str(error)
+        message = _ERRNO_MESSAGES.get(error.errno or 0, "") if isinstance(error, OSError) else str(error)
         for words, advice in _ADVICE:
-            if words in said:
+            if words in message:
                 text = advice
                 break
         kind = LogDamaged if is_damage(error) else LogError
         raise kind(text.replace("{path}", str(path)).replace("{name}", path.name)) from error
     except (TypeError, ValueError, IndexError, OverflowError, msgspec.MsgspecError) as error:
         # SQLite does not enforce column types, so a damaged value may be read as another type.
-        raise LogDamaged(_DAMAGED.replace("{path}", str(path)).replace("{name}", path.name)) from error
+        raise LogDamaged(_DAMAGED_ADVICE.replace("{path}", str(path)).replace("{name}", path.name)) from error
 
 
-def journal_bytes(kept: int) -> int:
+def journal_bytes(retention_bytes: int) -> int:
     """Return the WAL size for a log that retains at most `retention_bytes` of lines."""
-    return max(JOURNAL_LEAST, min(JOURNAL_BYTES, kept // JOURNAL_PART))
+    return max(MIN_JOURNAL_BYTES, min(JOURNAL_BYTES, retention_bytes // JOURNAL_DIVISOR))
 
 
 def connect(path: Path, journal: int = JOURNAL_BYTES) -> sqlite3.Connection:
@@ -190,15 +192,15 @@ def _connect(path: Path, locking: str, journal: int) -> sqlite3.Connection:
         database.execute("BEGIN IMMEDIATE")
         database.execute("ROLLBACK")
         # Opening and closing are always fsynced, because they record whether data can be missing.
-        wait_for_disk(database, "FULL")
+        set_synchronous(database, "FULL")
         database.execute("PRAGMA checkpoint_fullfsync = ON")
         database.execute(f"PRAGMA cache_size = -{CACHE_KIB}")
         # Statement journals would otherwise be temporary files, for which a container may have no writable folder.
         database.execute("PRAGMA temp_store = MEMORY")
         page = database.execute("PRAGMA page_size").fetchone()[0]
         # With exclusive locking there is no background thread to checkpoint earlier.
-        by_itself = journal // 2 if locking == "EXCLUSIVE" else journal
-        database.execute(f"PRAGMA wal_autocheckpoint = {by_itself // page}")
+        checkpoint_bytes = journal // 2 if locking == "EXCLUSIVE" else journal
+        database.execute(f"PRAGMA wal_autocheckpoint = {checkpoint_bytes // page}")
         database.execute(f"PRAGMA journal_size_limit = {journal}")
     except BaseException:
         database.close()
@@ -211,13 +213,13 @@ def is_exclusive(database: sqlite3.Connection) -> bool:
     return bool(database.execute("PRAGMA locking_mode").fetchone()[0] == "exclusive")
 
 
-def wait_for_disk(database: sqlite3.Connection, synchronous: str) -> None:
+def set_synchronous(database: sqlite3.Connection, synchronous: str) -> None:
     """Set when commits fsync. On macOS, only `fullfsync` makes the disk flush its own cache."""
     database.execute(f"PRAGMA synchronous = {synchronous}")
     database.execute(f"PRAGMA fullfsync = {'ON' if synchronous == 'FULL' else 'OFF'}")
 
 
-def migrate(database: sqlite3.Connection, path: Path, steps: tuple[str, ...] = STEPS) -> None:
+def migrate(database: sqlite3.Connection, path: Path, steps: tuple[str, ...] = MIGRATIONS) -> None:
     """Apply the outstanding migrations, each in its own transaction."""
     version = database.execute("PRAGMA user_version").fetchone()[0]
     if version > len(steps):
@@ -247,7 +249,7 @@ def _make_private(path: Path) -> None:
         os.close(file)
 
 
-def state(database: sqlite3.Connection, columns: str) -> tuple[Any, ...]:
+def read_state(database: sqlite3.Connection, columns: str) -> tuple[Any, ...]:
     """Return columns of the single row in the `state` table."""
     found: tuple[Any, ...] | None = database.execute(f"SELECT {columns} FROM state").fetchone()
     if found is None:

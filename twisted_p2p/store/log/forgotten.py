@@ -7,11 +7,11 @@ import sqlite3
 import attrs
 
 from twisted_p2p.store.log import droppedranges
-from twisted_p2p.store.log.compaction import Dropped, drop
+from twisted_p2p.store.log.compaction import DroppedEntry, drop_entries
 
-SLICE = 2_000
+MAX_DROPS_PER_TURN = 2_000
 """Maximum number of entries that one turn drops."""
-SLICE_BYTES = 1_048_576
+MAX_DROP_BYTES_PER_TURN = 1_048_576
 """Maximum bytes that one turn drops. Large bundles take longer to drop."""
 
 
@@ -23,7 +23,7 @@ def forget(database: sqlite3.Connection, id: int) -> None:
 
 
 @attrs.define(eq=False, repr=False)
-class Forgotten:
+class ForgottenStreams:
     """The ids of forgotten streams that still have entries in the index. Readers never see those entries."""
 
     ids: set[int] = attrs.field(factory=set)
@@ -44,18 +44,20 @@ class Forgotten:
     def expire(self, database: sqlite3.Connection) -> bool:
         """Drop a bounded number of entries of forgotten streams, and return whether more remain."""
         self.has_changed = True
-        dropped, size = list[Dropped](), 0
+        dropped, size = list[DroppedEntry](), 0
         for id in sorted(self.ids):
-            wanted = "SELECT number, place, length, length(line) FROM entries WHERE stream = ? LIMIT ?"
-            for number, place, length, here in database.execute(wanted, (id, SLICE + 1 - len(dropped))):
-                if len(dropped) >= SLICE or size >= SLICE_BYTES:
+            query = "SELECT number, place, length, length(line) FROM entries WHERE stream = ? LIMIT ?"
+            for number, location, length, inline_length in database.execute(
+                query, (id, MAX_DROPS_PER_TURN + 1 - len(dropped))
+            ):
+                if len(dropped) >= MAX_DROPS_PER_TURN or size >= MAX_DROP_BYTES_PER_TURN:
                     break
-                dropped.append((number, place, length))
-                size += here or 0
+                dropped.append((number, location, length))
+                size += inline_length or 0
             else:
                 database.execute("DELETE FROM forgotten WHERE id = ?", (id,))
                 self.ids.discard(id)
                 continue
             break
-        drop(database, dropped)
+        drop_entries(database, dropped)
         return bool(self.ids)

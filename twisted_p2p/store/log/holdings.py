@@ -8,20 +8,20 @@ from collections.abc import Iterable
 import attrs
 
 from twisted_p2p.core.interfaces import Stream
-from twisted_p2p.store.log.shares import Part, Shares
+from twisted_p2p.store.log.shares import OriginShares, OriginUsage
 
 StreamRow = tuple[str, int, int, int | None, int, int, int, int, int]
 """A stream's origin and epoch, followed by the fields of `StreamSummary` from `id` on."""
 
 
 @attrs.define(eq=False, repr=False)
-class Held:
+class StreamSummary:
     """What the log holds of one stream: every seq in `range(floor, next)`, and possibly earlier ones with holes.
 
     `floor` is 0 if the log holds no bundle of the stream.
     """
 
-    part: Part
+    usage: OriginUsage
     id: int
     position: int | None = None
     floor: int = 0
@@ -33,7 +33,7 @@ class Held:
     """The number and total bytes of the stored bundles, including those before a hole."""
 
     @property
-    def has_more(self) -> bool:
+    def has_earlier(self) -> bool:
         """Whether the log holds bundles before `floor`."""
         return self.count > self.next - self.floor
 
@@ -44,12 +44,14 @@ class Held:
             *(self.floor, self.next, self.newest, self.count, self.size),
         )
 
-    def copy(self) -> Held:
-        return Held(self.part, self.id, self.position, self.floor, self.next, self.newest, self.count, self.size)
+    def copy(self) -> StreamSummary:
+        return StreamSummary(
+            self.usage, self.id, self.position, self.floor, self.next, self.newest, self.count, self.size
+        )
 
 
 @attrs.define
-class Totals:
+class LogTotals:
     """Totals of the whole log. `last` and `first` are as in IMessageLog."""
 
     last: int = 0
@@ -57,30 +59,30 @@ class Totals:
     count: int = 0
     size: int = 0
 
-    def copy(self) -> Totals:
-        return Totals(self.last, self.first, self.count, self.size)
+    def copy(self) -> LogTotals:
+        return LogTotals(self.last, self.first, self.count, self.size)
 
 
 @attrs.define(eq=False, repr=False)
-class Holdings:
+class LogSummary:
     """The summaries of all streams. A turn's changes can be undone until it ends."""
 
-    totals: Totals = attrs.field(factory=Totals)
-    streams: dict[Stream, Held] = attrs.field(factory=dict)
-    shares: Shares = attrs.field(factory=Shares)
+    totals: LogTotals = attrs.field(factory=LogTotals)
+    streams: dict[Stream, StreamSummary] = attrs.field(factory=dict)
+    shares: OriginShares = attrs.field(factory=OriginShares)
     _names: dict[int, Stream] = attrs.field(factory=dict)
     _next_id: int = 1
-    _committed: Totals = attrs.field(factory=Totals)
-    _before: dict[Stream, Held | None] = attrs.field(factory=dict)
+    _committed: LogTotals = attrs.field(factory=LogTotals)
+    _before: dict[Stream, StreamSummary | None] = attrs.field(factory=dict)
     """The previous state of each stream that this turn has modified."""
 
-    def restore(self, totals: Totals, streams: Iterable[StreamRow], used: Iterable[int] = ()) -> None:
+    def restore(self, totals: LogTotals, streams: Iterable[StreamRow], used: Iterable[int] = ()) -> None:
         """Load the state that was read from the index. `used` lists further stream ids that must not be reused."""
         self.totals, self._committed = totals, totals.copy()
-        for origin, epoch, *held in streams:
+        for origin, epoch, *summary in streams:
             stream = (origin, epoch)
             # Only position may be None
-            self._put(stream, Held(self.shares.enter(stream), *held))  # type: ignore[arg-type]
+            self._put(stream, StreamSummary(self.shares.add_stream(stream), *summary))  # type: ignore[arg-type]
         self._next_id = max([0, *self._names, *used]) + 1
 
     def clear(self) -> None:
@@ -94,9 +96,9 @@ class Holdings:
     def reset(self) -> None:
         """Discard everything, because the log is closed."""
         self.clear()
-        self.totals, self._committed = Totals(), Totals()
+        self.totals, self._committed = LogTotals(), LogTotals()
 
-    def name(self, id: int) -> Stream:
+    def stream_by_id(self, id: int) -> Stream:
         """Return the stream that has this id in the index."""
         found = self._names.get(id)
         if found is None:
@@ -110,7 +112,7 @@ class Holdings:
         """Whether this turn has changed anything."""
         return bool(self._before) or self.totals != self._committed
 
-    def touched(self) -> list[tuple[Stream, Held]]:
+    def touched(self) -> list[tuple[Stream, StreamSummary]]:
         """Return the streams that this turn has modified and not removed."""
         return [(stream, self.streams[stream]) for stream in self._before if stream in self.streams]
 
@@ -125,57 +127,57 @@ class Holdings:
             if stream in self.streams:
                 self.remove(stream)
             if before is not None:
-                before.part = self.shares.enter(stream)
+                before.usage = self.shares.add_stream(stream)
                 self._put(stream, before)
         self.totals = self._committed.copy()
         self._before.clear()
 
     # --- changes within a turn
 
-    def touch(self, stream: Stream) -> Held:
+    def touch(self, stream: Stream) -> StreamSummary:
         """Return a stream's summary for modification, and save its previous state for rollback."""
-        held = self.streams.get(stream)
+        summary = self.streams.get(stream)
         if stream not in self._before:
-            self._before[stream] = None if held is None else held.copy()
-        if held is None:
-            held = Held(self.shares.enter(stream), self._next_id)
-            self._put(stream, held)
+            self._before[stream] = None if summary is None else summary.copy()
+        if summary is None:
+            summary = StreamSummary(self.shares.add_stream(stream), self._next_id)
+            self._put(stream, summary)
             self._next_id += 1
-        return held
+        return summary
 
-    def take(self, held: Held, size: int) -> None:
+    def add_bundle(self, summary: StreamSummary, size: int) -> None:
         """Count a new bundle of `size` bytes."""
-        part, totals = held.part, self.totals
-        held.count += 1
-        held.size += size
-        part.count += 1
-        part.size += size
+        usage, totals = summary.usage, self.totals
+        summary.count += 1
+        summary.size += size
+        usage.count += 1
+        usage.size += size
         totals.count += 1
         totals.size += size
-        if not part.has_grown:
-            self.shares.grew(part)
+        if not usage.has_grown:
+            self.shares.mark_grown(usage)
 
-    def lose(self, held: Held, count: int, size: int) -> None:
+    def subtract_bundles(self, summary: StreamSummary, count: int, size: int) -> None:
         """Subtract `count` bundles with a total of `size` bytes."""
-        held.count -= count
-        held.size -= size
-        held.part.count -= count
-        held.part.size -= size
+        summary.count -= count
+        summary.size -= size
+        summary.usage.count -= count
+        summary.usage.size -= size
         self.totals.count -= count
         self.totals.size -= size
 
     def remove(self, stream: Stream) -> None:
-        held = self.streams.pop(stream)
-        del self._names[held.id]
-        held.part.count -= held.count
-        held.part.size -= held.size
-        self.shares.leave(stream, held.part)
+        summary = self.streams.pop(stream)
+        del self._names[summary.id]
+        summary.usage.count -= summary.count
+        summary.usage.size -= summary.size
+        self.shares.remove_stream(stream, summary.usage)
 
-    def _put(self, stream: Stream, held: Held) -> None:
+    def _put(self, stream: Stream, summary: StreamSummary) -> None:
         """Insert a stream's summary, and add it to its origin's usage."""
-        self.streams[stream] = held
-        self._names[held.id] = stream
-        held.part.count += held.count
-        held.part.size += held.size
-        if not held.part.has_grown:
-            self.shares.grew(held.part)
+        self.streams[stream] = summary
+        self._names[summary.id] = stream
+        summary.usage.count += summary.count
+        summary.usage.size += summary.size
+        if not summary.usage.has_grown:
+            self.shares.mark_grown(summary.usage)

@@ -22,8 +22,8 @@ _VISIBLE = "stream NOT IN (SELECT id FROM forgotten)"
 
 def count_bundles(database: sqlite3.Connection) -> int:
     """Count the bundles in the table of entries. This reads the whole table."""
-    wanted = f"SELECT count(*) FROM entries NOT INDEXED WHERE last = 0 AND {_VISIBLE}"
-    count: int = database.execute(wanted).fetchone()[0]
+    query = f"SELECT count(*) FROM entries NOT INDEXED WHERE last = 0 AND {_VISIBLE}"
+    count: int = database.execute(query).fetchone()[0]
     return count
 
 
@@ -34,12 +34,12 @@ def find_holes(database: sqlite3.Connection, first: int, last: int, limit: int =
         first, last: The numbers to search.
         limit: The maximum number of rows to read; -1 means no limit.
     """
-    wanted = (
+    query = (
         f"SELECT number, number FROM entries WHERE number >= ?1 AND {_VISIBLE}"
         " UNION ALL SELECT last, first FROM runs WHERE last >= ?1 ORDER BY 1 LIMIT ?2"
     )
     count = 0
-    with contextlib.closing(database.execute(wanted, (first, limit))) as rows:
+    with contextlib.closing(database.execute(query, (first, limit))) as rows:
         for end, begin in rows:
             if begin > first:
                 yield first, begin - 1

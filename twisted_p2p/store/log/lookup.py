@@ -10,8 +10,8 @@ def first_since(database: sqlite3.Connection, oldest: float, first: int, last: i
     low, high = first, last + 1
     while low < high:
         middle = (low + high) // 2
-        wanted = "SELECT number, arrived FROM entries WHERE number >= ? ORDER BY number LIMIT 1"
-        found = database.execute(wanted, (middle,)).fetchone()
+        query = "SELECT number, arrived FROM entries WHERE number >= ? ORDER BY number LIMIT 1"
+        found = database.execute(query, (middle,)).fetchone()
         if found is None or found[1] >= oldest:
             high = middle
         else:
@@ -24,26 +24,26 @@ def first_of_newest(database: sqlite3.Connection, count: int, total: int, first:
 
     SQLite counts from the nearer end.
     """
-    order, others = ("DESC", count - 1) if 2 * count < total else ("ASC", max(0, total - count))
-    wanted = (
+    order, offset = ("DESC", count - 1) if 2 * count < total else ("ASC", max(0, total - count))
+    query = (
         "SELECT number FROM entries WHERE last = 0 AND number >= ? AND stream NOT IN (SELECT id FROM forgotten)"
         f" ORDER BY number {order} LIMIT 1 OFFSET ?"
     )
-    found: tuple[int] | None = database.execute(wanted, (first, others)).fetchone()
+    found: tuple[int] | None = database.execute(query, (first, offset)).fetchone()
     return first if found is None else found[0]
 
 
 def first_seq(database: sqlite3.Connection, stream: int, seq: int) -> tuple[int, int] | None:
     """Return the seq and entry number of a stream's first stored bundle at or after `seq`."""
-    wanted = "SELECT seq, number FROM entries WHERE stream = ? AND seq >= ? AND last = 0 ORDER BY seq LIMIT 1"
-    found: tuple[int, int] | None = database.execute(wanted, (stream, seq)).fetchone()
+    query = "SELECT seq, number FROM entries WHERE stream = ? AND seq >= ? AND last = 0 ORDER BY seq LIMIT 1"
+    found: tuple[int, int] | None = database.execute(query, (stream, seq)).fetchone()
     return found
 
 
 def last_seq(database: sqlite3.Connection, stream: int) -> tuple[int, int] | None:
     """Return the seq and entry number of a stream's last stored bundle."""
-    wanted = "SELECT seq, number FROM entries WHERE stream = ? AND last = 0 ORDER BY seq DESC LIMIT 1"
-    found: tuple[int, int] | None = database.execute(wanted, (stream,)).fetchone()
+    query = "SELECT seq, number FROM entries WHERE stream = ? AND last = 0 ORDER BY seq DESC LIMIT 1"
+    found: tuple[int, int] | None = database.execute(query, (stream,)).fetchone()
     return found
 
 

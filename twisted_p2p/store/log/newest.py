@@ -6,16 +6,16 @@ import attrs
 
 from twisted_p2p.core.interfaces import Stream
 
-LONG = 8_192
+MIN_LINE_BYTES = 8_192
 """Minimum bytes of a cached line. Reading such a line from disk takes as long as sending it. Shorter lines are read in
 bulk, by links that are hundreds of lines behind.
 """
-MOST = 1_048_576
+MAX_CACHE_BYTES = 1_048_576
 """The size of the cache: twice as much as a link may have queued."""
 
 
 @attrs.define(eq=False, repr=False)
-class Newest:
+class RecentLineCache:
     """A bounded FIFO cache of lines by stream and seq. It may contain lines that the log has already dropped."""
 
     _lines: dict[tuple[Stream, int], bytes] = attrs.field(factory=dict)
@@ -25,11 +25,11 @@ class Newest:
         """Cache an appended line, replacing any withdrawn line with the same seq."""
         if self._lines:
             self._size -= len(self._lines.pop((stream, seq), b""))
-        if len(line) < LONG:
+        if len(line) < MIN_LINE_BYTES:
             return
         self._size += len(line)
         self._lines[stream, seq] = line
-        while self._size > MOST:
+        while self._size > MAX_CACHE_BYTES:
             self._size -= len(self._lines.pop(next(iter(self._lines))))
 
     def read(self, stream: Stream, seq: int, end: int, max_bytes: int) -> list[bytes]:

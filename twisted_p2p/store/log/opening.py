@@ -7,25 +7,27 @@ import sqlite3
 from twisted.logger import Logger
 
 from twisted_p2p.store.log import cleanshutdown
-from twisted_p2p.store.log.compaction import list_files
+from twisted_p2p.store.log.compaction import rebuild_segment_table
 from twisted_p2p.store.log.index import (
     read_progress,
+    read_recent_peers,
     read_streams,
     read_totals,
     read_values,
-    some_peers,
     streams_match_totals,
 )
-from twisted_p2p.store.log.records import Turn
-from twisted_p2p.store.log.repair import mend_end
-from twisted_p2p.store.log.replay import take_over
-from twisted_p2p.store.log.segments import Segments, place_of, segments_of
+from twisted_p2p.store.log.records import TurnChanges
+from twisted_p2p.store.log.repair import truncate_lost_tail
+from twisted_p2p.store.log.replay import replay_segments
+from twisted_p2p.store.log.segments import SegmentFiles, list_segments, make_location
 from twisted_p2p.system import disk
 
 _log = Logger(namespace="p2p")
 
 
-def begin_segment(database: sqlite3.Connection, segments: Segments, turn: int, is_part: bool, is_synced: bool) -> None:
+def begin_segment(
+    database: sqlite3.Connection, segments: SegmentFiles, turn: int, is_part: bool, is_synced: bool
+) -> None:
     """Start the next segment with a snapshot from which the index can be rebuilt. A few recent peers are enough.
 
     Args:
@@ -35,31 +37,34 @@ def begin_segment(database: sqlite3.Connection, segments: Segments, turn: int, i
     """
     segments.begin_next()
     totals, streams, values = read_totals(database), read_streams(database), read_values(database)
-    whole = Turn(turn, is_part, totals, (), streams, some_peers(database), {**values}, is_all=True)
-    segments.append(whole, (), is_synced)
+    snapshot = TurnChanges(turn, is_part, totals, (), streams, read_recent_peers(database), {**values}, is_all=True)
+    segments.append(snapshot, (), is_synced)
     if is_synced:
         disk.sync_folder(segments.path.parent)
     database.execute("INSERT OR REPLACE INTO segments VALUES (?, ?, 0)", (segments.number, totals[0] + 1))
     database.execute("UPDATE state SET taken = ?", (segments.end,))
 
 
-def _is_end_missing(database: sqlite3.Connection, segments: Segments) -> bool:
+def _is_end_missing(database: sqlite3.Connection, segments: SegmentFiles) -> bool:
     """Return whether the newest segment is missing or truncated, so that turns that the index lacks may be lost."""
     return not segments.reaches(read_progress(database)[1])
 
 
-def check_index(database: sqlite3.Connection, segments: Segments) -> None:
+def check_index(database: sqlite3.Connection, segments: SegmentFiles) -> None:
     """Raise sqlite3.DatabaseError if the index contradicts itself, or has entries in a segment that is missing."""
-    found = segments_of(segments.path)
+    found = list_segments(segments.path)
     if not streams_match_totals(database):
         raise sqlite3.DatabaseError("malformed: the streams do not match the totals")
-    wanted = "SELECT 1 FROM entries WHERE number >= ? AND place >= ? AND place < ? LIMIT 1"
+    query = "SELECT 1 FROM entries WHERE number >= ? AND place >= ? AND place < ? LIMIT 1"
     for number, first in database.execute("SELECT number, first FROM segments WHERE held > 0").fetchall():
-        if number not in found and database.execute(wanted, (first, place_of(number), place_of(number + 1))).fetchone():
+        if (
+            number not in found
+            and database.execute(query, (first, make_location(number), make_location(number + 1))).fetchone()
+        ):
             raise sqlite3.DatabaseError("malformed: a segment is missing")
 
 
-def first_open(database: sqlite3.Connection, segments: Segments, boot: str | None, is_synced: bool) -> int | None:
+def first_open(database: sqlite3.Connection, segments: SegmentFiles, boot: str | None, is_synced: bool) -> int | None:
     """Catch up at the start of a run, before `cleanshutdown.mark_open`. See `_catch_up` for the result."""
     if (
         cleanshutdown.has_survived(database, boot)
@@ -67,11 +72,11 @@ def first_open(database: sqlite3.Connection, segments: Segments, boot: str | Non
         and _is_end_missing(database, segments)
     ):
         _warn_end_lost(segments)
-        cleanshutdown.doubt(database)
+        cleanshutdown.mark_possible_loss(database)
     return _catch_up(database, segments, cleanshutdown.has_survived(database, boot), is_synced)
 
 
-def reopen(database: sqlite3.Connection, segments: Segments, last: int, is_synced: bool) -> tuple[int | None, bool]:
+def reopen(database: sqlite3.Connection, segments: SegmentFiles, last: int, is_synced: bool) -> tuple[int | None, bool]:
     """Catch up after a failure in the same run.
 
     Args:
@@ -89,7 +94,7 @@ def reopen(database: sqlite3.Connection, segments: Segments, last: int, is_synce
     return lost, False
 
 
-def _warn_end_lost(segments: Segments) -> None:
+def _warn_end_lost(segments: SegmentFiles) -> None:
     _log.warn(
         "The newest file of the log {path} is missing or truncated. Recovering as after a power failure: "
         "its messages are fetched again if other peers have them.",
@@ -97,7 +102,7 @@ def _warn_end_lost(segments: Segments) -> None:
     )
 
 
-def _catch_up(database: sqlite3.Connection, segments: Segments, has_survived: bool, is_synced: bool) -> int | None:
+def _catch_up(database: sqlite3.Connection, segments: SegmentFiles, has_survived: bool, is_synced: bool) -> int | None:
     """Replay the segments into the index, and position them for appending.
 
     Args:
@@ -107,28 +112,28 @@ def _catch_up(database: sqlite3.Connection, segments: Segments, has_survived: bo
     Returns:
         The number of entries lost to damage, or None if there is no damage.
     """
-    turn, _, sound = read_progress(database)
-    if turn == 0 and segments_of(segments.path):
+    turn, _, first_unsynced = read_progress(database)
+    if turn == 0 and list_segments(segments.path):
         # The index is new, so it cannot show whether the segments end with the last committed turn.
-        cleanshutdown.doubt(database)
+        cleanshutdown.mark_possible_loss(database)
     # Entries of the index may point beyond the end of a truncated segment, so nothing may be appended to it.
     is_truncated = _is_end_missing(database, segments)
     if not has_survived:
-        mend_end(database, segments, sound)
-    lost = take_over(database, segments)
-    _find_strays(database, segments)
-    if not has_survived or is_truncated or not segments.name(segments.number).exists():
+        truncate_lost_tail(database, segments, first_unsynced)
+    lost = replay_segments(database, segments)
+    _register_orphan_segments(database, segments)
+    if not has_survived or is_truncated or not segments.path_of(segments.number).exists():
         turn = max(1, read_progress(database)[0])
         begin_segment(database, segments, turn, False, is_synced)
         database.execute("UPDATE state SET turn = ?", (turn,))
     return lost
 
 
-def _find_strays(database: sqlite3.Connection, segments: Segments) -> None:
+def _register_orphan_segments(database: sqlite3.Connection, segments: SegmentFiles) -> None:
     """Register released segments whose files were never deleted, so that compaction deletes them."""
     known = {number for (number,) in database.execute("SELECT number FROM segments")}
-    found = segments_of(segments.path)
+    found = list_segments(segments.path)
     if any(number < segments.number and number not in known for number in found):
         database.execute("BEGIN IMMEDIATE")
-        list_files(database, found)
+        rebuild_segment_table(database, found)
         database.execute("COMMIT")

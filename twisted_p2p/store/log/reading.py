@@ -9,54 +9,54 @@ from collections.abc import Callable, Iterator, Sequence
 import attrs
 
 from twisted_p2p.core.interfaces import LogEntry, Stream
-from twisted_p2p.store.log.forgotten import Forgotten
-from twisted_p2p.store.log.holdings import Holdings
+from twisted_p2p.store.log.forgotten import ForgottenStreams
+from twisted_p2p.store.log.holdings import LogSummary
 from twisted_p2p.store.log.holes import HoleVerifier
 from twisted_p2p.store.log.lookup import first_of_newest, first_seq, first_since, lowest_seq
-from twisted_p2p.store.log.newest import Newest
-from twisted_p2p.store.log.records import is_whole, sum_of
-from twisted_p2p.store.log.runs import NOBODY
-from twisted_p2p.store.log.segments import Segments
-from twisted_p2p.store.log.uncommitted import Said
-from twisted_p2p.store.log.unindexed import Late, Placed
+from twisted_p2p.store.log.newest import RecentLineCache
+from twisted_p2p.store.log.records import is_line_intact, line_checksum
+from twisted_p2p.store.log.runs import NO_STREAM
+from twisted_p2p.store.log.segments import SegmentFiles
+from twisted_p2p.store.log.uncommitted import UncommittedWrites
+from twisted_p2p.store.log.unindexed import LocatedEntry, UnindexedWrites
 
-_PAGE = 10_000
+_PAGE_ENTRIES = 10_000
 """Maximum number of entries that are read from the index at once."""
-Open = Callable[[], contextlib.AbstractContextManager[sqlite3.Connection]]
+OpenIndex = Callable[[], contextlib.AbstractContextManager[sqlite3.Connection]]
 
 
-_Line = tuple[bytes | None, int | None, int | None, int | None]
+_LineRef = tuple[bytes | None, int | None, int | None, int | None]
 """The line itself, or else its location in the segments and its length; then its checksum."""
 
 
 @attrs.define
-class _Lines:
+class _LineBatch:
     """Collects lines to read, up to a byte limit but at least one."""
 
-    room: int
-    lines: list[_Line] = attrs.field(factory=list)
+    remaining_bytes: int
+    lines: list[_LineRef] = attrs.field(factory=list)
 
-    def add(self, line: _Line, has_others: bool) -> bool:
+    def add(self, line: _LineRef, has_others: bool) -> bool:
         """Add a line if it fits or is the first, and return whether it was added."""
-        self.room -= len(line[0]) if line[0] is not None else line[2] or 0
-        if has_others and self.room < 0:
+        self.remaining_bytes -= len(line[0]) if line[0] is not None else line[2] or 0
+        if has_others and self.remaining_bytes < 0:
             return False
         self.lines.append(line)
         return True
 
-    def read(self, segments: Segments) -> list[bytes]:
+    def read(self, segments: SegmentFiles) -> list[bytes]:
         """Read the lines and verify their checksums, so that a damaged line never reaches a peer or the application."""
-        places = [(place or 0, size or 0) for line, place, size, _ in self.lines if line is None]
-        stored, found = iter(segments.read(places)), list[bytes]()
-        for line, _, _, known in self.lines:
+        locations = [(location or 0, size or 0) for line, location, size, _ in self.lines if line is None]
+        stored, found = iter(segments.read(locations)), list[bytes]()
+        for line, _, _, checksum in self.lines:
             found.append(next(stored, b"") if line is None else line)
-            if not is_whole(found[-1], known):
+            if not is_line_intact(found[-1], checksum):
                 raise sqlite3.DatabaseError("malformed: a line has a wrong checksum")
         return found
 
 
 @attrs.define(eq=False, repr=False)
-class Reading:
+class LogReader:
     """Implements the queries of `SqliteLog`.
 
     Args:
@@ -64,25 +64,25 @@ class Reading:
         open_all: Does the same, after indexing all pending entries.
     """
 
-    _holdings: Holdings
-    _forgotten: Forgotten
-    _segments: Segments
-    _late: Late
-    _said: Said
-    _open: Open
-    _open_all: Open
-    recent: Newest = attrs.field(factory=Newest)
+    _summary: LogSummary
+    _forgotten: ForgottenStreams
+    _segments: SegmentFiles
+    _unindexed: UnindexedWrites
+    _uncommitted: UncommittedWrites
+    _open: OpenIndex
+    _open_all: OpenIndex
+    recent: RecentLineCache = attrs.field(factory=RecentLineCache)
     _holes: HoleVerifier = attrs.field(factory=HoleVerifier)
 
     def read(self, stream: Stream, seq: int, max_bytes: int) -> Sequence[bytes]:
         """Return lines from `seq` up to the next hole, or nothing if `seq` is not stored."""
-        held = self._holdings.streams.get(stream)
-        if held is None or not held.floor or seq >= held.next or (seq < held.floor and not held.has_more):
+        held = self._summary.streams.get(stream)
+        if held is None or not held.floor or seq >= held.next or (seq < held.floor and not held.has_earlier):
             return []
         lines = self.recent.read(stream, seq, held.next, max_bytes)
         if lines:
             return lines
-        wanted, end = _Lines(max_bytes), seq
+        wanted, end = _LineBatch(max_bytes), seq
         with self._open() as database:
             for line in self._bundles(database, held.id, seq):
                 if not wanted.add(line, end > seq):
@@ -93,32 +93,32 @@ class Reading:
                     raise sqlite3.DatabaseError("malformed: an entry is missing")
             return wanted.read(self._segments)
 
-    def _bundles(self, database: sqlite3.Connection, stream: int, seq: int) -> Iterator[_Line]:
+    def _bundles(self, database: sqlite3.Connection, stream: int, seq: int) -> Iterator[_LineRef]:
         """Yield a stream's bundles from `seq` up to the next hole."""
-        if self._late.bundle(stream, seq) is None and self._said.bundle(stream, seq) is None:
+        if self._unindexed.bundle(stream, seq) is None and self._uncommitted.bundle(stream, seq) is None:
             wanted = (
                 "SELECT seq, line, place, length, sum FROM entries"
                 " WHERE stream = ? AND seq >= ? AND last = 0 ORDER BY seq"
             )
             with contextlib.closing(database.execute(wanted, (stream, seq))) as rows:
-                for held, line, place, size, known in rows:
+                for held, line, location, size, checksum in rows:
                     if held != seq:
                         break
-                    yield line, place, size, known
+                    yield line, location, size, checksum
                     seq += 1
-        while (late := self._late.bundle(stream, seq)) is not None:
-            yield None, late[-2], late[-1], late[-3]
+        while (pending := self._unindexed.bundle(stream, seq)) is not None:
+            yield None, pending[-2], pending[-1], pending[-3]
             seq += 1
-        while (said := self._said.bundle(stream, seq)) is not None:
-            yield said, None, None, sum_of(said)
+        while (uncommitted := self._uncommitted.bundle(stream, seq)) is not None:
+            yield uncommitted, None, None, line_checksum(uncommitted)
             seq += 1
 
     def floor(self, stream: Stream, seq: int = 1) -> int:
         """Return the first stored seq at or after `seq`, or 0 if there is none."""
-        held = self._holdings.streams.get(stream)
+        held = self._summary.streams.get(stream)
         if held is None or not held.floor or seq >= held.next:
             return 0
-        if seq < held.floor and held.has_more:
+        if seq < held.floor and held.has_earlier:
             with self._open_all() as database:
                 found = first_seq(database, held.id, seq)
                 return 0 if found is None else found[0]
@@ -126,13 +126,15 @@ class Reading:
 
     def entries(self, after: int, max_bytes: int) -> Sequence[LogEntry]:
         """Return the entries after number `after`, at most several thousand at a time."""
-        start = max(after + 1, self._holdings.totals.first)
-        wanted, found = _Lines(max_bytes), list[tuple[int, Stream, int, int, bool]]()
+        start = max(after + 1, self._summary.totals.first)
+        wanted, found = _LineBatch(max_bytes), list[tuple[int, Stream, int, int, bool]]()
         with self._open() as database:
             for number, name, seq, last, replayed, line in self._entries(database, start):
-                if (found and wanted.room < 0) or not (last or wanted.add(line, bool(found))):
+                if (found and wanted.remaining_bytes < 0) or not (last or wanted.add(line, bool(found))):
                     break
-                found.append((number, self._holdings.name(name) if name else NOBODY, seq, last, bool(replayed)))
+                found.append(
+                    (number, self._summary.stream_by_id(name) if name else NO_STREAM, seq, last, bool(replayed))
+                )
             lines = iter(wanted.read(self._segments))
         return [
             LogEntry(number, stream, seq, None if last else next(lines), last, replayed)
@@ -141,64 +143,66 @@ class Reading:
 
     def _entries(
         self, database: sqlite3.Connection, start: int
-    ) -> Iterator[tuple[int, int, int, int, bool | int, _Line]]:
+    ) -> Iterator[tuple[int, int, int, int, bool | int, _LineRef]]:
         """Yield entries from `start` on: number, stream id, seq, last seq of a gap, replayed flag and line."""
-        late: Sequence[Placed] = () if self._late.is_in else self._late.entries
-        said, count = self._said.entries, 0
-        begins = late[0][0] if late else said[0][0] if said else None
+        pending: Sequence[LocatedEntry] = () if self._unindexed.is_inserted else self._unindexed.entries
+        uncommitted, count = self._uncommitted.entries, 0
+        begins = pending[0][0] if pending else uncommitted[0][0] if uncommitted else None
         expected = start
         if begins is None or start < begins:
-            known_ones = "AND stream NOT IN (SELECT id FROM forgotten) " if self._forgotten.ids else ""
+            stream_filter = "AND stream NOT IN (SELECT id FROM forgotten) " if self._forgotten.ids else ""
             wanted = (
                 "SELECT number, stream, seq, last, replayed, line, place, length, sum, number FROM entries"
-                f" WHERE number >= ?1 {known_ones}UNION ALL"
+                f" WHERE number >= ?1 {stream_filter}UNION ALL"
                 " SELECT last, stream, seq, seq + last - first, 0, NULL, NULL, NULL, NULL, first FROM runs"
                 " WHERE last >= ?1"
                 " ORDER BY 1 LIMIT ?2"
             )
-            with contextlib.closing(database.execute(wanted, (start, _PAGE))) as rows:
-                for number, stream, seq, last, replayed, line, place, size, known, first in rows:
+            with contextlib.closing(database.execute(wanted, (start, _PAGE_ENTRIES))) as rows:
+                for number, stream, seq, last, replayed, line, location, size, checksum, first in rows:
                     if first > expected:
                         self._verify_hole(database, expected, first - 1)
                     expected = number + 1
-                    yield number, stream, seq + max(0, start - first), last, replayed, (line, place, size, known)
+                    yield number, stream, seq + max(0, start - first), last, replayed, (line, location, size, checksum)
                     count += 1
-        if count == _PAGE:
+        if count == _PAGE_ENTRIES:
             return
-        indexed = self._holdings.totals.last if begins is None else begins - 1
+        indexed = self._summary.totals.last if begins is None else begins - 1
         if expected <= indexed:
             self._verify_hole(database, expected, indexed)
         # The newest entries are not indexed yet.
-        for number, stream, seq, last, _, replayed, known, place, size in late[max(0, start - (begins or 0)) :]:
-            yield number, stream, seq, last, replayed, (None, place, size, known)
-        lines = iter(self._said.lines)
-        for number, stream, seq, last, _, replayed, known, _ in said:
+        for number, stream, seq, last, _, replayed, checksum, location, size in pending[
+            max(0, start - (begins or 0)) :
+        ]:
+            yield number, stream, seq, last, replayed, (None, location, size, checksum)
+        lines = iter(self._uncommitted.lines)
+        for number, stream, seq, last, _, replayed, checksum, _ in uncommitted:
             line = None if last else next(lines)
             if number >= start:
-                yield number, stream, seq, last, replayed, (line, None, None, known)
+                yield number, stream, seq, last, replayed, (line, None, None, checksum)
 
     def _verify_hole(self, database: sqlite3.Connection, first: int, last: int) -> None:
         """Raise sqlite3.DatabaseError if the index lacks these numbers because it is damaged."""
         if not self._holes.is_verified(first, last):
-            late = () if self._late.is_in else self._late.entries
-            unindexed = len(self._said.lines) + sum(1 for entry in late if not entry[3])
-            self._holes.verify(database, (first, last), self._holdings.totals.count - unindexed)
+            pending = () if self._unindexed.is_inserted else self._unindexed.entries
+            unindexed = len(self._uncommitted.lines) + sum(1 for entry in pending if not entry[3])
+            self._holes.verify(database, (first, last), self._summary.totals.count - unindexed)
 
     def oldest(self) -> float | None:
         """Return the arrival time of the first entry that is available to readers."""
         wanted = "SELECT arrived FROM entries WHERE number >= ? ORDER BY number LIMIT 1"
         with self._open() as database:
-            found = database.execute(wanted, (self._holdings.totals.first,)).fetchone()
+            found = database.execute(wanted, (self._summary.totals.first,)).fetchone()
         if found is not None:
             return float(found[0])
-        return next((entry[4] for entry in (*self._late.entries[:1], *self._said.entries[:1])), None)
+        return next((entry[4] for entry in (*self._unindexed.entries[:1], *self._uncommitted.entries[:1])), None)
 
     def history(self, now: float, age: float | None, count: int | None) -> dict[Stream, int]:
         """Return each stream's lowest seq among the newest bundles, limited by `age` and `count`."""
-        streams = self._holdings.streams
+        streams = self._summary.streams
         if age is None and count is None:
             return {stream: self.floor(stream) for stream, held in streams.items() if held.floor}
-        totals = self._holdings.totals
+        totals = self._summary.totals
         with self._open_all() as database:
             first = totals.first
             if count is not None:
@@ -210,6 +214,6 @@ class Reading:
             found = dict[Stream, int]()
             for stream, held in streams.items():
                 if held.floor and held.newest >= first:
-                    floor = 1 if held.has_more else held.floor
+                    floor = 1 if held.has_earlier else held.floor
                     found[stream] = lowest_seq(database, held.id, range(floor, held.next), first)
             return found

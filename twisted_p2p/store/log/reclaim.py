@@ -9,9 +9,9 @@ from collections.abc import Callable
 import attrs
 
 from twisted_p2p.core.config import Config
-from twisted_p2p.store.log.checkpoints import Checkpoints
-from twisted_p2p.store.log.expiry import Expiry
-from twisted_p2p.store.log.turns import Turns
+from twisted_p2p.store.log.checkpoints import Checkpointer
+from twisted_p2p.store.log.expiry import RetentionEnforcer
+from twisted_p2p.store.log.turns import TurnWriter
 
 
 @attrs.define(eq=False, repr=False)
@@ -23,9 +23,9 @@ class Reclaimer:
         end_turn: called after each commit.
     """
 
-    _expiry: Expiry
-    _turns: Turns
-    _checkpoints: Checkpoints
+    _expiry: RetentionEnforcer
+    _turns: TurnWriter
+    _checkpoints: Checkpointer
     _open: Callable[[], contextlib.AbstractContextManager[sqlite3.Connection]]
     _end_turn: Callable[[], None]
 
@@ -36,22 +36,22 @@ class Reclaimer:
         the log does not know the time yet.
 
         Args:
-            is_whole: as `Saved` has it. These commits leave it unchanged for the next start.
+            is_whole: as `SavedState` has it. These commits leave it unchanged for the next start.
         """
         while self._expiry.is_full(config):
             self._expiry.expire(config, 0.0)
             if not self._turns.is_changed:
                 break
             self._commit(config, synchronous, is_whole, compact=False)
-        self._turns.is_clearing = True
-        while self._turns.is_clearing:
+        self._turns.may_compact = True
+        while self._turns.may_compact:
             self._commit(config, synchronous, is_whole, compact=True)
 
     def _commit(self, config: Config, synchronous: str, is_whole: bool, compact: bool) -> None:
         """Commit, remove the obsolete segments, and empty the write-ahead log."""
         with self._open() as database:
-            self._turns.take_over(database, config.retention_bytes, synchronous, compact=compact, is_whole=is_whole)
+            self._turns.update_index(database, config.retention_bytes, synchronous, compact=compact, is_whole=is_whole)
             self._end_turn()
-            self._checkpoints.end()
+            self._checkpoints.wait()
             self._turns.remove_obsolete(synchronous)
             database.execute("PRAGMA wal_checkpoint(TRUNCATE)")

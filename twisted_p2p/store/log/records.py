@@ -16,18 +16,18 @@ import msgspec
 from twisted_p2p.core.wire import read_bundle
 from twisted_p2p.store.log.holdings import StreamRow
 
-Entry = tuple[int, int, int, int, float, bool, int | None, int | None]
+EntryRow = tuple[int, int, int, int, float, bool, int | None, int | None]
 """A log entry: number, stream id, seq, last seq of a gap (or 0), arrival time, replayed flag, and the checksum and
 length of its line. The last two are None for a gap.
 """
-Peer = tuple[bytes, bytes | None, float]
+StoredPeer = tuple[bytes, bytes | None, float]
 """A stored peer: its signed record, a claim about it, and the time of its last change."""
 
-_HEAD = struct.Struct("<4sIII")
-_MARK = b"\xf1p2\xf1"
+_HEADER = struct.Struct("<4sIII")
+_MAGIC = b"\xf1p2\xf1"
 
 
-class Turn(msgspec.Struct, array_like=True):
+class TurnChanges(msgspec.Struct, array_like=True):
     """The changes of one turn. Streams, peers, values and totals are absolute, so the newest record wins.
 
     Args:
@@ -43,9 +43,9 @@ class Turn(msgspec.Struct, array_like=True):
     number: int
     is_part: bool
     totals: tuple[int, int, int, int]
-    entries: Sequence[Entry] = ()
+    entries: Sequence[EntryRow] = ()
     streams: Sequence[StreamRow] = ()
-    peers: dict[str, Peer | None] = {}
+    peers: dict[str, StoredPeer | None] = {}
     values: dict[str, int | None] = {}
     withdrawn: Sequence[tuple[int, int]] = ()
     is_all: bool = False
@@ -53,20 +53,20 @@ class Turn(msgspec.Struct, array_like=True):
 
 
 _encode = msgspec.msgpack.Encoder().encode
-_decode = msgspec.msgpack.Decoder(Turn).decode
+_decode = msgspec.msgpack.Decoder(TurnChanges).decode
 
 
-def sum_of(line: bytes) -> int:
+def line_checksum(line: bytes) -> int:
     """Return the CRC-32 that is stored with a line to detect disk corruption."""
     return zlib.crc32(line)
 
 
-def is_whole(line: Any, known: int | None) -> bool:
+def is_line_intact(line: Any, checksum: int | None) -> bool:
     """Return whether a line matches its checksum. A line from an older version has none, and must parse as a bundle."""
     if not line or not isinstance(line, bytes):
         return False
-    if known is not None:
-        return sum_of(line) == known
+    if checksum is not None:
+        return line_checksum(line) == checksum
     try:
         read_bundle(line)
     except (msgspec.MsgspecError, ValueError, RecursionError):
@@ -74,14 +74,14 @@ def is_whole(line: Any, known: int | None) -> bool:
     return True
 
 
-def packed(turn: Turn, lines: Sequence[bytes]) -> tuple[bytes, int]:
+def encode_record(turn: TurnChanges, lines: Sequence[bytes]) -> tuple[bytes, int]:
     """Return the encoded record, and the offset of its first line."""
-    said = _encode(turn)
-    head = _HEAD.pack(_MARK, len(said), zlib.crc32(said), sum(map(len, lines)))
-    return b"".join((head, said, *lines)), len(head) + len(said)
+    changes = _encode(turn)
+    header = _HEADER.pack(_MAGIC, len(changes), zlib.crc32(changes), sum(map(len, lines)))
+    return b"".join((header, changes, *lines)), len(header) + len(changes)
 
 
-class Record(msgspec.Struct):
+class SegmentRecord(msgspec.Struct):
     """A record that was read from a segment.
 
     Args:
@@ -89,21 +89,21 @@ class Record(msgspec.Struct):
         damaged: The numbers of the entries whose lines have a wrong checksum.
     """
 
-    turn: Turn
+    turn: TurnChanges
     begin: int
     end: int
     damaged: set[int]
 
 
-def records(data: bytes) -> Iterator[Record | None]:
+def parse_records(data: bytes) -> Iterator[SegmentRecord | None]:
     """Yield the records in segment data. None marks a damaged region that is followed by a valid record."""
     at = 0
     while at < len(data):
-        found = _record(data, at)
+        found = _parse_record(data, at)
         if found is None:
-            at = data.find(_MARK, at + 1)
-            while at >= 0 and (found := _record(data, at)) is None:
-                at = data.find(_MARK, at + 1)
+            at = data.find(_MAGIC, at + 1)
+            while at >= 0 and (found := _parse_record(data, at)) is None:
+                at = data.find(_MAGIC, at + 1)
             if found is None:
                 return
             yield None
@@ -111,23 +111,23 @@ def records(data: bytes) -> Iterator[Record | None]:
         at = found.end
 
 
-def _record(data: bytes, at: int) -> Record | None:
+def _parse_record(data: bytes, at: int) -> SegmentRecord | None:
     """Return the record at offset `at`, or None if it is truncated or its header or changes are invalid."""
-    if at + _HEAD.size > len(data):
+    if at + _HEADER.size > len(data):
         return None
-    mark, length, known, rest = _HEAD.unpack_from(data, at)
-    begin = at + _HEAD.size + length
-    said = data[at + _HEAD.size : begin]
-    if mark != _MARK or begin + rest > len(data) or zlib.crc32(said) != known:
+    magic, length, checksum, rest = _HEADER.unpack_from(data, at)
+    begin = at + _HEADER.size + length
+    changes = data[at + _HEADER.size : begin]
+    if magic != _MAGIC or begin + rest > len(data) or zlib.crc32(changes) != checksum:
         return None
     try:
-        turn = _decode(said)
+        turn = _decode(changes)
     except msgspec.MsgspecError:
         return None
-    place, damaged = begin, set[int]()
-    for number, *_, known_line, size in turn.entries:
+    offset, damaged = begin, set[int]()
+    for number, *_, expected_checksum, size in turn.entries:
         if size is not None:
-            if sum_of(data[place : place + size]) != known_line:
+            if line_checksum(data[offset : offset + size]) != expected_checksum:
                 damaged.add(number)
-            place += size
-    return Record(turn, begin, begin + rest, damaged) if place == begin + rest else None
+            offset += size
+    return SegmentRecord(turn, begin, begin + rest, damaged) if offset == begin + rest else None

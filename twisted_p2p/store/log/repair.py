@@ -6,23 +6,23 @@ import contextlib
 import sqlite3
 
 from twisted_p2p.store.log.lookup import last_seq
-from twisted_p2p.store.log.records import is_whole
-from twisted_p2p.store.log.segments import Segments, number_at, place_of, segments_of
+from twisted_p2p.store.log.records import is_line_intact
+from twisted_p2p.store.log.segments import SegmentFiles, list_segments, make_location, segment_number
 
-_PAGE = 256
+_PAGE_LINES = 256
 """Number of lines that are read at once."""
 
 
-def note_lost(database: sqlite3.Connection, begin: int, end: int) -> None:
+def record_lost_range(database: sqlite3.Connection, begin: int, end: int) -> None:
     """Record entries `begin` to `end` as a gap for readers, merged with the dropped ranges that overlap it."""
-    wanted = "SELECT min(first), max(last) FROM runs WHERE last >= ? AND first <= ?"
-    first, last = database.execute(wanted, (begin, end)).fetchone()
+    query = "SELECT min(first), max(last) FROM runs WHERE last >= ? AND first <= ?"
+    first, last = database.execute(query, (begin, end)).fetchone()
     database.execute("DELETE FROM runs WHERE last >= ? AND first <= ?", (begin, end))
     begin, end = min(begin, first or begin), max(end, last or end)
     database.execute("INSERT INTO runs (last, first, stream, seq) VALUES (?, ?, 0, ?)", (end, begin, begin))
 
 
-def drop_strays(database: sqlite3.Connection) -> None:
+def drop_orphan_entries(database: sqlite3.Connection) -> None:
     """Delete the entries that belong to no stream, and those that retention has already dropped."""
     database.execute(
         "DELETE FROM entries WHERE stream NOT IN (SELECT id FROM streams UNION SELECT id FROM forgotten)"
@@ -47,8 +47,8 @@ def recount(database: sqlite3.Connection) -> None:
             continue
         seq, number = last
         floor = seq
-        wanted = "SELECT seq FROM entries WHERE stream = ? AND last = 0 ORDER BY seq DESC"
-        with contextlib.closing(database.execute(wanted, (id,))) as rows:
+        query = "SELECT seq FROM entries WHERE stream = ? AND last = 0 ORDER BY seq DESC"
+        with contextlib.closing(database.execute(query, (id,))) as rows:
             for (held,) in rows:
                 if held < floor - 1:
                     break
@@ -58,7 +58,7 @@ def recount(database: sqlite3.Connection) -> None:
         )
 
 
-def mend_end(database: sqlite3.Connection, segments: Segments, sound: int) -> int:
+def truncate_lost_tail(database: sqlite3.Connection, segments: SegmentFiles, first_unsynced: int) -> int:
     """After a power failure, remove indexed entries that the segments have lost. Return the number of affected streams.
 
     The index and the segments reach the disk independently. Each stream is truncated at its first missing line, and the
@@ -68,18 +68,22 @@ def mend_end(database: sqlite3.Connection, segments: Segments, sound: int) -> in
         first_unsynced: All segments before this number are on disk.
     """
     ends = dict[int, int]()
-    wanted = (
+    query = (
         "SELECT number, stream, seq, place, length, sum FROM entries WHERE number > ? AND number >="
         " (SELECT min(first) FROM segments WHERE number >= ?) AND place >= ? ORDER BY number LIMIT ?"
     )
     # A missing file before an existing one is not a lost end: retention has removed it, and the index is outdated.
-    found = segments_of(segments.path)
+    found = list_segments(segments.path)
     after, newest = 0, max(found, default=0)
-    while rows := database.execute(wanted, (after, sound, place_of(sound), _PAGE)).fetchall():
+    while rows := database.execute(
+        query, (after, first_unsynced, make_location(first_unsynced), _PAGE_LINES)
+    ).fetchall():
         after = rows[-1][0]
-        lines = segments.read([(place, length) for _, _, _, place, length, _ in rows])
-        for (_, stream, seq, place, _, known), line in zip(rows, lines, strict=True):
-            if not is_whole(line, known) and (number_at(place) in found or number_at(place) > newest):
+        lines = segments.read([(location, length) for _, _, _, location, length, _ in rows])
+        for (_, stream, seq, location, _, checksum), line in zip(rows, lines, strict=True):
+            if not is_line_intact(line, checksum) and (
+                segment_number(location) in found or segment_number(location) > newest
+            ):
                 ends[stream] = min(seq, ends.get(stream, seq))
     if ends:
         database.execute("BEGIN IMMEDIATE")

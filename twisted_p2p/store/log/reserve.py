@@ -14,14 +14,14 @@ from twisted_p2p.system import disk
 
 MAX_RESERVE = 4_194_304
 """Bytes. Enough to replay one batch into the index, and to commit one retention step or one move of lines."""
-STEP = 262_144
+GROWTH_BYTES = 262_144
 """Bytes by which the reserve grows."""
 LOW_SPACE = 67_108_864
 """Free bytes below which retention in ordinary turns could fill the disk, mostly with the write-ahead log."""
 
 
 @attrs.define(eq=False, repr=False)
-class Reserve:
+class DiskReserve:
     """The file `<index>.reserve`. Its content has no meaning, and a log works without it.
 
     Args:
@@ -50,7 +50,7 @@ class Reserve:
 
     def grow(self, log_bytes: int) -> None:
         """Reserve half as much as the log holds, up to MAX_RESERVE. A small log has little to free, and needs none."""
-        size = min(MAX_RESERVE, log_bytes // 2 // STEP * STEP)
+        size = min(MAX_RESERVE, log_bytes // 2 // GROWTH_BYTES * GROWTH_BYTES)
         # The reserve itself must not fill the disk of a peer that has had just enough space.
         if size > self._size and not self._is_released and not self._has_less_than(2 * size - self._size):
             self._allocate(size)
@@ -79,6 +79,6 @@ class Reserve:
                 self._size = os.fstat(file).st_size
                 while self._size < size:
                     # Random bytes, because a file system with compression stores zeros in no space.
-                    self._size += disk.write_at(file, os.urandom(min(STEP, size - self._size)), self._size)
+                    self._size += disk.write_at(file, os.urandom(min(GROWTH_BYTES, size - self._size)), self._size)
             finally:
                 os.close(file)

@@ -9,12 +9,12 @@ import attrs
 
 from twisted_p2p.core.interfaces import LogEntry, Stream
 
-NOBODY: Stream = ("", 0)
+NO_STREAM: Stream = ("", 0)
 """The placeholder stream of a range that spans several streams."""
 
 
 @attrs.frozen
-class Run:
+class DroppedRange:
     """The dropped entries `first` to `last`, which were consecutive bundles of `stream` from `seq` on.
 
     A range that spans several streams has the stream NO_STREAM, and uses entry numbers as seqs.
@@ -25,11 +25,11 @@ class Run:
     stream: Stream
     seq: int
 
-    def joined(self, following: Run) -> Run:
+    def merge(self, following: DroppedRange) -> DroppedRange:
         """Merge this range with the adjacent one after it. Ranges thus outnumber live entries by at most one."""
         is_same = following.stream == self.stream and following.seq - self.seq == following.first - self.first
-        stream, seq = (self.stream, self.seq) if is_same else (NOBODY, self.first)
-        return Run(self.first, following.last, stream, seq)
+        stream, seq = (self.stream, self.seq) if is_same else (NO_STREAM, self.first)
+        return DroppedRange(self.first, following.last, stream, seq)
 
     def entry(self, after: int) -> LogEntry:
         """Return the gap entry for a reader that has read up to entry `after`."""
@@ -38,47 +38,47 @@ class Run:
 
 
 @attrs.define(eq=False, repr=False)
-class Runs:
+class DroppedRangeList:
     """The dropped ranges of an in-memory log, in ascending order."""
 
-    _runs: list[Run] = attrs.field(factory=list)
+    _ranges: list[DroppedRange] = attrs.field(factory=list)
 
     def add(self, number: int, stream: Stream, seq: int) -> None:
         """Record a dropped entry, and merge it with adjacent ranges."""
-        run, begin = Run(number, number, stream, seq), self._place(number)
+        run, begin = DroppedRange(number, number, stream, seq), self._index_of(number)
         end = begin
-        if begin > 0 and self._runs[begin - 1].last == number - 1:
+        if begin > 0 and self._ranges[begin - 1].last == number - 1:
             begin -= 1
-            run = self._runs[begin].joined(run)
-        if end < len(self._runs) and self._runs[end].first == number + 1:
-            run = run.joined(self._runs[end])
+            run = self._ranges[begin].merge(run)
+        if end < len(self._ranges) and self._ranges[end].first == number + 1:
+            run = run.merge(self._ranges[end])
             end += 1
-        self._runs[begin:end] = [run]
+        self._ranges[begin:end] = [run]
 
-    def after(self, number: int) -> Iterator[Run]:
+    def after(self, number: int) -> Iterator[DroppedRange]:
         """Yield the ranges that end after entry `number`."""
-        for place in range(self._place(number + 1), len(self._runs)):
-            yield self._runs[place]
+        for index in range(self._index_of(number + 1), len(self._ranges)):
+            yield self._ranges[index]
 
-    def pass_front(self, first: int) -> int:
+    def trim_front(self, first: int) -> int:
         """Remove the ranges that start at or before entry `first`, and return the new first entry number."""
-        if not self._runs:
+        if not self._ranges:
             return first
-        end = self._place(first)
-        while end < len(self._runs) and self._runs[end].first <= first:
-            first = self._runs[end].last + 1
+        end = self._index_of(first)
+        while end < len(self._ranges) and self._ranges[end].first <= first:
+            first = self._ranges[end].last + 1
             end += 1
         if end:
-            del self._runs[:end]
+            del self._ranges[:end]
         return first
 
-    def cut(self, last: int) -> None:
+    def truncate(self, last: int) -> None:
         """Remove the entries after `last`, which were rolled back."""
-        while self._runs and self._runs[-1].last > last:
-            run = self._runs.pop()
+        while self._ranges and self._ranges[-1].last > last:
+            run = self._ranges.pop()
             if run.first <= last:
-                self._runs.append(attrs.evolve(run, last=last))
+                self._ranges.append(attrs.evolve(run, last=last))
 
-    def _place(self, number: int) -> int:
+    def _index_of(self, number: int) -> int:
         """Return the index of the first range that ends at or after entry `number`."""
-        return bisect_left(self._runs, number, key=lambda run: run.last)
+        return bisect_left(self._ranges, number, key=lambda run: run.last)

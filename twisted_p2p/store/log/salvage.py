@@ -13,7 +13,7 @@ import attrs
 import msgspec
 
 from twisted_p2p.store.log import droppedranges
-from twisted_p2p.store.log.compaction import list_files
+from twisted_p2p.store.log.compaction import rebuild_segment_table
 from twisted_p2p.store.log.database import connect, is_damage
 from twisted_p2p.store.log.holdings import StreamRow
 from twisted_p2p.store.log.holes import count_bundles, find_holes
@@ -26,19 +26,19 @@ from twisted_p2p.store.log.index import (
     write_streams,
     write_values,
 )
-from twisted_p2p.store.log.records import is_whole, records
-from twisted_p2p.store.log.repair import note_lost, recount
-from twisted_p2p.store.log.segments import Segments, number_at, place_of, segments_of
-from twisted_p2p.store.log.unindexed import Placed, placed
+from twisted_p2p.store.log.records import is_line_intact, parse_records
+from twisted_p2p.store.log.repair import record_lost_range, recount
+from twisted_p2p.store.log.segments import SegmentFiles, list_segments, make_location, segment_number
+from twisted_p2p.store.log.unindexed import LocatedEntry, locate_entries
 from twisted_p2p.system import disk
 
-_PAGE = 256
+_PAGE_ENTRIES = 256
 """Number of entries that are read at once."""
-_FAILURES = 100_000
+_MAX_FAILED_READS = 100_000
 """Number of failed reads (a few seconds' worth) after which unreadable ranges are no longer bisected."""
 _Row = tuple[int, int, int, int, float, int, bytes | None, int | None, int | None, int | None]
 _COLUMNS = "number, stream, seq, last, arrived, replayed, line, sum, place, length"
-Stretch = tuple[int, int]
+NumberRange = tuple[int, int]
 """An inclusive range of entry numbers."""
 
 
@@ -52,7 +52,7 @@ def salvage(path: Path) -> int:
     Raises:
         sqlite3.Error, OSError, msgspec.MsgspecError: The salvage failed, and the log is unchanged.
     """
-    new_path, files = path.with_name(path.name + ".new"), Segments(path)
+    new_path, files = path.with_name(path.name + ".new"), SegmentFiles(path)
     _remove(new_path)
     try:
         with contextlib.closing(sqlite3.connect(path, isolation_level=None)) as old:
@@ -72,8 +72,8 @@ def salvage(path: Path) -> int:
 
 def set_aside(path: Path) -> bool:
     """Rename an unusable index if the segments have a snapshot to rebuild it from. Return whether it was renamed."""
-    for file in reversed(segments_of(path).values()):
-        first = next(records(file.read_bytes()), None)
+    for file in reversed(list_segments(path).values()):
+        first = next(parse_records(file.read_bytes()), None)
         if first is not None and first.turn.is_all:
             _remove(path.with_name(path.name + ".damaged"))
             disk.replace(path, path.with_name(path.name + ".damaged"))
@@ -87,48 +87,48 @@ def _remove(path: Path) -> None:
         path.with_name(path.name + ending).unlink(missing_ok=True)
 
 
-def _copy(old: sqlite3.Connection, new: sqlite3.Connection, files: Segments) -> int:
+def _copy(old: sqlite3.Connection, new: sqlite3.Connection, files: SegmentFiles) -> int:
     new.execute("BEGIN IMMEDIATE")
     new.execute("DELETE FROM state")
     for table in ("state", "runs"):
-        _put(new, table, old.execute(f"SELECT * FROM {table}").fetchall())
+        _insert_rows(new, table, old.execute(f"SELECT * FROM {table}").fetchall())
     write_streams(new, read_streams(old) if streams_match_totals(old) else _streams_from_segments(old, files))
     write_values(new, read_values(old))
-    _put(new, "peers", _peers(old))
+    _insert_rows(new, "peers", _readable_peers(old))
     streams = {id for (id,) in new.execute("SELECT id FROM streams")}
     forgotten = {id for (id,) in old.execute("SELECT id FROM forgotten")}
     (last, first, *_), (turn, *_) = read_totals(new), read_progress(new)
-    entries = _Entries(old, last)
+    entries = _DamagedEntryReader(old, last)
     for rows in entries.pages():
         good = []
-        for row, is_good in zip(rows, _are_entries(rows, streams, files), strict=True):
+        for row, is_good in zip(rows, _verify_entries(rows, streams, files), strict=True):
             if is_good:
                 good.append(row)
             elif row[1] not in forgotten:
-                entries.lose(row[0], row[0])
-        _put(new, "entries", good)
+                entries.mark_lost(row[0], row[0])
+        _insert_rows(new, "entries", good)
     lost = entries.lost
     if lost:
         found, known = _from_segments(files, lost, turn)
         dropped = [*new.execute("SELECT first, last FROM runs ORDER BY first")]
-        held = [entry for entry in found if entry[1] in streams and not _is_among(entry[0], dropped)]
-        _put(new, "entries", [(*entry[:6], None, *entry[6:]) for entry in held])
-        lost = [*_without(lost, known)]
+        held = [entry for entry in found if entry[1] in streams and not _is_in_ranges(entry[0], dropped)]
+        _insert_rows(new, "entries", [(*entry[:6], None, *entry[6:]) for entry in held])
+        lost = [*_subtract_numbers(lost, known)]
     for begin, end in lost:
-        note_lost(new, begin, end)
+        record_lost_range(new, begin, end)
     lost += _refill_holes(new, files, sum(end - begin + 1 for begin, end in lost))
     recount(new)
-    list_files(new, segments_of(files.path))
-    new.execute("UPDATE state SET first = ?", (droppedranges.pass_front(new, first),))
+    rebuild_segment_table(new, list_segments(files.path))
+    new.execute("UPDATE state SET first = ?", (droppedranges.trim_front(new, first),))
     new.execute("COMMIT")
     return sum(end - begin + 1 for begin, end in lost)
 
 
-def _streams_from_segments(old: sqlite3.Connection, files: Segments) -> list[StreamRow]:
+def _streams_from_segments(old: sqlite3.Connection, files: SegmentFiles) -> list[StreamRow]:
     """Read the streams from the last segment that the index knows; if that has no list of them, from the index."""
     newest, end, _ = read_progress(old)
     streams = {row[2]: row for row in read_streams(old)}
-    for record, _ in files.turns(place_of(number_at(end))):
+    for record, _ in files.turns(make_location(segment_number(end))):
         if record is not None and record.turn.number <= newest:
             if record.turn.is_all:
                 streams.clear()
@@ -138,7 +138,7 @@ def _streams_from_segments(old: sqlite3.Connection, files: Segments) -> list[Str
     return [*streams.values()]
 
 
-def _refill_holes(new: sqlite3.Connection, files: Segments, reported: int) -> list[Stretch]:
+def _refill_holes(new: sqlite3.Connection, files: SegmentFiles, reported: int) -> list[NumberRange]:
     """Restore entries that the old index lacked without any read error, as after a lost write.
 
     Args:
@@ -157,43 +157,43 @@ def _refill_holes(new: sqlite3.Connection, files: Segments, reported: int) -> li
     # Recovery from a power failure truncates streams without a record in the segments. So a bundle may be beyond the
     # end of its stream, or be there twice; then the later copy counts.
     held = [entry for entry in reversed(found) if entry[1] in streams and (entry[3] or entry[2] < streams[entry[1]][0])]
-    _put(new, "entries", [(*entry[:6], None, *entry[6:]) for entry in held])
-    lost = [*_without(holes, known)] if count_bundles(new) + reported < count else []
+    _insert_rows(new, "entries", [(*entry[:6], None, *entry[6:]) for entry in held])
+    lost = [*_subtract_numbers(holes, known)] if count_bundles(new) + reported < count else []
     for begin, end in lost:
-        note_lost(new, begin, end)
+        record_lost_range(new, begin, end)
     return lost
 
 
-def _from_segments(files: Segments, lost: list[Stretch], newest: int) -> tuple[list[Placed], list[int]]:
+def _from_segments(files: SegmentFiles, lost: list[NumberRange], newest: int) -> tuple[list[LocatedEntry], list[int]]:
     """Recover the entries in the `lost` ranges from the segments, up to turn `newest`.
 
     Returns:
         The entries that may still be live, and the sorted numbers of all entries found, including withdrawn ones.
     """
-    found, known = dict[int, Placed](), set[int]()
-    for record, place in files.turns(0):
+    found, known = dict[int, LocatedEntry](), set[int]()
+    for record, location in files.turns(0):
         if record is None or record.turn.number > newest:
             continue
         # The id of a forgotten stream can be reused for another stream.
         for stream, seq in (*record.turn.withdrawn, *((id, 0) for id in record.turn.forgotten)):
             for number in [number for number, entry in found.items() if entry[1] == stream and entry[2] >= seq]:
                 del found[number]
-        for entry in placed(record.turn.entries, place):
-            if _is_among(entry[0], lost) and entry[0] not in record.damaged:
+        for entry in locate_entries(record.turn.entries, location):
+            if _is_in_ranges(entry[0], lost) and entry[0] not in record.damaged:
                 found[entry[0]] = entry
                 known.add(entry[0])
     return [*found.values()], sorted(known)
 
 
-def _is_among(number: int, stretches: list[Stretch]) -> bool:
+def _is_in_ranges(number: int, ranges: list[NumberRange]) -> bool:
     """Return whether `number` is in one of the sorted ranges."""
-    at = bisect_right(stretches, number, key=lambda stretch: stretch[0]) - 1
-    return at >= 0 and number <= stretches[at][1]
+    at = bisect_right(ranges, number, key=lambda bounds: bounds[0]) - 1
+    return at >= 0 and number <= ranges[at][1]
 
 
-def _without(stretches: Iterable[Stretch], known: list[int]) -> Iterator[Stretch]:
+def _subtract_numbers(ranges: Iterable[NumberRange], known: list[int]) -> Iterator[NumberRange]:
     """Yield the parts of the ranges that remain without the numbers in `known`. Both inputs must be sorted."""
-    for begin, end in stretches:
+    for begin, end in ranges:
         for number in known[bisect_right(known, begin - 1) : bisect_right(known, end)]:
             if begin < number:
                 yield begin, number - 1
@@ -202,13 +202,13 @@ def _without(stretches: Iterable[Stretch], known: list[int]) -> Iterator[Stretch
             yield begin, end
 
 
-def _put(new: sqlite3.Connection, table: str, rows: list[Any]) -> None:
+def _insert_rows(new: sqlite3.Connection, table: str, rows: list[Any]) -> None:
     if rows:
         into = f"entries ({_COLUMNS})" if table == "entries" else table
         new.executemany(f"INSERT OR IGNORE INTO {into} VALUES ({', '.join('?' * len(rows[0]))})", rows)
 
 
-def _peers(old: sqlite3.Connection) -> list[Any]:
+def _readable_peers(old: sqlite3.Connection) -> list[Any]:
     """Return the readable peers before and after the damage."""
     found = dict[Any, Any]()
     for order in ("ASC", "DESC"):
@@ -221,20 +221,20 @@ def _peers(old: sqlite3.Connection) -> list[Any]:
     return [*found.values()]
 
 
-def _are_entries(rows: list[Any], streams: set[int], files: Segments) -> Iterator[bool]:
+def _verify_entries(rows: list[Any], streams: set[int], files: SegmentFiles) -> Iterator[bool]:
     """Yield for each row whether it is an intact entry of a known stream."""
-    found = [_entry(row) for row in rows]
-    places = [(row[8] or 0, row[9] or 0) for row in found if row is not None and row[6] is None and not row[3]]
-    lines = iter(files.read(places))
+    found = [_parse_row(row) for row in rows]
+    locations = [(row[8] or 0, row[9] or 0) for row in found if row is not None and row[6] is None and not row[3]]
+    lines = iter(files.read(locations))
     for row in found:
         if row is None:
             yield False
             continue
         line = next(lines) if row[6] is None and not row[3] else row[6]
-        yield row[1] in streams and (is_whole(line, row[7]) if line is not None else row[3] > 0)
+        yield row[1] in streams and (is_line_intact(line, row[7]) if line is not None else row[3] > 0)
 
 
-def _entry(row: Any) -> _Row | None:
+def _parse_row(row: Any) -> _Row | None:
     try:
         # msgspec would convert a string in the line column to bytes.
         return msgspec.convert(row, _Row) if isinstance(row[6], bytes | None) else None
@@ -243,7 +243,7 @@ def _entry(row: Any) -> _Row | None:
 
 
 @attrs.define
-class _Entries:
+class _DamagedEntryReader:
     """Reads the entries of a damaged index in numerical order.
 
     Attributes:
@@ -257,27 +257,27 @@ class _Entries:
 
     def pages(self) -> Iterator[list[Any]]:
         """Yield batches of rows. An unreadable range is bisected until it is readable or is a single entry."""
-        wanted = f"SELECT {_COLUMNS} FROM entries WHERE number BETWEEN ? AND ? ORDER BY number LIMIT {_PAGE}"
-        stretches = [(0, self.last)]
-        while stretches:
-            begin, end = stretches.pop()
+        query = f"SELECT {_COLUMNS} FROM entries WHERE number BETWEEN ? AND ? ORDER BY number LIMIT {_PAGE_ENTRIES}"
+        ranges = [(0, self.last)]
+        while ranges:
+            begin, end = ranges.pop()
             try:
-                rows = self.database.execute(wanted, (begin, end)).fetchall()
+                rows = self.database.execute(query, (begin, end)).fetchall()
             except sqlite3.DatabaseError as error:
                 if not is_damage(error):
                     raise
                 self._failures += 1
-                if begin == end or self._failures > _FAILURES:
-                    self.lose(begin, end)
+                if begin == end or self._failures > _MAX_FAILED_READS:
+                    self.mark_lost(begin, end)
                 else:
                     middle = (begin + end) // 2
-                    stretches += [(middle + 1, end), (begin, middle)]
+                    ranges += [(middle + 1, end), (begin, middle)]
                 continue
-            if len(rows) == _PAGE:
-                stretches.append((max(begin, rows[-1][0]) + 1, end))
+            if len(rows) == _PAGE_ENTRIES:
+                ranges.append((max(begin, rows[-1][0]) + 1, end))
             yield rows
 
-    def lose(self, begin: int, end: int) -> None:
+    def mark_lost(self, begin: int, end: int) -> None:
         """Record a range of entries as unreadable or corrupt."""
         if self.lost and begin <= self.lost[-1][1] + 1:
             begin = min(begin, self.lost.pop()[0])

@@ -15,57 +15,59 @@ from pathlib import Path
 
 import attrs
 
-from twisted_p2p.store.log.records import Record, Turn, packed, records
+from twisted_p2p.store.log.records import SegmentRecord, TurnChanges, encode_record, parse_records
 from twisted_p2p.system import disk
 
-SEGMENT = 8_388_608
+MAX_SEGMENT_BYTES = 8_388_608
 """The size at which a segment is full, in a log whose retention limit is at least SEGMENTS_PER_LOG times as large."""
-FILES = 32
-_LEAST = 65_536
+SEGMENTS_PER_LOG = 32
+_MIN_SEGMENT_BYTES = 65_536
 STREAM_BYTES = 512
 """Minimum segment size per stream. The snapshot at the start of a segment takes about a quarter of that."""
-_BITS = 32
+_OFFSET_BITS = 32
 """A location is a segment number, followed by this many bits for the offset in the segment."""
-_OPEN = 16
+_MAX_OPEN_FILES = 16
 """Maximum number of open segment files."""
-_LONGEST = 1 << 28
+_MAX_LINE_BYTES = 1 << 28
 """A line length above this limit can only result from damage."""
 _SECTOR = 4_096
-_NEAR, _MUCH = 4_096, 1_048_576
+_MAX_READ_GAP, _MAX_READ_BYTES = 4_096, 1_048_576
 """Lines at most _MAX_READ_GAP bytes apart are fetched in one read, of at most _MAX_READ_BYTES."""
 
 
-def place_of(number: int, offset: int = 0) -> int:
+def make_location(number: int, offset: int = 0) -> int:
     """Encode a segment number and an offset as a location."""
-    return (number << _BITS) + offset
+    return (number << _OFFSET_BITS) + offset
 
 
-def segment_bytes(kept: int, streams: int) -> int:
+def segment_bytes(retention_bytes: int, streams: int) -> int:
     """Return the size at which a segment is full.
 
     Args:
         retention_bytes: The retention limit of the log.
         streams: The number of streams in the log.
     """
-    return max(min(SEGMENT, max(kept // FILES, _LEAST)), STREAM_BYTES * streams)
+    return max(
+        min(MAX_SEGMENT_BYTES, max(retention_bytes // SEGMENTS_PER_LOG, _MIN_SEGMENT_BYTES)), STREAM_BYTES * streams
+    )
 
 
-def number_at(place: int) -> int:
+def segment_number(location: int) -> int:
     """Return the segment number of a location."""
-    return place >> _BITS
+    return location >> _OFFSET_BITS
 
 
-def segments_of(path: Path) -> dict[int, Path]:
+def list_segments(path: Path) -> dict[int, Path]:
     """Return the paths of an index's segments by number, in ascending order."""
-    ours = re.compile(re.escape(path.name) + r"-(\d{8})")
+    pattern = re.compile(re.escape(path.name) + r"-(\d{8})")
     with contextlib.suppress(FileNotFoundError):
-        found = {int(match[1]): each for each in path.parent.iterdir() if (match := ours.fullmatch(each.name))}
+        found = {int(match[1]): each for each in path.parent.iterdir() if (match := pattern.fullmatch(each.name))}
         return dict(sorted(found.items()))
     return {}
 
 
 @attrs.define(eq=False, repr=False)
-class Segments:
+class SegmentFiles:
     """Reads and appends to the segment files of one log.
 
     Attributes:
@@ -77,41 +79,41 @@ class Segments:
     size: int = 0
     _files: dict[int, int] = attrs.field(factory=dict)
 
-    def name(self, number: int) -> Path:
+    def path_of(self, number: int) -> Path:
         """Return the path of a segment."""
         return self.path.with_name(f"{self.path.name}-{number:08}")
 
     @property
     def end(self) -> int:
         """The location at which the next turn will be written."""
-        return place_of(self.number, self.size)
+        return make_location(self.number, self.size)
 
     def _file(self, number: int) -> int:
         file = self._files.get(number)
         if file is None:
-            if len(self._files) >= _OPEN:
+            if len(self._files) >= _MAX_OPEN_FILES:
                 self.close()
-            file = self._files[number] = disk.open_file(self.name(number), os.O_RDWR)
+            file = self._files[number] = disk.open_file(self.path_of(number), os.O_RDWR)
         return file
 
     # --- writing
 
     def begin_next(self) -> None:
         """Create the next segment, and append to it from now on."""
-        path = self.name(self.number + 1)
+        path = self.path_of(self.number + 1)
         file = disk.open_file(path, os.O_RDWR | os.O_CREAT | os.O_TRUNC, 0o600)
         # The umask may have removed even the owner's permissions.
         disk.set_mode(file, 0o600)
         self.number, self.size = self.number + 1, 0
         self._files[self.number] = file
 
-    def append(self, turn: Turn, lines: Sequence[bytes], is_synced: bool) -> int:
+    def append(self, turn: TurnChanges, lines: Sequence[bytes], is_synced: bool) -> int:
         """Append a turn, and return the location of its first line. A failed write is truncated away.
 
         Args:
             is_synced: Whether to fsync the segment.
         """
-        data, begin = packed(turn, lines)
+        data, begin = encode_record(turn, lines)
         file, done = self._file(self.number), 0
         try:
             while done < len(data):
@@ -119,79 +121,79 @@ class Segments:
             if is_synced:
                 disk.sync(file)
         except OSError:
-            self.cut(self.end)
+            self.truncate(self.end)
             raise
-        place = self.end + begin
+        location = self.end + begin
         self.size += len(data)
-        return place
+        return location
 
-    def cut(self, place: int) -> None:
+    def truncate(self, location: int) -> None:
         """Truncate the current segment at `location`."""
-        self.size = place - place_of(self.number)
+        self.size = location - make_location(self.number)
         with contextlib.suppress(OSError):
             os.ftruncate(self._file(self.number), self.size)
 
     # --- reading
 
-    def read(self, places: Sequence[tuple[int, int]]) -> list[bytes]:
+    def read(self, locations: Sequence[tuple[int, int]]) -> list[bytes]:
         """Read lines, given as (location, length). An unreadable line yields wrong bytes, which fail their checksum."""
         lines, group, first, end = list[bytes](), list[tuple[int, int]](), 0, 0
-        for place, length in places:
-            if not 0 <= length <= _LONGEST:
-                place, length = 0, 0  # an empty read
-            if group and not (end <= place <= end + _NEAR and place + length - first <= _MUCH):
+        for location, length in locations:
+            if not 0 <= length <= _MAX_LINE_BYTES:
+                location, length = 0, 0  # an empty read
+            if group and not (end <= location <= end + _MAX_READ_GAP and location + length - first <= _MAX_READ_BYTES):
                 lines += self._read(first, end, group)
                 group.clear()
             if not group:
-                first = place
-            group.append((place, length))
-            end = place + length
+                first = location
+            group.append((location, length))
+            end = location + length
         return lines + self._read(first, end, group)
 
-    def _read(self, first: int, end: int, places: Sequence[tuple[int, int]]) -> list[bytes]:
+    def _read(self, first: int, end: int, locations: Sequence[tuple[int, int]]) -> list[bytes]:
         """Fetch neighbouring lines between the locations `first` and `end` in one read."""
-        if not places:
+        if not locations:
             return []
-        number = number_at(first)
+        number = segment_number(first)
         try:
-            data = disk.read_at(self._file(number), end - first, first - place_of(number))
+            data = disk.read_at(self._file(number), end - first, first - make_location(number))
         except OSError as error:
             if error.errno not in (errno.ENOENT, errno.EIO):
                 raise
-            if len(places) > 1:
+            if len(locations) > 1:
                 # Retry line by line, so that a bad sector loses only the lines in it.
-                return [line for each in places for line in self._read(each[0], sum(each), [each])]
+                return [line for each in locations for line in self._read(each[0], sum(each), [each])]
             data = b""
-        return [data[place - first : place - first + length] for place, length in places]
+        return [data[location - first : location - first + length] for location, length in locations]
 
-    def turns(self, place: int) -> Iterator[tuple[Record | None, int]]:
+    def turns(self, location: int) -> Iterator[tuple[SegmentRecord | None, int]]:
         """Yield the records from `location` on, each with the location of its lines. None marks a damaged region.
 
         A torn write at the very end was never committed, and is skipped.
         """
-        waiting: tuple[Record | None, int] | None = None
-        for number, path in segments_of(self.path).items():
-            if number < number_at(place):
+        waiting: tuple[SegmentRecord | None, int] | None = None
+        for number, path in list_segments(self.path).items():
+            if number < segment_number(location):
                 continue
-            offset = place - place_of(number) if number == number_at(place) else 0
-            for record in records(self._rest(number, offset, path.stat().st_size)):
+            offset = location - make_location(number) if number == segment_number(location) else 0
+            for record in parse_records(self._read_from(number, offset, path.stat().st_size)):
                 if waiting is not None:
                     yield waiting
-                waiting = record, place_of(number, offset + (0 if record is None else record.begin))
+                waiting = record, make_location(number, offset + (0 if record is None else record.begin))
         if waiting is not None and waiting[0] is not None and not waiting[0].damaged:
             yield waiting
 
-    def _rest(self, number: int, offset: int, size: int) -> bytes:
+    def _read_from(self, number: int, offset: int, size: int) -> bytes:
         """Read a segment from `offset` on, with zeros in place of unreadable sectors."""
-        file, parts, most = self._file(number), list[bytes](), size
+        file, parts, read_size = self._file(number), list[bytes](), size
         while offset < size:
             try:
-                part = disk.read_at(file, min(most, size - offset), offset)
+                part = disk.read_at(file, min(read_size, size - offset), offset)
             except OSError as error:
                 if error.errno != errno.EIO:
                     raise
-                if most > _SECTOR:
-                    most = _SECTOR
+                if read_size > _SECTOR:
+                    read_size = _SECTOR
                     continue
                 part = bytes(min(_SECTOR, size - offset))
             if not part:
@@ -200,33 +202,33 @@ class Segments:
             offset += len(part)
         return b"".join(parts)
 
-    def go_on_at(self, place: int) -> None:
+    def resume_at(self, location: int) -> None:
         """Continue appending at `location`, and discard all data after it."""
-        self.number, self.size = number_at(place), place - place_of(number_at(place))
-        found = segments_of(self.path)
+        self.number, self.size = segment_number(location), location - make_location(segment_number(location))
+        found = list_segments(self.path)
         for number in found:
             if number > self.number:
                 self.remove(number)
         if self.number in found:
             self.size = min(self.size, found[self.number].stat().st_size)
-            self.cut(self.end)
+            self.truncate(self.end)
 
     # --- file management
 
     def size_of(self, number: int) -> int:
         """Return the size of a segment in bytes, or 0 if it is missing."""
         try:
-            return self.name(number).stat().st_size
+            return self.path_of(number).stat().st_size
         except FileNotFoundError:
             return 0
 
-    def reaches(self, place: int) -> bool:
+    def reaches(self, location: int) -> bool:
         """Return whether the segment of `location` exists and extends at least to that location."""
-        return place_of(number_at(place), self.size_of(number_at(place))) >= place
+        return make_location(segment_number(location), self.size_of(segment_number(location))) >= location
 
     def sync(self, first: int) -> None:
         """Fsync the segments from number `first` on, and their folder."""
-        for number in segments_of(self.path):
+        for number in list_segments(self.path):
             if number >= first:
                 disk.sync(self._file(number))
         disk.sync_folder(self.path.parent)
@@ -236,9 +238,9 @@ class Segments:
 
         After a failed write-back, Linux keeps the data in its page cache, but does not retry by itself.
         """
-        for number, path in segments_of(self.path).items():
+        for number, path in list_segments(self.path).items():
             if number >= first:
-                data, done = memoryview(self._rest(number, 0, path.stat().st_size)), 0
+                data, done = memoryview(self._read_from(number, 0, path.stat().st_size)), 0
                 while done < len(data):
                     done += disk.write_at(self._file(number), data[done:], done)
         self.sync(first)
@@ -249,7 +251,7 @@ class Segments:
         if file is not None:
             os.close(file)
         with contextlib.suppress(OSError):
-            self.name(number).unlink(missing_ok=True)
+            self.path_of(number).unlink(missing_ok=True)
 
     def close(self) -> None:
         """Close all open segment files."""

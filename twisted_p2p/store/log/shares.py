@@ -9,7 +9,7 @@ from twisted_p2p.core.interfaces import Stream
 
 
 @attrs.define(eq=False, repr=False)
-class Part:
+class OriginUsage:
     """One origin's usage of the log: its streams, and the number and total bytes of its bundles."""
 
     origin: str
@@ -19,50 +19,50 @@ class Part:
     has_grown: bool = False
     """Whether the origin may exceed its share, because it has grown since it was last found to be within it."""
 
-    def is_over(self, config: Config, is_many: bool = True, is_big: bool = True) -> bool:
+    def exceeds_share(self, config: Config, by_count: bool = True, by_size: bool = True) -> bool:
         """Return whether the origin exceeds its share of the count limit (`by_count`) or the byte limit (`by_size`)."""
         share = config.retention_share
-        return (is_many and self.count > share * config.retention_count) or (
-            is_big and self.size > share * config.retention_bytes
+        return (by_count and self.count > share * config.retention_count) or (
+            by_size and self.size > share * config.retention_bytes
         )
 
 
 @attrs.define(eq=False, repr=False)
-class Shares:
+class OriginShares:
     """Tracks the usage of all origins."""
 
-    _parts: dict[str, Part] = attrs.field(factory=dict)
-    _grown: list[Part] = attrs.field(factory=list)
+    _usages: dict[str, OriginUsage] = attrs.field(factory=dict)
+    _grown: list[OriginUsage] = attrs.field(factory=list)
 
-    def enter(self, stream: Stream) -> Part:
+    def add_stream(self, stream: Stream) -> OriginUsage:
         """Add a stream to its origin, and return the origin's usage."""
-        part = self._parts.get(stream[0])
-        if part is None:
-            part = self._parts[stream[0]] = Part(stream[0])
-        part.streams[stream] = None
-        return part
+        usage = self._usages.get(stream[0])
+        if usage is None:
+            usage = self._usages[stream[0]] = OriginUsage(stream[0])
+        usage.streams[stream] = None
+        return usage
 
-    def leave(self, stream: Stream, part: Part) -> None:
+    def remove_stream(self, stream: Stream, usage: OriginUsage) -> None:
         """Remove a stream from its origin."""
-        del part.streams[stream]
-        if not part.streams:
-            del self._parts[part.origin]
+        del usage.streams[stream]
+        if not usage.streams:
+            del self._usages[usage.origin]
 
-    def grew(self, part: Part) -> None:
+    def mark_grown(self, usage: OriginUsage) -> None:
         """Mark an origin for checking by `over_share`. Call this when it grows while `has_grown` is False."""
-        part.has_grown = True
-        self._grown.append(part)
+        usage.has_grown = True
+        self._grown.append(usage)
 
-    def payers(self, config: Config) -> list[Part]:
+    def over_share(self, config: Config) -> list[OriginUsage]:
         """Return the origins that exceed their share by count or bytes, largest in bytes first."""
-        found = list[Part]()
-        for part in self._grown:
-            part.has_grown = part.is_over(config)
-            if part.has_grown:
-                found.append(part)
+        found = list[OriginUsage]()
+        for usage in self._grown:
+            usage.has_grown = usage.exceeds_share(config)
+            if usage.has_grown:
+                found.append(usage)
         self._grown = found
-        return sorted(found, key=lambda part: (-part.size, part.origin))
+        return sorted(found, key=lambda usage: (-usage.size, usage.origin))
 
     def clear(self) -> None:
-        self._parts.clear()
+        self._usages.clear()
         self._grown.clear()

@@ -13,23 +13,23 @@ from twisted.logger import Logger
 from zope.interface import implementer
 
 from twisted_p2p.core.config import Config
-from twisted_p2p.core.interfaces import IMessageLog, LogEntry, Saved, Stream
+from twisted_p2p.core.interfaces import IMessageLog, LogEntry, SavedState, Stream
 from twisted_p2p.errors import LogDamaged, LogError
 from twisted_p2p.store.log import cleanshutdown
-from twisted_p2p.store.log.checkpoints import Checkpoints
-from twisted_p2p.store.log.compaction import Dropped, drop
+from twisted_p2p.store.log.checkpoints import Checkpointer
+from twisted_p2p.store.log.compaction import DroppedEntry, drop_entries
 from twisted_p2p.store.log.database import (
     connect,
     is_disk_full,
     is_exclusive,
-    is_lost,
+    is_index_unusable,
     journal_bytes,
-    ours,
-    wait_for_disk,
+    log_errors,
+    set_synchronous,
 )
-from twisted_p2p.store.log.expiry import Expiry
-from twisted_p2p.store.log.forgotten import Forgotten
-from twisted_p2p.store.log.holdings import Held, Holdings, Totals
+from twisted_p2p.store.log.expiry import RetentionEnforcer
+from twisted_p2p.store.log.forgotten import ForgottenStreams
+from twisted_p2p.store.log.holdings import LogSummary, LogTotals, StreamSummary
 from twisted_p2p.store.log.index import (
     read_progress,
     read_streams,
@@ -39,17 +39,17 @@ from twisted_p2p.store.log.index import (
 from twisted_p2p.store.log.jumps import jump_if_copied, read_jumps, without_jumps
 from twisted_p2p.store.log.lookup import last_seq
 from twisted_p2p.store.log.opening import check_index, first_open, reopen
-from twisted_p2p.store.log.reading import Reading
+from twisted_p2p.store.log.reading import LogReader
 from twisted_p2p.store.log.reclaim import Reclaimer
-from twisted_p2p.store.log.records import Peer
-from twisted_p2p.store.log.reserve import Reserve
+from twisted_p2p.store.log.records import StoredPeer
+from twisted_p2p.store.log.reserve import DiskReserve
 from twisted_p2p.store.log.salvage import salvage, set_aside
-from twisted_p2p.store.log.segments import Segments
-from twisted_p2p.store.log.turns import Turns
+from twisted_p2p.store.log.segments import SegmentFiles
+from twisted_p2p.store.log.turns import TurnWriter
 
 _log = Logger(namespace="p2p")
 
-SPARE_AN_HOUR = 150.0
+EXPIRY_SLACK_PER_HOUR = 150.0
 """Seconds by which an entry may outlive the age limit, for each whole hour of that limit."""
 
 
@@ -88,28 +88,28 @@ class SqliteLog:
     _database: sqlite3.Connection | None = None
     _is_open: bool = False
     _is_whole: bool = True
-    _holdings: Holdings = attrs.field(factory=Holdings)
-    _checkpoints: Checkpoints = attrs.field(
-        default=attrs.Factory(lambda log: Checkpoints(log.path, log._journal), takes_self=True)
+    _summary: LogSummary = attrs.field(factory=LogSummary)
+    _checkpoints: Checkpointer = attrs.field(
+        default=attrs.Factory(lambda log: Checkpointer(log.path, log._journal), takes_self=True)
     )
-    _segments: Segments = attrs.field(default=attrs.Factory(lambda log: Segments(log.path), takes_self=True))
-    _reserve: Reserve = attrs.field(default=attrs.Factory(lambda log: Reserve(log.path), takes_self=True))
-    _forgotten: Forgotten = attrs.field(factory=Forgotten)
-    _turns: Turns = attrs.field(
+    _segments: SegmentFiles = attrs.field(default=attrs.Factory(lambda log: SegmentFiles(log.path), takes_self=True))
+    _reserve: DiskReserve = attrs.field(default=attrs.Factory(lambda log: DiskReserve(log.path), takes_self=True))
+    _forgotten: ForgottenStreams = attrs.field(factory=ForgottenStreams)
+    _turns: TurnWriter = attrs.field(
         default=attrs.Factory(
-            lambda log: Turns(log._holdings, log._forgotten, log._segments, log._checkpoints), takes_self=True
+            lambda log: TurnWriter(log._summary, log._forgotten, log._segments, log._checkpoints), takes_self=True
         )
     )
-    _expiry: Expiry = attrs.field(
+    _expiry: RetentionEnforcer = attrs.field(
         default=attrs.Factory(
-            lambda log: Expiry(log._holdings, log._forgotten, log._reading, log._writing), takes_self=True
+            lambda log: RetentionEnforcer(log._summary, log._forgotten, log._reading, log._writing), takes_self=True
         )
     )
-    _contents: Reading = attrs.field(
+    _reader: LogReader = attrs.field(
         default=attrs.Factory(
-            lambda log: Reading(
-                *(log._holdings, log._forgotten, log._segments),
-                *(log._turns.late, log._turns.said, log._open, log._reading),
+            lambda log: LogReader(
+                *(log._summary, log._forgotten, log._segments),
+                *(log._turns.unindexed, log._turns.uncommitted, log._open, log._reading),
             ),
             takes_self=True,
         )
@@ -128,24 +128,24 @@ class SqliteLog:
     @property
     def last(self) -> int:
         """The highest entry number that has been assigned."""
-        return self._holdings.totals.last
+        return self._summary.totals.last
 
     @property
     def first(self) -> int:
         """The entry number at which the retained entries start."""
-        return self._holdings.totals.first
+        return self._summary.totals.first
 
     @property
     def size(self) -> int:
         """The total bytes of the stored lines."""
-        return self._holdings.totals.size
+        return self._summary.totals.size
 
     def __len__(self) -> int:
-        return self._holdings.totals.count
+        return self._summary.totals.count
 
     # --- opening and closing
 
-    def load(self) -> Saved:
+    def load(self) -> SavedState:
         """Open the log, or reopen it after a failure. Uncommitted changes are discarded.
 
         If the disk is full and the log exceeds its limits, this applies the limits first, with the reserved space.
@@ -166,22 +166,22 @@ class SqliteLog:
             try:
                 reclaimer.run(self.config, self.synchronous, self._is_whole)
             except LogError:
-                self._let_go()
+                self._close_files()
                 raise
         return saved
 
-    def _load_or_repair(self) -> Saved:
+    def _load_or_repair(self) -> SavedState:
         try:
             return self._load()
         except LogError as error:
-            self._let_go()
-            if not is_lost(error):
+            self._close_files()
+            if not is_index_unusable(error):
                 raise
             if self._damage is None:
                 with contextlib.suppress(LogError):
                     self._damage = error
                     return self._load()
-                self._let_go()
+                self._close_files()
             self._damage = None
             if not set_aside(self.path):
                 raise
@@ -190,12 +190,12 @@ class SqliteLog:
         try:
             return self._load()
         except LogError:
-            self._let_go()
+            self._close_files()
             raise
 
-    def _load(self) -> Saved:
-        self._let_go()
-        with ours(self.path):
+    def _load(self) -> SavedState:
+        self._close_files()
+        with log_errors(self.path):
             self._checkpoints.repair(self._segments)
             self._repair()
             self._database = connect(self.path, self._journal)
@@ -205,10 +205,10 @@ class SqliteLog:
             if not self._is_open:
                 if self.marker is not None:
                     jump_if_copied(self._database, self.marker)
-                self._is_whole = cleanshutdown.begin(self._database, self.boot_id(), self.synchronous)
+                self._is_whole = cleanshutdown.mark_open(self._database, self.boot_id(), self.synchronous)
             self._is_open = True
             self._recover(self._database)
-            wait_for_disk(self._database, self.synchronous)
+            set_synchronous(self._database, self.synchronous)
             return self._saved(self._database)
 
     def _repair(self) -> None:
@@ -216,9 +216,9 @@ class SqliteLog:
         if self._damage is not None:
             lost = salvage(self.path)
             self._damage = None
-            self._say_repaired(lost)
+            self._log_repaired(lost)
 
-    def _say_repaired(self, lost: int) -> None:
+    def _log_repaired(self, lost: int) -> None:
         _log.warn("The log {path} was repaired. Entries lost: {n}.", path=str(self.path), n=lost)
 
     def _catch_up(self, database: sqlite3.Connection) -> None:
@@ -229,24 +229,28 @@ class SqliteLog:
         else:
             lost = first_open(database, self._segments, self.boot_id(), is_synced)
         if lost is not None:
-            self._say_repaired(lost)
+            self._log_repaired(lost)
             self._is_whole = False
         check_index(database, self._segments)
-        self._turns.last, _, self._checkpoints.sound = read_progress(database)
+        self._turns.last, _, self._checkpoints.first_unsynced = read_progress(database)
         if is_synced:
             # From now on the log counts as complete after a power failure, whatever the last run has left unsynced.
-            self._segments.sync(self._checkpoints.sound)
+            self._segments.sync(self._checkpoints.first_unsynced)
 
     def _recover(self, database: sqlite3.Connection) -> None:
         """Load the in-memory state from the index."""
         self.jumps = read_jumps(read_values(database))
         self._forgotten.load(database)
-        self._holdings.restore(Totals(*read_totals(database)), read_streams(database), self._forgotten.ids)
+        self._summary.restore(LogTotals(*read_totals(database)), read_streams(database), self._forgotten.ids)
 
-    def _saved(self, database: sqlite3.Connection) -> Saved:
-        return Saved(
-            {stream: held.position for stream, held in self._holdings.streams.items() if held.position is not None},
-            msgspec.convert(database.execute("SELECT record, claim, since FROM peers").fetchall(), list[Peer]),
+    def _saved(self, database: sqlite3.Connection) -> SavedState:
+        return SavedState(
+            {
+                stream: summary.position
+                for stream, summary in self._summary.streams.items()
+                if summary.position is not None
+            },
+            msgspec.convert(database.execute("SELECT record, claim, since FROM peers").fetchall(), list[StoredPeer]),
             without_jumps(read_values(database)),
             self._is_whole,
         )
@@ -256,45 +260,45 @@ class SqliteLog:
         if self._database is not None and self._is_open:
             # If this fails, the next run assumes an unclean shutdown, which is safe.
             try:
-                with ours(self.path):
+                with log_errors(self.path):
                     self._flush()
             except LogError as error:
                 _log.warn("The log was not closed cleanly. {error}", error=error)
-        self._let_go()
-        self._holdings.reset()
+        self._close_files()
+        self._summary.reset()
         self._is_open = False
         # Otherwise the next run would hit the same damage, and an application that exits on it could never make
         # progress.
-        with contextlib.suppress(LogError), ours(self.path):
+        with contextlib.suppress(LogError), log_errors(self.path):
             self._repair()
 
     def _flush(self) -> None:
         """Sync all committed turns, and mark the log as closed."""
         self.rollback()
-        if self._turns.late.is_any:
-            self._take_over()
-        self._checkpoints.end()
+        if self._turns.unindexed.has_changes:
+            self._update_index()
+        self._checkpoints.wait()
         self._turns.remove_obsolete(self.synchronous)
         self._checkpoints.repair(self._segments)
-        self._segments.sync(self._checkpoints.sound)
+        self._segments.sync(self._checkpoints.first_unsynced)
         if self._database is not None:
-            cleanshutdown.end(self._database)
+            cleanshutdown.mark_closed(self._database)
 
-    def _let_go(self) -> None:
+    def _close_files(self) -> None:
         """Close the files, and discard the in-memory state except the totals, because readers still use `last`."""
         if self._database is not None:
             with contextlib.suppress(sqlite3.Error):
                 self._database.rollback()
         self._checkpoints.resume()
-        self._checkpoints.end()
-        self._turns.let_go()
+        self._checkpoints.wait()
+        self._turns.close()
         database, self._database = self._database, None
         if database is not None:
             with contextlib.suppress(sqlite3.Error):
                 database.close()
-        self._holdings.clear()
-        self._contents.recent.clear()
-        self._expiry.has_runs = True
+        self._summary.clear()
+        self._reader.recent.clear()
+        self._expiry.has_dropped_ranges = True
         self._end_turn()
 
     # --- turns
@@ -308,7 +312,7 @@ class SqliteLog:
             self.rollback()
             raise LogError(f"The log {self.path} is not open.")
         try:
-            with ours(self.path):
+            with log_errors(self.path):
                 yield self._database
         except LogError as error:
             is_changed = self._turns.is_changed
@@ -335,15 +339,15 @@ class SqliteLog:
     @contextlib.contextmanager
     def _reading(self) -> Iterator[sqlite3.Connection]:
         """Provide the index, with all entries indexed."""
-        late, said = self._turns.late, self._turns.said
-        if late.entries and not self._turns.is_changed:
-            self._take_over()
-        with self._writing() if said.entries or late.entries else self._open() as database:
+        unindexed, uncommitted = self._turns.unindexed, self._turns.uncommitted
+        if unindexed.entries and not self._turns.is_changed:
+            self._update_index()
+        with self._writing() if uncommitted.entries or unindexed.entries else self._open() as database:
             yield database
 
-    def _take_over(self) -> None:
+    def _update_index(self) -> None:
         with self._open() as database:
-            self._turns.take_over(database, self.config.retention_bytes, self.synchronous)
+            self._turns.update_index(database, self.config.retention_bytes, self.synchronous)
         self._reserve.grow(self.size)
 
     def commit(self) -> None:
@@ -358,7 +362,7 @@ class SqliteLog:
         error = self._checkpoints.take_error()
         if error is not None:
             self.rollback()
-            with ours(self.path):
+            with log_errors(self.path):
                 raise error
         if not self._turns.is_changed:
             return
@@ -366,8 +370,8 @@ class SqliteLog:
             if self._expiry.is_full(self.config):
                 self.expire(self._now)
             with self._open() as database:
-                if database.in_transaction or self._turns.late.is_due:
-                    self._take_over()
+                if database.in_transaction or self._turns.unindexed.is_due:
+                    self._update_index()
                 else:
                     self._turns.write(self.synchronous)
         except LogError:
@@ -385,79 +389,79 @@ class SqliteLog:
                     self._forgotten.load(self._database)
             except sqlite3.Error:
                 # The connection is unsafe for another turn. `load` reopens it.
-                self._let_go()
+                self._close_files()
                 return
-        self._holdings.undo_turn()
-        self._contents.recent.clear()
-        self._expiry.has_runs = True
+        self._summary.undo_turn()
+        self._reader.recent.clear()
+        self._expiry.has_dropped_ranges = True
         self._end_turn()
 
     def _end_turn(self) -> None:
-        self._holdings.end_turn()
+        self._summary.end_turn()
         self._forgotten.has_changed = False
         self._failure = None
-        self._turns.said.clear()
+        self._turns.uncommitted.clear()
 
     # --- bundles
 
     def append(self, stream: Stream, seq: int, line: bytes, now: float, replayed: bool = False) -> int:
         """Append a bundle, and return its entry number."""
-        held = self._holdings.touch(stream)
-        if seq < held.next:
+        summary = self._summary.touch(stream)
+        if seq < summary.next:
             self.withdraw(stream, seq)
-        if held.floor and held.newest < self._holdings.totals.first:
-            self._drop_spared(stream, held)
-        if not held.floor or seq != held.next:
-            held.floor = seq
-        held.next = seq + 1
-        held.newest = self._add(held, seq, 0, line, now, replayed)
-        self._contents.recent.add(stream, seq, line)
-        self._holdings.take(held, len(line))
-        return held.newest
+        if summary.floor and summary.newest < self._summary.totals.first:
+            self._drop_spared(stream, summary)
+        if not summary.floor or seq != summary.next:
+            summary.floor = seq
+        summary.next = seq + 1
+        summary.newest = self._add(summary, seq, 0, line, now, replayed)
+        self._reader.recent.add(stream, seq, line)
+        self._summary.add_bundle(summary, len(line))
+        return summary.newest
 
     def skip(self, stream: Stream, first: int, last: int, now: float) -> int:
         """Append an entry which records that seqs `first` to `last` were delivered as a gap."""
-        return self._add(self._holdings.touch(stream), first, last, None, now, False)
+        return self._add(self._summary.touch(stream), first, last, None, now, False)
 
-    def _add(self, held: Held, seq: int, last: int, line: bytes | None, now: float, replayed: bool) -> int:
+    def _add(self, summary: StreamSummary, seq: int, last: int, line: bytes | None, now: float, replayed: bool) -> int:
         self._now = now
-        self._holdings.totals.last += 1
-        self._turns.said.add(self._holdings.totals.last, held.id, seq, last, now, replayed, line)
-        return self._holdings.totals.last
+        self._summary.totals.last += 1
+        self._turns.uncommitted.add(self._summary.totals.last, summary.id, seq, last, now, replayed, line)
+        return self._summary.totals.last
 
     def withdraw(self, stream: Stream, seq: int) -> None:
         """Drop a stream's bundles from `seq` on, which were never sent."""
-        if stream not in self._holdings.streams:
+        if stream not in self._summary.streams:
             return
-        held = self._holdings.touch(stream)
+        summary = self._summary.touch(stream)
         with self._writing() as database:
-            self._turns.said.withdrawn.append((held.id, seq))
-            self._drop(database, stream, "stream = ? AND seq >= ?", (held.id, seq))
-            if held.floor >= seq:
-                held.floor = 0
-            if held.next > seq:
-                last = last_seq(database, held.id)
+            self._turns.uncommitted.withdrawn.append((summary.id, seq))
+            self._drop(database, stream, "stream = ? AND seq >= ?", (summary.id, seq))
+            if summary.floor >= seq:
+                summary.floor = 0
+            if summary.next > seq:
+                last = last_seq(database, summary.id)
                 if last is None:
-                    held.next = seq
+                    summary.next = seq
                 else:
-                    held.next, held.newest = last[0] + 1, last[1]
-                    held.floor = held.floor or last[0]
+                    summary.next, summary.newest = last[0] + 1, last[1]
+                    summary.floor = summary.floor or last[0]
 
     def read(self, stream: Stream, seq: int, max_bytes: int) -> Sequence[bytes]:
         """Return lines from `seq` up to the next hole, or nothing if `seq` is not stored."""
-        return self._contents.read(stream, seq, max_bytes)
+        return self._reader.read(stream, seq, max_bytes)
 
     def floor(self, stream: Stream, seq: int = 1) -> int:
         """Return the first stored seq at or after `seq`, or 0 if there is none."""
-        return self._contents.floor(stream, seq)
+        return self._reader.floor(stream, seq)
 
     def entries(self, after: int, max_bytes: int) -> Sequence[LogEntry]:
         """Return the entries after number `after`, at most several thousand at a time."""
-        return self._contents.entries(after, max_bytes)
+        return self._reader.entries(after, max_bytes)
 
     def history(self, now: float, age: float | None, count: int | None) -> dict[Stream, int]:
         """Return each stream's lowest seq among the newest bundles, limited by `age` and `count`."""
-        return self._contents.history(now, age, count)
+        return self._reader.history(now, age, count)
 
     # --- retention
 
@@ -468,60 +472,60 @@ class SqliteLog:
         """
         if not self._forgotten.ids and not self._expiry.is_full(self.config):
             hours = self.config.retention_age // 3600
-            oldest = self._contents.oldest()
-            if oldest is None or oldest >= now - self.config.retention_age - hours * SPARE_AN_HOUR:
-                return self._clear()
-        return self._expiry.expire(self.config, now) or self._clear()
+            oldest = self._reader.oldest()
+            if oldest is None or oldest >= now - self.config.retention_age - hours * EXPIRY_SLACK_PER_HOUR:
+                return self._compact()
+        return self._expiry.expire(self.config, now) or self._compact()
 
-    def _clear(self) -> bool:
+    def _compact(self) -> bool:
         """Compact one sparse segment, and return whether there may be more. A turn with changes compacts at commit."""
         if not self._turns.is_changed:
             self._turns.remove_obsolete(self.synchronous)
         # After a possible loss, the index must not be marked as complete until a turn has recovered from the loss.
-        if self._turns.is_changed or not (self._turns.is_clearing and self._is_whole):
+        if self._turns.is_changed or not (self._turns.may_compact and self._is_whole):
             return False
-        self._take_over()
-        return self._turns.is_clearing
+        self._update_index()
+        return self._turns.may_compact
 
-    def _drop_spared(self, stream: Stream, held: Held) -> None:
+    def _drop_spared(self, stream: Stream, summary: StreamSummary) -> None:
         """Drop the bundle that the age limit has spared, now that its stream continues."""
         with self._writing() as database:
-            self._drop(database, stream, "number = ?", (held.newest,))
-        held.floor = 0
+            self._drop(database, stream, "number = ?", (summary.newest,))
+        summary.floor = 0
 
-    def _drop(self, database: sqlite3.Connection, stream: Stream, which: str, values: tuple[int, ...]) -> None:
+    def _drop(self, database: sqlite3.Connection, stream: Stream, condition: str, values: tuple[int, ...]) -> None:
         """Drop entries of a stream, and subtract them from the totals."""
-        wanted = f"SELECT number, place, coalesce(length, length(line)) FROM entries WHERE {which}"
-        entries: list[Dropped] = database.execute(wanted, values).fetchall()
-        drop(database, entries)
+        query = f"SELECT number, place, coalesce(length, length(line)) FROM entries WHERE {condition}"
+        entries: list[DroppedEntry] = database.execute(query, values).fetchall()
+        drop_entries(database, entries)
         sizes = [length for _, _, length in entries if length is not None]
-        self._holdings.lose(self._holdings.touch(stream), len(sizes), sum(sizes))
+        self._summary.subtract_bundles(self._summary.touch(stream), len(sizes), sum(sizes))
 
     # --- positions, peers and values
 
     def move(self, stream: Stream, position: int) -> None:
         """Store a stream's position."""
-        self._holdings.touch(stream).position = position
+        self._summary.touch(stream).position = position
 
     def forget(self, stream: Stream) -> None:
         """Drop a stream and its position."""
-        if stream not in self._holdings.streams:
+        if stream not in self._summary.streams:
             return
-        held = self._holdings.touch(stream)
+        summary = self._summary.touch(stream)
         with self._writing() as database:
-            self._holdings.lose(held, held.count, held.size)
-            self._forgotten.add(database, held.id)
-            self._turns.said.forgotten.append(held.id)
-        self._holdings.remove(stream)
+            self._summary.subtract_bundles(summary, summary.count, summary.size)
+            self._forgotten.add(database, summary.id)
+            self._turns.uncommitted.forgotten.append(summary.id)
+        self._summary.remove(stream)
 
     def keep_peer(self, peer: str, record: bytes, claim: bytes | None, since: float) -> None:
         """Store a peer's record and the claim about it."""
-        self._turns.said.peers[peer] = (record, claim, since)
+        self._turns.uncommitted.peers[peer] = (record, claim, since)
 
     def forget_peer(self, peer: str) -> None:
         """Delete a stored peer."""
-        self._turns.said.peers[peer] = None
+        self._turns.uncommitted.peers[peer] = None
 
     def keep(self, name: str, value: int | None) -> None:
         """Store a named integer. None deletes it."""
-        self._turns.said.values[name] = value
+        self._turns.uncommitted.values[name] = value

@@ -9,21 +9,21 @@ import attrs
 from zope.interface import implementer
 
 from twisted_p2p.core.config import Config
-from twisted_p2p.core.interfaces import IMessageLog, LogEntry, Saved, Stream
-from twisted_p2p.store.log.runs import NOBODY, Runs
-from twisted_p2p.store.log.shares import Part, Shares
+from twisted_p2p.core.interfaces import IMessageLog, LogEntry, SavedState, Stream
+from twisted_p2p.store.log.runs import NO_STREAM, DroppedRangeList
+from twisted_p2p.store.log.shares import OriginShares, OriginUsage
 
-ROOM = 1024
+EVICTION_DIVISOR = 1024
 """A full log frees 1/EVICTION_DIVISOR of its limit at once, which is cheaper than evicting for each new bundle."""
-_COMPACT = 1024
+_MIN_COMPACT_SLOTS = 1024
 
 
 @attrs.define(eq=False, repr=False)
-class _Lines:
+class _StreamBuffer:
     """The stored lines of one stream. The first has seq `first`, and is at index `start`, after the freed slots."""
 
     first: int
-    part: Part
+    usage: OriginUsage
     lines: list[bytes] = attrs.field(factory=list)
     numbers: list[int] = attrs.field(factory=list)
     """The entry number of each line."""
@@ -39,7 +39,7 @@ class _Lines:
         return self.lines[seq - self.first + self.start] if self.first <= seq < self.end else None
 
     @property
-    def eldest(self) -> int:
+    def oldest_number(self) -> int:
         """The entry number of the first line."""
         return self.numbers[self.start]
 
@@ -49,7 +49,7 @@ class _Lines:
         self.lines[self.start] = b""
         self.first += 1
         self.start += 1
-        if self.start >= _COMPACT and 2 * self.start >= len(self.lines):
+        if self.start >= _MIN_COMPACT_SLOTS and 2 * self.start >= len(self.lines):
             del self.lines[: self.start], self.numbers[: self.start]
             self.start = 0
         return size
@@ -72,13 +72,13 @@ class MemoryLog:
     config: Config
     size: int = 0
     """The total bytes of the stored lines."""
-    saved: Saved = attrs.field(factory=Saved)
+    saved: SavedState = attrs.field(factory=SavedState)
     jumps: Sequence[tuple[int, int]] = attrs.field(default=(), init=False)
-    _streams: dict[Stream, _Lines] = attrs.field(factory=dict)
+    _streams: dict[Stream, _StreamBuffer] = attrs.field(factory=dict)
     _arrivals: dict[int, _Arrival] = attrs.field(factory=dict)
     """The entries by number, in ascending order. Missing numbers are recorded in `_runs`."""
-    _runs: Runs = attrs.field(factory=Runs)
-    _shares: Shares = attrs.field(factory=Shares)
+    _runs: DroppedRangeList = attrs.field(factory=DroppedRangeList)
+    _shares: OriginShares = attrs.field(factory=OriginShares)
     _spared: dict[Stream, None] = attrs.field(factory=dict)
     """The streams of which only the spared newest bundle is left, oldest first."""
     _count: int = 0
@@ -90,11 +90,11 @@ class MemoryLog:
     _before: dict[tuple[str, object], object] = attrs.field(factory=dict)
     """The previous values of what this turn has changed, or None for new values."""
 
-    def load(self) -> Saved:
+    def load(self) -> SavedState:
         """Roll back, and return the saved state. The log survives a restart of the core, but not of the process."""
         self.rollback()
         saved = self.saved
-        return Saved(dict(saved.positions), [*self._peers.values()], dict(saved.values), saved.is_whole)
+        return SavedState(dict(saved.positions), [*self._peers.values()], dict(saved.values), saved.is_whole)
 
     # --- bundles
 
@@ -106,16 +106,16 @@ class MemoryLog:
         elif seq != held.end:
             self._drop(stream)
             held = self._begin(stream, seq)
-        size, part = len(line), held.part
+        size, usage = len(line), held.usage
         number = self._add(stream, seq, 0, now, replayed)
         held.lines.append(line)
         held.numbers.append(number)
         self.size += size
         self._count += 1
-        part.count += 1
-        part.size += size
-        if not part.has_grown:
-            self._shares.grew(part)
+        usage.count += 1
+        usage.size += size
+        if not usage.has_grown:
+            self._shares.mark_grown(usage)
         if stream in self._spared:
             del self._spared[stream]
             self._drop_first(stream, held)
@@ -123,8 +123,8 @@ class MemoryLog:
             self.expire(now)
         return number
 
-    def _begin(self, stream: Stream, seq: int) -> _Lines:
-        held = self._streams[stream] = _Lines(seq, self._shares.enter(stream))
+    def _begin(self, stream: Stream, seq: int) -> _StreamBuffer:
+        held = self._streams[stream] = _StreamBuffer(seq, self._shares.add_stream(stream))
         return held
 
     def skip(self, stream: Stream, first: int, last: int, now: float) -> int:
@@ -143,7 +143,7 @@ class MemoryLog:
         while held is not None and held.first < held.end and held.end > seq:
             self._drop_last(stream, held)
         self._arrivals = {
-            number: (arrival[0], NOBODY, 0, 0, False) if arrival[1] == stream and arrival[2] >= seq else arrival
+            number: (arrival[0], NO_STREAM, 0, 0, False) if arrival[1] == stream and arrival[2] >= seq else arrival
             for number, arrival in self._arrivals.items()
         }
 
@@ -190,7 +190,7 @@ class MemoryLog:
             _, stream, seq, last, replayed = self._arrivals[number]
             if last:
                 yield LogEntry(number, stream, seq, None, last)
-            elif stream != NOBODY:
+            elif stream != NO_STREAM:
                 yield LogEntry(number, stream, seq, self._streams[stream].at(seq), 0, replayed)
 
     def history(self, now: float, age: float | None, count: int | None) -> dict[Stream, int]:
@@ -200,7 +200,7 @@ class MemoryLog:
         found = dict[Stream, int]()
         oldest = now - age if age is not None else 0.0
         for at, stream, seq, last, _ in reversed(self._arrivals.values()):
-            if stream == NOBODY:
+            if stream == NO_STREAM:
                 continue
             if at < oldest or count == 0:
                 break
@@ -217,26 +217,28 @@ class MemoryLog:
         """
         oldest = now - self.config.retention_age
         while self._arrivals and self._arrivals[self.first][0] < oldest:
-            self._pass()
+            self._drop_oldest_entry()
         count, size = self.config.retention_count, self.config.retention_bytes
         if self._count > count or self.size > size:
-            self._make_room(count - count // ROOM, size - size // ROOM)
+            self._evict(count - count // EVICTION_DIVISOR, size - size // EVICTION_DIVISOR)
         return False
 
-    def _make_room(self, count: int, size: int) -> None:
+    def _evict(self, count: int, size: int) -> None:
         """Drop bundles until at most `count` bundles and `size` bytes remain."""
-        for part in self._shares.payers(self.config):
-            while part.is_over(self.config, self._count > count, self.size > size) and self._drop_eldest(part):
+        for usage in self._shares.over_share(self.config):
+            while usage.exceeds_share(
+                self.config, self._count > count, self.size > size
+            ) and self._drop_oldest_of_origin(usage):
                 pass
         while self._arrivals and (self._count > count or self.size > size):
-            self._pass()
+            self._drop_oldest_entry()
         while self._spared and (self._count > count or self.size > size):
             self._drop(next(iter(self._spared)))
 
-    def _pass(self) -> None:
+    def _drop_oldest_entry(self) -> None:
         """Drop the oldest entry, but spare the newest bundle of a stream."""
         _, stream, seq, last, _ = self._arrivals.pop(self.first)
-        self.first = self._runs.pass_front(self.first + 1)
+        self.first = self._runs.trim_front(self.first + 1)
         held = self._streams.get(stream)
         if held is not None and held.first == seq and not last:
             if held.end == seq + 1:
@@ -244,11 +246,11 @@ class MemoryLog:
             else:
                 self._drop_first(stream, held)
 
-    def _drop_eldest(self, part: Part) -> bool:
+    def _drop_oldest_of_origin(self, usage: OriginUsage) -> bool:
         """Drop an origin's oldest bundle, sparing the newest of each stream. Return whether one was dropped."""
         found = [
-            (held.eldest, stream)
-            for stream in part.streams
+            (held.oldest_number, stream)
+            for stream in usage.streams
             if len((held := self._streams[stream]).lines) - held.start > 1
         ]
         if found:
@@ -263,30 +265,30 @@ class MemoryLog:
         while held is not None and held.first < held.end:
             self._drop_first(stream, held)
 
-    def _drop_first(self, stream: Stream, held: _Lines) -> None:
-        number, seq = held.eldest, held.first
+    def _drop_first(self, stream: Stream, held: _StreamBuffer) -> None:
+        number, seq = held.oldest_number, held.first
         self._dropped(stream, held, held.drop_first())
         if number >= self.first:
             del self._arrivals[number]
             if number == self.first:
-                self.first = self._runs.pass_front(number + 1)
+                self.first = self._runs.trim_front(number + 1)
             else:
                 self._runs.add(number, stream, seq)
 
-    def _drop_last(self, stream: Stream, held: _Lines) -> None:
+    def _drop_last(self, stream: Stream, held: _StreamBuffer) -> None:
         held.numbers.pop()
         self._dropped(stream, held, len(held.lines.pop()))
         if stream not in self._streams:
             self._spared.pop(stream, None)
 
-    def _dropped(self, stream: Stream, held: _Lines, size: int) -> None:
+    def _dropped(self, stream: Stream, held: _StreamBuffer, size: int) -> None:
         self.size -= size
         self._count -= 1
-        held.part.count -= 1
-        held.part.size -= size
+        held.usage.count -= 1
+        held.usage.size -= size
         if held.first == held.end:
             del self._streams[stream]
-            self._shares.leave(stream, held.part)
+            self._shares.remove_stream(stream, held.usage)
 
     def __len__(self) -> int:
         return self._count
@@ -295,28 +297,28 @@ class MemoryLog:
 
     def move(self, stream: Stream, position: int) -> None:
         """Store a stream's position."""
-        self._keep("position", self.saved.positions, stream, position)
+        self._set_with_undo("position", self.saved.positions, stream, position)
 
     def forget(self, stream: Stream) -> None:
         """Drop a stream and its position."""
         self._drop(stream)
-        self._keep("position", self.saved.positions, stream, None)
+        self._set_with_undo("position", self.saved.positions, stream, None)
 
     def keep_peer(self, peer: str, record: bytes, claim: bytes | None, since: float) -> None:
         """Store a peer's record and the claim about it."""
-        self._keep("peer", self._peers, peer, (record, claim, since))
+        self._set_with_undo("peer", self._peers, peer, (record, claim, since))
 
     def forget_peer(self, peer: str) -> None:
         """Delete a stored peer."""
-        self._keep("peer", self._peers, peer, None)
+        self._set_with_undo("peer", self._peers, peer, None)
 
     def keep(self, name: str, value: int | None) -> None:
         """Store a named integer. None deletes it."""
-        self._keep("value", self.saved.values, name, value)
+        self._set_with_undo("value", self.saved.values, name, value)
 
-    def _keep(self, kind: str, kept: dict[Any, Any], key: object, value: object) -> None:
-        self._before.setdefault((kind, key), kept.get(key))
-        _put(kept, key, value)
+    def _set_with_undo(self, kind: str, table: dict[Any, Any], key: object, value: object) -> None:
+        self._before.setdefault((kind, key), table.get(key))
+        _put(table, key, value)
 
     # --- turns
 
@@ -336,25 +338,25 @@ class MemoryLog:
         last = max(self.last - len(self._new), self.first - 1)
         for number in range(last + 1, self.last + 1):
             self._arrivals.pop(number, None)
-        self._runs.cut(last)
+        self._runs.truncate(last)
         self.last = last
         for stream, seq, is_bundle in reversed(self._new):
             held = self._streams.get(stream)
             if is_bundle and held is not None and held.end == seq + 1:
                 self._drop_last(stream, held)
         saved = self.saved
-        kept: dict[str, dict[Any, Any]] = {"position": saved.positions, "peer": self._peers, "value": saved.values}
+        table: dict[str, dict[Any, Any]] = {"position": saved.positions, "peer": self._peers, "value": saved.values}
         for (kind, key), value in self._before.items():
-            _put(kept[kind], key, value)
+            _put(table[kind], key, value)
         self.commit()
 
     def close(self) -> None:
         """Do nothing, because there are no files to close."""
 
 
-def _put(kept: dict[Any, Any], key: object, value: object) -> None:
+def _put(table: dict[Any, Any], key: object, value: object) -> None:
     """Set a value, or delete it if it is None."""
     if value is None:
-        kept.pop(key, None)
+        table.pop(key, None)
     else:
-        kept[key] = value
+        table[key] = value

@@ -6,17 +6,17 @@ from collections.abc import Sequence
 
 import attrs
 
-from twisted_p2p.store.log.holdings import StreamRow, Totals
-from twisted_p2p.store.log.records import Entry, Peer, Turn, sum_of
+from twisted_p2p.store.log.holdings import LogTotals, StreamRow
+from twisted_p2p.store.log.records import EntryRow, StoredPeer, TurnChanges, line_checksum
 
 
 @attrs.define(eq=False, repr=False)
-class Said:
+class UncommittedWrites:
     """A turn's entries and lines, and its other changes that are not part of the `LogSummary`."""
 
-    entries: list[Entry] = attrs.field(factory=list)
+    entries: list[EntryRow] = attrs.field(factory=list)
     lines: list[bytes] = attrs.field(factory=list)
-    peers: dict[str, Peer | None] = attrs.field(factory=dict)
+    peers: dict[str, StoredPeer | None] = attrs.field(factory=dict)
     values: dict[str, int | None] = attrs.field(factory=dict)
     withdrawn: list[tuple[int, int]] = attrs.field(factory=list)
     forgotten: list[int] = attrs.field(factory=list)
@@ -30,7 +30,7 @@ class Said:
         if line is None:
             self.entries.append((number, stream, seq, last, now, replayed, None, None))
             return
-        self.entries.append((number, stream, seq, last, now, replayed, sum_of(line), len(line)))
+        self.entries.append((number, stream, seq, last, now, replayed, line_checksum(line), len(line)))
         self.lines.append(line)
         self._bundles[stream, seq] = line
 
@@ -39,14 +39,14 @@ class Said:
         return self._bundles.get((stream, seq))
 
     @property
-    def is_any(self) -> bool:
+    def has_changes(self) -> bool:
         return bool(self.entries or self.peers or self.values or self.withdrawn or self.forgotten)
 
-    def turn(self, number: int, is_part: bool, totals: Totals, streams: Sequence[StreamRow]) -> Turn:
+    def turn(self, number: int, is_part: bool, totals: LogTotals, streams: Sequence[StreamRow]) -> TurnChanges:
         """Return the buffered changes in the form in which they are written to a segment."""
         counts = (totals.last, totals.first, totals.count, totals.size)
         changed = self.entries, streams, self.peers, self.values, self.withdrawn
-        return Turn(number, is_part, counts, *changed, forgotten=self.forgotten)
+        return TurnChanges(number, is_part, counts, *changed, forgotten=self.forgotten)
 
     def clear_entries(self) -> None:
         """Clear the entries, withdrawals and forgotten streams, after they were written to a segment."""

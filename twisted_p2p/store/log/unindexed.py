@@ -8,8 +8,8 @@ from collections.abc import Iterable, Sequence
 import attrs
 
 from twisted_p2p.core.interfaces import Stream
-from twisted_p2p.store.log.records import Entry, Peer, Turn
-from twisted_p2p.store.log.segments import number_at
+from twisted_p2p.store.log.records import EntryRow, StoredPeer, TurnChanges
+from twisted_p2p.store.log.segments import segment_number
 
 BATCH_BYTES = 2_097_152
 """The size of one batch. Each entry counts as ENTRY_BYTES more than its line, for the work of indexing it."""
@@ -17,20 +17,20 @@ ENTRY_BYTES = 1_024
 TURN_BYTES = 128
 """The fixed cost of a turn, which also applies to a turn without entries."""
 
-Placed = tuple[int, int, int, int, float, bool, int | None, int | None, int | None]
+LocatedEntry = tuple[int, int, int, int, float, bool, int | None, int | None, int | None]
 """An entry whose last two fields are the location and length of its line. Both are None for a gap."""
 
 
-def placed(entries: Iterable[Entry], place: int) -> list[Placed]:
+def locate_entries(entries: Iterable[EntryRow], location: int) -> list[LocatedEntry]:
     """Add the line locations to the entries of one turn. The lines are contiguous, and start at `location`."""
-    found = list[Placed]()
+    found = list[LocatedEntry]()
     for *entry, size in entries:
-        found.append((*entry, None if size is None else place, size))  # type: ignore[arg-type]  # all but the last field
-        place += size or 0
+        found.append((*entry, None if size is None else location, size))  # type: ignore[arg-type]  # all but the last field
+        location += size or 0
     return found
 
 
-def insert(database: sqlite3.Connection, entries: Sequence[Placed]) -> None:
+def insert_entries(database: sqlite3.Connection, entries: Sequence[LocatedEntry]) -> None:
     """Insert entries into the index, and add their sizes to the live bytes of their segments."""
     database.executemany(
         "INSERT OR REPLACE INTO entries (number, stream, seq, last, arrived, replayed, sum, place, length)"
@@ -38,10 +38,10 @@ def insert(database: sqlite3.Connection, entries: Sequence[Placed]) -> None:
         entries,
     )
     held = dict[int, tuple[int, int]]()
-    for number, *_, place, length in entries:
-        if place is not None and length is not None:
-            first, size = held.get(number_at(place), (number, 0))
-            held[number_at(place)] = first, size + length
+    for number, *_, location, length in entries:
+        if location is not None and length is not None:
+            first, size = held.get(segment_number(location), (number, 0))
+            held[segment_number(location)] = first, size + length
     database.executemany(
         "INSERT INTO segments VALUES (?, ?, ?) ON CONFLICT (number) DO UPDATE SET held = held + excluded.held",
         [(number, first, size) for number, (first, size) in held.items()],
@@ -49,7 +49,7 @@ def insert(database: sqlite3.Connection, entries: Sequence[Placed]) -> None:
 
 
 @attrs.define(eq=False, repr=False)
-class Late:
+class UnindexedWrites:
     """The committed changes that the index does not have yet.
 
     Attributes:
@@ -57,18 +57,18 @@ class Late:
         is_inserted: Whether the open transaction has inserted the entries into the index.
     """
 
-    entries: list[Placed] = attrs.field(factory=list)
+    entries: list[LocatedEntry] = attrs.field(factory=list)
     streams: dict[Stream, None] = attrs.field(factory=dict)
-    peers: dict[str, Peer | None] = attrs.field(factory=dict)
+    peers: dict[str, StoredPeer | None] = attrs.field(factory=dict)
     values: dict[str, int | None] = attrs.field(factory=dict)
-    is_in: bool = False
+    is_inserted: bool = False
     _size: int = 0
-    _bundles: dict[tuple[int, int], Placed] = attrs.field(factory=dict)
+    _bundles: dict[tuple[int, int], LocatedEntry] = attrs.field(factory=dict)
     """The bundles by stream id and seq."""
 
-    def add(self, turn: Turn, place: int) -> None:
+    def add(self, turn: TurnChanges, location: int) -> None:
         """Add a turn that was written to a segment, with its lines starting at `location`."""
-        entries = placed(turn.entries, place)
+        entries = locate_entries(turn.entries, location)
         self.entries += entries
         for entry in entries:
             if entry[-1] is not None:
@@ -86,21 +86,21 @@ class Late:
         return self._size >= BATCH_BYTES
 
     @property
-    def is_any(self) -> bool:
+    def has_changes(self) -> bool:
         return bool(self.entries or self.streams or self.peers or self.values)
 
-    def bundle(self, stream: int, seq: int) -> Placed | None:
+    def bundle(self, stream: int, seq: int) -> LocatedEntry | None:
         """Return the entry of an unindexed bundle, or None."""
-        return None if self.is_in else self._bundles.get((stream, seq))
+        return None if self.is_inserted else self._bundles.get((stream, seq))
 
     def insert(self, database: sqlite3.Connection) -> None:
         """Insert the entries into the index, within the open transaction."""
-        if self.entries and not self.is_in:
-            insert(database, self.entries)
-            self.is_in = True
+        if self.entries and not self.is_inserted:
+            insert_entries(database, self.entries)
+            self.is_inserted = True
 
     def clear(self) -> None:
         """Discard everything, because it is indexed or will be replayed from the segments."""
-        self.is_in, self._size = False, 0
-        for said in (self.entries, self.streams, self.peers, self.values, self._bundles):
-            said.clear()
+        self.is_inserted, self._size = False, 0
+        for collection in (self.entries, self.streams, self.peers, self.values, self._bundles):
+            collection.clear()

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 
 from twisted_p2p.core.hosts import address_text
 from twisted_p2p.nodes.wording import count, is_local, size_text
-from twisted_p2p.web.monitor.findings import Findings
-from twisted_p2p.web.monitor.overview import Facts
+from twisted_p2p.web.monitor.findings import HealthMonitor
+from twisted_p2p.web.monitor.overview import JsonObject
 
 CHECKS = {
     "joined": ("not-joined", "alone"),
@@ -21,33 +21,33 @@ CHECKS = {
 """The warning codes that each check covers."""
 
 
-def examine(findings: Findings) -> list[Facts]:
+def run_checks(findings: HealthMonitor) -> list[JsonObject]:
     """Run all checks, and return objects with "check", "ok", "text" and "do". A check may have several results."""
-    findings.vitals.look()
+    findings.vitals.measure()
     # Report "not-joined" without its usual delay, so that a peer that has just started does not pass without a network.
-    wrong = {warning["code"]: warning for warning in findings.warnings(at_once=("not-joined",))}
-    well = dict(_well(findings))
+    warnings = {warning["code"]: warning for warning in findings.warnings(at_once=("not-joined",))}
+    passing = dict(_passing_texts(findings))
     checks = []
     for check, codes in CHECKS.items():
-        found = [wrong[code] for code in codes if code in wrong]
+        found = [warnings[code] for code in codes if code in warnings]
         checks += [{"check": check, "ok": False, "text": each["text"], "do": each["do"]} for each in found]
         if not found:
-            checks.append({"check": check, "ok": True, "text": well[check], "do": ""})
+            checks.append({"check": check, "ok": True, "text": passing[check], "do": ""})
     return checks
 
 
-def _well(findings: Findings) -> Iterator[tuple[str, str]]:
+def _passing_texts(findings: HealthMonitor) -> Iterator[tuple[str, str]]:
     """Yield each check with the text to show if it passes."""
     vitals, node = findings.vitals, findings.vitals.node
     state, others = vitals.state, len(node.nodes_in_network) - 1
-    standing = f"{count(others, 'other peer')}, {count(len(state.neighbours), 'neighbour')}"
+    membership = f"{count(others, 'other peer')}, {count(len(state.neighbours), 'neighbour')}"
     if not state.is_member:
-        standing = "suspended until the log is writable again"
+        membership = "suspended until the log is writable again"
     elif not others:
-        standing = "no other peers in the network"
-    yield "joined", standing
+        membership = "no other peers in the network"
+    yield "joined", membership
     yield "messages", "up to date"
-    ahead = vitals.ahead
+    ahead = vitals.clock_offset
     yield (
         "clock",
         "no neighbour has reported its time yet"
@@ -64,10 +64,10 @@ def _well(findings: Findings) -> Iterator[tuple[str, str]]:
     yield "reachable", reach
     free = "nothing is stored on disk" if vitals.disk.free is None else f"{size_text(vitals.disk.free)} free"
     yield "disk", free + (f", {vitals.commit_time * 1000:.1f} ms per commit" if vitals.disk.free is not None else "")
-    late = vitals.lag.recent
+    lag = vitals.lag.recent
     yield (
         "machine",
-        f"event loop lag {late * 1000:.0f} ms" if late < 1 else "the event loop stalled in the last few minutes",
+        f"event loop lag {lag * 1000:.0f} ms" if lag < 1 else "the event loop stalled in the last few minutes",
     )
     yield (
         "keys",

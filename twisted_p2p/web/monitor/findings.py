@@ -7,15 +7,15 @@ from typing import Any
 
 import attrs
 
-from twisted_p2p.core.actions import Changed, Fork, Gap, Kind, Objection
+from twisted_p2p.core.actions import Changed, Fork, Gap, Kind, RefusalReason
 from twisted_p2p.core.hosts import address_text
-from twisted_p2p.core.state import State
+from twisted_p2p.core.state import PeerSnapshot
 from twisted_p2p.nodes.names import short_name
-from twisted_p2p.nodes.wording import is_local, names_text, readable, size_text, span_text, why_not_joined
+from twisted_p2p.nodes.wording import explain_join_failure, is_local, names_text, sanitise_text, size_text, span_text
 from twisted_p2p.system import machine
-from twisted_p2p.web.monitor.vitals import Vitals
+from twisted_p2p.web.monitor.vitals import PeerVitals
 
-CODES = {
+WARNING_DELAYS = {
     "not-joined": 10.0,
     "alone": 10.0,
     "behind": 30.0,
@@ -36,66 +36,66 @@ CODES = {
 
 Programs depend on the codes, so they must not change.
 """
-REMEMBERED = 3_600.0
+EVENT_WARNING_DURATION = 3_600.0
 """Seconds for which a one-off event, such as a gap, remains a warning."""
-_TOLD_WITHIN = 30.0
+_READY_GRACE = 30.0
 """Seconds within which a restarted peer finds a neighbour, if any peer that it knows is running."""
 _DAY = 86_400.0
-_LATE = 1.0
-_SLOW = 0.1
+_MAX_LOOP_LAG = 1.0
+_MAX_COMMIT_TIME = 0.1
 """The commit time in seconds above which the disk counts as slow."""
-_AHEAD = 5.0
-_WRONG_KEY = (Objection.WRONG_KEY, Objection.NO_KEY, Objection.KEY_UNWANTED)
+_MAX_CLOCK_OFFSET = 5.0
+_WRONG_KEY = (RefusalReason.WRONG_KEY, RefusalReason.NO_KEY, RefusalReason.KEY_UNWANTED)
 """Excludes KEY_RETIRED, because members that connected with a removed key simply reconnect with the new key."""
 
-Found = tuple[str, str, str]
+Finding = tuple[str, str, str]
 """A warning as (code, description, advice)."""
 
 
 @attrs.define(eq=False, repr=False)
-class Findings:
+class HealthMonitor:
     """Checks a peer for problems once per second, and records when each problem started."""
 
-    vitals: Vitals
+    vitals: PeerVitals
     _since: dict[str, tuple[float, float]] = attrs.field(factory=dict)
     """The start of each current problem, on the node's clock and as Unix time."""
-    _found: dict[str, Found] = attrs.field(factory=dict)
-    _moments: dict[str, float] = attrs.field(factory=dict)
+    _found: dict[str, Finding] = attrs.field(factory=dict)
+    _event_times: dict[str, float] = attrs.field(factory=dict)
     """The time of the latest occurrence of each one-off event."""
     _refusal: str = ""
     """The reason that the last attempt to join failed."""
-    _intruders: int = 0
+    _wrong_key_count: int = 0
     gaps: int = 0
     forks: int = 0
-    _began: float = float("inf")
-    others: list[Callable[[], Iterable[Found]]] = attrs.field(factory=list)
+    _started_at: float = float("inf")
+    extra_checks: list[Callable[[], Iterable[Finding]]] = attrs.field(factory=list)
     """Functions that return warnings from other components of the process, such as an archive."""
-    was_level: bool = False
+    has_caught_up: bool = False
     """Whether the peer has been joined and caught up at least once since it started."""
 
     def __attrs_post_init__(self) -> None:
-        self.vitals.watch(self.look)
+        self.vitals.watch(self.check)
         node = self.vitals.node
-        node.on_change(self._changed)
-        node.on_gap(self._gap)
-        node.on_fork(self._fork)
-        node.outline.warn_by(self.codes)
+        node.on_change(self._on_change)
+        node.on_gap(self._on_gap)
+        node.on_fork(self._on_fork)
+        node.outline.set_warning_source(self.codes)
 
-    def _changed(self, changed: Changed) -> None:
+    def _on_change(self, changed: Changed) -> None:
         if changed.kind is Kind.RETRY:
             address = address_text(changed.ip_addr, changed.port)
-            self._refusal = why_not_joined(address, changed.reason, self.vitals.state.network, changed.met)
+            self._refusal = explain_join_failure(address, changed.reason, self.vitals.state.network, changed.met)
         elif changed.kind is Kind.READY:
             self._refusal = ""
 
-    def _gap(self, gap: Gap) -> None:
+    def _on_gap(self, gap: Gap) -> None:
         self.gaps += 1
-        self._moments["gap"] = self.vitals.now
+        self._event_times["gap"] = self.vitals.now
 
-    def _fork(self, fork: Fork) -> None:
+    def _on_fork(self, fork: Fork) -> None:
         self.forks += 1
         if fork.origin == self.vitals.node.peer:
-            self._moments["key-copied"] = self.vitals.now
+            self._event_times["key-copied"] = self.vitals.now
 
     # --- queries
 
@@ -105,7 +105,7 @@ class Findings:
         return [
             {"code": code, "text": text, "do": do, "since": self._since[code][1]}
             for code, text, do in self._found.values()
-            if now - self._since[code][0] >= CODES[code] or code in at_once
+            if now - self._since[code][0] >= WARNING_DELAYS[code] or code in at_once
         ]
 
     def codes(self) -> list[str]:
@@ -115,26 +115,35 @@ class Findings:
     @property
     def is_ready(self) -> bool:
         """Whether the peer has joined, and has caught up at least once since it started."""
-        self.look()
-        return self.was_level and self.vitals.state.is_member
+        self.check()
+        return self.has_caught_up and self.vitals.state.is_member
 
     # --- checks
 
-    def look(self) -> None:
+    def check(self) -> None:
         """Check for problems now."""
         state = self.vitals.state
-        self._began = min(self._began, self.vitals.now)
-        if not self.was_level:
+        self._started_at = min(self._started_at, self.vitals.now)
+        if not self.has_caught_up:
             # After a grace period, the peer is ready even if no neighbour has reported its streams, because Kubernetes
             # may not start the other peers until this peer is ready.
-            is_told_all = state.is_told or self.vitals.now - self._began > _TOLD_WITHIN
-            self.was_level = state.is_member and not state.behind and is_told_all
-        found = [*self._network(state), *self._jobs(), *self._disk(), *self._machine(), *self._keys(state)]
-        self._found = {each[0]: each for each in (*found, *(each for look in self.others for each in look()))}
+            has_synced = state.is_synchronised or self.vitals.now - self._started_at > _READY_GRACE
+            self.has_caught_up = state.is_member and not state.behind and has_synced
+        found = [
+            *self._check_network(state),
+            *self._check_jobs(),
+            *self._check_disk(),
+            *self._check_machine(),
+            *self._check_keys(state),
+        ]
+        self._found = {
+            each[0]: each
+            for each in (*found, *(each for check_function in self.extra_checks for each in check_function()))
+        }
         now, date = self.vitals.now, self.vitals.date()
         self._since = {code: self._since.get(code, (now, date)) for code in self._found}
 
-    def _network(self, state: State) -> Iterator[Found]:
+    def _check_network(self, state: PeerSnapshot) -> Iterator[Finding]:
         if self._log_failure is not None:
             # The peer has left its network because of a disk error, which is reported separately.
             return
@@ -160,7 +169,7 @@ class Findings:
                 f"This peer is {state.behind} messages behind other peers.",
                 "It should catch up automatically. If it does not, this machine or its network is too slow.",
             )
-        lost = self._moment("gap")
+        lost = self._seconds_since("gap")
         if lost is not None:
             yield (
                 "gap",
@@ -170,30 +179,30 @@ class Findings:
             )
         if state.is_hidden:
             port, address = self.vitals.node.port, address_text(*self.vitals.node.address)
-            at_home = f"Forward TCP port {port} to this machine on your router, or start the peer with --map-port."
+            nat_advice = f"Forward TCP port {port} to this machine on your router, or start the peer with --map-port."
             yield (
                 "unreachable",
-                f"{self._in_vain(state)} connect to {address}.",
+                f"{self._describe_failed_diallers(state)} connect to {address}.",
                 "Start the peer with --lan, or with --map-port to accept peers outside your local network."
                 if is_local(address)
-                else at_home,
+                else nat_advice,
             )
 
-    def _jobs(self) -> Iterator[Found]:
+    def _check_jobs(self) -> Iterator[Finding]:
         """Report the oldest transfer that is stalled or fails repeatedly, and count the others."""
         problems = self.vitals.node.puller.health.problems()
         if problems:
             others = f" Other jobs that are stalled or failing: {len(problems) - 1}." if len(problems) > 1 else ""
             yield (
                 "sync-stalled",
-                readable(str(problems[0])) + others,
+                sanitise_text(str(problems[0])) + others,
                 "Local data may be incomplete. Run p2p status on the named peers, and check the network path to them.",
             )
 
-    def _in_vain(self, state: State) -> str:
+    def _describe_failed_diallers(self, state: PeerSnapshot) -> str:
         """Return the start of the "unreachable" warning, naming any neighbours whose dials failed."""
         node = self.vitals.node
-        names = [short_name(peer, node.about(peer).get("nick", "")) for peer in state.in_vain]
+        names = [short_name(peer, node.about(peer).get("nick", "")) for peer in state.failed_dial_backs]
         return f"{names_text(names)} cannot" if names else "Outside peers cannot"
 
     @property
@@ -202,7 +211,7 @@ class Findings:
         failure: Exception | None = getattr(self.vitals.node.shell, "failure", None)
         return failure
 
-    def _disk(self) -> Iterator[Found]:
+    def _check_disk(self) -> Iterator[Finding]:
         disk = self.vitals.disk
         if self._log_failure is not None:
             yield (
@@ -219,30 +228,30 @@ class Findings:
                 "Free some space, or move the data directory.",
             )
         took = self.vitals.commit_time
-        if took > _SLOW:
+        if took > _MAX_COMMIT_TIME:
             yield (
                 "disk-slow",
                 f"Each log commit takes {took:.1f} s.",
                 "Move the data directory to a faster disk, or start the peer with --synchronous off.",
             )
 
-    def _machine(self) -> Iterator[Found]:
-        if self.vitals.lag.recent > _LATE:
+    def _check_machine(self) -> Iterator[Finding]:
+        if self.vitals.lag.recent > _MAX_LOOP_LAG:
             yield (
                 "busy",
                 f"The event loop lags by {self.vitals.lag.recent:.1f} s.",
                 "Give the peer more CPU time, or check what else is loading this machine.",
             )
-        ahead = self.vitals.ahead
-        if ahead is not None and abs(ahead) > _AHEAD:
+        ahead = self.vitals.clock_offset
+        if ahead is not None and abs(ahead) > _MAX_CLOCK_OFFSET:
             how = "ahead of" if ahead > 0 else "behind"
             yield (
                 "clock",
                 f"This machine's clock is {span_text(abs(ahead))} {how} the clocks of other peers.",
-                f"Correct the clock, preferably with NTP: {machine.SET_CLOCK}",
+                f"Correct the clock, preferably with NTP: {machine.SYNC_CLOCK_COMMAND}",
             )
 
-    def _keys(self, state: State) -> Iterator[Found]:
+    def _check_keys(self, state: PeerSnapshot) -> Iterator[Finding]:
         if state.lacks_key:
             yield (
                 "no-key",
@@ -250,24 +259,24 @@ class Findings:
                 "its stored messages.",
                 "Start it with --network-key-file FILE, or with a new --data-dir if the network should be open.",
             )
-        if self._moment("key-copied") is not None:
+        if self._seconds_since("key-copied") is not None:
             yield (
                 "key-copied",
                 "Another process is using this peer's identity key.",
                 "Stop one of the two processes. A data directory and its copies must be used by only one process.",
             )
         refused = sum(count for why, count in self.vitals.node.shell.tally.refused.items() if why in _WRONG_KEY)
-        if refused > self._intruders:
-            self._intruders = refused
-            self._moments["wrong-key"] = self.vitals.now
-        if self._moment("wrong-key") is not None:
+        if refused > self._wrong_key_count:
+            self._wrong_key_count = refused
+            self._event_times["wrong-key"] = self.vitals.now
+        if self._seconds_since("wrong-key") is not None:
             yield (
                 "wrong-key",
                 "A client tried to connect with a wrong or missing network key.",
                 "If it is one of your peers, give it the same --network-key-file. The log shows its address.",
             )
 
-    def _moment(self, code: str) -> float | None:
+    def _seconds_since(self, code: str) -> float | None:
         """Return the seconds since the one-off event with this code, or None if there was none in the last hour."""
-        ago = self.vitals.now - self._moments.get(code, float("-inf"))
-        return ago if ago < REMEMBERED else None
+        ago = self.vitals.now - self._event_times.get(code, float("-inf"))
+        return ago if ago < EVENT_WARNING_DURATION else None

@@ -10,26 +10,26 @@ from twisted_p2p.errors import AskError
 from twisted_p2p.nodes.direct import Direct
 from twisted_p2p.nodes.wireerrors import NO_HANDLER
 
-Taker = Callable[[Direct], bool]
+DirectConsumer = Callable[[Direct], bool]
 """A function that receives a direct message and returns whether it accepted the message."""
 
 
 @attrs.define(eq=False, repr=False)
-class Letterbox:
+class DirectInbox:
     """The `on_direct` callback of a peer started from the command line. It does not respond to requests."""
 
-    _takers: list[Taker] = attrs.field(factory=list)
+    _consumers: list[DirectConsumer] = attrs.field(factory=list)
 
-    def add(self, taker: Taker) -> None:
+    def add(self, consumer: DirectConsumer) -> None:
         """Register a consumer for all future messages."""
-        self._takers.append(taker)
+        self._consumers.append(consumer)
 
-    def remove(self, taker: Taker) -> None:
+    def remove(self, consumer: DirectConsumer) -> None:
         """Unregister a consumer."""
-        self._takers.remove(taker)
+        self._consumers.remove(consumer)
 
     def __call__(self, direct: Direct) -> None:
         """Deliver a message to every consumer. If none accepts it, raise AskError, which is reported to the sender."""
-        taken = [taker(direct) for taker in [*self._takers] if not direct.is_question]
-        if not any(taken):
+        accepted = [consumer(direct) for consumer in [*self._consumers] if not direct.is_question]
+        if not any(accepted):
             raise AskError(NO_HANDLER)

@@ -11,26 +11,26 @@ import attrs
 from twisted_p2p.core.actions import Changed, Kind
 from twisted_p2p.core.directory.entry import ALIVE, FAILED, PeerEntry
 from twisted_p2p.core.directory.facts import read_about
-from twisted_p2p.core.directory.reachability import standing_of
+from twisted_p2p.core.directory.reachability import parse_reachability
 from twisted_p2p.core.hosts import address_text
-from twisted_p2p.core.state import State
+from twisted_p2p.core.state import PeerSnapshot
 from twisted_p2p.nodes.names import find_peer
 from twisted_p2p.nodes.node import Node
-from twisted_p2p.web.monitor.figures import Figures
-from twisted_p2p.web.monitor.findings import Findings
-from twisted_p2p.web.monitor.inbox import Letterbox
-from twisted_p2p.web.monitor.map import Map
-from twisted_p2p.web.monitor.vitals import Vitals
+from twisted_p2p.web.monitor.figures import ChartSeries
+from twisted_p2p.web.monitor.findings import HealthMonitor
+from twisted_p2p.web.monitor.inbox import DirectInbox
+from twisted_p2p.web.monitor.map import TopologyMap
+from twisted_p2p.web.monitor.vitals import PeerVitals
 
-GONE_SHOWN = 3_600.0
+DEPARTED_RETENTION = 3_600.0
 """Seconds for which a peer that has left or failed is still listed."""
 
-Facts = dict[str, Any]
+JsonObject = dict[str, Any]
 """A JSON object."""
 
 
 @attrs.define(eq=False, repr=False)
-class Overview:
+class NodeOverview:
     """Collects the status of a node and its network.
 
     Attributes:
@@ -47,28 +47,28 @@ class Overview:
     date: Callable[[], float]
     data_dir: Path | None = None
     page: Callable[[], str] = str
-    letterbox: Letterbox = attrs.field(factory=Letterbox)
-    map: Map = attrs.field(init=False)
-    figures: Figures = attrs.field(init=False)
-    findings: Findings = attrs.field(init=False)
-    _gone: dict[str, tuple[float, str]] = attrs.field(factory=dict)
+    inbox: DirectInbox = attrs.field(factory=DirectInbox)
+    map: TopologyMap = attrs.field(init=False)
+    figures: ChartSeries = attrs.field(init=False)
+    findings: HealthMonitor = attrs.field(init=False)
+    _departed: dict[str, tuple[float, str]] = attrs.field(factory=dict)
     """For each departed peer: when its departure was noticed, and whether it left or failed."""
     _since: float = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
         self._since = self.date()
-        self.map = Map(self.node, self.date)
-        self.figures = Figures(self.node, self.map)
-        self.findings = Findings(Vitals(self.node, self.figures, self.date, self.data_dir))
-        self.node.on_change(self._change)
+        self.map = TopologyMap(self.node, self.date)
+        self.figures = ChartSeries(self.node, self.map)
+        self.findings = HealthMonitor(PeerVitals(self.node, self.figures, self.date, self.data_dir))
+        self.node.on_change(self._on_change)
 
-    def _change(self, changed: Changed) -> None:
+    def _on_change(self, changed: Changed) -> None:
         if changed.kind in (Kind.LEFT, Kind.FAILED):
-            self._gone[changed.peer] = self.date(), changed.kind.value
+            self._departed[changed.peer] = self.date(), changed.kind.value
         elif changed.kind in (Kind.JOINED, Kind.FORGOTTEN):
-            self._gone.pop(changed.peer, None)
+            self._departed.pop(changed.peer, None)
 
-    def has_page(self, address: Callable[[], str]) -> None:
+    def set_page_url(self, address: Callable[[], str]) -> None:
         """Register `address`, a function that returns the URL of the peer's web page."""
         self.page = address
 
@@ -78,7 +78,7 @@ class Overview:
 
     # --- this peer
 
-    def status(self) -> Facts:
+    def status(self) -> JsonObject:
         """Return the response to `GET /api/status`."""
         state, node = self.findings.vitals.state, self.node
         return {
@@ -91,9 +91,9 @@ class Overview:
             "peers": len(node.nodes_in_network),
             "neighbours": len(state.neighbours),
             "behind": state.behind,
-            **self.findings.vitals.facts(),
+            **self.findings.vitals.to_json(),
             "kept": node.shell.core.log.size,
-            "relays": node.shell.core.doorkeeper.relays,
+            "relays": node.shell.core.relay_server.circuit_count,
             "relayed": node.shell.tally.relayed,
             "relay_rate": node.shell.core.config.relay_rate,
             "since": self._since,
@@ -108,35 +108,35 @@ class Overview:
 
     # --- all peers
 
-    def peers(self) -> list[Facts]:
+    def peers(self) -> list[JsonObject]:
         """Return the response to `GET /api/peers`: this peer, its neighbours, other peers, then recent departures."""
         entries, state = dict(self.node.shell.core.membership.entries), self.findings.vitals.state
         own = entries.pop(self.node.peer, None)
-        shown = [self._peer(state, self.node.peer, own)]
-        shown += [self._peer(state, *item) for item in self._shown(entries)]
+        shown = [self._describe_peer(state, self.node.peer, own)]
+        shown += [self._describe_peer(state, *item) for item in self._listed_entries(entries)]
         return sorted(shown, key=lambda each: (not each["self"], each["state"] != "here", not each["neighbour"]))
 
-    def _shown(self, entries: dict[str, PeerEntry]) -> Iterator[tuple[str, PeerEntry]]:
-        earliest = self.date() - GONE_SHOWN
-        for peer, (at, _) in [*self._gone.items()]:
+    def _listed_entries(self, entries: dict[str, PeerEntry]) -> Iterator[tuple[str, PeerEntry]]:
+        earliest = self.date() - DEPARTED_RETENTION
+        for peer, (at, _) in [*self._departed.items()]:
             if at < earliest:
-                del self._gone[peer]
+                del self._departed[peer]
         for peer, entry in entries.items():
-            if entry.status == ALIVE or peer in self._gone:
+            if entry.status == ALIVE or peer in self._departed:
                 yield peer, entry
 
-    def _peer(self, state: State, peer: str, entry: PeerEntry | None) -> Facts:
+    def _describe_peer(self, state: PeerSnapshot, peer: str, entry: PeerEntry | None) -> JsonObject:
         neighbour, is_own = state.neighbours.get(peer), peer == self.node.peer
         address, is_hidden = self.node.address, state.is_hidden
         if entry is not None and not is_own:
             address = entry.record.ip_addr, entry.record.port
-            is_hidden = standing_of(entry.record.more).is_hidden
-        about, is_here = self._about(peer), is_own or entry is None or entry.status == ALIVE
-        facts: Facts = {
+            is_hidden = parse_reachability(entry.record.more).is_hidden
+        about, is_alive = self._about(peer), is_own or entry is None or entry.status == ALIVE
+        facts: JsonObject = {
             "peer": peer,
             "nick": about.get("nick", ""),
             "address": address_text(*address),
-            "state": "here" if is_here else "failed" if entry is not None and entry.status == FAILED else "left",
+            "state": "here" if is_alive else "failed" if entry is not None and entry.status == FAILED else "left",
             "self": is_own,
             "neighbour": neighbour is not None,
             "reachable": not is_hidden,
@@ -146,8 +146,8 @@ class Overview:
             facts["hops"] = 1
             if neighbour.trip is not None:
                 facts["trip"] = neighbour.trip
-        if not is_here:
-            facts["gone"] = self._gone[peer][0]
+        if not is_alive:
+            facts["gone"] = self._departed[peer][0]
         return facts
 
     def _about(self, peer: str) -> dict[str, str]:

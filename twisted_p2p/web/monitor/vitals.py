@@ -14,37 +14,37 @@ import attrs
 import msgspec
 
 from twisted_p2p.core.interfaces import LogEntry
-from twisted_p2p.core.state import State, state_of
+from twisted_p2p.core.state import PeerSnapshot, state_of
 from twisted_p2p.core.wire import BadFrame, read_bundle
 from twisted_p2p.errors import LogError
 from twisted_p2p.nodes.node import Node
-from twisted_p2p.web.monitor.figures import Figures
+from twisted_p2p.web.monitor.figures import ChartSeries
 
-PERIOD = 1.0
-BUCKETS = (0.01, 0.05, 0.2, 1.0, 5.0)
+SAMPLE_PERIOD = 1.0
+LAG_BUCKETS = (0.01, 0.05, 0.2, 1.0, 5.0)
 """The upper bounds of the event loop lag histogram, in seconds. A sixth bucket holds longer lags."""
 _HOUR = 3_600.0
 _DISK_PERIOD = 60.0
-_FREE_LEAST, _FREE_PART = 100_000_000, 10
+_MIN_FREE_BYTES, _MIN_FREE_DIVISOR = 100_000_000, 10
 """A disk is almost full if its free space is below both this many bytes and 1/N of its size, however slowly it fills.
 
 The relative limit allows for a small disk that is dedicated to the peer.
 """
-_DISK_KNOWN = 600.0
+_MIN_DISK_OBSERVATION = 600.0
 """Seconds of observation before a disk's fill rate is used."""
 
 
-class _Dated(msgspec.Struct):
+class _GroupTimestamp(msgspec.Struct):
     """The timestamp field of a group of messages in a bundle."""
 
     time: float
 
 
-_decode = msgspec.json.Decoder(list[_Dated]).decode
+_decode = msgspec.json.Decoder(list[_GroupTimestamp]).decode
 
 
 @attrs.define
-class Rate:
+class RateMeter:
     """The mean growth rate of a counter over the last `span` seconds, or since the first sample.
 
     Attributes:
@@ -53,27 +53,27 @@ class Rate:
 
     span: float = 60.0
     step: float = 5.0
-    _marks: deque[tuple[float, float]] = attrs.field(factory=deque)
+    _samples: deque[tuple[float, float]] = attrs.field(factory=deque)
     """Earlier samples as (time, total)."""
 
-    def look(self, total: float, now: float) -> None:
+    def record(self, total: float, now: float) -> None:
         """Record the current total."""
-        if not self._marks or now - self._marks[-1][0] >= self.step:
-            self._marks.append((now, total))
-            while len(self._marks) > 2 and now - self._marks[1][0] >= self.span:
-                self._marks.popleft()
+        if not self._samples or now - self._samples[-1][0] >= self.step:
+            self._samples.append((now, total))
+            while len(self._samples) > 2 and now - self._samples[1][0] >= self.span:
+                self._samples.popleft()
 
-    def a_second(self, total: float, now: float) -> float:
+    def per_second(self, total: float, now: float) -> float:
         """Return the mean growth per second up to the current total."""
-        if not self._marks:
+        if not self._samples:
             return 0.0
-        at, before = self._marks[0]
+        at, before = self._samples[0]
         return (total - before) / max(self.step, now - at)
 
     @property
-    def known(self) -> float:
+    def covered_seconds(self) -> float:
         """The seconds covered by the retained samples."""
-        return self._marks[-1][0] - self._marks[0][0] if self._marks else 0.0
+        return self._samples[-1][0] - self._samples[0][0] if self._samples else 0.0
 
 
 def time_of(entry: LogEntry) -> float | None:
@@ -88,33 +88,33 @@ def time_of(entry: LogEntry) -> float | None:
 
 
 @attrs.define
-class Lag:
+class LoopLag:
     """A histogram and moving average of event loop lag, in seconds."""
 
-    counts: list[int] = attrs.field(factory=lambda: [0] * (len(BUCKETS) + 1))
+    counts: list[int] = attrs.field(factory=lambda: [0] * (len(LAG_BUCKETS) + 1))
     total: float = 0.0
     recent: float = 0.0
     """The exponential moving average over about a minute."""
 
     def add(self, late: float) -> None:
         """Record that a timer fired `late` seconds late."""
-        self.counts[bisect_left(BUCKETS, late)] += 1
+        self.counts[bisect_left(LAG_BUCKETS, late)] += 1
         self.total += late
-        weight = min(1.0, (PERIOD + late) / 60)
+        weight = min(1.0, (SAMPLE_PERIOD + late) / 60)
         self.recent += (late - self.recent) * weight
 
 
 @attrs.define
-class Disk:
+class DiskSpaceMonitor:
     """Tracks the free space on the disk that holds the data directory."""
 
     folder: Path | None
     free: int | None = None
     total: float = float("inf")
     """The disk's capacity in bytes."""
-    _used: Rate = attrs.field(factory=lambda: Rate(span=_HOUR, step=_DISK_PERIOD))
+    _used: RateMeter = attrs.field(factory=lambda: RateMeter(span=_HOUR, step=_DISK_PERIOD))
 
-    def look(self, now: float) -> None:
+    def measure(self, now: float) -> None:
         """Query the free space, which other programs may also be consuming."""
         if self.folder is None:
             return
@@ -122,26 +122,26 @@ class Disk:
             self.total, _, self.free = shutil.disk_usage(self.folder)
         except OSError:
             return
-        self.note(now)
+        self.record(now)
 
-    def note(self, now: float) -> None:
+    def record(self, now: float) -> None:
         """Record the current free space."""
-        self._used.look(-(self.free or 0), now)
+        self._used.record(-(self.free or 0), now)
 
     @property
     def is_low(self) -> bool:
         """Whether the disk is almost full."""
-        return self.free is not None and self.free < min(_FREE_LEAST, self.total / _FREE_PART)
+        return self.free is not None and self.free < min(_MIN_FREE_BYTES, self.total / _MIN_FREE_DIVISOR)
 
     def full_in(self, now: float) -> float:
         """Return the seconds until the disk is full at the current rate, or infinity if it is not filling."""
-        if self.free is None or self._used.known < _DISK_KNOWN:
+        if self.free is None or self._used.covered_seconds < _MIN_DISK_OBSERVATION:
             return float("inf")
-        speed = self._used.a_second(-self.free, now)
+        speed = self._used.per_second(-self.free, now)
         return self.free / speed if speed > 0 else float("inf")
 
 
-def agreed(offsets: Sequence[float]) -> float | None:
+def median_offset(offsets: Sequence[float]) -> float | None:
     """Return the median of the local clock's offsets from other peers' clocks, in seconds.
 
     Of two middle values, use the one closer to zero, because either clock may be wrong.
@@ -150,7 +150,7 @@ def agreed(offsets: Sequence[float]) -> float | None:
 
 
 @attrs.define(eq=False, repr=False)
-class Vitals:
+class PeerVitals:
     """All measurements of one peer.
 
     Attributes:
@@ -159,32 +159,32 @@ class Vitals:
     """
 
     node: Node
-    figures: Figures
+    figures: ChartSeries
     date: Callable[[], float]
     data_dir: Path | None = None
-    _on_look: Callable[[], object] = lambda: None
-    lag: Lag = attrs.field(factory=Lag)
-    heard: Rate = attrs.field(factory=Rate)
-    said: Rate = attrs.field(factory=Rate)
+    _on_sample: Callable[[], object] = lambda: None
+    lag: LoopLag = attrs.field(factory=LoopLag)
+    receive_rate: RateMeter = attrs.field(factory=RateMeter)
+    send_rate: RateMeter = attrs.field(factory=RateMeter)
     commit_time: float = 0.0
     """Seconds per log commit, as a moving average over about eight samples."""
-    disk: Disk = attrs.field(init=False)
+    disk: DiskSpaceMonitor = attrs.field(init=False)
     _commits: tuple[int, float] = (0, 0.0)
     _is_measuring: bool = False
 
     def __attrs_post_init__(self) -> None:
-        self.disk = Disk(self.data_dir)
+        self.disk = DiskSpaceMonitor(self.data_dir)
 
-    def watch(self, on_look: Callable[[], object]) -> None:
+    def watch(self, on_sample: Callable[[], object]) -> None:
         """Set the function to call after each sample."""
-        self._on_look = on_look
+        self._on_sample = on_sample
 
     def start(self) -> None:
         """Sample once per second for as long as the node is running."""
         if not self._is_measuring:
             self._is_measuring = True
-            self.look()
-            self._later()
+            self.measure()
+            self._schedule_sample()
 
     @property
     def now(self) -> float:
@@ -192,28 +192,28 @@ class Vitals:
         seconds: float = self.node.shell.clock.seconds()
         return seconds
 
-    def _later(self) -> None:
-        due = self.now + PERIOD
+    def _schedule_sample(self) -> None:
+        due = self.now + SAMPLE_PERIOD
 
         def tick() -> None:
             if not self.node.running:
                 return
             self.lag.add(max(0.0, self.now - due))
-            self.look()
-            self._later()
+            self.measure()
+            self._schedule_sample()
 
-        self.node.shell.clock.callLater(PERIOD, tick)
+        self.node.shell.clock.callLater(SAMPLE_PERIOD, tick)
 
-    def look(self) -> None:
+    def measure(self) -> None:
         """Take all measurements now."""
         now = self.now
-        self.heard.look(self.figures.heard, now)
-        self.said.look(self.node.said, now)
-        self.disk.look(now)
-        self._look_at_commits()
-        self._on_look()
+        self.receive_rate.record(self.figures.received_count, now)
+        self.send_rate.record(self.node.said, now)
+        self.disk.measure(now)
+        self._measure_commits()
+        self._on_sample()
 
-    def _look_at_commits(self) -> None:
+    def _measure_commits(self) -> None:
         tally = self.node.shell.tally
         (commits, time), self._commits = self._commits, (tally.commits, tally.commit_time)
         if tally.commits > commits:
@@ -222,14 +222,14 @@ class Vitals:
     # --- queries
 
     @property
-    def state(self) -> State:
+    def state(self) -> PeerSnapshot:
         """The peer's current state."""
         return state_of(self.node.shell.core)
 
     @property
-    def ahead(self) -> float | None:
+    def clock_offset(self) -> float | None:
         """Seconds by which the local clock is ahead of the neighbours' clocks, or None if it is not known yet."""
-        return agreed([each.ahead for each in self.state.neighbours.values() if each.ahead is not None])
+        return median_offset([each.ahead for each in self.state.neighbours.values() if each.ahead is not None])
 
     @property
     def span(self) -> float:
@@ -242,14 +242,14 @@ class Vitals:
         times = [time_of(entry) for entry in entries]
         return max(0.0, self.date() - times[0]) if times and times[0] is not None else 0.0
 
-    def facts(self) -> dict[str, Any]:
+    def to_json(self) -> dict[str, Any]:
         """Return the measurements for `GET /api/status`."""
         now = self.now
-        trips = [each.trip for each in self.state.neighbours.values()]
-        known = [trip for trip in trips if trip is not None]
+        rtts = [each.trip for each in self.state.neighbours.values()]
+        known = [trip for trip in rtts if trip is not None]
         return {
-            "in": round(self.heard.a_second(self.figures.heard, now), 2),
-            "out": round(self.said.a_second(self.node.said, now), 2),
+            "in": round(self.receive_rate.per_second(self.figures.received_count, now), 2),
+            "out": round(self.send_rate.per_second(self.node.said, now), 2),
             "span": round(self.span, 1),
-            "trip": max(known) if known and len(known) == len(trips) else None,
+            "trip": max(known) if known and len(known) == len(rtts) else None,
         }
